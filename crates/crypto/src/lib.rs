@@ -42,7 +42,7 @@
 //! * Data that fails authentication is zeroed before the call returns.
 //! * No function panics on any input bytes.
 //!
-//! [`self_test`] compares the implementations with each other before a daemon relies on them.
+//! [`self_test()`] compares the implementations with each other before a daemon relies on them.
 //!
 //! # Example
 //!

@@ -95,8 +95,8 @@ impl Pieces {
     #[must_use]
     pub fn request(&mut self, response: &[u8]) -> Vec<u8> {
         let rest = self.outgoing.get(self.sent..).unwrap_or_default();
-        let piece = rest.get(..FRAGMENT_LEN).unwrap_or(rest);
-        let (is_first, is_last) = (self.sent == 0, piece.len() == rest.len());
+        let fragment = rest.get(..FRAGMENT_LEN).unwrap_or(rest);
+        let (is_first, is_last) = (self.sent == 0, fragment.len() == rest.len());
         let mut data = vec![if is_last { 0 } else { MORE }];
         // The first of several fragments carries the total length (RFC 9190 section 2.1.9).
         if is_first && !is_last {
@@ -104,8 +104,8 @@ impl Pieces {
             let len = u32::try_from(rest.len()).unwrap_or(u32::MAX);
             data.extend_from_slice(&len.to_be_bytes());
         }
-        data.extend_from_slice(piece);
-        self.sent += piece.len();
+        data.extend_from_slice(fragment);
+        self.sent += fragment.len();
         let identifier = response.get(1).copied().unwrap_or_default().wrapping_add(1);
         Packet { code: packet::REQUEST, identifier, kind: packet::TLS, data: &data }.emit()
     }
@@ -191,11 +191,11 @@ mod tests {
 
     #[test]
     fn eap_tls_reassembly_is_limited_to_64_kib() {
-        let mut pieces = Pieces::default();
+        let mut fragments = Pieces::default();
         let data = [&[MORE][..], &[0; 1_000]].concat();
         let packet =
             Packet { code: packet::RESPONSE, identifier: 1, kind: packet::TLS, data: &data };
-        let taken = (0..1_000).take_while(|_| pieces.hear(&packet.emit()) == Ok(Heard::Piece));
+        let taken = (0..1_000).take_while(|_| fragments.hear(&packet.emit()) == Ok(Heard::Piece));
         assert_eq!(taken.count(), 65);
     }
 }

@@ -31,7 +31,7 @@ pub use fast_path::{
 /// Opening takes three steps, so that a worker can decrypt packets in batches:
 /// 1. Call [`prepare`](Self::prepare) for each packet.
 /// 2. Collect an [`Opening::job`] for each packet and run
-///    [`AeadBurst::open`](holdfast_crypto::AeadBurst::open) on all jobs.
+///    [`AeadBurst::open`] on all jobs.
 /// 3. Call [`finish`](Self::finish) for each packet.
 #[derive(Debug)]
 #[repr(C, align(64))]

@@ -22,7 +22,7 @@ pub use separate_integrity::EtmEncapsulator;
 ///
 /// Sealing takes three steps, so that a worker can encrypt packets in batches: call
 /// [`begin_seal`](Self::begin_seal) for each packet, collect a [`Sealing::job`] for each packet,
-/// and run [`AeadBurst::seal`](holdfast_crypto::AeadBurst::seal) on all jobs. For consecutive
+/// and run [`AeadBurst::seal`] on all jobs. For consecutive
 /// packets of one SA, it is cheaper to call
 /// [`reserve_sequence_numbers`](Self::reserve_sequence_numbers) once and then
 /// [`enclose`](Self::enclose) for each packet.

@@ -203,22 +203,22 @@ mod tests {
 
     fn cut(packet: &[u8], mtu: usize) -> Result<Vec<Vec<u8>>, WireError> {
         let view = ipv4::View::parse(packet).unwrap();
-        let emit = |piece: Piece<'_>| {
-            let mut bytes = vec![0; piece.buffer_len()];
-            piece.emit(&mut bytes).unwrap();
+        let emit = |fragment: Piece<'_>| {
+            let mut bytes = vec![0; fragment.buffer_len()];
+            fragment.emit(&mut bytes).unwrap();
             bytes
         };
         Ok(Pieces::of(&view, mtu)?.map(emit).collect())
     }
 
     /// Reassembles the payload from fragments that are in order.
-    fn joined(pieces: &[Vec<u8>]) -> Vec<u8> {
+    fn joined(fragments: &[Vec<u8>]) -> Vec<u8> {
         let mut payload = Vec::new();
-        for (number, piece) in pieces.iter().enumerate() {
-            let view = ipv4::View::parse(piece).unwrap();
+        for (number, fragment) in fragments.iter().enumerate() {
+            let view = ipv4::View::parse(fragment).unwrap();
             assert!(view.checksum_is_valid());
             assert_eq!(view.fragment_offset(), payload.len());
-            assert_eq!(view.more_fragments(), number + 1 < pieces.len());
+            assert_eq!(view.more_fragments(), number + 1 < fragments.len());
             payload.extend_from_slice(view.payload());
         }
         payload
@@ -255,10 +255,10 @@ mod tests {
     #[test]
     fn refragmenting_a_fragment_preserves_offsets() {
         let packet = frame::udp_packet(FROM, 1, TO, 2, &(0..200).collect::<Vec<u8>>());
-        let pieces = cut(&packet, 124).unwrap();
-        assert_eq!(pieces.len(), 2);
+        let fragments = cut(&packet, 124).unwrap();
+        assert_eq!(fragments.len(), 2);
         let smaller: Vec<Vec<u8>> =
-            pieces.iter().flat_map(|piece| cut(piece, 60).unwrap()).collect();
+            fragments.iter().flat_map(|fragment| cut(fragment, 60).unwrap()).collect();
         assert_eq!(smaller.len(), 6);
         assert_eq!(joined(&smaller), ipv4::View::parse(&packet).unwrap().payload());
     }
@@ -271,12 +271,14 @@ mod tests {
         let mut packet = [&plain[..20], options.as_slice(), &plain[20..]].concat();
         packet[0] = 0x48;
         packet[2..4].copy_from_slice(&132u16.to_be_bytes());
-        let pieces = cut(&packet, 72).unwrap();
-        let lengths: Vec<usize> =
-            pieces.iter().map(|piece| ipv4::View::parse(piece).unwrap().header_len()).collect();
+        let fragments = cut(&packet, 72).unwrap();
+        let lengths: Vec<usize> = fragments
+            .iter()
+            .map(|fragment| ipv4::View::parse(fragment).unwrap().header_len())
+            .collect();
         assert_eq!(lengths, [32, 24, 24]);
-        assert_eq!(pieces[1][20..24], [148, 4, 0, 0]);
-        assert_eq!(joined(&pieces), &packet[32..]);
+        assert_eq!(fragments[1][20..24], [148, 4, 0, 0]);
+        assert_eq!(joined(&fragments), &packet[32..]);
     }
 
     #[test]
@@ -293,9 +295,9 @@ mod tests {
         fn fragments_fit_the_mtu_and_reassemble(len in 1usize..4000, mtu in 28usize..1600) {
             let payload: Vec<u8> = (0..len).map(|i| i as u8).collect();
             let packet = frame::udp_packet(FROM, 1, TO, 2, &payload);
-            let pieces = cut(&packet, mtu).unwrap();
-            prop_assert!(pieces.iter().all(|piece| piece.len() <= mtu));
-            prop_assert_eq!(joined(&pieces), ipv4::View::parse(&packet).unwrap().payload());
+            let fragments = cut(&packet, mtu).unwrap();
+            prop_assert!(fragments.iter().all(|fragment| fragment.len() <= mtu));
+            prop_assert_eq!(joined(&fragments), ipv4::View::parse(&packet).unwrap().payload());
         }
 
         #[test]

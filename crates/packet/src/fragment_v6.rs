@@ -171,13 +171,13 @@ mod tests {
     }
 
     fn cut(packet: &[u8], mtu: usize) -> Result<Vec<Vec<u8>>, WireError> {
-        let pieces = Pieces::of(&ipv6::View::parse(packet).unwrap(), mtu, 0xfeed)?;
+        let fragments = Pieces::of(&ipv6::View::parse(packet).unwrap(), mtu, 0xfeed)?;
         let emit = |piece: Piece<'_>| {
             let mut bytes = vec![0; piece.buffer_len()];
             piece.emit(&mut bytes).unwrap();
             bytes
         };
-        Ok(pieces.map(emit).collect())
+        Ok(fragments.map(emit).collect())
     }
 
     proptest! {

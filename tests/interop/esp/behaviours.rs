@@ -58,12 +58,12 @@ const BEHAVIOURS: &[Row] = &[
     (
         WORKER,
         "SAs of all algorithms share one burst",
-        "sas_of_every_kind_of_algorithm_share_one_burst",
+        "burst_that_mixes_all_kinds_of_algorithm_is_forwarded",
     ),
     (
         WORKER,
         "bursts of 257 packets, both ways, at every level of the processor",
-        "bursts_of_every_algorithm_pass_both_ways_at_every_level_of_the_processor",
+        "bursts_of_every_algorithm_pass_both_ways_with_every_cipher_implementation",
     ),
     // Replay protection and sequence numbers.
     (
@@ -120,7 +120,7 @@ const BEHAVIOURS: &[Row] = &[
     (
         WORKER,
         "an early failure harms no later packet",
-        "early_failures_do_not_harm_later_packets_of_the_burst",
+        "dropped_packets_do_not_affect_later_packets_of_the_burst",
     ),
     (OUTBOUND, "numbers of 32 bits stop at their end", "sequence_numbers_do_not_wrap_without_esn"),
     (OUTBOUND, "extended ones go on", "esn_sequence_numbers_continue_past_32_bits"),
@@ -210,13 +210,17 @@ const BEHAVIOURS: &[Row] = &[
     ),
     (WORKER, "transport mode behind a NAT", "udp_checksum_is_corrected_for_a_peer_behind_nat"),
     // Many SAs, many workers, policies.
-    (WORKER, "many SAs in one burst", "several_sas_share_one_burst"),
+    (WORKER, "many SAs in one burst", "burst_with_packets_of_several_sas_is_forwarded"),
     (
         WORKER,
         "packets cross to the worker of their SA",
         "esp_is_handed_off_in_order_to_the_worker_of_its_spi",
     ),
-    (WORKER, "an SA that was removed is gone at once", "a_removed_sa_is_unknown_at_once"),
+    (
+        WORKER,
+        "an SA that was removed is gone at once",
+        "esp_for_a_removed_sa_is_dropped_as_unknown_spi_immediately",
+    ),
     (
         SPD,
         "after a rekey the newest policy wins",

@@ -141,17 +141,17 @@ impl<P: Port> Nodes<P> {
         let whole = buf.bytes().get(fragment_destination.link_len()..).unwrap_or_default();
         match *fragment_destination {
             FragmentDestination::Tunnel(flow, inner, origin) => {
-                let pieces = fragment::Pieces::of(&ipv4::View::parse(whole)?, *largest)?;
-                self.encrypt_fragments(context, flow, &inner, pieces, origin);
+                let fragments = fragment::Pieces::of(&ipv4::View::parse(whole)?, *largest)?;
+                self.encrypt_fragments(context, flow, &inner, fragments, origin);
             }
             FragmentDestination::Target(flow, connection) => {
-                let pieces = fragment::Pieces::of(&ipv4::View::parse(whole)?, *largest)?;
-                self.distribute_fragments(context, flow, connection, pieces);
+                let fragments = fragment::Pieces::of(&ipv4::View::parse(whole)?, *largest)?;
+                self.distribute_fragments(context, flow, connection, fragments);
             }
             FragmentDestination::TargetV6(flow, connection, identification) => {
                 let whole = ipv6::View::parse(whole)?;
-                let pieces = fragment_v6::Pieces::of(&whole, *largest, identification)?;
-                self.distribute_fragments(context, flow, connection, pieces);
+                let fragments = fragment_v6::Pieces::of(&whole, *largest, identification)?;
+                self.distribute_fragments(context, flow, connection, fragments);
             }
         }
         Ok(())
@@ -162,11 +162,11 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         flow: PackedFlow,
         whole: &InnerPacket,
-        pieces: fragment::Pieces<'_>,
+        fragments: fragment::Pieces<'_>,
         origin: Origin,
     ) {
         let mut burst = OutboundBurst::new();
-        for piece in pieces {
+        for piece in fragments {
             // The cast is safe: a fragment is no longer than the original packet.
             let inner = InnerPacket { len: piece.buffer_len() as u16, ..*whole };
             let buf = self.buffer_of(context, Side::Inside, &piece, ethernet::HEADER_LEN);
@@ -183,10 +183,10 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         flow: K,
         connection: K,
-        pieces: impl Iterator<Item = impl IpFragment>,
+        fragments: impl Iterator<Item = impl IpFragment>,
     ) {
         let mut burst = DecryptedPackets::new();
-        for piece in pieces {
+        for piece in fragments {
             let buf = self.buffer_of(context, Side::Outside, &piece, 0);
             if let Some(buf) = buf {
                 let passed = Passed { buf, flow, connection };
@@ -225,10 +225,10 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         link: &[u8],
-        pieces: impl Iterator<Item = impl IpFragment>,
+        fragments: impl Iterator<Item = impl IpFragment>,
     ) {
         context.counters.add(Metric::Fragmented, 1);
-        for piece in pieces {
+        for piece in fragments {
             let frame = self.buffer_of(context, Side::Outside, &piece, link.len());
             let Some(mut frame) = frame else { continue };
             if let Some(front) = frame.bytes_mut().get_mut(..link.len()) {

@@ -219,24 +219,24 @@ impl<P: Port> Io<P> {
                 let packet = ipv4::View::parse(packet).ok()?;
                 Some((link, Pieces::of(&packet, mtu).ok()?))
             });
-        let Some((link, pieces)) = whole else {
+        let Some((link, fragments)) = whole else {
             return self.counters.drop_packet(DropReason::TooBig);
         };
         self.counters.add(Metric::Fragmented, 1);
-        for piece in pieces {
-            match self.local_frame(link, &piece) {
+        for fragment in fragments {
+            match self.local_frame(link, &fragment) {
                 Some(frame) => self.send_local(frame),
                 None => self.counters.drop_packet(DropReason::NoBuffer),
             }
         }
     }
 
-    fn local_frame(&mut self, link: &[u8], piece: &Piece<'_>) -> Option<P::Buf> {
+    fn local_frame(&mut self, link: &[u8], fragment: &Piece<'_>) -> Option<P::Buf> {
         let port = &mut self.local.as_mut()?.queue.port;
-        let mut buf = port.alloc(link.len() + piece.buffer_len())?;
+        let mut buf = port.alloc(link.len() + fragment.buffer_len())?;
         let (front, behind) = buf.bytes_mut().split_at_mut_checked(link.len())?;
         front.copy_from_slice(link);
-        piece.emit(behind).ok()?;
+        fragment.emit(behind).ok()?;
         Some(buf)
     }
 

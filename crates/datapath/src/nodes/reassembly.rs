@@ -60,7 +60,7 @@ struct Partial<B> {
     name: Flow,
     since: Nanos,
     /// The fragments, sorted by offset and without overlaps.
-    pieces: ArrayVec<HeldFragment<B>, FRAGMENTS_MAX>,
+    fragments: ArrayVec<HeldFragment<B>, FRAGMENTS_MAX>,
     /// Whether any fragment was marked ECN Congestion Experienced (RFC 3168, 5.3).
     congested: bool,
 }
@@ -80,11 +80,11 @@ enum Progress {
 impl<B> Partial<B> {
     fn add(&mut self, piece: HeldFragment<B>) -> Progress {
         let same = |known: &HeldFragment<B>| known.offset == piece.offset && known.len == piece.len;
-        if self.pieces.iter().any(same) {
+        if self.fragments.iter().any(same) {
             return Progress::Repeated;
         }
         let end = piece.offset + piece.len;
-        let at = self.pieces.iter().take_while(|known| known.offset < piece.offset).count();
+        let at = self.fragments.iter().take_while(|known| known.offset < piece.offset).count();
         let overlaps =
             |known: &HeldFragment<B>| known.offset < end && piece.offset < known.offset + known.len;
         let behind_last = |known: &HeldFragment<B>| {
@@ -92,25 +92,25 @@ impl<B> Partial<B> {
         };
         let before = |known: &HeldFragment<B>| piece.is_last && known.offset > piece.offset;
         let contradicts = |known| overlaps(known) || behind_last(known) || before(known);
-        if self.pieces.iter().any(contradicts) {
+        if self.fragments.iter().any(contradicts) {
             return Progress::Broken(DropReason::FragmentOverlap);
         }
-        if self.pieces.is_full() || end > PAYLOAD_MAX {
+        if self.fragments.is_full() || end > PAYLOAD_MAX {
             return Progress::Broken(DropReason::ReassemblyFull);
         }
-        self.pieces.insert(at, piece);
+        self.fragments.insert(at, piece);
         if self.is_complete() { Progress::Complete } else { Progress::Waiting }
     }
 
     fn is_complete(&self) -> bool {
         let mut end = 0;
-        for piece in &self.pieces {
+        for piece in &self.fragments {
             if piece.offset != end {
                 return false;
             }
             end += piece.len;
         }
-        self.pieces.last().is_some_and(|piece| piece.is_last)
+        self.fragments.last().is_some_and(|piece| piece.is_last)
     }
 }
 
@@ -130,7 +130,7 @@ impl<B> Reassembly<B> {
 
     fn remove(&mut self, at: usize) -> Option<Partial<B>> {
         let partial = (at < self.partials.len()).then(|| self.partials.remove(at))?;
-        self.buffers = self.buffers.saturating_sub(partial.pieces.len());
+        self.buffers = self.buffers.saturating_sub(partial.fragments.len());
         Some(partial)
     }
 
@@ -139,7 +139,7 @@ impl<B> Reassembly<B> {
         if let Some(at) = self.partials.iter().position(|partial| partial.name == name) {
             return at;
         }
-        let partial = Partial { name, since: now, pieces: ArrayVec::new(), congested: false };
+        let partial = Partial { name, since: now, fragments: ArrayVec::new(), congested: false };
         self.partials.push(partial);
         self.partials.len() - 1
     }
@@ -237,7 +237,7 @@ impl<P: Port> Nodes<P> {
 
     fn abandon(&mut self, context: &Context<'_>, at: usize, reason: DropReason) {
         if let Some(partial) = self.reassembly.remove(at) {
-            context.counters.drop_packets(reason, partial.pieces.len() as u64);
+            context.counters.drop_packets(reason, partial.fragments.len() as u64);
         }
     }
 
@@ -257,13 +257,13 @@ impl<P: Port> Nodes<P> {
         if joined.is_some() {
             context.counters.add(Metric::Reassembled, 1);
         } else {
-            context.counters.drop_packets(DropReason::NoBuffer, whole.pieces.len() as u64);
+            context.counters.drop_packets(DropReason::NoBuffer, whole.fragments.len() as u64);
         }
         joined
     }
 
     fn joined(&mut self, whole: &Partial<P::Buf>) -> Option<P::Buf> {
-        let first = whole.pieces.first()?;
+        let first = whole.fragments.first()?;
         let frame = first.buf.bytes();
         let (header, fragment_header) = match whole.name {
             Flow::V4(_) => (frame.get(..first.start)?, None),
@@ -274,11 +274,11 @@ impl<P: Port> Nodes<P> {
                 (header, Some(*rest.first()?))
             }
         };
-        let payload_len: usize = whole.pieces.iter().map(|piece| piece.len).sum();
+        let payload_len: usize = whole.fragments.iter().map(|piece| piece.len).sum();
         let mut buf = self.io.alloc_joined(Side::Outside, header.len() + payload_len)?;
         let (front, mut behind) = buf.bytes_mut().split_at_mut_checked(header.len())?;
         front.copy_from_slice(header);
-        for piece in &whole.pieces {
+        for piece in &whole.fragments {
             let (into, rest) = behind.split_at_mut_checked(piece.len)?;
             into.copy_from_slice(piece.buf.bytes().get(piece.start..)?.get(..piece.len)?);
             behind = rest;

@@ -217,8 +217,8 @@ impl<P: Port> Nodes<P> {
             self.send_fragments(context, link, fragment::Pieces::of(&packet, mtu)?);
         } else {
             let packet = ipv6::View::parse(packet)?;
-            let pieces = fragment_v6::Pieces::of(&packet, mtu, identification)?;
-            self.send_fragments(context, link, pieces);
+            let fragments = fragment_v6::Pieces::of(&packet, mtu, identification)?;
+            self.send_fragments(context, link, fragments);
         }
         Ok(())
     }

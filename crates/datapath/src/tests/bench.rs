@@ -575,21 +575,21 @@ pub(super) fn cut(packet: &[u8], mtu: usize) -> Vec<Vec<u8>> {
     fragment::Pieces::of(&ipv4::View::parse(packet).unwrap(), mtu).unwrap().map(emit).collect()
 }
 
-/// Reassembles the IPv4 fragments in the frames `pieces` into one frame.
-pub(super) fn reassemble_frames(pieces: &[Vec<u8>]) -> Vec<u8> {
-    let mut pieces = pieces.to_vec();
+/// Reassembles the IPv4 fragments in the frames `fragments` into one frame.
+pub(super) fn reassemble_frames(fragments: &[Vec<u8>]) -> Vec<u8> {
+    let mut fragments = fragments.to_vec();
     let place = |piece: &Vec<u8>| u16::from_be_bytes([piece[20] & 0x1f, piece[21]]);
-    pieces.sort_by_key(place);
+    fragments.sort_by_key(place);
     let mut payload = Vec::new();
-    for (number, piece) in pieces.iter().enumerate() {
+    for (number, piece) in fragments.iter().enumerate() {
         let packet = packet_of(piece);
         let view = ipv4::View::parse(&packet).unwrap();
         assert_eq!(view.fragment_offset(), payload.len());
-        assert_eq!(view.more_fragments(), number + 1 < pieces.len());
+        assert_eq!(view.more_fragments(), number + 1 < fragments.len());
         assert!(packet.len() <= usize::from(MTU));
         payload.extend_from_slice(view.payload());
     }
-    let (link, packet) = pieces[0].split_at(ethernet::HEADER_LEN);
+    let (link, packet) = fragments[0].split_at(ethernet::HEADER_LEN);
     let mut header = packet[..ipv4::HEADER_LEN].to_vec();
     fragment::restore_header(&mut header, payload.len(), false);
     [link, &header, &payload].concat()
@@ -602,10 +602,11 @@ pub(super) fn long_request(len: usize) -> Vec<u8> {
     frame::udp_packet(CLIENT, 7, COMMON, 80, &payload)
 }
 
-/// Returns `pieces` in three orders: unchanged, reversed, and odd positions before even positions.
-pub(super) fn permutations(pieces: &[Vec<u8>]) -> [Vec<Vec<u8>>; 3] {
+/// Returns `fragments` in three orders: unchanged, reversed, and odd positions before even
+/// positions.
+pub(super) fn permutations(fragments: &[Vec<u8>]) -> [Vec<Vec<u8>>; 3] {
     let (odd, even): (Vec<_>, Vec<_>) =
-        pieces.iter().cloned().enumerate().partition(|(at, _)| at % 2 == 1);
+        fragments.iter().cloned().enumerate().partition(|(at, _)| at % 2 == 1);
     let mixed = odd.into_iter().chain(even).map(|(_, piece)| piece);
-    [pieces.to_vec(), pieces.iter().rev().cloned().collect(), mixed.collect()]
+    [fragments.to_vec(), fragments.iter().rev().cloned().collect(), mixed.collect()]
 }

@@ -44,9 +44,9 @@ fn arrive(bench: &mut Bench, packets: &[Vec<u8>]) -> Vec<Vec<u8>> {
 
 /// Concatenates the payloads of in-order fragments, and checks that each is valid and has a
 /// decremented TTL.
-fn joined(pieces: &[Vec<u8>]) -> Vec<u8> {
+fn joined(fragments: &[Vec<u8>]) -> Vec<u8> {
     let mut payload = Vec::new();
-    for piece in pieces {
+    for piece in fragments {
         let view = ipv4::View::parse(piece).unwrap();
         assert!(view.checksum_is_valid());
         assert_eq!((view.fragment_offset(), view.ttl()), (payload.len(), 63));
@@ -62,9 +62,10 @@ fn packet_over_the_tunnel_mtu_is_fragmented_if_df_is_clear() {
         let packet = long_reply(3000);
         let frames = bench.outbound(std::slice::from_ref(&packet));
         assert!(frames.iter().all(|frame| packet_of(frame).len() <= usize::from(MTU)));
-        let pieces: Vec<_> = frames.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
-        assert_eq!(pieces.len(), 3);
-        assert_eq!(joined(&pieces), packet[ipv4::HEADER_LEN..]);
+        let fragments: Vec<_> =
+            frames.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
+        assert_eq!(fragments.len(), 3);
+        assert_eq!(joined(&fragments), packet[ipv4::HEADER_LEN..]);
         assert_eq!(bench.metric(Metric::Fragmented), 1);
         assert_eq!(bench.metric(Metric::Sealed), 3);
         assert!(bench.drops().is_empty());
@@ -76,8 +77,8 @@ fn burst_of_oversized_packets_is_fragmented_without_loss() {
     let mut bench = Bench::new();
     let frames = bench.outbound(&vec![long_reply(LARGEST); 64]);
     assert_eq!((frames.len(), bench.metric(Metric::Fragmented)), (128, 64));
-    let pieces: Vec<_> = frames.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
-    for pair in pieces.chunks(2) {
+    let fragments: Vec<_> = frames.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
+    for pair in fragments.chunks(2) {
         assert_eq!(joined(pair), long_reply(LARGEST)[ipv4::HEADER_LEN..]);
     }
     assert!(bench.drops().is_empty());
@@ -97,10 +98,10 @@ fn fragments_reach_the_target_of_their_flow_in_any_order() {
     let mut used = BTreeSet::new();
     for port in 1..30 {
         let target = target_of(&mut bench, port);
-        let pieces = request_fragments(port, port, 1300);
-        assert_eq!(pieces.len(), 3);
+        let fragments = request_fragments(port, port, 1300);
+        assert_eq!(fragments.len(), 3);
         for order in [[0, 1, 2], [1, 0, 2], [2, 1, 0]] {
-            let arrived = arrive(&mut bench, &order.map(|at| pieces[at].clone()));
+            let arrived = arrive(&mut bench, &order.map(|at| fragments[at].clone()));
             assert_eq!(arrived.len(), 3, "port {port}, order {order:?}");
             assert!(arrived.iter().all(|frame| destination(frame) == target));
             let mut packets: Vec<_> = arrived.iter().map(|frame| packet_of(frame)).collect();
@@ -118,11 +119,11 @@ fn fragments_reach_the_target_of_their_flow_in_any_order() {
 #[test]
 fn later_fragments_wait_across_bursts_for_the_first_fragment() {
     let mut bench = Bench::new();
-    let pieces = request_fragments(7, 1, 1300);
-    assert!(arrive(&mut bench, &pieces[1..2]).is_empty());
+    let fragments = request_fragments(7, 1, 1300);
+    assert!(arrive(&mut bench, &fragments[1..2]).is_empty());
     assert!(arrive(&mut bench, &request_fragments(8, 2, 600)[1..]).is_empty());
-    assert!(arrive(&mut bench, &pieces[2..]).is_empty());
-    let arrived = arrive(&mut bench, &pieces[..1]);
+    assert!(arrive(&mut bench, &fragments[2..]).is_empty());
+    let arrived = arrive(&mut bench, &fragments[..1]);
     assert_eq!(arrived.len(), 3);
     let packets: Vec<_> = arrived.iter().map(|frame| packet_of(frame)).collect();
     assert_eq!(joined(&packets).len(), 1308);

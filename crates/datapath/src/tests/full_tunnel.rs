@@ -135,8 +135,11 @@ fn routed_packets_are_mss_clamped_and_fragmented() {
     assert_eq!(bench.metric(Metric::SegmentSizesLowered), 1);
 
     let long = frame::udp_packet(CLIENT, 7, BEYOND, 80, &[5; 1_600]);
-    let pieces = arrive(&mut bench, &[long]);
-    assert!(pieces.len() == 2 && pieces.iter().all(|piece| destination(piece) == GATEWAY_MAC));
+    let fragments = arrive(&mut bench, &[long]);
+    assert!(
+        fragments.len() == 2
+            && fragments.iter().all(|fragment| destination(fragment) == GATEWAY_MAC)
+    );
     assert!(bench.drops().is_empty(), "{:?}", bench.drops());
 }
 

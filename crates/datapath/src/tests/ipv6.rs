@@ -391,15 +391,15 @@ fn dscp_and_ecn_propagate_through_the_tunnel() {
 }
 
 /// Returns the two fragments of a request from `port`.
-fn pieces(port: u16) -> [Vec<u8>; 2] {
+fn fragments(port: u16) -> [Vec<u8>; 2] {
     let whole = request_v6(port);
     let (head, tail) = whole[ipv6::HEADER_LEN..].split_at(16);
-    let piece = |offset: u8, part: &[u8]| {
+    let fragment = |offset: u8, part: &[u8]| {
         let place = [17, 0, 0, offset, 0, 0, port.to_be_bytes()[0], port.to_be_bytes()[1]];
         let header = ipv6::Repr::new(CLIENT, OWN.service, 44, 0);
         frame::ipv6_packet(&header, &[&place, part].concat())
     };
-    [piece(1, head), piece(16, tail)]
+    [fragment(1, head), fragment(16, tail)]
 }
 
 #[test]
@@ -408,14 +408,14 @@ fn fragments_reach_the_target_of_their_flow_in_any_order() {
     for port in 0..30 {
         let target = target_of(&mut bench, port);
         for order in [[0, 1], [1, 0]] {
-            let sealed = order.map(|at: usize| bench.peer.seal(&pieces(port)[at]));
+            let sealed = order.map(|at: usize| bench.peer.seal(&fragments(port)[at]));
             let arrived = bench.inbound(&sealed);
             assert_eq!(arrived.len(), 2, "port {port}, order {order:?}");
             assert!(arrived.iter().all(|frame| destination(frame) == target));
             bench.now = bench.now.plus_secs(3);
         }
     }
-    let alone = bench.peer.seal(&pieces(99)[1]);
+    let alone = bench.peer.seal(&fragments(99)[1]);
     assert!(bench.inbound(&[alone]).is_empty());
     bench.now = bench.now.plus_secs(1);
     bench.poll();

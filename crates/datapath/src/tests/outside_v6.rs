@@ -150,11 +150,12 @@ fn long_packets_go_both_ways_in_transport_mode() {
     for len in [1_300, 1_453, 3_000, 9_000] {
         let packet = frame::udp_packet_v6(PEER_V6, 9, COMMON_V6, 80, &vec![3; len]);
         let sealed = bench.peer.seal(&packet);
-        let arrived = bench.inbound(&pieces(&sealed, 1_280));
+        let arrived = bench.inbound(&fragments(&sealed, 1_280));
         assert_eq!(packet_v6(&reassemble_frames_v6(&arrived)), after_a_hop(&packet), "{len}");
 
         let answer = frame::udp_packet_v6(COMMON_V6, 80, PEER_V6, 9, &vec![4; len]);
-        let cut: Vec<_> = pieces(&from_peer(&answer), 1_280).iter().map(|p| packet_v6(p)).collect();
+        let cut: Vec<_> =
+            fragments(&from_peer(&answer), 1_280).iter().map(|p| packet_v6(p)).collect();
         let left = bench.outbound(&cut);
         assert_eq!(
             bench.peer.open(&reassemble_frames_v6(&left)).unwrap(),
@@ -350,15 +351,15 @@ fn extension_headers_before_esp_are_accepted() {
 }
 
 /// Splits the packet in `frame` into fragments of at most `mtu` bytes and returns them as frames.
-fn pieces(frame: &[u8], mtu: usize) -> Vec<Vec<u8>> {
+fn fragments(frame: &[u8], mtu: usize) -> Vec<Vec<u8>> {
     let packet = packet_v6(frame);
-    let pieces = Pieces::of(&ipv6::View::parse(&packet).unwrap(), mtu, 77).unwrap();
+    let fragments = Pieces::of(&ipv6::View::parse(&packet).unwrap(), mtu, 77).unwrap();
     let emit = |piece: holdfast_packet::fragment_v6::Piece<'_>| {
         let mut bytes = vec![0; piece.buffer_len()];
         piece.emit(&mut bytes).unwrap();
         from_peer(&bytes)
     };
-    pieces.map(emit).collect()
+    fragments.map(emit).collect()
 }
 
 /// Reassembles in-order IPv6 fragments into one frame. A single unfragmented frame is returned
@@ -386,9 +387,9 @@ fn outer_fragments_are_reassembled_in_any_order() {
     for encapsulation in [Encapsulation::Esp, NAT] {
         let mut bench = bench_of(encapsulation);
         for order in [[0, 1, 2], [2, 0, 1], [1, 2, 0]] {
-            let pieces = pieces(&bench.peer.seal(&request_v6(1000)), 500);
-            assert_eq!(pieces.len(), 3);
-            let arrived = bench.inbound(&order.map(|at| pieces[at].clone()));
+            let fragments = fragments(&bench.peer.seal(&request_v6(1000)), 500);
+            assert_eq!(fragments.len(), 3);
+            let arrived = bench.inbound(&order.map(|at| fragments[at].clone()));
             assert_eq!(packet_v6(&arrived[0]), after_a_hop(&request_v6(1000)), "{order:?}");
         }
         assert_eq!(bench.metric(Metric::Reassembled), 3);
@@ -403,8 +404,8 @@ fn oversized_inner_ipv4_is_fragmented_and_inner_ipv6_gets_packet_too_big() {
         for len in [4_020, 9_000, 9_216] {
             let packet = long_request(len);
             for turn in 0..3 {
-                let pieces = pieces(&bench.peer.seal(&packet), 1_280);
-                let arrived = bench.inbound(&permutations(&pieces)[turn]);
+                let fragments = fragments(&bench.peer.seal(&packet), 1_280);
+                let arrived = bench.inbound(&permutations(&fragments)[turn]);
                 assert_eq!(
                     packet_of(&reassemble_frames(&arrived)),
                     with_ttl_decremented(&packet),
@@ -416,7 +417,7 @@ fn oversized_inner_ipv4_is_fragmented_and_inner_ipv6_gets_packet_too_big() {
 
         // Only the sender may fragment an IPv6 packet.
         let sealed = bench.peer.seal(&request_v6(9_000));
-        assert!(bench.inbound(&pieces(&sealed, 1_500)).is_empty());
+        assert!(bench.inbound(&fragments(&sealed, 1_500)).is_empty());
         let sent = bench.sent(Side::Outside);
         let response = bench.peer.open(&sent[0]).unwrap();
         let response = ipv6::View::parse(&response).unwrap();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// Splits the packet in `frame` into fragments of at most `mtu` bytes and returns them as frames.
 fn pieces(frame: &[u8], mtu: usize) -> Vec<Vec<u8>> {
-    cut(&frame[ethernet::HEADER_LEN..], mtu).iter().map(|piece| from_peer(piece)).collect()
+    cut(&frame[ethernet::HEADER_LEN..], mtu).iter().map(|fragment| from_peer(fragment)).collect()
 }
 
 #[test]
@@ -111,8 +111,8 @@ fn fragmented_ike_packet_is_reassembled_for_the_controller() {
     let mut bench = Bench::new();
     let message: Vec<u8> = (0..2000).map(|i| i as u8).collect();
     let packet = frame::udp_packet(PEER, 500, COMMON, 500, &message);
-    for piece in pieces(&from_peer(&packet), 576) {
-        bench.receive(Side::Outside, &piece);
+    for fragment in pieces(&from_peer(&packet), 576) {
+        bench.receive(Side::Outside, &fragment);
         bench.poll();
     }
     let punted = bench.other_events();

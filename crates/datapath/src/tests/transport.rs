@@ -110,10 +110,10 @@ fn oversized_packet_is_fragmented_after_encryption_or_gets_fragmentation_needed(
         assert_eq!(usize::from(reported_mtu), largest(around));
         assert_eq!(bench.dropped(DropReason::TooBig), 1);
 
-        let pieces = bench.outbound(std::slice::from_ref(&too_long));
-        assert_eq!((pieces.len(), bench.metric(Metric::Fragmented)), (2, 1));
-        assert!(pieces.iter().all(|piece| packet_of(piece).len() <= usize::from(MTU)));
-        let opened = bench.peer.open(&reassemble_frames(&pieces)).unwrap();
+        let fragments = bench.outbound(std::slice::from_ref(&too_long));
+        assert_eq!((fragments.len(), bench.metric(Metric::Fragmented)), (2, 1));
+        assert!(fragments.iter().all(|fragment| packet_of(fragment).len() <= usize::from(MTU)));
+        let opened = bench.peer.open(&reassemble_frames(&fragments)).unwrap();
         assert_eq!(opened[ipv4::HEADER_LEN..], too_long[ipv4::HEADER_LEN..]);
     }
 }
@@ -123,9 +123,9 @@ fn oversized_packet_is_fragmented_after_encryption_or_gets_fragmentation_needed(
 fn fragments_from_a_target_are_reassembled_before_encryption() {
     let mut bench = bench(Encapsulation::Esp);
     let whole = to_peer(&[9; 1200]);
-    let mut pieces = cut(&whole, 500);
-    pieces.rotate_left(1);
-    let left = bench.outbound(&pieces);
+    let mut fragments = cut(&whole, 500);
+    fragments.rotate_left(1);
+    let left = bench.outbound(&fragments);
     assert_eq!((left.len(), bench.metric(Metric::Sealed)), (1, 1));
     let opened = bench.peer.open(&left[0]).unwrap();
     assert_eq!(opened[ipv4::HEADER_LEN..], whole[ipv4::HEADER_LEN..]);

@@ -121,9 +121,9 @@ fn low_path_mtu_causes_fragmentation_and_lowers_the_mss() {
     assert_eq!(bench.outbound(std::slice::from_ref(&packet)).len(), 1);
     bench.tables.path_mtus.insert(PEER.into(), 1000);
     bench.publish();
-    let pieces = bench.outbound(std::slice::from_ref(&packet));
-    assert_eq!(pieces.len(), 2);
-    assert!(pieces.iter().all(|piece| packet_of(piece).len() <= 1000));
+    let fragments = bench.outbound(std::slice::from_ref(&packet));
+    assert_eq!(fragments.len(), 2);
+    assert!(fragments.iter().all(|fragment| packet_of(fragment).len() <= 1000));
     let left = bench.outbound(&[syn((COMMON, 80), (CLIENT, 4000), 0x12)]);
     let largest = (1000 - 20 - 16 - 16) / 4 * 4 - 2;
     assert_eq!(segment_size(&bench.peer.open(&left[0]).unwrap()), largest - 40);
