@@ -13,7 +13,7 @@ use rand_core::{Rng, SeedableRng};
 /// The default number of bursts.
 const BURSTS: u64 = 2_000;
 
-/// The burst size. It is not a multiple of the lockstep size, so some packets run alone.
+/// The burst size. It is not a multiple of four, so some packets miss the four-packet kernels.
 const PACKETS: usize = 21;
 
 struct Packet {

@@ -71,7 +71,7 @@ impl GcmKey {
         }
     }
 
-    /// Returns the level that the key was expanded for.
+    /// Returns the SIMD implementation that the key was expanded for.
     pub(crate) const fn level(&self) -> Level {
         match self.0 {
             Storage::Wide(..) | Storage::Half(..) => Level::Vaes512,

@@ -14,7 +14,7 @@ pub(crate) trait Expanded {
     fn vectors<W: Width>(&self) -> Option<Key<'_, W>>;
     /// Returns the key if it is stored at half size. `vectors` returns `None` for such a key.
     fn half(&self) -> Option<HalfKey<'_>>;
-    /// Returns the level that the key was expanded for.
+    /// Returns the cipher implementation that the key was expanded for.
     fn level(&self) -> Level;
     /// Returns the key for the ChaCha20-Poly1305 kernels, if it is such a key.
     fn chacha(&self) -> Option<&ChaChaKey>;

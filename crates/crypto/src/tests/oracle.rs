@@ -46,7 +46,8 @@ fn octets(rng: &mut ChaCha8Rng, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// The same key expanded for the level under test and for the oracle.
+/// The same key expanded for the implementation under test and for the portable reference (the
+/// oracle).
 struct Pair {
     tested: AeadKey,
     oracle: AeadKey,
@@ -201,7 +202,8 @@ fn forge(rng: &mut ChaCha8Rng, packet: &mut Packet) {
     }
 }
 
-/// Encrypts, decrypts and checks one random burst. Returns the level of each packet's key.
+/// Encrypts, decrypts and checks one random burst. Returns the implementation that each packet's
+/// key uses.
 fn burst(seed: u64, levels: &[Level]) -> Vec<Level> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     // A process uses only one level, but bursts that mix levels must still be correct.

@@ -37,7 +37,7 @@ pub enum WorkerCommand {
     Horizon {
         /// The inbound SPI.
         spi: Spi,
-        /// The new horizon. A value below the current horizon is ignored.
+        /// The new highest acceptable sequence number. A value below the current limit is ignored.
         horizon: u64,
     },
     /// Send an SA pair's packets to a new peer address or port. Sequence numbers continue, and the

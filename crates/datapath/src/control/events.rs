@@ -44,22 +44,23 @@ pub struct EventReceiver {
 }
 
 impl EventReceiver {
-    /// Takes the oldest event that is not a punted frame.
+    /// Takes the oldest event other than a frame that the worker passed (punted) to the controller.
     pub fn pop_event(&self) -> Option<WorkerEvent> {
         self.events.pop()
     }
 
-    /// Returns whether an event waits that is not a punted frame.
+    /// Returns whether an event is pending, other than a frame that the worker passed (punted) to
+    /// the controller.
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
-    /// Takes the oldest punted frame of a class.
+    /// Takes the oldest frame of a traffic class that the worker passed (punted) to the controller.
     pub fn pop_punt(&self, class: PuntClass) -> Option<Box<[u8]>> {
         self.punts.pop(class)
     }
 
-    /// Returns whether a punted frame of any class waits.
+    /// Returns whether any frame that the worker passed (punted) to the controller is pending.
     pub fn has_punts(&self) -> bool {
         !self.punts.is_empty()
     }
@@ -162,7 +163,7 @@ impl EventSink {
         self.pushed
     }
 
-    /// Returns whether a frame was punted since [`EventSink::begin`].
+    /// Returns whether a frame was passed (punted) to the controller since [`EventSink::begin`].
     pub(crate) fn punted(&self) -> bool {
         self.punted
     }

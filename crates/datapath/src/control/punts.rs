@@ -131,7 +131,8 @@ impl PuntClass {
     }
 }
 
-/// Creates the punt rings for one of `workers` workers.
+/// Creates the rings that carry frames such as IKE and ARP to the controller, for one of `workers`
+/// workers.
 pub(crate) fn punt_rings(workers: u32) -> (PuntSender, PuntReceiver) {
     let make = |class: PuntClass| {
         let allowance = class.allowance(workers);
@@ -144,7 +145,7 @@ pub(crate) fn punt_rings(workers: u32) -> (PuntSender, PuntReceiver) {
     (PuntSender { classes, pushed }, receiver)
 }
 
-/// The worker's end of the punt rings.
+/// The worker's end of the rings that carry frames such as IKE and ARP to the controller.
 #[derive(Debug)]
 pub(crate) struct PuntSender {
     classes: Vec<(RingSender<Box<[u8]>>, FairShare)>,

@@ -48,7 +48,8 @@ pub struct TargetEntry {
     pub keeps: Keeps,
     /// The method of delivering packets to the target.
     pub way: Way,
-    /// The number of flows assigned to the target, shared between table generations.
+    /// The number of flows assigned to the target. All versions of the lookup tables share this
+    /// counter.
     pub connections: ConnectionCount,
 }
 
@@ -112,8 +113,8 @@ pub enum Way {
 /// The targets and the distribution of new flows among them.
 #[derive(Debug, Clone)]
 pub struct TargetTable {
-    /// The Maglev table of the targets that accept new flows. Generations share it while it is
-    /// unchanged.
+    /// The Maglev table of the targets that accept new flows. Versions of the lookup tables share
+    /// it while it is unchanged.
     pub table: Arc<Table>,
     /// Every target that may have flows. The flows of a target that is missing here move to another
     /// target.
@@ -510,8 +511,9 @@ pub struct TablesPublisher {
     behind: bool,
 }
 
-/// The number of generations that may be queued for a worker, which takes them all in its next
-/// poll. A worker that falls further behind gets the newest generation after it resumes polling.
+/// The number of versions of the lookup tables that may be queued for a worker, which takes them
+/// all in its next poll. A worker that falls further behind gets the newest version after it
+/// resumes polling.
 const GENERATIONS_WAITING_MAX: usize = 8;
 
 impl TablesPublisher {
@@ -520,14 +522,15 @@ impl TablesPublisher {
         Self { rings: Vec::new(), held: vec![Arc::new(Tables::empty())], behind: false }
     }
 
-    /// Creates a reader that starts with the newest generation.
+    /// Creates a worker's reader, which starts with the newest tables.
     pub fn reader(&mut self) -> TablesReader {
         let (sender, receiver) = ring(GENERATIONS_WAITING_MAX);
         self.rings.push(sender);
         TablesReader { ring: receiver, current: self.newest() }
     }
 
-    /// Gives `tables` to every reader and frees the generations nobody reads any more.
+    /// Sends `tables` to every worker, and frees the earlier versions that no worker reads any
+    /// more.
     pub fn publish(&mut self, tables: Arc<Tables>) {
         self.held.push(tables);
         self.deliver();

@@ -286,8 +286,8 @@ impl<P: Port> Nodes<P> {
         self.release_above_horizon(context, most)
     }
 
-    /// Releases about `most` waiting packets. A worker that may not accept packets drops all of
-    /// them instead.
+    /// Releases about `most` packets that were held until their sequence numbers became acceptable.
+    /// A worker that may not accept packets drops all of them instead.
     #[inline(never)]
     fn release_above_horizon(&mut self, context: &Context<'_>, most: usize) -> usize {
         let stopped = matches!(

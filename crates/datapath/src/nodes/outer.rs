@@ -135,8 +135,8 @@ const fn protocol_of(encapsulation: Encapsulation) -> u8 {
     }
 }
 
-/// The outer header template of an SA, including the next hop's MAC address. It is valid for one
-/// table generation.
+/// The outer header template of an SA, including the next hop's MAC address. It is valid until the
+/// lookup tables change.
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub(crate) struct Outer {
@@ -206,8 +206,8 @@ impl Outer {
         self.len as usize
     }
 
-    /// Rebuilds the template for a table generation. `mtu_reduction` is the port's MTU minus the
-    /// path MTU, in bytes.
+    /// Rebuilds the header template for a new version of the lookup tables. `mtu_reduction` is the
+    /// port's MTU minus the path MTU, in bytes.
     pub(crate) fn renew(
         &mut self,
         generation: u64,

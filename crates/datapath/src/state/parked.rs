@@ -32,7 +32,7 @@ const SPARE_BUFFERS_MAX: usize = 4 * BURST;
 /// The distance in bytes at which unused cells are prefetched.
 const PREFETCH_BYTES: isize = 16 * CELL_BYTES as isize;
 
-/// A waiting packet, in its buffer or as a copy.
+/// A packet that the worker holds for later processing, either in its buffer or as a compact copy.
 #[derive(Debug)]
 pub(crate) enum Parked<B> {
     Buffer(B),

@@ -381,7 +381,7 @@ impl Bench {
         self.worker = worker.with_local(MemoryPort::new(mac, MTU), mac_address);
     }
 
-    /// Publishes `tables` as the next generation.
+    /// Publishes the fixture's `tables` to the worker as a new version.
     pub(super) fn publish(&mut self) {
         self.tables.generation += 1;
         self.publisher.publish(Arc::new(self.tables.clone()));

@@ -39,8 +39,8 @@ pub(in crate::simd) struct RebuiltSchedule {
     powers: usize,
 }
 
-/// Scratch space for one rebuilt schedule per lockstep packet, initialized when a burst first needs
-/// it.
+/// Scratch space for the full key schedules of four packets, rebuilt from half-size keys. It is
+/// initialized when a burst first needs it.
 pub(in crate::simd) struct Scratch(ArrayVec<RebuiltSchedule, LOCKSTEP>);
 
 impl Scratch {
