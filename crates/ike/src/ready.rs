@@ -22,8 +22,8 @@ pub struct Datagram {
     pub local_port: u16,
     /// The peer's address and port.
     pub remote: SocketAddr,
-    /// The IKE message without the non-ESP marker, or the single byte [`KEEPALIVE`], which is sent
-    /// unchanged.
+    /// The IKE message without the non-ESP marker, or the single byte 0xff of a NAT keepalive,
+    /// which is sent unchanged.
     pub payload: Vec<u8>,
 }
 

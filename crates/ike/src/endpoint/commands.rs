@@ -114,7 +114,8 @@ impl Ike {
     }
 
     /// Requests every Child SA that the connection of an IKE SA should have but is missing. Each
-    /// Child SA that the peer refuses is reported as [`Outcome::NotOpened`].
+    /// Child SA that the peer refuses is reported as
+    /// [`Outcome::NotOpened`](crate::Outcome::NotOpened).
     ///
     /// # Errors
     /// Returns [`IkeError::NoIkeSa`] if the IKE SA does not exist. Returns [`IkeError::Busy`] if it
@@ -147,7 +148,7 @@ impl Ike {
 
     /// Asks the peer to advance the sequence numbers of each Child SA by `delta` after a failover.
     /// Message IDs are synchronized too if that was negotiated. Call this at most once per
-    /// failover. The result is reported as [`Outcome::Synchronised`].
+    /// failover. The result is reported as [`Outcome::Synchronised`](crate::Outcome::Synchronised).
     ///
     /// A Message ID synchronization makes the peer abandon its outstanding request (RFC 6311
     /// section 9). If that request created an SA here, the peer would never learn of the SA. Our

@@ -56,7 +56,8 @@ impl Ike {
 
     /// Initiates a new IKE SA to replace one that was inherited in a failover, using the parameters
     /// in its record. Once the new SA is established, a Delete for the old SA is sent under the old
-    /// keys. [`Outcome::Reestablished`] or [`Outcome::NotReestablished`] reports the result.
+    /// keys. [`Outcome::Reestablished`](crate::Outcome::Reestablished) or
+    /// [`Outcome::NotReestablished`](crate::Outcome::NotReestablished) reports the result.
     ///
     /// # Errors
     /// [`IkeError::NoIkeSa`], [`IkeError::Busy`] if the old SA is being replaced or closed, or any

@@ -59,8 +59,9 @@ impl Ike {
         true
     }
 
-    /// Reports the total traffic of an IKE SA's session, in reply to [`SessionChange::Looked`].
-    /// Ends the session if it has exceeded its idle timeout.
+    /// Reports the total traffic of an IKE SA's session, in reply to
+    /// [`SessionChange::Looked`](crate::SessionChange::Looked). Ends the session if it has exceeded
+    /// its idle timeout.
     pub fn carried(&mut self, now: Nanos, ike: IkeSpi, traffic: Traffic, is_interim: bool) {
         self.update(now, ike, |sa, cx| sa.note_traffic(cx.out, now, traffic, is_interim));
     }

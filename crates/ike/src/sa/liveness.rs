@@ -211,7 +211,7 @@ impl IkeSa {
     }
 
     /// Checks the liveness of a peer without waiting for the result. Peers with a lease are left to
-    /// [`Self::probe`], because thousands of them may share one identity.
+    /// [`Inquiry::probe`], because thousands of them may share one identity.
     pub(crate) fn check_liveness_unless_leased(&mut self, cx: &mut SaContext<'_>) {
         if self.lease.is_empty() {
             self.send_liveness_check(cx);
