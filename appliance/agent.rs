@@ -30,7 +30,7 @@ mod system;
 
 pub(crate) use links::Links;
 pub use owner::{Notice, OwnerTracker, Verdict};
-pub use state::{MarkState, OwnerState, StateFile};
+pub use state::{GueState, OwnerState, StateFile};
 
 use crate::common::agent_protocol::{FromTargetBody, Report, StaleNotice, ToTarget};
 use crate::common::clock;
@@ -49,14 +49,14 @@ use system::Host;
 
 const WAKE: Token = Token(0);
 const SIGNALS: Token = Token(1);
-const MARKS: Token = Token(2);
-const LINKS_FIRST: usize = 16;
+const GUE_TOKEN: Token = Token(2);
+const FIRST_LINK_TOKEN: usize = 16;
 
 /// The maximum number of socket events that the agent takes from one poll.
 const EVENTS_MAX: usize = 64;
 
 /// The interval at which the agent reports its health to the members and writes the state file.
-const REPORT_MS: u64 = 1_000;
+const REPORT_INTERVAL_MS: u64 = 1_000;
 const EVENT_LOOP_FAILED: &str = "cannot set up the event loop";
 
 /// The reason why the agent failed to start or had to stop.
@@ -86,8 +86,8 @@ fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> TargetError {
 /// Returns a [`TargetError`] if the certificates cannot be loaded, the host cannot be set up, or
 /// the event loop fails.
 pub fn run(config: &AgentConfig) -> Result<(), TargetError> {
-    let mut program = Program::start(config)?;
-    let outcome = program.turns();
+    let mut program = Agent::start(config)?;
+    let outcome = program.run_loop();
     program.host.restore();
     outcome.map_err(io("cannot wait for network events"))
 }
@@ -97,40 +97,40 @@ pub fn restore(config: &AgentConfig) {
     Host::new(config).restore();
 }
 
-struct Program<'a> {
+struct Agent<'a> {
     config: &'a AgentConfig,
     poll: Poll,
     signals: Signals,
     links: Links,
-    marks: Option<GueReceiver>,
+    gue: Option<GueReceiver>,
     host: Host<'a>,
-    book: OwnerTracker,
+    owner_tracker: OwnerTracker,
     health: Arc<Mutex<Health>>,
     /// The latest health check results, which are reported to the members.
-    told: Health,
+    latest_health: Health,
     state: StateFile,
     /// The reason why the latest owner announcement could not be applied, if any.
-    unfollowed: Option<String>,
+    announcement_error: Option<String>,
     /// The reason why the host's return routes or its nftables filter could not be restored, if
     /// any.
-    lacking: Option<String>,
+    restore_error: Option<String>,
     next_report: Nanos,
     stop: bool,
-    more_marks: bool,
+    gue_pending: bool,
 }
 
-impl<'a> Program<'a> {
+impl<'a> Agent<'a> {
     fn start(config: &'a AgentConfig) -> Result<Self, TargetError> {
         let credentials = Credentials::load(&config.ca, &config.certificate, &config.key)?;
         let poll = Poll::new().map_err(io(EVENT_LOOP_FAILED))?;
         let registry = || poll.registry().try_clone().map_err(io(EVENT_LOOP_FAILED));
         let what = format!("cannot create the directory for {}", config.state.display());
-        state::make_folder(&config.state).map_err(io(what))?;
-        let gue = match &config.marks {
+        state::create_directory(&config.state).map_err(io(what))?;
+        let gue = match &config.gue {
             Some(gue) => {
                 let served = &config.network.service;
                 let opened =
-                    GueReceiver::open(gue.address, &gue.device, served, &registry()?, MARKS);
+                    GueReceiver::open(gue.address, &gue.device, served, &registry()?, GUE_TOKEN);
                 let what = format!(
                     "cannot set up GUE reception on address {} with TUN device {}",
                     gue.address, gue.device
@@ -146,14 +146,14 @@ impl<'a> Program<'a> {
         })?;
         let waker = Waker::new(poll.registry(), WAKE).map_err(io(EVENT_LOOP_FAILED))?;
         let wake = move || drop(waker.wake());
-        let marked = config.marks.is_some();
+        let marked = config.gue.is_some();
         let clear_dropped = move || if marked { system::clear_dropped() } else { Some(0) };
         let health = health::watch(&config.health, clear_dropped, wake)
             .map_err(io("cannot start the health checks"))?;
         let signals = Signals::new(poll.registry(), SIGNALS)
             .map_err(io("cannot install the signal handlers"))?;
         let links =
-            Links::new(&config.name, &config.members, credentials, registry()?, LINKS_FIRST);
+            Links::new(&config.name, &config.members, credentials, registry()?, FIRST_LINK_TOKEN);
         tracing::info!(
             version = env!("HOLDFAST_VERSION"),
             target = config.name,
@@ -171,32 +171,32 @@ impl<'a> Program<'a> {
             poll,
             signals,
             links,
-            marks: gue,
+            gue,
             host,
-            book: OwnerTracker::default(),
+            owner_tracker: OwnerTracker::default(),
             health,
-            told: Health::default(),
+            latest_health: Health::default(),
             state,
-            unfollowed: None,
-            lacking: None,
+            announcement_error: None,
+            restore_error: None,
             next_report: Nanos::ZERO,
             stop: false,
-            more_marks: false,
+            gue_pending: false,
         })
     }
 
-    fn turns(&mut self) -> io::Result<()> {
+    fn run_loop(&mut self) -> io::Result<()> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         while !self.stop {
             self.wait(&mut events)?;
             for event in &events {
                 self.dispatch(event.token());
             }
-            if self.more_marks {
-                self.take_marks();
+            if self.gue_pending {
+                self.receive_gue();
             }
-            self.take_notices();
-            self.let_time_pass();
+            self.receive_notices();
+            self.handle_timeouts();
         }
         Ok(())
     }
@@ -204,7 +204,8 @@ impl<'a> Program<'a> {
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
         let deadline = self.links.poll_timeout().unwrap_or(Nanos::MAX).min(self.next_report);
         let left_ms = deadline.ms_since(clock::now()).saturating_add(1);
-        let timeout = if self.more_marks { Duration::ZERO } else { Duration::from_millis(left_ms) };
+        let timeout =
+            if self.gue_pending { Duration::ZERO } else { Duration::from_millis(left_ms) };
         match self.poll.poll(events, Some(timeout)) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
             outcome => outcome,
@@ -213,25 +214,25 @@ impl<'a> Program<'a> {
 
     fn dispatch(&mut self, token: Token) {
         match token {
-            WAKE => self.look_at_health(),
+            WAKE => self.poll_health(),
             SIGNALS => {
                 if self.signals.take_hangup() {
-                    self.renew_certificates();
+                    self.reload_certificates();
                 }
                 self.stop |= self.signals.take_stop();
             }
-            MARKS => self.take_marks(),
+            GUE_TOKEN => self.receive_gue(),
             link => self.links.handle_event(clock::now(), link),
         }
     }
 
     /// Reloads the certificates from their files.
-    fn renew_certificates(&mut self) {
+    fn reload_certificates(&mut self) {
         let config = self.config;
         match Credentials::load(&config.ca, &config.certificate, &config.key) {
             Ok(credentials) => {
                 tracing::info!("reloaded the certificates after SIGHUP");
-                self.links.renew(clock::now(), credentials);
+                self.links.set_credentials(clock::now(), credentials);
             }
             Err(error) => {
                 tracing::error!(%error, "cannot reload the certificates; the previous certificates remain in use")
@@ -239,21 +240,21 @@ impl<'a> Program<'a> {
         }
     }
 
-    fn take_marks(&mut self) {
-        self.more_marks = self.marks.as_mut().is_some_and(GueReceiver::receive);
+    fn receive_gue(&mut self) {
+        self.gue_pending = self.gue.as_mut().is_some_and(GueReceiver::receive);
     }
 
-    fn take_notices(&mut self) {
+    fn receive_notices(&mut self) {
         while let Some((from, message)) = self.links.poll_received() {
-            self.take_notice(from, &message);
+            self.handle_notice(from, &message);
         }
         for member in self.links.take_joined() {
             self.report_to(member);
         }
     }
 
-    fn take_notice(&mut self, from: u64, message: &ToTarget) {
-        let Some(notice) = Notice::read(from, message) else {
+    fn handle_notice(&mut self, from: u64, message: &ToTarget) {
+        let Some(notice) = Notice::parse(from, message) else {
             self.state.notices_malformed = self.state.notices_malformed.saturating_add(1);
             tracing::warn!(
                 member = from,
@@ -262,7 +263,7 @@ impl<'a> Program<'a> {
             return;
         };
         let epoch = notice.owner.epoch.0;
-        match self.book.hear(notice.clone(), clock::unix_ms()) {
+        match self.owner_tracker.evaluate(notice.clone(), clock::unix_ms()) {
             Verdict::Stale { known } => {
                 tracing::warn!(
                     member = from,
@@ -275,16 +276,16 @@ impl<'a> Program<'a> {
             }
             Verdict::New => {
                 self.follow(&notice);
-                if self.unfollowed.is_none() {
+                if self.announcement_error.is_none() {
                     self.acknowledge(from, epoch);
                 }
             }
             // A repeated announcement is a chance to retry what failed the first time.
             Verdict::Known => {
-                if self.unfollowed.is_some() {
+                if self.announcement_error.is_some() {
                     self.follow(&notice);
                 }
-                if self.unfollowed.is_none() {
+                if self.announcement_error.is_none() {
                     self.acknowledge(from, epoch);
                 }
             }
@@ -293,17 +294,17 @@ impl<'a> Program<'a> {
     }
 
     fn acknowledge(&mut self, from: u64, epoch: u64) {
-        self.book.acknowledged();
+        self.owner_tracker.acknowledged();
         self.links.send(clock::now(), from, FromTargetBody::Acknowledged(epoch));
     }
 
     fn follow(&mut self, notice: &Notice) {
         // Switch the key first, because packets from the new owner are already in flight.
-        if let Some(gue) = &mut self.marks {
+        if let Some(gue) = &mut self.gue {
             let own = self.config.local.as_ref().map(|local| MemberId(local.member));
             gue.follow(notice, own);
         }
-        let outcome = match &self.marks {
+        let outcome = match &self.gue {
             Some(_) if notice.key.is_none() => Err(io::Error::other(
                 "this agent requires GUE, but the cluster sends this target plain packets; set `delivery = \"gue\"` \
                  for the target in the cluster's configuration",
@@ -315,9 +316,9 @@ impl<'a> Program<'a> {
             ))),
             _ => self.host.follow(notice),
         };
-        self.unfollowed = outcome.err().map(|error| error.to_string());
+        self.announcement_error = outcome.err().map(|error| error.to_string());
         let owner = notice.owner;
-        match &self.unfollowed {
+        match &self.announcement_error {
             None => tracing::info!(
                 member = owner.member.0,
                 epoch = owner.epoch.0,
@@ -336,32 +337,31 @@ impl<'a> Program<'a> {
         }
     }
 
-    fn look_at_health(&mut self) {
+    fn poll_health(&mut self) {
         let Ok(health) = self.health.lock().map(|health| health.clone()) else { return };
-        let changed = health.failed != self.told.failed;
+        let changed = health.failed != self.latest_health.failed;
         if changed && !health.failed.is_empty() {
             tracing::warn!(failed = ?health.failed, "health check failed: local services do not accept TCP \
                 connections");
         } else if changed {
             tracing::info!("health check passed: all local services accept TCP connections");
         }
-        self.told = health;
+        self.latest_health = health;
         if changed {
             self.next_report = Nanos::ZERO;
         }
-        self.keep_host();
+        self.repair_host();
     }
 
     /// Restores the host's return routes and its nftables filter if needed, and reports to the
     /// members at once when that starts or stops failing.
-    fn keep_host(&mut self) {
-        let followed = self.book.latest().filter(|_| self.unfollowed.is_none());
-        let kept = self
-            .host
-            .keep(followed)
-            .and_then(|()| if self.told.unfiltered { self.host.install_filter() } else { Ok(()) });
+    fn repair_host(&mut self) {
+        let followed = self.owner_tracker.latest().filter(|_| self.announcement_error.is_none());
+        let kept = self.host.repair(followed).and_then(|()| {
+            if self.latest_health.filter_missing { self.host.install_filter() } else { Ok(()) }
+        });
         let missing = kept.err().map(|error| error.to_string());
-        if self.lacking == missing {
+        if self.restore_error == missing {
             return;
         }
         match &missing {
@@ -372,20 +372,20 @@ impl<'a> Program<'a> {
             ),
             None => tracing::info!("the return path to the owner works again"),
         }
-        self.lacking = missing;
+        self.restore_error = missing;
         self.next_report = Nanos::ZERO;
     }
 
     /// Returns whether the services accept connections and replies can reach the owner.
-    fn is_well(&self) -> bool {
-        self.told.is_well() && self.lacking.is_none()
+    fn is_healthy(&self) -> bool {
+        self.latest_health.is_healthy() && self.restore_error.is_none()
     }
 
-    fn let_time_pass(&mut self) {
+    fn handle_timeouts(&mut self) {
         let now = clock::now();
         self.links.handle_timeout(now);
         if self.next_report <= now {
-            self.next_report = now.plus_ms(REPORT_MS);
+            self.next_report = now.plus_ms(REPORT_INTERVAL_MS);
             for member in self.links.connected() {
                 self.report_to(member);
             }
@@ -394,17 +394,17 @@ impl<'a> Program<'a> {
     }
 
     fn report_to(&mut self, member: u64) {
-        if !self.told.known {
+        if !self.latest_health.has_results {
             return;
         }
-        let counts = self.marks.as_ref().map(GueReceiver::counts);
+        let counts = self.gue.as_ref().map(GueReceiver::counts);
         let report = Report {
-            healthy: self.is_well(),
-            load_percent: self.told.load_percent,
-            connections: self.told.connections,
-            marks_refused: counts.map_or(0, gue::MarkCounts::refused_total),
-            clear_dropped: self.told.clear_dropped,
-            notices_refused: self.book.counts().1,
+            healthy: self.is_healthy(),
+            load_percent: self.latest_health.load_percent,
+            connections: self.latest_health.connections,
+            marks_refused: counts.map_or(0, gue::GueCounters::refused_total),
+            clear_dropped: self.latest_health.clear_dropped,
+            notices_refused: self.owner_tracker.counts().1,
         };
         self.links.send(clock::now(), member, FromTargetBody::Report(report));
     }
@@ -412,12 +412,14 @@ impl<'a> Program<'a> {
     fn write_state(&mut self) {
         self.state.updated_unix_ms = clock::unix_ms();
         self.state.connected = self.links.connected();
-        self.state.set_owner(&self.book, self.config.local.as_ref().map(|local| local.member));
-        self.state.set_health(&self.told);
-        self.state.healthy = self.is_well();
-        self.state.problem = self.unfollowed.as_ref().or(self.lacking.as_ref()).cloned();
-        if let Some(gue) = &self.marks {
-            self.state.set_marks(gue.counts(), self.told.clear_dropped);
+        self.state
+            .set_owner(&self.owner_tracker, self.config.local.as_ref().map(|local| local.member));
+        self.state.set_health(&self.latest_health);
+        self.state.healthy = self.is_healthy();
+        self.state.problem =
+            self.announcement_error.as_ref().or(self.restore_error.as_ref()).cloned();
+        if let Some(gue) = &self.gue {
+            self.state.set_gue_counters(gue.counts(), self.latest_health.clear_dropped);
         }
         if let Err(error) = self.state.write(&self.config.state) {
             tracing::warn!(path = %self.config.state.display(), %error, "cannot write the state file; \

@@ -30,7 +30,7 @@ const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 /// The ownership epoch (the term of one active node) whose GUE packets are accepted, and the key
 /// that authenticates them.
 #[derive(Debug)]
-struct Accepted {
+struct AcceptedEpoch {
     epoch: u64,
     key: MarkKey,
     /// The service addresses that the owner announced, in addition to those in this host's file.
@@ -42,19 +42,19 @@ struct Accepted {
 pub(super) struct GueReceiver {
     socket: UdpSocket,
     tun: File,
-    accepted: Option<Accepted>,
+    accepted: Option<AcceptedEpoch>,
     /// The service addresses in this host's configuration.
     service: Vec<IpAddr>,
     /// Whether the member on this host is the owner. If so, any GUE packet comes from another
     /// sender and is refused.
     local: bool,
-    counts: MarkCounts,
+    counts: GueCounters,
     buffer: Vec<u8>,
 }
 
 /// The counters of received GUE packets.
 #[derive(Debug, Clone, Default)]
-pub(super) struct MarkCounts {
+pub(super) struct GueCounters {
     /// Packets that were delivered to the host.
     pub(super) accepted: u64,
     /// Packets that were dropped, by reason.
@@ -63,7 +63,7 @@ pub(super) struct MarkCounts {
     pub(super) undelivered: u64,
 }
 
-impl MarkCounts {
+impl GueCounters {
     /// Returns the number of refused packets for all reasons together.
     pub(super) fn refused_total(&self) -> u64 {
         self.refused.values().sum()
@@ -98,14 +98,14 @@ impl GueReceiver {
         let _granted = socket2::SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER_BYTES);
         registry.register(&mut socket, token, Interest::READABLE)?;
         let tun = os::open_tun(device)?;
-        let counts = MarkCounts {
+        let counts = GueCounters {
             refused: MarkRefusal::ALL
                 .iter()
                 .map(|refusal| refusal.name())
                 .chain([LOCAL, NO_OWNER])
                 .map(|name| (name, 0))
                 .collect(),
-            ..MarkCounts::default()
+            ..GueCounters::default()
         };
         let buffer = vec![0; DATAGRAM_BYTES_MAX];
         let service = service.to_vec();
@@ -116,7 +116,7 @@ impl GueReceiver {
     /// `own` is the member on this host, if there is one.
     pub(super) fn follow(&mut self, notice: &Notice, own: Option<MemberId>) {
         self.local = own == Some(notice.owner.member);
-        self.accepted = notice.key.clone().map(|key| Accepted {
+        self.accepted = notice.key.clone().map(|key| AcceptedEpoch {
             epoch: notice.owner.epoch.0,
             key,
             services: notice.services.iter().copied().chain([notice.common.into()]).collect(),
@@ -124,7 +124,7 @@ impl GueReceiver {
     }
 
     /// Returns the packet counters.
-    pub(super) const fn counts(&self) -> &MarkCounts {
+    pub(super) const fn counts(&self) -> &GueCounters {
         &self.counts
     }
 
@@ -132,7 +132,7 @@ impl GueReceiver {
     pub(super) fn receive(&mut self) -> bool {
         for _ in 0..DATAGRAMS_PER_TURN {
             match self.socket.recv_from(&mut self.buffer) {
-                Ok((length, _)) => self.take(length),
+                Ok((length, _)) => self.handle_datagram(length),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 // Any error other than `WouldBlock` concerns an earlier datagram, not a waiting
                 // one.
@@ -142,7 +142,7 @@ impl GueReceiver {
         true
     }
 
-    fn take(&mut self, length: usize) {
+    fn handle_datagram(&mut self, length: usize) {
         let payload = self.buffer.get(..length).unwrap_or_default();
         let opened = match &self.accepted {
             _ if self.local => Err(LOCAL),
@@ -162,7 +162,7 @@ impl GueReceiver {
 /// Returns the inner packet if it is authentic and is addressed to a service address.
 fn open<'a>(
     payload: &'a [u8],
-    accepted: &Accepted,
+    accepted: &AcceptedEpoch,
     service: &[IpAddr],
 ) -> Result<&'a [u8], &'static str> {
     let inner = open_mark(payload, accepted.epoch, &accepted.key).map_err(MarkRefusal::name)?;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The timeout for a service to accept a connection.
-const CONNECT_LIMIT: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The results of the latest health checks of the services on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,14 +22,14 @@ pub(super) struct Health {
     /// The number of packets that the nftables filter dropped because they arrived without GUE.
     pub(super) clear_dropped: u64,
     /// Whether the nftables filter is required but missing.
-    pub(super) unfiltered: bool,
+    pub(super) filter_missing: bool,
     /// Whether at least one round of health checks has completed.
-    pub(super) known: bool,
+    pub(super) has_results: bool,
 }
 
 impl Health {
     /// Returns whether no service failed its latest check.
-    pub(super) fn is_well(&self) -> bool {
+    pub(super) fn is_healthy(&self) -> bool {
         self.failed.is_empty()
     }
 }
@@ -48,8 +48,8 @@ pub(super) fn watch(
             let dropped = clear_dropped();
             let health = Health {
                 clear_dropped: dropped.unwrap_or(0),
-                unfiltered: dropped.is_none(),
-                ..look(&checks)
+                filter_missing: dropped.is_none(),
+                ..run_checks(&checks)
             };
             if let Ok(mut shared) = result.lock() {
                 *shared = health;
@@ -62,8 +62,9 @@ pub(super) fn watch(
     Ok(shared)
 }
 
-fn look(checks: &HealthChecks) -> Health {
-    let fails = |address: &&SocketAddr| TcpStream::connect_timeout(address, CONNECT_LIMIT).is_err();
+fn run_checks(checks: &HealthChecks) -> Health {
+    let fails =
+        |address: &&SocketAddr| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_err();
     let loadavg = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let sockets = fs::read_to_string("/proc/net/sockstat").unwrap_or_default();
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
@@ -72,8 +73,8 @@ fn look(checks: &HealthChecks) -> Health {
         load_percent: load_percent(&loadavg, cpus).unwrap_or(0),
         connections: tcp_in_use(&sockets).unwrap_or(0),
         clear_dropped: 0,
-        unfiltered: false,
-        known: true,
+        filter_missing: false,
+        has_results: true,
     }
 }
 
@@ -109,8 +110,8 @@ mod tests {
         let open = TcpListener::bind("127.0.0.1:0").unwrap();
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let tcp = vec![open.local_addr().unwrap(), closed];
-        let health = look(&HealthChecks { tcp, interval_ms: 1_000 });
+        let health = run_checks(&HealthChecks { tcp, interval_ms: 1_000 });
         assert_eq!(health.failed, [closed]);
-        assert!(!health.is_well());
+        assert!(!health.is_healthy());
     }
 }

@@ -12,18 +12,18 @@ const ROUTES_V6: &str = "/proc/net/ipv6_route";
 const NEIGHBOURS: &str = "/proc/net/arp";
 
 /// The flag of a permanent neighbour entry: `ATF_PERM` in `linux/if_arp.h`.
-const PERMANENT: u32 = 4;
+const ATF_PERM: u32 = 4;
 
 /// The flag of an unreachable route: `RTF_REJECT` in `linux/route.h`. The kernel has such a route
 /// for `::/0`.
-const REJECTS: u32 = 0x200;
+const RTF_REJECT: u32 = 0x200;
 
 /// An entry of the kernel's routing table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Route {
     pub(super) device: String,
     /// The destination prefix.
-    pub(super) to: Network,
+    pub(super) destination: Network,
 }
 
 /// Returns all IPv4 and IPv6 routes.
@@ -55,7 +55,7 @@ fn parse_routes(text: &str) -> Vec<Route> {
         let (device, destination) = (fields.next()?, address(fields.next()?)?);
         let length = address(fields.nth(5)?)?.to_bits().count_ones() as u8;
         let to = Network { address: IpAddr::V4(destination), length };
-        Some(Route { device: device.to_owned(), to })
+        Some(Route { device: device.to_owned(), destination: to })
     };
     text.lines().skip(1).filter_map(route).collect()
 }
@@ -67,13 +67,13 @@ fn parse_routes_v6(text: &str) -> Vec<Route> {
     let route = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let flags = u32::from_str_radix(fields.get(8)?, 16).ok()?;
-        if flags & REJECTS != 0 {
+        if flags & RTF_REJECT != 0 {
             return None;
         }
         let address = u128::from_str_radix(fields.first()?, 16).ok()?;
         let length = u8::from_str_radix(fields.get(1)?, 16).ok()?;
-        let to = Network { address: IpAddr::V6(Ipv6Addr::from_bits(address)), length };
-        Some(Route { device: (*fields.get(9)?).to_owned(), to })
+        let destination = Network { address: IpAddr::V6(Ipv6Addr::from_bits(address)), length };
+        Some(Route { device: (*fields.get(9)?).to_owned(), destination })
     };
     text.lines().filter_map(route).collect()
 }
@@ -88,7 +88,7 @@ fn has_pinned(text: &str, address: Ipv4Addr, station: MacAddr, device: &str) -> 
         at.parse() == Ok(address)
             && mac.eq_ignore_ascii_case(&station.to_string())
             && *on == device
-            && flags & PERMANENT != 0
+            && flags & ATF_PERM != 0
     };
     text.lines().skip(1).any(is_it)
 }
@@ -113,7 +113,9 @@ IP address       HW type     Flags       HW address            Mask     Device
     #[cfg(target_endian = "little")]
     fn a_route_is_found_by_its_exact_network() {
         let routes = parse_routes(ROUTE_TABLE);
-        let to = |text: &str| routes.iter().filter(|route| route.to.to_string() == text).count();
+        let to = |text: &str| {
+            routes.iter().filter(|route| route.destination.to_string() == text).count()
+        };
         assert_eq!([to("10.77.0.0/16"), to("10.77.0.0/24"), to("192.0.2.0/24")], [1, 0, 1]);
         assert_eq!(routes[0].device, "inside");
     }
@@ -128,7 +130,7 @@ fd000000000000000000000000000100 00000400 00000001 00000000 00000003   inside
 ";
         let routes: Vec<(String, String)> = parse_routes_v6(TABLE)
             .into_iter()
-            .map(|route| (route.to.to_string(), route.device))
+            .map(|route| (route.destination.to_string(), route.device))
             .collect();
         let expected = [("fd77::/64", "inside")];
         assert_eq!(routes, expected.map(|(to, device)| (to.to_owned(), device.to_owned())));

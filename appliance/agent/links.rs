@@ -4,7 +4,9 @@ use crate::common::agent_protocol::{
     FromTarget, FromTargetBody, Hello, MESSAGE_BYTES_MAX, ToTarget, VERSION_MAJOR,
 };
 use crate::common::pki::{Credentials, expected_name};
-use crate::common::transport::{Channel, End, QueueLimits, is_connected, prepare};
+use crate::common::transport::{
+    Channel, CloseReason, QueueLimits, is_connected, set_socket_options,
+};
 use holdfast_packet::Nanos;
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
@@ -17,13 +19,13 @@ use zeroize::Zeroizing;
 
 /// The initial and the maximum delay before reconnecting to a member. The maximum is short because
 /// a returning member may be the next owner, whose announcement is urgent.
-const REDIAL_MS: (u64, u64) = (50, 1_000);
+const RECONNECT_DELAY_MS: (u64, u64) = (50, 1_000);
 
 /// The timeout for connecting and completing the TLS handshake.
-const CONNECT_MS: u64 = 3_000;
+const CONNECT_TIMEOUT_MS: u64 = 3_000;
 
 /// The limits of the send queue for one member, which holds a few reports and replies.
-const QUEUE: QueueLimits = QueueLimits { messages: 16, bytes: 16 * MESSAGE_BYTES_MAX };
+const QUEUE_LIMITS: QueueLimits = QueueLimits { messages: 16, bytes: 16 * MESSAGE_BYTES_MAX };
 
 #[derive(Debug)]
 enum State {
@@ -36,7 +38,7 @@ enum State {
         greeted: bool,
         /// The previous connection to the member, which stays open until the new one is
         /// established, and is used again if the new one fails.
-        former: Option<Box<Channel>>,
+        previous: Option<Box<Channel>>,
     },
     Up {
         channel: Box<Channel>,
@@ -48,7 +50,7 @@ struct Link {
     member: u64,
     address: SocketAddr,
     state: State,
-    pause_ms: u64,
+    backoff_ms: u64,
 }
 
 /// The agent's TLS connections to all cluster members.
@@ -78,7 +80,7 @@ impl Links {
             member: *member,
             address: *address,
             state: State::Waiting { until: Nanos::ZERO },
-            pause_ms: REDIAL_MS.0,
+            backoff_ms: RECONNECT_DELAY_MS.0,
         };
         Self {
             name: name.to_owned(),
@@ -93,15 +95,15 @@ impl Links {
 
     /// Switches to new credentials. Each established connection is replaced by a new one before it
     /// is closed.
-    pub(crate) fn renew(&mut self, now: Nanos, credentials: Credentials) {
+    pub(crate) fn set_credentials(&mut self, now: Nanos, credentials: Credentials) {
         self.credentials = credentials;
         for at in 0..self.links.len() {
             let Some(link) = self.links.get_mut(at) else { continue };
             let waiting = State::Waiting { until: now };
             if let State::Up { channel } = std::mem::replace(&mut link.state, waiting)
-                && let Err(error) = self.dial(now, at, Some(channel))
+                && let Err(error) = self.connect(now, at, Some(channel))
             {
-                self.end(now, at, &End::Lost(error));
+                self.close_link(now, at, &CloseReason::Lost(error));
             }
         }
     }
@@ -131,7 +133,7 @@ impl Links {
         };
         channel.enqueue(FromTarget::from(body).encode_to_vec());
         if let Err(end) = channel.flush_all() {
-            self.end(now, at, &end);
+            self.close_link(now, at, &end);
         }
     }
 
@@ -139,7 +141,7 @@ impl Links {
     pub(crate) fn handle_event(&mut self, now: Nanos, token: Token) {
         let at = token.0.saturating_sub(self.first_token);
         if let Err(end) = self.progress(at) {
-            self.end(now, at, &end);
+            self.close_link(now, at, &end);
         }
     }
 
@@ -159,34 +161,34 @@ impl Links {
             let Some(link) = self.links.get(at) else { continue };
             match link.state {
                 State::Waiting { until } if until <= now => {
-                    if let Err(error) = self.dial(now, at, None) {
-                        self.end(now, at, &End::Lost(error));
+                    if let Err(error) = self.connect(now, at, None) {
+                        self.close_link(now, at, &CloseReason::Lost(error));
                     }
                 }
                 State::Connecting { deadline, .. } if deadline <= now => {
-                    self.end(now, at, &End::Lost(io::ErrorKind::TimedOut.into()));
+                    self.close_link(now, at, &CloseReason::Lost(io::ErrorKind::TimedOut.into()));
                 }
                 _ => {}
             }
         }
     }
 
-    fn dial(&mut self, now: Nanos, at: usize, previous: Option<Box<Channel>>) -> io::Result<()> {
+    fn connect(&mut self, now: Nanos, at: usize, previous: Option<Box<Channel>>) -> io::Result<()> {
         let Some(link) = self.links.get_mut(at) else { return Ok(()) };
         let name = expected_name(link.member).ok_or(io::ErrorKind::InvalidInput)?;
         let mut stream = TcpStream::connect(link.address)?;
-        prepare(&stream)?;
+        set_socket_options(&stream)?;
         let token = Token(self.first_token.saturating_add(at));
         self.registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
         let tls =
             ClientConnection::new(self.credentials.client(), name).map_err(io::Error::other)?;
-        let channel = Box::new(Channel::new(stream, tls.into(), QUEUE, MESSAGE_BYTES_MAX));
-        let deadline = now.plus_ms(CONNECT_MS);
-        link.state = State::Connecting { channel, deadline, greeted: false, former: previous };
+        let channel = Box::new(Channel::new(stream, tls.into(), QUEUE_LIMITS, MESSAGE_BYTES_MAX));
+        let deadline = now.plus_ms(CONNECT_TIMEOUT_MS);
+        link.state = State::Connecting { channel, deadline, greeted: false, previous };
         Ok(())
     }
 
-    fn progress(&mut self, at: usize) -> Result<(), End> {
+    fn progress(&mut self, at: usize) -> Result<(), CloseReason> {
         let Some(link) = self.links.get_mut(at) else { return Ok(()) };
         if let State::Connecting { channel, greeted: greeted @ false, .. } = &mut link.state {
             if !is_connected(channel.stream_mut())? {
@@ -213,24 +215,24 @@ impl Links {
             if let State::Connecting { channel, .. } = std::mem::replace(&mut link.state, waiting) {
                 link.state = State::Up { channel };
             }
-            link.pause_ms = REDIAL_MS.0;
+            link.backoff_ms = RECONNECT_DELAY_MS.0;
             self.joined.push(link.member);
             tracing::info!(member = link.member, "connected to member {}", link.member);
         }
         outcome
     }
 
-    fn end(&mut self, now: Nanos, at: usize, end: &End) {
+    fn close_link(&mut self, now: Nanos, at: usize, end: &CloseReason) {
         let Some(link) = self.links.get_mut(at) else { return };
         let was_up = matches!(link.state, State::Up { .. });
-        let waiting = State::Waiting { until: now.plus_ms(link.pause_ms) };
+        let waiting = State::Waiting { until: now.plus_ms(link.backoff_ms) };
         match std::mem::replace(&mut link.state, waiting) {
-            State::Connecting { former: Some(channel), .. } => link.state = State::Up { channel },
-            _ => link.pause_ms = link.pause_ms.saturating_mul(2).min(REDIAL_MS.1),
+            State::Connecting { previous: Some(channel), .. } => link.state = State::Up { channel },
+            _ => link.backoff_ms = link.backoff_ms.saturating_mul(2).min(RECONNECT_DELAY_MS.1),
         }
         let member = link.member;
         match end {
-            End::Refused(refusal) => {
+            CloseReason::Refused(refusal) => {
                 tracing::warn!(
                     member,
                     reason = refusal.name(),
@@ -238,10 +240,10 @@ impl Links {
                     refusal.description()
                 );
             }
-            End::Lost(error) if was_up => {
+            CloseReason::Lost(error) if was_up => {
                 tracing::warn!(member, %error, "lost the connection to member {member}; reconnecting")
             }
-            End::Lost(error) => {
+            CloseReason::Lost(error) => {
                 tracing::debug!(member, %error, "cannot connect to member {member}")
             }
         }

@@ -27,7 +27,7 @@ impl Notice {
     /// Parses a message from the member `from`. Returns `None` if the message is malformed, has
     /// another major version, or names another member: only the owner itself may announce an
     /// ownership.
-    pub(crate) fn read(
+    pub(crate) fn parse(
         from: u64,
         message: &crate::common::agent_protocol::ToTarget,
     ) -> Option<Self> {
@@ -91,7 +91,7 @@ impl OwnerTracker {
     ///
     /// An epoch never has more than one owner. A second owner with the same epoch comes from a
     /// recreated cluster or from an impostor, and is rejected as stale.
-    pub fn hear(&mut self, notice: Notice, now_unix_ms: u64) -> Verdict {
+    pub fn evaluate(&mut self, notice: Notice, now_unix_ms: u64) -> Verdict {
         let verdict = match &self.latest {
             Some(latest) if notice.owner.epoch < latest.owner.epoch => {
                 Verdict::Stale { known: latest.owner.epoch }
@@ -169,9 +169,9 @@ mod tests {
     fn the_announcement_with_the_highest_epoch_wins_in_any_arrival_order() {
         for command in [[2, 3], [3, 2]] {
             let mut tracker = OwnerTracker::default();
-            assert_eq!(tracker.hear(notice(1, 1), 10), Verdict::New);
+            assert_eq!(tracker.evaluate(notice(1, 1), 10), Verdict::New);
             for epoch in command {
-                tracker.hear(notice(epoch, epoch), 20);
+                tracker.evaluate(notice(epoch, epoch), 20);
             }
             assert_eq!(tracker.latest(), Some(&notice(3, 3)));
             assert_eq!(tracker.counts().1, u64::from(command == [3, 2]));
@@ -181,9 +181,9 @@ mod tests {
     #[test]
     fn a_previous_owners_announcement_is_rejected_with_the_latest_epoch() {
         let mut tracker = OwnerTracker::default();
-        tracker.hear(notice(2, 7), 10);
-        assert_eq!(tracker.hear(notice(1, 6), 20), Verdict::Stale { known: Epoch(7) });
-        assert_eq!(tracker.hear(notice(1, 7), 20), Verdict::Stale { known: Epoch(7) });
+        tracker.evaluate(notice(2, 7), 10);
+        assert_eq!(tracker.evaluate(notice(1, 6), 20), Verdict::Stale { known: Epoch(7) });
+        assert_eq!(tracker.evaluate(notice(1, 7), 20), Verdict::Stale { known: Epoch(7) });
         assert_eq!(tracker.latest(), Some(&notice(2, 7)));
         assert_eq!((tracker.counts(), tracker.since_unix_ms()), ((0, 2), 10));
     }
@@ -191,10 +191,10 @@ mod tests {
     #[test]
     fn a_repeated_announcement_is_known_unless_it_adds_a_gue_key() {
         let mut tracker = OwnerTracker::default();
-        assert_eq!(tracker.hear(notice(2, 7), 10), Verdict::New);
-        assert_eq!(tracker.hear(notice(2, 7), 20), Verdict::Known);
+        assert_eq!(tracker.evaluate(notice(2, 7), 10), Verdict::New);
+        assert_eq!(tracker.evaluate(notice(2, 7), 20), Verdict::Known);
         let with_key = Notice { key: MarkKey::new(&[1; 16]), ..notice(2, 7) };
-        assert_eq!(tracker.hear(with_key.clone(), 30), Verdict::New);
+        assert_eq!(tracker.evaluate(with_key.clone(), 30), Verdict::New);
         assert_eq!((tracker.latest(), tracker.since_unix_ms()), (Some(&with_key), 10));
     }
 
@@ -211,7 +211,7 @@ mod tests {
             key: key.to_vec(),
             services: vec![vec![0; 4], vec![0; 16]],
         };
-        let read = |message: ToTarget| Notice::read(2, &message).is_some();
+        let read = |message: ToTarget| Notice::parse(2, &message).is_some();
         assert!(read(message(2, VERSION_MAJOR, &[0; 6], &[])));
         assert!(read(message(2, VERSION_MAJOR, &[0; 6], &[1; 16])));
         assert!(!read(message(3, VERSION_MAJOR, &[0; 6], &[])));

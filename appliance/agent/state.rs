@@ -1,6 +1,6 @@
 //! The agent's state file, which `holdfast-target status` displays.
 
-use super::gue::MarkCounts;
+use super::gue::GueCounters;
 use super::health::Health;
 use super::owner::OwnerTracker;
 use crate::common::clock;
@@ -49,7 +49,7 @@ pub struct StateFile {
     /// The number of TCP sockets in use.
     pub connections: u64,
     /// The GUE packet counters, if GUE is required.
-    pub marks: Option<MarkState>,
+    pub marks: Option<GueState>,
 }
 
 /// The cluster's owner (active node), as last announced to this target (backend server).
@@ -71,7 +71,7 @@ pub struct OwnerState {
 
 /// The counters of GUE packets, and of packets that should have arrived in GUE.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MarkState {
+pub struct GueState {
     /// Packets that were delivered to the host.
     pub accepted: u64,
     /// GUE packets that were refused.
@@ -98,14 +98,14 @@ impl StateFile {
     }
 
     pub(super) fn set_health(&mut self, health: &Health) {
-        self.healthy = health.is_well();
+        self.healthy = health.is_healthy();
         self.failed_checks = health.failed.iter().map(ToString::to_string).collect();
         self.load_percent = health.load_percent;
         self.connections = health.connections;
     }
 
-    pub(super) fn set_marks(&mut self, counts: &MarkCounts, clear_dropped: u64) {
-        self.marks = Some(MarkState {
+    pub(super) fn set_gue_counters(&mut self, counts: &GueCounters, clear_dropped: u64) {
+        self.marks = Some(GueState {
             accepted: counts.accepted,
             refused_total: counts.refused_total(),
             refused: counts.refused.iter().map(|(name, n)| ((*name).to_owned(), *n)).collect(),
@@ -230,7 +230,7 @@ gue.accepted, gue.refused_total, gue.undelivered, gue.clear_dropped
 }
 
 /// Creates the directory of the state file.
-pub(super) fn make_folder(path: &Path) -> io::Result<()> {
+pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(dir) => fs::DirBuilder::new().recursive(true).mode(0o755).create(dir),
         None => Ok(()),

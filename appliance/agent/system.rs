@@ -23,7 +23,7 @@ const PRIORITY: &str = "raw";
 
 /// The `rp_filter` value for loose reverse path filtering, which only requires some route to the
 /// source.
-const LOOSE: &str = "2";
+const RP_FILTER_LOOSE: &str = "2";
 
 /// The agent's changes to the host's network configuration.
 #[derive(Debug)]
@@ -35,18 +35,18 @@ pub(super) struct Host<'a> {
     pinned: Option<String>,
     /// The service addresses that the owner announced and that are not in the agent's
     /// configuration.
-    told: Vec<IpAddr>,
+    announced_services: Vec<IpAddr>,
 }
 
 impl<'a> Host<'a> {
     pub(super) const fn new(config: &'a AgentConfig) -> Self {
-        Self { config, own_routes: Vec::new(), pinned: None, told: Vec::new() }
+        Self { config, own_routes: Vec::new(), pinned: None, announced_services: Vec::new() }
     }
 
     /// Adds the missing return routes, sets up the TUN device and installs the nftables filter.
     pub(super) fn prepare(&mut self) -> io::Result<()> {
-        self.complete_routes(None)?;
-        self.ready_devices()?;
+        self.add_missing_routes(None)?;
+        self.set_up_devices()?;
         self.install_filter()
     }
 
@@ -55,9 +55,9 @@ impl<'a> Host<'a> {
     ///
     /// # Errors
     /// Fails if an entry cannot be restored, in which case replies cannot reach the owner.
-    pub(super) fn keep(&mut self, notice: Option<&Notice>) -> io::Result<()> {
+    pub(super) fn repair(&mut self, notice: Option<&Notice>) -> io::Result<()> {
         let device = notice.map(|notice| self.device_towards(notice).to_owned());
-        let mut is_repaired = self.complete_routes(device.as_deref())?;
+        let mut is_repaired = self.add_missing_routes(device.as_deref())?;
         if let Some((notice, device)) = notice.zip(device)
             && self.config.network.gateway.is_none()
             && !kernel::is_pinned(notice.inside, notice.inside_mac, &device)?
@@ -69,7 +69,7 @@ impl<'a> Host<'a> {
         }
         if is_repaired {
             tracing::warn!("restored a missing return route or neighbour entry for the owner");
-            self.ready_devices()?;
+            self.set_up_devices()?;
         }
         Ok(())
     }
@@ -77,14 +77,14 @@ impl<'a> Host<'a> {
     /// Adds the missing return routes, and returns whether any were missing. The operator's own
     /// routes may use any device, but on a member's host they must use `device`, which leads to the
     /// owner.
-    fn complete_routes(&mut self, device: Option<&str>) -> io::Result<bool> {
+    fn add_missing_routes(&mut self, device: Option<&str>) -> io::Result<bool> {
         let network = &self.config.network;
         let routes = kernel::routes()?;
         let wanted = device.filter(|_| self.config.local.is_some());
         let mut is_incomplete = false;
         for prefix in &network.protected {
             let stands = |route: &kernel::Route| {
-                route.to == *prefix && wanted.is_none_or(|wanted| route.device == wanted)
+                route.destination == *prefix && wanted.is_none_or(|wanted| route.device == wanted)
             };
             if routes.iter().any(stands) {
                 continue;
@@ -100,13 +100,13 @@ impl<'a> Host<'a> {
 
     /// Sets up the devices other than the network interface on which packets from protected
     /// networks arrive.
-    fn ready_devices(&self) -> io::Result<()> {
-        if let Some(gue) = &self.config.marks {
+    fn set_up_devices(&self) -> io::Result<()> {
+        if let Some(gue) = &self.config.gue {
             ip(&["link", "set", &gue.device, "up"])?;
-            self.admit(&gue.device)?;
+            self.allow_ingress(&gue.device)?;
         }
         match &self.config.local {
-            Some(local) => self.admit(&local.device),
+            Some(local) => self.allow_ingress(&local.device),
             None => Ok(()),
         }
     }
@@ -114,7 +114,7 @@ impl<'a> Host<'a> {
     /// Installs the filter that drops packets from protected networks unless they arrived in GUE,
     /// if GUE is required.
     pub(super) fn install_filter(&self) -> io::Result<()> {
-        match &self.config.marks {
+        match &self.config.gue {
             Some(gue) => nft(&self.filter(&gue.device)).map(drop),
             None => Ok(()),
         }
@@ -131,7 +131,7 @@ impl<'a> Host<'a> {
     /// another device. This needs loose reverse path filtering, which still rejects everything on a
     /// device without an address. The device therefore gets the service addresses, which the host
     /// already has.
-    fn admit(&self, device: &str) -> io::Result<()> {
+    fn allow_ingress(&self, device: &str) -> io::Result<()> {
         for address in self.config.network.service.iter().filter(|address| address.is_ipv4()) {
             ip(&["address", "replace", &format!("{address}/32"), "dev", device])?;
         }
@@ -139,7 +139,7 @@ impl<'a> Host<'a> {
             // IPv6 has no `rp_filter`, but may be disabled by default on new devices.
             fs::write(format!("/proc/sys/net/ipv6/conf/{device}/disable_ipv6"), "0")?;
         }
-        fs::write(format!("/proc/sys/net/ipv4/conf/{device}/rp_filter"), LOOSE)
+        fs::write(format!("/proc/sys/net/ipv4/conf/{device}/rp_filter"), RP_FILTER_LOOSE)
     }
 
     /// Sends replies to the announced owner from now on, regardless of ARP.
@@ -166,12 +166,12 @@ impl<'a> Host<'a> {
         let own = &self.config.network.service;
         let announced: Vec<_> =
             services.iter().filter(|announced| !own.contains(announced)).copied().collect();
-        if announced == self.told {
+        if announced == self.announced_services {
             return Ok(());
         }
         tracing::warn!(services = ?announced, "the cluster has service addresses that are missing from `network.service` in the \
             agent's configuration");
-        self.told = announced;
+        self.announced_services = announced;
         self.install_filter()
     }
 
@@ -242,7 +242,7 @@ impl<'a> Host<'a> {
     /// Reverts all of the agent's network changes, so that the host follows gratuitous ARP again.
     pub(super) fn restore(&mut self) {
         let network = &self.config.network;
-        if self.config.marks.is_some() {
+        if self.config.gue.is_some() {
             best_effort(nft(&format!("table inet {TABLE}\ndelete table inet {TABLE}\n")));
         }
         let devices = [Some(&network.interface), self.config.local.as_ref().map(|l| &l.device)];
@@ -277,7 +277,7 @@ impl<'a> Host<'a> {
             Some(local) => format!("{{ \"lo\", \"{tun}\", \"{}\" }}", local.device),
             None => format!("{{ \"lo\", \"{tun}\" }}"),
         };
-        let services = || network.service.iter().chain(&self.told);
+        let services = || network.service.iter().chain(&self.announced_services);
         let rule = |family: &str, is_v6: bool| {
             let sources = network.protected.iter().filter(|prefix| prefix.is_v6() == is_v6);
             let services = services().filter(|address| address.is_ipv6() == is_v6);

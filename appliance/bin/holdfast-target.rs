@@ -61,8 +61,8 @@ fn renew(arguments: &TargetRenewArguments, config: &AgentConfig) -> ExitCode {
         key: config.key.clone(),
     };
     let outcome = match &arguments.folder {
-        Some(folder) => files.take(folder, &format!("target-{}", config.name)),
-        None => files.conclude(),
+        Some(folder) => files.begin_rotation(folder, &format!("target-{}", config.name)),
+        None => files.finish_rotation(),
     };
     match outcome {
         Ok(is_new) => {

@@ -34,7 +34,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}");
-            log.say(&format!("holdfastd: {error}"));
+            log.write_raw_line(&format!("holdfastd: {error}"));
             ExitCode::from(if error.is_permanent() { arguments.final_code } else { FAILURE })
         }
     }

@@ -68,11 +68,11 @@ impl Answer {
 
     /// Sets the exit code to [`Exit::Degraded`] unless `is_healthy`.
     pub(super) fn degraded_unless(self, is_healthy: bool) -> Self {
-        if is_healthy { self } else { self.ending(Exit::Degraded) }
+        if is_healthy { self } else { self.with_exit(Exit::Degraded) }
     }
 
     /// Sets the exit code.
-    pub(super) fn ending(self, exit: Exit) -> Self {
+    pub(super) fn with_exit(self, exit: Exit) -> Self {
         Self { exit, ..self }
     }
 }
@@ -123,7 +123,7 @@ impl fmt::Display for Fault {
 }
 
 /// Converts the error of an unreadable or invalid configuration file.
-pub(super) fn unsound(error: &ConfigError) -> Fault {
+pub(super) fn config_error(error: &ConfigError) -> Fault {
     let next_action = match error {
         ConfigError::Unreadable { source, .. } if source.kind() == ErrorKind::FileTooLarge => {
             "check that the path names a Holdfast configuration file"

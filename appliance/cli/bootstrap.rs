@@ -152,7 +152,7 @@ pub fn write(plan: &Plan, folder: &Path) -> Result<Vec<String>, BootstrapError> 
     let ids: Vec<u64> = plan.members.iter().map(|member| member.id).collect();
     pki::init(&authority, &plan.name, &ids)?;
     for member in &plan.members {
-        equip(plan, member, &draft.path, &authority)?;
+        write_member_files(plan, member, &draft.path, &authority)?;
     }
     if let Shared::First(service) = &plan.shared {
         write_peer_and_target_files(&plan.name, service, &draft.path)?;
@@ -181,7 +181,7 @@ fn write_peer_and_target_files(
 
 /// Fills the directory of `member`. A copy of its certificate stays in the CA's directory, to
 /// record that the ID is taken.
-fn equip(
+fn write_member_files(
     plan: &Plan,
     member: &Member,
     draft: &Path,

@@ -28,7 +28,7 @@ mod top;
 mod user;
 
 use super::answer::{Answer, Fault};
-use super::lists::{Screen, View};
+use super::lists::{ListOptions, Screen};
 use super::render::Width;
 use crate::common::programs::examples;
 use crate::common::service_commands::{
@@ -151,7 +151,7 @@ enum Command {
     ///
     /// Run this command on the owner.
     #[command(after_help = examples!["holdfast refusals", "holdfast refusals --where connection=road"])]
-    Refusals(View),
+    Refusals(ListOptions),
     /// Show this member's events, such as failovers and SA changes.
     #[command(after_help = examples!["holdfast events --since 10m", "holdfast events --follow --json"])]
     Events(events::EventsArguments),

@@ -153,7 +153,7 @@ impl fmt::Display for Step {
 /// be used.
 pub fn plan(config: &Config, root: &Path) -> Result<Vec<Step>, HostError> {
     let Some(traffic) = &config.traffic else { return Ok(Vec::new()) };
-    let mut steps = more_pages(traffic, root);
+    let mut steps = hugepage_steps(traffic, root);
     let addresses: Vec<String> = nics_of(traffic).collect();
     steps.extend(nics::hand_over(root, &addresses)?);
     Ok(steps)
@@ -188,7 +188,7 @@ fn reservations(traffic: &Traffic, root: &Path) -> Vec<(Option<u16>, u32)> {
 }
 
 /// Returns the steps that add the missing hugepages to those that are reserved already.
-fn more_pages(traffic: &Traffic, root: &Path) -> Vec<Step> {
+fn hugepage_steps(traffic: &Traffic, root: &Path) -> Vec<Step> {
     let step = |(node, wanted_mb): (Option<u16>, u32)| {
         let missing_mb = wanted_mb.saturating_sub(topology::free_mb(root, node));
         let file = topology::hugepages_directory(node).join(PAGE_COUNT);

@@ -30,7 +30,7 @@ const COLUMN_ALIASES: [(&str, &str); 4] = [
 
 /// The options that filter, sort, limit and refresh a list.
 #[derive(Debug, Clone, Default, Args)]
-pub(super) struct View {
+pub(super) struct ListOptions {
     /// Show only rows with this value in a column. COLUMN is a field name from the --json output,
     /// and `*` in VALUE is a wildcard. May be repeated.
     #[arg(long = "where", value_name = "COLUMN=VALUE")]
@@ -68,7 +68,8 @@ impl Condition {
     fn holds(&self, row: &Value) -> bool {
         let Some(value) = value_of(row, &self.column) else { return self.value.is_empty() };
         let shown = value.as_str().map(|text| shown_value(&self.column, text));
-        fits(value, &self.value) || shown.is_some_and(|shown| is_like(shown, &self.value))
+        matches_pattern(value, &self.value)
+            || shown.is_some_and(|shown| is_like(shown, &self.value))
     }
 }
 
@@ -76,7 +77,7 @@ impl Condition {
 #[derive(Debug, Default)]
 pub(super) struct FilterResult {
     /// The text to show instead of the list if the filter matched no row.
-    pub(super) nothing: Option<String>,
+    pub(super) no_match: Option<String>,
     /// Remarks for standard error.
     notes: Vec<String>,
 }
@@ -84,7 +85,7 @@ pub(super) struct FilterResult {
 impl FilterResult {
     /// Adds these messages to the rendered list.
     pub(super) fn complete(self, mut answer: Answer) -> Answer {
-        if let Some(nothing) = self.nothing {
+        if let Some(nothing) = self.no_match {
             answer.text = nothing;
         }
         answer.notes.extend(self.notes);
@@ -92,7 +93,7 @@ impl FilterResult {
     }
 }
 
-impl View {
+impl ListOptions {
     /// Returns the row limit to send to the daemon, or 0 for no limit. Filtering and sorting need
     /// all rows.
     pub(super) fn daemon_limit(&self) -> u64 {
@@ -119,14 +120,14 @@ impl View {
             picked.notes.push("more flows exist than are shown; raise or omit --limit".to_owned());
         }
         list.truncated |= total > list.flows.len() as u64;
-        picked.notes.extend(cut(list.flows.len(), total, "flow"));
+        picked.notes.extend(limit_note(list.flows.len(), total, "flow"));
         picked
     }
 
     /// Filters, sorts and limits `rows`, with a note if the limit removed rows.
     pub(super) fn pick_rows<T: Serialize>(&self, rows: &mut Vec<T>, noun: &str) -> FilterResult {
         let (fitting, mut picked) = self.choose(rows, noun);
-        picked.notes.extend(cut(rows.len(), fitting as u64, noun));
+        picked.notes.extend(limit_note(rows.len(), fitting as u64, noun));
         picked
     }
 
@@ -138,7 +139,7 @@ impl View {
         self.order(rows);
         let fitting = rows.len();
         rows.truncate(self.rows_max());
-        (fitting, FilterResult { nothing: nothing(all, fitting, noun), notes })
+        (fitting, FilterResult { no_match: no_match_message(all, fitting, noun), notes })
     }
 
     /// Filters IKE SAs and their Child SAs together. Each condition applies to the SA types that
@@ -160,8 +161,8 @@ impl View {
                 others.into_iter().partition(|it| of_child(&it.column) && !of_ike(&it.column));
             keep(&mut list.ike_sas, &[&ike_only[..], &both[..]].concat());
             keep(&mut list.child_sas, &[&child_only[..], &both[..]].concat());
-            relate(list, !child_only.is_empty());
-            picked.nothing = nothing(all, list.ike_sas.len(), "IKE SA");
+            keep_related_sas(list, !child_only.is_empty());
+            picked.no_match = no_match_message(all, list.ike_sas.len(), "IKE SA");
             self.order(&mut list.ike_sas);
             self.order(&mut list.child_sas);
         }
@@ -188,7 +189,7 @@ impl View {
             list.truncated |= total > list.records.len() as u64;
         }
         if list.truncated {
-            picked.notes.extend(cut(list.records.len(), total, "record"));
+            picked.notes.extend(limit_note(list.records.len(), total, "record"));
         }
         picked
     }
@@ -270,7 +271,7 @@ pub(super) fn repeat(
 
 /// Removes Child SAs whose IKE SA is not in the list. If `needed` is set, also removes IKE SAs that
 /// have no Child SA left.
-pub(super) fn relate(list: &mut SaList, needed: bool) {
+pub(super) fn keep_related_sas(list: &mut SaList, needed: bool) {
     let ike_sas = list.ike_sas.iter().flat_map(|sa| [sa.initiator_spi, sa.responder_spi]);
     let ike_sas: BTreeSet<u64> = ike_sas.collect();
     list.child_sas.retain(|child| ike_sas.contains(&child.ike_spi));
@@ -296,12 +297,12 @@ pub(super) fn add_peers(list: &mut SaList) {
 }
 
 /// Returns the message for a non-empty list in which no row matches the filter.
-pub(super) fn nothing(all: usize, fitting: usize, noun: &str) -> Option<String> {
+pub(super) fn no_match_message(all: usize, fitting: usize, noun: &str) -> Option<String> {
     (all > 0 && fitting == 0).then(|| format!("No {noun} matches the filter ({all} in total)."))
 }
 
 /// Returns the note for a list that `--limit` has truncated.
-fn cut(shown: usize, total: u64, noun: &str) -> Option<String> {
+fn limit_note(shown: usize, total: u64, noun: &str) -> Option<String> {
     let is_cut = total > shown as u64;
     is_cut.then(|| {
         format!("showing {shown} of {}; raise or omit --limit to see more", counted(total, noun))
@@ -351,13 +352,13 @@ fn value_of<'r>(row: &'r Value, column: &str) -> Option<&'r Value> {
 
 /// Returns whether `value` matches the lowercase pattern `wanted`. A socket address matches with or
 /// without its port.
-fn fits(value: &Value, wanted: &str) -> bool {
+fn matches_pattern(value: &Value, wanted: &str) -> bool {
     match value {
         Value::Null => wanted.is_empty(),
         Value::Bool(value) => [value.to_string().as_str(), if *value { "yes" } else { "no" }]
             .iter()
             .any(|name| is_like(name, wanted)),
-        Value::Array(values) => values.iter().any(|value| fits(value, wanted)),
+        Value::Array(values) => values.iter().any(|value| matches_pattern(value, wanted)),
         Value::String(text) => {
             let address = text.parse().map(|end: SocketAddr| end.ip().to_string());
             is_like(&text.to_lowercase(), wanted) || address.is_ok_and(|it| is_like(&it, wanted))
@@ -428,14 +429,14 @@ mod tests {
             (json!(7), "7", true),
             (json!(null), "", true),
         ] {
-            assert_eq!(fits(&value, wanted), expected, "{value} {wanted}");
+            assert_eq!(matches_pattern(&value, wanted), expected, "{value} {wanted}");
         }
     }
 
     #[test]
     fn sort_orders_numbers_and_addresses_numerically() {
         let sorted = |column: &str, rows: [Value; 3]| {
-            let view = View { sort: Some(column.to_owned()), ..View::default() };
+            let view = ListOptions { sort: Some(column.to_owned()), ..ListOptions::default() };
             let mut rows = rows.to_vec();
             view.order(&mut rows);
             rows.iter().map(|row| row["n"].as_u64().unwrap()).collect::<Vec<_>>()

@@ -5,7 +5,9 @@ mod text;
 mod time;
 
 pub(super) use table::{Column, Table};
-pub(super) use text::{clean, clean_lines, columns, fit, shell_word, some_of, volume, wrap};
+pub(super) use text::{
+    abbreviated_list, byte_count, columns, escape, escape_lines, shell_word, truncate, wrap,
+};
 pub(super) use time::{duration, rfc3339};
 
 use crate::common::plural::counted;

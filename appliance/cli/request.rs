@@ -22,17 +22,17 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends a command whose response is [`Done`](holdfast_api::Done), and shows the result.
 pub(super) fn command(socket: &Path, kind: RequestKind) -> Result<Answer, Fault> {
-    let ResponseKind::Done(done) = call(socket, kind)? else { return Err(misunderstood()) };
-    Answer::new(format!("{} (operation {})", render::clean(&done.text), done.operation), &done)
+    let ResponseKind::Done(done) = call(socket, kind)? else { return Err(unexpected_response()) };
+    Answer::new(format!("{} (operation {})", render::escape(&done.text), done.operation), &done)
 }
 
 /// A connection to a member.
-pub(super) struct Member<'a> {
+pub(super) struct DaemonClient<'a> {
     client: Client,
     socket: &'a Path,
 }
 
-impl<'a> Member<'a> {
+impl<'a> DaemonClient<'a> {
     /// Connects with the short timeout for queries.
     pub(super) fn connect(socket: &'a Path) -> Result<Self, Fault> {
         Self::with_timeout(socket, QUERY_TIMEOUT)
@@ -61,15 +61,15 @@ impl<'a> Member<'a> {
 pub(super) fn call(socket: &Path, kind: RequestKind) -> Result<ResponseKind, Fault> {
     let is_change = kind.access_level() == AccessLevel::Change;
     let timeout = if is_change { CHANGE_TIMEOUT } else { QUERY_TIMEOUT };
-    let mut member = Member::with_timeout(socket, timeout)?;
+    let mut member = DaemonClient::with_timeout(socket, timeout)?;
     let mut answer = member.ask(kind)?;
     for _ in 0..pages::PAGES_MAX {
         let Some(next) = pages::next(&mut answer) else {
             return Ok(answer);
         };
-        answer = pages::append(answer, member.ask(next)?).ok_or_else(misunderstood)?;
+        answer = pages::append(answer, member.ask(next)?).ok_or_else(unexpected_response)?;
     }
-    Err(misunderstood())
+    Err(unexpected_response())
 }
 
 fn unreachable(error: ClientError, socket: &Path) -> Fault {
@@ -104,11 +104,11 @@ fn unreachable(error: ClientError, socket: &Path) -> Fault {
                 "check `journalctl -u holdfastd`",
             ),
         },
-        ClientError::Frame(_) | ClientError::NotUnderstood => misunderstood(),
+        ClientError::Frame(_) | ClientError::NotUnderstood => unexpected_response(),
     }
 }
 
-pub(super) fn misunderstood() -> Fault {
+pub(super) fn unexpected_response() -> Fault {
     Fault::failure(
         "holdfastd sent an unexpected response",
         "use the same release of holdfast and holdfastd (see `holdfast --version`)",
@@ -122,6 +122,6 @@ fn refused(failure: Failure) -> Fault {
         Ok(FailureKind::NotOwner) => Exit::NotOwner,
         Ok(FailureKind::Failed) | Err(_) => Exit::Failure,
     };
-    let (message, next_action) = (render::clean(&failure.message), failure.next_action);
-    Fault { exit, message, next_action: render::clean(&next_action) }
+    let (message, next_action) = (render::escape(&failure.message), failure.next_action);
+    Fault { exit, message, next_action: render::escape(&next_action) }
 }

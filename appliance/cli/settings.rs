@@ -2,8 +2,8 @@
 //! `user`.
 
 use crate::cli::answer::{Answer, Exit, Fault};
-use crate::cli::render::{clean, duration};
-use crate::cli::request::{Member, misunderstood};
+use crate::cli::render::{duration, escape};
+use crate::cli::request::{DaemonClient, unexpected_response};
 use crate::common::plural::counted;
 use crate::config::files::{self, SECRET_BYTES_MAX};
 use crate::config::shared;
@@ -22,11 +22,11 @@ use zeroize::Zeroizing;
 
 /// The maximum value of `--confirm-within` and other durations. An operator who has not confirmed a
 /// change within a day never will.
-const TRIAL_S_MAX: u64 = 24 * 3_600;
+const DURATION_S_MAX: u64 = 24 * 3_600;
 
 /// The options of every command that changes the cluster-wide configuration.
 #[derive(Debug, Clone, Args)]
-pub(super) struct Trial {
+pub(super) struct ChangeOptions {
     /// Roll the change back unless `holdfast config confirm` is run within this time, such as 90s,
     /// 5m or 1h.
     #[arg(long, value_name = "TIME", value_parser = seconds)]
@@ -45,19 +45,19 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
         _ => (text, 1),
     };
     let seconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-    let seconds = seconds.filter(|seconds| (1..=TRIAL_S_MAX).contains(seconds));
+    let seconds = seconds.filter(|seconds| (1..=DURATION_S_MAX).contains(seconds));
     let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok());
     seconds.ok_or_else(|| "expected a duration from 1s to 24h, such as 90s, 5m or 1h".to_owned())
 }
 
 /// Returns the current options of an entry, or a table with only the name if the entry does not
 /// exist.
-pub(super) fn present(socket: &Path, list: &str, name: &str) -> Result<Table, Fault> {
+pub(super) fn entry_or_new(socket: &Path, list: &str, name: &str) -> Result<Table, Fault> {
     let named = Table::from_iter([("name".to_owned(), Value::from(name))]);
     Ok(entry_of(&fetch(socket, false)?, list, name).unwrap_or(named))
 }
 
-impl Trial {
+impl ChangeOptions {
     pub(super) const fn none() -> Self {
         Self { confirm_within: None, note: None }
     }
@@ -105,25 +105,25 @@ pub(super) fn put(
     list: &str,
     name: &str,
     entry: Table,
-    trial: &Trial,
+    trial: &ChangeOptions,
 ) -> Result<Answer, Fault> {
     let name = format!("{list}.{name}");
-    let request = one(name.clone(), Some(written(&entry)?));
+    let request = single_setting(name.clone(), Some(to_toml(&entry)?));
     change(socket, request, trial, &name)
 }
 
 /// Returns whether the running configuration already contains exactly this entry.
-pub(super) fn is_in_force(
+pub(super) fn is_applied(
     socket: &Path,
     list: &str,
     name: &str,
     entry: &Table,
 ) -> Result<bool, Fault> {
-    let request = one(format!("{list}.{name}"), Some(written(entry)?));
-    Ok(planned(socket, request)?.changes.is_empty())
+    let request = single_setting(format!("{list}.{name}"), Some(to_toml(entry)?));
+    Ok(preview(socket, request)?.changes.is_empty())
 }
 
-pub(super) fn written(entry: &Table) -> Result<String, Fault> {
+pub(super) fn to_toml(entry: &Table) -> Result<String, Fault> {
     toml::to_string(entry).map_err(|error| {
         Fault::failure(format_args!("cannot format the entry as TOML: {error}"), "")
     })
@@ -133,14 +133,14 @@ pub(super) fn remove(
     socket: &Path,
     list: &str,
     name: &str,
-    trial: &Trial,
+    trial: &ChangeOptions,
 ) -> Result<Answer, Fault> {
     text_of(&fetch(socket, false)?, list, name)?;
     let name = format!("{list}.{name}");
-    change(socket, one(name.clone(), None), trial, &format!("remove {name}"))
+    change(socket, single_setting(name.clone(), None), trial, &format!("remove {name}"))
 }
 
-pub(super) fn one(name: String, text: Option<String>) -> ChangeSettings {
+pub(super) fn single_setting(name: String, text: Option<String>) -> ChangeSettings {
     let settings = vec![Setting { name, rank: 0, text }];
     ChangeSettings { settings, ..ChangeSettings::default() }
 }
@@ -148,7 +148,7 @@ pub(super) fn one(name: String, text: Option<String>) -> ChangeSettings {
 /// Returns an entry's options, with digests in place of its keys. Fails if the entry does not
 /// exist.
 pub(super) fn entry_of(settings: &Settings, list: &str, name: &str) -> Result<Table, Fault> {
-    toml::from_str(text_of(settings, list, name)?).map_err(|_| misunderstood())
+    toml::from_str(text_of(settings, list, name)?).map_err(|_| unexpected_response())
 }
 
 /// Returns an entry's TOML text. Fails if the entry does not exist.
@@ -166,14 +166,14 @@ pub(super) fn text_of<'s>(
         let next_action = if names.is_empty() {
             format!("no {list} is configured; add one with `holdfast {list} add`")
         } else {
-            format!("use one of the configured names: {}", clean(&names.join(", ")))
+            format!("use one of the configured names: {}", escape(&names.join(", ")))
         };
         Fault { exit: Exit::Usage, message: format!("there is no {list} {name:?}"), next_action }
     })
 }
 
 /// Reads a key or a password from a file or, for `-`, from standard input.
-pub(super) fn read_octets(file: &Path) -> Result<Zeroizing<Vec<u8>>, Fault> {
+pub(super) fn read_secret(file: &Path) -> Result<Zeroizing<Vec<u8>>, Fault> {
     read_input(file, SECRET_BYTES_MAX)
 }
 
@@ -193,7 +193,7 @@ pub(super) fn read_input(file: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8
 
 /// Reads a pre-shared key from a file or standard input, and rejects an empty key.
 pub(super) fn read_key(file: &Path) -> Result<Zeroizing<Vec<u8>>, Fault> {
-    let bytes = read_octets(file)?;
+    let bytes = read_secret(file)?;
     if bytes.trim_ascii().is_empty() {
         let what = format_args!("the key file {} is empty", file.display());
         return Err(Fault::failure(
@@ -206,24 +206,24 @@ pub(super) fn read_key(file: &Path) -> Result<Zeroizing<Vec<u8>>, Fault> {
 
 pub(super) fn fetch(socket: &Path, with_keys: bool) -> Result<Settings, Fault> {
     let request = RequestKind::Settings(SettingsRequest { with_keys });
-    match Member::connect(socket)?.ask(request)? {
+    match DaemonClient::connect(socket)?.ask(request)? {
         ResponseKind::Settings(settings) => Ok(*settings),
-        _ => Err(misunderstood()),
+        _ => Err(unexpected_response()),
     }
 }
 
-pub(super) fn order(socket: &Path, kind: RequestKind) -> Result<Done, Fault> {
-    match Member::connect_for_change(socket)?.ask(kind)? {
+pub(super) fn send_change(socket: &Path, kind: RequestKind) -> Result<Done, Fault> {
+    match DaemonClient::connect_for_change(socket)?.ask(kind)? {
         ResponseKind::Done(done) => Ok(done),
-        _ => Err(misunderstood()),
+        _ => Err(unexpected_response()),
     }
 }
 
-pub(super) fn planned(socket: &Path, request: ChangeSettings) -> Result<SettingsPlan, Fault> {
+pub(super) fn preview(socket: &Path, request: ChangeSettings) -> Result<SettingsPlan, Fault> {
     let request = RequestKind::ChangeSettings(ChangeSettings { plan: true, ..request });
-    match Member::connect_for_change(socket)?.ask(request)? {
+    match DaemonClient::connect_for_change(socket)?.ask(request)? {
         ResponseKind::SettingsPlan(plan) => Ok(plan),
-        _ => Err(misunderstood()),
+        _ => Err(unexpected_response()),
     }
 }
 
@@ -231,20 +231,20 @@ pub(super) fn planned(socket: &Path, request: ChangeSettings) -> Result<Settings
 pub(super) fn change(
     socket: &Path,
     request: ChangeSettings,
-    trial: &Trial,
+    trial: &ChangeOptions,
     note: &str,
 ) -> Result<Answer, Fault> {
-    let plan = planned(socket, request.clone())?;
+    let plan = preview(socket, request.clone())?;
     let changed = !plan.changes.is_empty();
-    let mut text = told(&plan);
+    let mut text = format_plan(&plan);
     let (mut revision, mut outcome) = (plan.revision, String::new());
     if changed {
         let within_s = trial.confirm_within.unwrap_or(0);
         let note = trial.note.clone().unwrap_or_else(|| note.to_owned());
         let request = ChangeSettings { note, confirm_within_s: within_s, ..request };
-        let done = order(socket, RequestKind::ChangeSettings(request))?;
+        let done = send_change(socket, RequestKind::ChangeSettings(request))?;
         revision = done.operation;
-        let _infallible = write!(text, "\n{}", clean(&done.text));
+        let _infallible = write!(text, "\n{}", escape(&done.text));
         outcome = done.text;
         if within_s > 0 {
             let within = duration(u64::from(within_s) * 1_000);
@@ -266,7 +266,7 @@ pub(super) fn change(
 }
 
 /// Formats a plan with one line per changed setting and per connection that loses SAs.
-pub(super) fn told(plan: &SettingsPlan) -> String {
+pub(super) fn format_plan(plan: &SettingsPlan) -> String {
     if plan.changes.is_empty() {
         return format!("No changes: the configuration is the same as revision {}.", plan.revision);
     }
@@ -287,10 +287,10 @@ pub(super) fn told(plan: &SettingsPlan) -> String {
             _ => "takes effect now",
         };
         let _infallible =
-            writeln!(text, "{sign} {}: {when}", clean(&shared::shown_name(&change.name)));
+            writeln!(text, "{sign} {}: {when}", escape(&shared::shown_name(&change.name)));
     }
     for end in &plan.ends {
-        let name = clean(&end.connection);
+        let name = escape(&end.connection);
         let what = match (end.ike_sas, end.child_sas) {
             (0, children) => counted(children, "Child SA"),
             (peers, _) => counted(peers, "peer"),
@@ -346,7 +346,7 @@ mod tests {
             at_next_start: vec!["[addresses]".to_owned()],
         };
         assert_eq!(
-            told(&plan),
+            format_plan(&plan),
             "+ connection.acme: takes effect now\n\
              - connection.old: takes effect now\n\
              ~ addresses.common: takes effect when each member restarts\n\

@@ -33,14 +33,14 @@ pub(crate) use trial::{Trial, Verdict};
 pub(crate) use watch::TrialWatch;
 
 use crate::config::files::{BULK_BYTES_MAX, read_plain};
-use bundle::{LABEL_BYTES_MAX, SUPERBLOCK_BYTES, Trailer, squashfs_length};
+use bundle::{SUPERBLOCK_BYTES, TRAILER_BYTES_MAX, Trailer, squashfs_length};
 use entries::Slot;
 use holdfast_cluster::level;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use thiserror::Error;
-use tools::{copy, digest, run, sync_folder, write_synced};
+use tools::{copy, digest, run, sync_dir, write_synced};
 
 /// The mount point of the new system image.
 const MOUNT: &str = "/run/holdfast-system";
@@ -58,16 +58,16 @@ pub(crate) enum SystemError {
     NoEntry(PathBuf),
     /// The file is not a system image, or is incomplete or corrupt.
     #[error("{}: {detail}", path.display())]
-    Unsound { path: PathBuf, detail: String },
+    InvalidImage { path: PathBuf, detail: String },
     /// The other system partition holds no installed system to roll back to.
     #[error("there is no previous system to roll back to")]
-    NoOther,
+    NoOtherSystem,
     /// The system in the other partition was rolled back, or has not passed its trial boot.
     #[error(
         "cannot roll back to the inactive system image ({0}), because it has not passed its trial boot or \
          was itself rolled back"
     )]
-    Unproven(String),
+    TrialNotPassed(String),
     /// The running system is still in its trial boot, so the other partition holds the only system
     /// that is known to work.
     #[error(
@@ -85,7 +85,7 @@ pub(crate) enum SystemError {
     Disk(String),
     /// The second system partition is in the partition table, but the kernel has not detected it.
     #[error("the partition for upgrades was created, but the kernel has not detected it yet")]
-    Unseen,
+    PartitionNotDetected,
     /// An external program failed.
     #[error("{name} failed: {detail}")]
     Program { name: String, detail: String },
@@ -99,8 +99,8 @@ impl SystemError {
         Self::File { path: path.to_owned(), source }
     }
 
-    fn unsound(path: &Path, detail: impl Into<String>) -> Self {
-        Self::Unsound { path: path.to_owned(), detail: detail.into() }
+    fn invalid_image(path: &Path, detail: impl Into<String>) -> Self {
+        Self::InvalidImage { path: path.to_owned(), detail: detail.into() }
     }
 
     /// Returns the suggested fix for the operator.
@@ -110,17 +110,17 @@ impl SystemError {
                 "upgrade the package instead: run `apt install ./holdfast_*.deb`, then restart \
                  holdfastd"
             }
-            Self::Unsound { .. } => {
+            Self::InvalidImage { .. } => {
                 "copy the file holdfast.system, which ./scripts/image builds, to this machine again"
             }
-            Self::NoOther | Self::Unproven(_) | Self::LevelTooLow { .. } => {
+            Self::NoOtherSystem | Self::TrialNotPassed(_) | Self::LevelTooLow { .. } => {
                 "install the release you want with `holdfast system upgrade FILE`"
             }
             Self::OnTrial => {
                 "wait until `holdfast system status` shows the running system as kept, or run \
                  `holdfast system rollback` first"
             }
-            Self::Unseen => "reboot the machine, then run the command again",
+            Self::PartitionNotDetected => "reboot the machine, then run the command again",
             Self::NoEntry(_) | Self::Disk(_) => {
                 "write a new appliance image to this disk; see docs/appliance.md"
             }
@@ -152,10 +152,10 @@ pub(crate) fn install(
     let slot = boot.running.other();
     if !partition(slot).exists() {
         report("splitting the system partition to make room for a second system");
-        disk::make_room(boot, &new)?;
+        disk::split_system_partition(boot, &new)?;
     }
     boot.record_level(running_level)?;
-    boot.forget(slot)?;
+    boot.remove_entries(slot)?;
     report("writing the new system");
     copy(file, label.length, &partition(slot))?;
     if digest(&partition(slot), label.length)? != label.digest {
@@ -171,10 +171,10 @@ pub(crate) fn install(
             read_plain(&from, BULK_BYTES_MAX).map_err(|error| SystemError::file(&from, error))?;
         write_synced(&kernel.join(name), &content)?;
     }
-    sync_folder(&kernel)?;
-    boot.choose_among_all()?;
+    sync_dir(&kernel)?;
+    boot.enable_both_slots()?;
     let entry = boot.current()?.successor(&label.release, &boot.entries()?);
-    boot.put(&entry)?;
+    boot.write_entry(&entry)?;
     Ok(entry)
 }
 
@@ -183,9 +183,9 @@ pub(crate) fn install(
 pub(crate) fn previous(boot: &Boot, cluster_level: Option<u32>) -> Result<Entry, SystemError> {
     let entries = boot.entries()?;
     let other = entries.into_iter().find(|entry| entry.slot != boot.running);
-    let other = other.ok_or(SystemError::NoOther)?;
+    let other = other.ok_or(SystemError::NoOtherSystem)?;
     if other.tries.is_some() {
-        return Err(SystemError::Unproven(other.release));
+        return Err(SystemError::TrialNotPassed(other.release));
     }
     // Every release from this level on records its level before it installs another system.
     let system = boot.level_of(&other).unwrap_or(level::SAFE_OPERATIONS - 1);
@@ -212,19 +212,19 @@ fn check(path: &Path) -> Result<Trailer, SystemError> {
     let read = || {
         let mut file = File::open(path)?;
         let total = file.metadata()?.len();
-        file.seek(SeekFrom::Start(total.saturating_sub(LABEL_BYTES_MAX)))?;
+        file.seek(SeekFrom::Start(total.saturating_sub(TRAILER_BYTES_MAX)))?;
         let mut tail = Vec::new();
-        file.take(LABEL_BYTES_MAX).read_to_end(&mut tail)?;
+        file.take(TRAILER_BYTES_MAX).read_to_end(&mut tail)?;
         Ok((tail, total))
     };
     let (tail, total) = read().map_err(|error| SystemError::file(path, error))?;
     let label =
-        Trailer::parse(&tail, total).map_err(|detail| SystemError::unsound(path, detail))?;
+        Trailer::parse(&tail, total).map_err(|detail| SystemError::invalid_image(path, detail))?;
     if system_bytes(path)? > label.length {
-        return Err(SystemError::unsound(path, "the system image is incomplete"));
+        return Err(SystemError::invalid_image(path, "the system image is incomplete"));
     }
     if digest(path, label.length)? != label.digest {
-        return Err(SystemError::unsound(
+        return Err(SystemError::invalid_image(
             path,
             "the system image is corrupt: its SHA-256 digest differs from the recorded one",
         ));
@@ -238,7 +238,7 @@ fn system_bytes(path: &Path) -> Result<u64, SystemError> {
     let read = File::open(path).and_then(|mut file| file.read_exact(&mut start));
     read.map_err(|error| SystemError::file(path, error))?;
     squashfs_length(&start)
-        .ok_or_else(|| SystemError::unsound(path, "no squashfs file system was found"))
+        .ok_or_else(|| SystemError::invalid_image(path, "no squashfs file system was found"))
 }
 
 /// A system image that is mounted read-only, and is unmounted on drop.

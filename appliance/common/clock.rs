@@ -24,12 +24,12 @@ const SOURCE: &str = "/sys/devices/system/clocksource/clocksource0/current_clock
 /// considers its lease valid even though another member has taken over.
 #[must_use]
 pub fn stops_during_vm_pause() -> bool {
-    std::fs::read_to_string(SOURCE).is_ok_and(|source| is_set_back(&source))
+    std::fs::read_to_string(SOURCE).is_ok_and(|source| is_kvm_clock(&source))
 }
 
 /// Returns whether the clock source is `kvm-clock`, which QEMU saves on pause and restores on
 /// resume. The CPU's own counter keeps running.
-fn is_set_back(source: &str) -> bool {
+fn is_kvm_clock(source: &str) -> bool {
     source.trim_end() == "kvm-clock"
 }
 
@@ -43,7 +43,7 @@ pub fn unix_ms() -> u64 {
 
 /// The difference between the wall clock and [`now`] at which the wall clock counts as stepped. It
 /// is far more than the delay between two readings, and far less than an operator would notice.
-const WALL_CLOCK_SET_MS: u64 = 500;
+const CLOCK_STEP_MIN_MS: u64 = 500;
 
 /// A converter from times of [`now`] to Unix milliseconds. The same time always gives the same
 /// result, until the wall clock is stepped.
@@ -63,7 +63,7 @@ impl UnixTimeConverter {
     /// Updates the offset between the boot-time clock and Unix time if the wall clock has been
     /// stepped.
     pub const fn follow(&mut self, now: Nanos, unix_ms: u64) {
-        if self.unix_ms(now).abs_diff(unix_ms) >= WALL_CLOCK_SET_MS {
+        if self.unix_ms(now).abs_diff(unix_ms) >= CLOCK_STEP_MIN_MS {
             *self = Self::new(now, unix_ms);
         }
     }
@@ -96,8 +96,8 @@ mod tests {
 
     #[test]
     fn kvm_clock_is_detected_as_stopping_while_the_vm_is_paused() {
-        assert!(super::is_set_back("kvm-clock\n"));
-        assert!(!super::is_set_back("tsc\n"));
+        assert!(super::is_kvm_clock("kvm-clock\n"));
+        assert!(!super::is_kvm_clock("tsc\n"));
     }
 
     #[test]

@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 pub(crate) struct DeadlineStream<'a> {
     stream: &'a TcpStream,
     deadline: Instant,
-    silence: Duration,
+    idle_timeout: Duration,
 }
 
 impl<'a> DeadlineStream<'a> {
-    /// Allows `total` from now on for everything, and `silence` for each read or write.
-    pub(crate) fn new(stream: &'a TcpStream, total: Duration, silence: Duration) -> Self {
-        Self { stream, deadline: Instant::now() + total, silence }
+    /// Allows `total` from now on for everything, and `idle_timeout` for each read or write.
+    pub(crate) fn new(stream: &'a TcpStream, total: Duration, idle_timeout: Duration) -> Self {
+        Self { stream, deadline: Instant::now() + total, idle_timeout }
     }
 
     fn timeout(&self) -> io::Result<Option<Duration>> {
@@ -27,34 +27,34 @@ impl<'a> DeadlineStream<'a> {
         if left.is_zero() {
             return Err(ErrorKind::TimedOut.into());
         }
-        Ok(Some(left.min(self.silence)))
+        Ok(Some(left.min(self.idle_timeout)))
     }
 }
 
 /// Converts `WouldBlock` to `TimedOut`. Linux reports a socket's timeout as `WouldBlock`, which
 /// rustls takes as a reason to try again.
-fn name_timeout(error: io::Error) -> io::Error {
+fn map_timeout_error(error: io::Error) -> io::Error {
     if error.kind() == ErrorKind::WouldBlock { ErrorKind::TimedOut.into() } else { error }
 }
 
 impl Read for DeadlineStream<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.stream.set_read_timeout(self.timeout()?)?;
-        self.stream.read(buffer).map_err(name_timeout)
+        self.stream.read(buffer).map_err(map_timeout_error)
     }
 }
 
 impl Write for DeadlineStream<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.stream.set_write_timeout(self.timeout()?)?;
-        self.stream.write(bytes).map_err(name_timeout)
+        self.stream.write(bytes).map_err(map_timeout_error)
     }
 
     /// Writes several buffers in one call, because rustls passes a whole flight of TLS records at
     /// once and they should leave in one TCP segment.
     fn write_vectored(&mut self, pieces: &[io::IoSlice<'_>]) -> io::Result<usize> {
         self.stream.set_write_timeout(self.timeout()?)?;
-        self.stream.write_vectored(pieces).map_err(name_timeout)
+        self.stream.write_vectored(pieces).map_err(map_timeout_error)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -25,12 +25,12 @@ use crate::common::clock;
 const QUEUE_LEN: usize = 2_048;
 /// The number of slots in the event queue that stay free, because a push to a full queue may spin.
 /// It exceeds the number of threads.
-const SPARE: usize = 64;
+const SPARE_SLOTS: usize = 64;
 /// The number of events that are kept in memory for `holdfast events`: enough for days of a quiet
 /// cluster, or for a burst from start to end.
-const KEPT: usize = 8_192;
+const HISTORY_LEN: usize = 8_192;
 /// The maximum number of events in one response.
-const PAGE: usize = 512;
+const PAGE_LEN: usize = 512;
 
 /// A `tracing` layer that queues every log line with an `event` field.
 #[derive(Debug, Clone)]
@@ -38,13 +38,13 @@ pub struct Recorder(Arc<ArrayQueue<Event>>);
 
 impl Default for Recorder {
     fn default() -> Self {
-        Self(Arc::new(ArrayQueue::new(QUEUE_LEN + SPARE)))
+        Self(Arc::new(ArrayQueue::new(QUEUE_LEN + SPARE_SLOTS)))
     }
 }
 
 impl<S: Subscriber> Layer<S> for Recorder {
     fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
-        let mut reader = Reader::default();
+        let mut reader = FieldVisitor::default();
         event.record(&mut reader);
         let Some(name) = reader.name.filter(|_| self.0.len() < QUEUE_LEN) else { return };
         let happened = Event {
@@ -69,14 +69,14 @@ const fn level_name(level: Level) -> &'static str {
 
 /// A visitor that collects the fields of one log line.
 #[derive(Debug, Default)]
-struct Reader {
+struct FieldVisitor {
     name: Option<String>,
     message: String,
     fields: BTreeMap<String, String>,
 }
 
-impl Reader {
-    fn take(&mut self, field: &Field, value: String) {
+impl FieldVisitor {
+    fn record_field(&mut self, field: &Field, value: String) {
         match field.name() {
             "event" => self.name = Some(value),
             "message" => self.message = value,
@@ -85,13 +85,13 @@ impl Reader {
     }
 }
 
-impl Visit for Reader {
+impl Visit for FieldVisitor {
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.take(field, value.to_owned());
+        self.record_field(field, value.to_owned());
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.take(field, format!("{value:?}"));
+        self.record_field(field, format!("{value:?}"));
     }
 }
 
@@ -112,10 +112,10 @@ impl EventHistory {
 
     /// Stores the events queued since the last call, and tags them with the current owner's
     /// `epoch`.
-    pub fn take(&mut self, epoch: u64) {
+    pub fn drain_queue(&mut self, epoch: u64) {
         while let Some(event) = self.recorder.0.pop() {
             self.last = self.last.saturating_add(1);
-            if self.kept.len() >= KEPT {
+            if self.kept.len() >= HISTORY_LEN {
                 self.kept.pop_front();
             }
             self.kept.push_back(Event { number: self.last, epoch, ..event });
@@ -130,7 +130,7 @@ impl EventHistory {
         let after = if request.after > self.last { 0 } else { request.after };
         let fits = |event: &&Event| event.number > after && event.unix_ms >= request.since_unix_ms;
         let mut found = self.kept.iter().filter(fits);
-        let events = found.by_ref().take(PAGE).cloned().collect();
+        let events = found.by_ref().take(PAGE_LEN).cloned().collect();
         Events { started_unix_ms, events, more: found.next().is_some() }
     }
 }
@@ -151,7 +151,7 @@ mod tests {
             for number in 0..count {
                 tracing::warn!(event = "port_lost", number, "port {number}");
                 tracing::info!("a line that is no event");
-                history.take(7);
+                history.drain_queue(7);
             }
         });
         history
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn oldest_events_are_evicted_and_paging_returns_the_rest_in_order() {
-        let history = happened(KEPT as u64 + 3);
+        let history = happened(HISTORY_LEN as u64 + 3);
         let mut after = 0;
         let mut numbers = Vec::new();
         loop {
@@ -187,6 +187,6 @@ mod tests {
                 break;
             }
         }
-        assert!(numbers.iter().copied().eq(4..=KEPT as u64 + 3));
+        assert!(numbers.iter().copied().eq(4..=HISTORY_LEN as u64 + 3));
     }
 }

@@ -35,7 +35,7 @@ const PAUSE_MS_MAX: u64 = 1_000;
 /// The time and step budget of one listener in one iteration of the controller's event loop.
 #[derive(Debug, Default)]
 pub(crate) struct Turn {
-    began: Option<Nanos>,
+    started_at: Option<Nanos>,
     steps: usize,
 }
 
@@ -44,7 +44,7 @@ impl Turn {
     /// still allows it.
     pub(crate) fn allows_step(&mut self, now: Nanos) -> bool {
         self.steps = self.steps.saturating_add(1);
-        self.steps <= TURN_STEPS_MAX && now < self.began.get_or_insert(now).plus_us(TURN_US)
+        self.steps <= TURN_STEPS_MAX && now < self.started_at.get_or_insert(now).plus_us(TURN_US)
     }
 }
 

@@ -33,7 +33,7 @@ pub(crate) struct WatchInfo {
     /// that the thread is dead.
     pub(crate) locks: u32,
     /// The files with which the guardian (crash monitor) authenticates to the other members.
-    pub(crate) proof: Proof,
+    pub(crate) proof: CredentialPaths,
     /// The addresses of the members that support crash reports, by member ID.
     pub(crate) others: BTreeMap<u64, Vec<SocketAddr>>,
     /// The sequence number of the first kernel log record after the process started, if the daemon
@@ -44,7 +44,7 @@ pub(crate) struct WatchInfo {
 
 /// The paths of a member's TLS credentials, all in PEM format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proof {
+pub struct CredentialPaths {
     /// The cluster's CA certificate.
     pub ca: PathBuf,
     /// The member's certificate.
@@ -57,22 +57,22 @@ impl WatchInfo {
     /// Reads the information for the crash monitor that the daemon with this control socket has
     /// written.
     pub(crate) fn read(socket: &Path) -> io::Result<Self> {
-        let text = read_plain(&beside(socket, "charge"), STATE_BYTES_MAX)?;
+        let text = read_plain(&sibling_path(socket, "charge"), STATE_BYTES_MAX)?;
         serde_json::from_slice(&text).map_err(io::Error::from)
     }
 
     /// Returns the random number that identifies this run of the daemon.
-    pub(crate) fn number(&self) -> Option<u64> {
+    pub(crate) fn process_number(&self) -> Option<u64> {
         u64::from_str_radix(&self.process, 16).ok()
     }
 }
 
 /// Returns the path of the lock file of the daemon with this control socket.
-pub(crate) fn locks_beside(socket: &Path) -> PathBuf {
-    beside(socket, "life")
+pub(crate) fn lock_file_path(socket: &Path) -> PathBuf {
+    sibling_path(socket, "life")
 }
 
-fn beside(socket: &Path, kind: &str) -> PathBuf {
+fn sibling_path(socket: &Path, kind: &str) -> PathBuf {
     let mut path = OsString::from(socket);
     path.push(".");
     path.push(kind);
@@ -88,7 +88,7 @@ pub struct GuardianHandle {
     /// The number of threads that must hold a lock before the guardian (crash monitor) is told to
     /// watch the process.
     threads: u32,
-    told: WatchInfo,
+    written: WatchInfo,
 }
 
 impl GuardianHandle {
@@ -98,15 +98,20 @@ impl GuardianHandle {
     /// # Errors
     /// Returns any I/O error. The daemon can run without a guardian; a crash is then detected by
     /// missing heartbeats.
-    pub fn new(socket: &Path, member: u64, process: u64, proof: Proof) -> io::Result<Self> {
+    pub fn new(
+        socket: &Path,
+        member: u64,
+        process: u64,
+        proof: CredentialPaths,
+    ) -> io::Result<Self> {
         // An existing file belongs to an earlier process.
-        let _none = fs::remove_file(beside(socket, "charge"));
-        let locks = LifeLocks::create(&locks_beside(socket), process)?;
+        let _none = fs::remove_file(sibling_path(socket, "charge"));
+        let locks = LifeLocks::create(&lock_file_path(socket), process)?;
         locks.hold()?;
         let process = format!("{process:x}");
         let kernel_log_from = KernelLog::end().ok();
         let info = WatchInfo { member, process, proof, kernel_log_from, ..WatchInfo::default() };
-        Ok(Self { locks, socket: socket.to_owned(), threads: 1, told: info })
+        Ok(Self { locks, socket: socket.to_owned(), threads: 1, written: info })
     }
 
     /// Returns the locks whose release proves a crash, so that each other thread can take its own
@@ -118,7 +123,7 @@ impl GuardianHandle {
 
     /// Sets the number of threads, other than the first, that can send packets and so must hold a
     /// lock.
-    pub const fn expect(&mut self, others: u32) {
+    pub const fn expect_threads(&mut self, others: u32) {
         self.threads = others.saturating_add(1);
     }
 
@@ -128,23 +133,23 @@ impl GuardianHandle {
     /// # Errors
     /// Returns any I/O error. Also fails if a thread holds no lock, because released locks would
     /// then not prove that the process is dead.
-    pub fn tell(&mut self, others: BTreeMap<u64, Vec<SocketAddr>>) -> io::Result<()> {
+    pub fn write_members(&mut self, others: BTreeMap<u64, Vec<SocketAddr>>) -> io::Result<()> {
         if self.locks.held() != self.threads {
             return Err(io::Error::other(
                 "not every thread of the daemon is registered with the guardian (crash monitor)",
             ));
         }
-        if self.told.others == others && self.told.locks == self.threads {
+        if self.written.others == others && self.written.locks == self.threads {
             return Ok(());
         }
-        let info = WatchInfo { locks: self.threads, others, ..self.told.clone() };
+        let info = WatchInfo { locks: self.threads, others, ..self.written.clone() };
         let (path, unfinished) =
-            (beside(&self.socket, "charge"), beside(&self.socket, "charge-new"));
+            (sibling_path(&self.socket, "charge"), sibling_path(&self.socket, "charge-new"));
         let text = serde_json::to_vec(&info)?;
         durable::replace_with(&path, &unfinished, 0o666, Survives::ProcessCrash, |file| {
             file.write_all(&text)
         })?;
-        self.told = info;
+        self.written = info;
         Ok(())
     }
 }
@@ -165,23 +170,23 @@ mod tests {
             let socket = socket.clone();
             move || {
                 let mut guardian =
-                    GuardianHandle::new(&socket, 3, u64::MAX, Proof::default()).unwrap();
-                guardian.expect(1);
-                assert!(guardian.tell(others(&[1])).is_err(), "a worker has none yet");
+                    GuardianHandle::new(&socket, 3, u64::MAX, CredentialPaths::default()).unwrap();
+                guardian.expect_threads(1);
+                assert!(guardian.write_members(others(&[1])).is_err(), "a worker has none yet");
                 assert!(WatchInfo::read(&socket).is_err());
-                guardian.expect(0);
-                guardian.tell(others(&[1])).unwrap();
-                guardian.tell(others(&[1, 2])).unwrap();
+                guardian.expect_threads(0);
+                guardian.write_members(others(&[1])).unwrap();
+                guardian.write_members(others(&[1, 2])).unwrap();
             }
         });
         guardian.join().unwrap();
         let info = WatchInfo::read(&socket).unwrap();
-        assert_eq!((info.member, info.number(), info.locks), (3, Some(u64::MAX), 1));
+        assert_eq!((info.member, info.process_number(), info.locks), (3, Some(u64::MAX), 1));
         assert_eq!(info.others.len(), 2);
         // Fields added by a later release are ignored.
         let text = r#"{"member":1,"process":"a","locks":2,"others":{},"more":[1],
             "proof":{"ca":"a","certificate":"b","key":"c"}}"#;
-        fs::write(beside(&socket, "charge"), text).unwrap();
-        assert_eq!(WatchInfo::read(&socket).unwrap().number(), Some(10));
+        fs::write(sibling_path(&socket, "charge"), text).unwrap();
+        assert_eq!(WatchInfo::read(&socket).unwrap().process_number(), Some(10));
     }
 }

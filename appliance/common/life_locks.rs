@@ -33,7 +33,7 @@ pub const LOCKS_MAX: u32 = 254;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"HFLOCKS1");
 const HEADER_BYTES: usize = 64;
-const VOID_AT: usize = 16;
+const INVALID_FLAG_OFFSET: usize = 16;
 const LOCK_BYTES: usize = 64;
 const FILE_BYTES: usize = HEADER_BYTES + LOCK_BYTES * LOCKS_MAX as usize;
 const _: () = assert!(size_of::<libc::pthread_mutex_t>() <= LOCK_BYTES);
@@ -41,9 +41,9 @@ const _: () = assert!(align_of::<libc::pthread_mutex_t>() <= LOCK_BYTES);
 
 /// The mapped lock file, in either the daemon or the guardian (crash monitor).
 #[derive(Debug)]
-struct Mapped(MmapRaw);
+struct MappedLockFile(MmapRaw);
 
-impl Mapped {
+impl MappedLockFile {
     fn new(file: &File) -> io::Result<Self> {
         MmapOptions::new().len(FILE_BYTES).map_raw(file).map(Self)
     }
@@ -55,8 +55,8 @@ impl Mapped {
         fits.then(|| self.0.as_mut_ptr().wrapping_add(HEADER_BYTES).wrapping_add(at).cast())
     }
 
-    fn void(&self) -> &AtomicU32 {
-        let at = self.0.as_mut_ptr().wrapping_add(VOID_AT).cast::<UnsafeCell<u32>>();
+    fn invalid_flag(&self) -> &AtomicU32 {
+        let at = self.0.as_mut_ptr().wrapping_add(INVALID_FLAG_OFFSET).cast::<UnsafeCell<u32>>();
         // SAFETY: the mapping is longer than the header and page-aligned, so `at` is aligned for an
         // AtomicU32, which has the layout of u32. The word is only accessed atomically, and the
         // reference borrows the mapping.
@@ -68,7 +68,7 @@ impl Mapped {
 /// daemon's threads are dead.
 #[derive(Debug)]
 pub struct LifeLocks {
-    mapped: Mapped,
+    mapped: MappedLockFile,
     next: AtomicU32,
     held: AtomicU32,
 }
@@ -84,7 +84,7 @@ impl LifeLocks {
             durable::replace_with(path, &unfinished, 0o600, Survives::ProcessCrash, |file| {
                 file.write_all(&[MAGIC.to_le_bytes(), process.to_le_bytes()].concat())?;
                 file.set_len(FILE_BYTES as u64)?;
-                Mapped::new(file)
+                MappedLockFile::new(file)
             })?;
         // Never unmap the file: libc keeps the robust locks that a thread holds in a linked list.
         Ok(Box::leak(Box::new(Self { mapped, next: AtomicU32::new(0), held: AtomicU32::new(0) })))
@@ -127,19 +127,19 @@ impl LifeLocks {
     /// Invalidates the locks, so that their release no longer proves a crash. Used when a clone of
     /// this process may be running elsewhere.
     pub fn invalidate(&self) {
-        self.mapped.void().store(1, Ordering::SeqCst);
+        self.mapped.invalid_flag().store(1, Ordering::SeqCst);
     }
 }
 
 /// The crash monitor's side of a shared file of locks, whose release proves that the daemon's
 /// threads are dead.
 #[derive(Debug)]
-pub struct Watched {
-    mapped: Mapped,
+pub struct WatchedLocks {
+    mapped: MappedLockFile,
     locks: u32,
 }
 
-impl Watched {
+impl WatchedLocks {
     /// Opens the lock file at `path`, which must belong to `process`. `locks` is the number of
     /// locks that its threads hold.
     ///
@@ -155,7 +155,7 @@ impl Watched {
         if !is_it || !has_all {
             return Err(ErrorKind::InvalidData.into());
         }
-        Ok(Self { mapped: Mapped::new(&file)?, locks })
+        Ok(Self { mapped: MappedLockFile::new(&file)?, locks })
     }
 
     /// Waits until every thread that held a lock is dead. Returns whether the process is proved
@@ -163,7 +163,7 @@ impl Watched {
     #[must_use]
     pub fn wait_for_death(self) -> bool {
         let all_dead = (0..self.locks).all(|number| self.is_dead(number));
-        all_dead && self.mapped.void().load(Ordering::SeqCst) == 0
+        all_dead && self.mapped.invalid_flag().load(Ordering::SeqCst) == 0
     }
 
     /// Waits for one lock, and returns whether its holder has died.
@@ -219,7 +219,7 @@ mod tests {
         let locks = LifeLocks::create(&path, PROCESS).unwrap();
         let mut threads = holders(locks, 3);
         assert_eq!(locks.held(), 3);
-        let watched = Watched::open(&path, PROCESS, 3).unwrap();
+        let watched = WatchedLocks::open(&path, PROCESS, 3).unwrap();
         let (report, reported) = mpsc::channel();
         let guardian = thread::spawn(move || report.send(watched.wait_for_death()).unwrap());
         while let Some((end, thread)) = threads.pop() {
@@ -229,7 +229,7 @@ mod tests {
         }
         assert!(reported.recv().unwrap());
         guardian.join().unwrap();
-        assert!(Watched::open(&path, PROCESS, 3).unwrap().wait_for_death(), "it stays true");
+        assert!(WatchedLocks::open(&path, PROCESS, 3).unwrap().wait_for_death(), "it stays true");
     }
 
     #[test]
@@ -244,10 +244,13 @@ mod tests {
             }
         };
         end_all(holders(locks, 1));
-        assert!(!Watched::open(&path, PROCESS, 2).unwrap().wait_for_death(), "one was never taken");
-        assert!(Watched::open(&path, PROCESS, 1).unwrap().wait_for_death());
+        assert!(
+            !WatchedLocks::open(&path, PROCESS, 2).unwrap().wait_for_death(),
+            "one was never taken"
+        );
+        assert!(WatchedLocks::open(&path, PROCESS, 1).unwrap().wait_for_death());
         locks.invalidate();
-        assert!(!Watched::open(&path, PROCESS, 1).unwrap().wait_for_death());
+        assert!(!WatchedLocks::open(&path, PROCESS, 1).unwrap().wait_for_death());
     }
 
     #[test]
@@ -256,10 +259,13 @@ mod tests {
         let path = dir.path().join("m.life");
         let _first = LifeLocks::create(&path, PROCESS).unwrap();
         let _second = LifeLocks::create(&path, 78).unwrap();
-        assert!(Watched::open(&path, PROCESS, 1).is_err());
-        assert!(Watched::open(&path, 78, 1).is_ok());
-        assert!(Watched::open(&path, 78, 0).is_err() && Watched::open(&path, 78, 255).is_err());
+        assert!(WatchedLocks::open(&path, PROCESS, 1).is_err());
+        assert!(WatchedLocks::open(&path, 78, 1).is_ok());
+        assert!(
+            WatchedLocks::open(&path, 78, 0).is_err()
+                && WatchedLocks::open(&path, 78, 255).is_err()
+        );
         std::fs::write(&path, b"HFLOCKS1").unwrap();
-        assert!(Watched::open(&path, 78, 1).is_err());
+        assert!(WatchedLocks::open(&path, 78, 1).is_err());
     }
 }

@@ -36,22 +36,22 @@ const LINES_MAX: usize = 8_192;
 /// The number of slots in the queue of log lines that stay free, which exceeds the number of
 /// threads that log. A push to a full queue may spin until the reader has finished taking an
 /// element. A real-time thread on the reader's CPU would spin forever.
-const SPARE: usize = 64;
+const SPARE_SLOTS: usize = 64;
 
 /// The maximum time to wait for queued log lines on exit.
-const LAST_LINES: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum time to wait for queued log lines on panic. It is short because the other members
 /// must see the process exit.
-const LAST_LINES_OF_A_PANIC: Duration = Duration::from_millis(50);
+const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(50);
 /// The polling interval while waiting for queued log lines to be written. After a panic it adds to
 /// the outage.
-const LOOK_PAUSE: Duration = Duration::from_micros(100);
+const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 /// The log of the process. Dropping it waits briefly for queued lines to be written.
 #[derive(Debug)]
 #[must_use = "the last lines leave when it is dropped"]
 pub struct Log {
-    outlet: LineQueue,
+    queue: LineQueue,
     control: Control,
 }
 
@@ -69,7 +69,7 @@ impl Control {
     ///
     /// # Errors
     /// Returns a message if the filter is invalid or cannot be applied.
-    pub fn tell(&self, filter: Option<&str>) -> Result<(), String> {
+    pub fn set_filter(&self, filter: Option<&str>) -> Result<(), String> {
         let filter = EnvFilter::try_new(filter.unwrap_or(&self.configured));
         let filter = filter.map_err(|error| error.to_string())?;
         self.filter.reload(filter).map_err(|error| error.to_string())
@@ -86,7 +86,7 @@ impl Log {
                 "the journal or other reader of holdfastd's log output did not keep up; lines dropped: {lines}"
             )
         };
-        let queue = LineQueue::new(errors_unlocked(), is_journal(), report);
+        let queue = LineQueue::new(duplicate_stderr(), is_journal(), report);
         let filter = EnvFilter::try_new(&log.level).unwrap_or_else(|_| EnvFilter::new("info"));
         let (filter, handle) = reload::Layer::new(filter);
         let recorder = Recorder::default();
@@ -105,10 +105,10 @@ impl Log {
             .init();
         let last_lines = queue.clone();
         panic::set_hook(Box::new(move |panic| {
-            last_lines.push(&Level::ERROR, last_words(panic).as_bytes());
-            last_lines.wait(LAST_LINES_OF_A_PANIC);
+            last_lines.push(&Level::ERROR, panic_message(panic).as_bytes());
+            last_lines.wait(PANIC_FLUSH_TIMEOUT);
         }));
-        Self { outlet: queue, control }
+        Self { queue, control }
     }
 
     /// Returns a handle for controlling the log at run time.
@@ -118,19 +118,19 @@ impl Log {
     }
 
     /// Queues an unformatted line after all log lines so far.
-    pub fn say(&self, line: &str) {
-        self.outlet.push(&Level::ERROR, format!("{line}\n").as_bytes());
+    pub fn write_raw_line(&self, line: &str) {
+        self.queue.push(&Level::ERROR, format!("{line}\n").as_bytes());
     }
 }
 
 impl Drop for Log {
     fn drop(&mut self) {
-        self.outlet.wait(LAST_LINES);
+        self.queue.wait(FLUSH_TIMEOUT);
     }
 }
 
 /// Formats the panic message, with a backtrace if backtraces are enabled.
-fn last_words(panic: &PanicHookInfo<'_>) -> String {
+fn panic_message(panic: &PanicHookInfo<'_>) -> String {
     let (thread, backtrace) = (thread::current(), Backtrace::capture());
     let name = thread.name().unwrap_or("<unnamed>");
     match backtrace.status() {
@@ -151,10 +151,10 @@ struct LineQueue {
 struct Shared {
     lines: ArrayQueue<Vec<u8>>,
     /// The number of lines queued so far.
-    taken: AtomicU64,
+    queued: AtomicU64,
     /// The number of lines whose write has finished or failed.
     written: AtomicU64,
-    left_out: AtomicU64,
+    dropped: AtomicU64,
 }
 
 impl LineQueue {
@@ -166,10 +166,10 @@ impl LineQueue {
         report: impl Fn(u64) + Send + 'static,
     ) -> Self {
         let shared = Arc::new(Shared {
-            lines: ArrayQueue::new(LINES_MAX + SPARE),
-            taken: AtomicU64::new(0),
+            lines: ArrayQueue::new(LINES_MAX + SPARE_SLOTS),
+            queued: AtomicU64::new(0),
             written: AtomicU64::new(0),
-            left_out: AtomicU64::new(0),
+            dropped: AtomicU64::new(0),
         });
         let own = Arc::clone(&shared);
         let thread = thread::Builder::new().name("holdfast-log".into());
@@ -186,19 +186,19 @@ impl LineQueue {
         let priority = if self.with_priority { priority(level) } else { "" };
         let line = [priority.as_bytes(), text].concat();
         if shared.lines.len() >= LINES_MAX || shared.lines.push(line).is_err() {
-            shared.left_out.fetch_add(1, Ordering::Relaxed);
+            shared.dropped.fetch_add(1, Ordering::Relaxed);
         } else {
-            shared.taken.fetch_add(1, Ordering::Release);
+            shared.queued.fetch_add(1, Ordering::Release);
         }
         self.writer.unpark();
     }
 
     /// Waits at most `timeout` until all lines queued so far are written.
     fn wait(&self, timeout: Duration) {
-        let taken = self.shared.taken.load(Ordering::Acquire);
+        let taken = self.shared.queued.load(Ordering::Acquire);
         let started = Instant::now();
         while self.shared.written.load(Ordering::Acquire) < taken && started.elapsed() < timeout {
-            thread::sleep(LOOK_PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }
@@ -211,7 +211,7 @@ impl Shared {
                 let _written = output.write_all(&line);
                 self.written.fetch_add(1, Ordering::Release);
             }
-            match self.left_out.swap(0, Ordering::Relaxed) {
+            match self.dropped.swap(0, Ordering::Relaxed) {
                 0 => thread::park(),
                 lines => report(lines),
             }
@@ -223,23 +223,23 @@ impl<'a> MakeWriter<'a> for LineQueue {
     type Writer = Line<'a>;
 
     fn make_writer(&'a self) -> Line<'a> {
-        Line { outlet: self, level: Level::INFO }
+        Line { queue: self, level: Level::INFO }
     }
 
     fn make_writer_for(&'a self, line: &Metadata<'_>) -> Line<'a> {
-        Line { outlet: self, level: *line.level() }
+        Line { queue: self, level: *line.level() }
     }
 }
 
 /// A writer for one log line, which arrives in a single write.
 struct Line<'a> {
-    outlet: &'a LineQueue,
+    queue: &'a LineQueue,
     level: Level,
 }
 
 impl Write for Line<'_> {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        self.outlet.push(&self.level, text);
+        self.queue.push(&self.level, text);
         Ok(text.len())
     }
 
@@ -260,7 +260,7 @@ const fn priority(level: &Level) -> &'static str {
 
 /// Returns a duplicate descriptor of standard error, because a program may hold the standard
 /// library's lock for as long as it runs.
-fn errors_unlocked() -> Box<dyn Write + Send> {
+fn duplicate_stderr() -> Box<dyn Write + Send> {
     match io::stderr().as_fd().try_clone_to_owned() {
         Ok(own) => Box::new(File::from(own)),
         Err(_) => Box::new(io::stderr()),

@@ -96,7 +96,7 @@ pub fn load_words(file: &File) -> io::Result<Vec<u64>> {
 /// # Errors
 /// Fails if the kernel lacks TUN support, the process lacks `CAP_NET_ADMIN`, or the name is in use.
 pub fn open_tun(name: &str) -> io::Result<File> {
-    attach(name, libc::IFF_TUN)
+    create_tun_or_tap(name, libc::IFF_TUN)
 }
 
 /// Makes an IPv6 UDP socket accept datagrams with a zero checksum, as tunnels send them (RFC 6935).
@@ -121,10 +121,10 @@ pub fn allow_zero_udp6_checksum(socket: &impl AsRawFd) -> io::Result<()> {
 }
 
 /// Creates a TUN or TAP interface, depending on `kind`, and returns its non-blocking file.
-fn attach(name: &str, kind: libc::c_int) -> io::Result<File> {
+fn create_tun_or_tap(name: &str, kind: libc::c_int) -> io::Result<File> {
     let file = File::options().read(true).write(true).open("/dev/net/tun")?;
     rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NONBLOCK)?;
-    let mut request = request_for(name)?;
+    let mut request = ifreq_for(name)?;
     request.ifr_ifru.ifru_flags = (kind | libc::IFF_NO_PI) as libc::c_short;
     // SAFETY: the descriptor is open, and TUNSETIFF reads and writes one `ifreq`, which is alive.
     let outcome = unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) };
@@ -138,11 +138,11 @@ pub type Tap = File;
 #[derive(Debug, Clone, Copy)]
 pub struct TapAddress {
     /// The MAC address.
-    pub station: MacAddr,
+    pub mac: MacAddr,
     /// The IPv4 address.
     pub address: Ipv4Addr,
     /// The prefix length of the attached subnet.
-    pub length: u8,
+    pub prefix_len: u8,
     /// The MTU in bytes, or `None` for the system's default.
     pub mtu: Option<u16>,
 }
@@ -153,10 +153,10 @@ pub struct TapAddress {
 /// # Errors
 /// Fails if the kernel lacks TAP support, the process lacks `CAP_NET_ADMIN`, or the name is in use.
 pub fn open_tap(name: &str, address: &TapAddress) -> io::Result<Tap> {
-    let file = attach(name, libc::IFF_TAP)?;
+    let file = create_tun_or_tap(name, libc::IFF_TAP)?;
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     let change = |order: libc::Ioctl, value: libc::__c_anonymous_ifr_ifru| {
-        let mut request = request_for(name)?;
+        let mut request = ifreq_for(name)?;
         request.ifr_ifru = value;
         // SAFETY: the descriptor is open, and each of these ioctls reads one `ifreq`, which is
         // alive.
@@ -164,14 +164,14 @@ pub fn open_tap(name: &str, address: &TapAddress) -> io::Result<Tap> {
         if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     };
     let mut mac = libc::sockaddr { sa_family: libc::ARPHRD_ETHER, sa_data: [0; 14] };
-    for (to, from) in mac.sa_data.iter_mut().zip(address.station.0) {
+    for (to, from) in mac.sa_data.iter_mut().zip(address.mac.0) {
         *to = libc::c_char::from_ne_bytes([from]);
     }
     change(libc::SIOCSIFHWADDR, libc::__c_anonymous_ifr_ifru { ifru_hwaddr: mac })?;
     if let Some(mtu) = address.mtu {
         change(libc::SIOCSIFMTU, libc::__c_anonymous_ifr_ifru { ifru_mtu: mtu.into() })?;
     }
-    let mask = u32::MAX.checked_shl(32 - u32::from(address.length.min(32))).unwrap_or(0);
+    let mask = u32::MAX.checked_shl(32 - u32::from(address.prefix_len.min(32))).unwrap_or(0);
     let own = libc::__c_anonymous_ifr_ifru { ifru_addr: sockaddr_v4(address.address) };
     change(libc::SIOCSIFADDR, own)?;
     let mask =
@@ -198,7 +198,7 @@ fn sockaddr_v4(address: Ipv4Addr) -> libc::sockaddr {
 /// Returns the system's error, usually because the interface does not exist.
 pub fn interface_mtu(name: &str) -> io::Result<u16> {
     let any_socket = UnixDatagram::unbound()?;
-    let mut request = request_for(name)?;
+    let mut request = ifreq_for(name)?;
     // SAFETY: the descriptor is open, and SIOCGIFMTU reads and writes one `ifreq`, which is alive.
     let outcome =
         unsafe { libc::ioctl(any_socket.as_raw_fd(), libc::SIOCGIFMTU, &raw mut request) };
@@ -211,7 +211,7 @@ pub fn interface_mtu(name: &str) -> io::Result<u16> {
 }
 
 /// Returns an `ifreq` that names the interface, for use in an ioctl.
-fn request_for(name: &str) -> io::Result<libc::ifreq> {
+fn ifreq_for(name: &str) -> io::Result<libc::ifreq> {
     // SAFETY: `ifreq` is plain data, for which all zeroes is a valid value.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     // The last byte stays zero to terminate the name.
@@ -253,7 +253,7 @@ pub fn lock_memory() -> io::Result<()> {
 ///
 /// # Errors
 /// Usually fails because the process lacks `CAP_SYS_NICE` or its priority limit is too low.
-pub fn schedule_first_in_first_out(priority: i32) -> io::Result<()> {
+pub fn set_realtime_priority(priority: i32) -> io::Result<()> {
     let parameter = libc::sched_param { sched_priority: priority };
     let policy = libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK;
     // SAFETY: 0 names the calling thread and `parameter` is alive during the call.
@@ -274,7 +274,7 @@ mod tests {
     fn child_threads_do_not_inherit_real_time_scheduling() {
         let controller = || {
             // Without the privilege, both threads stay ordinary ones.
-            let is_real_time = super::schedule_first_in_first_out(1).is_ok();
+            let is_real_time = super::set_realtime_priority(1).is_ok();
             assert_eq!(policy() == libc::SCHED_FIFO, is_real_time);
             std::thread::spawn(policy).join().unwrap()
         };

@@ -22,7 +22,7 @@ pub use credentials::{Credentials, days_left};
 pub use rotation::CredentialFiles;
 
 use files::read;
-use holdfast_pki::Wanted;
+use holdfast_pki::ItemKind;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType, date_time_ymd,
@@ -70,32 +70,37 @@ pub enum PkiError {
 /// # Errors
 /// Fails if a file already exists (nothing is overwritten) or cannot be written.
 pub fn init(dir: &Path, cluster: &str, members: &[u64]) -> Result<Vec<PathBuf>, PkiError> {
-    found(dir, cluster, members, "")
+    create_ca_and_certificates(dir, cluster, members, "")
 }
 
 /// Like [`init`], but creates a CA that is to replace the CA in `before` in a running cluster.
 ///
 /// # Errors
 /// Fails like [`init`], and if there is no `ca.pem` in `before`.
-pub fn init_after(
+pub fn init_successor(
     dir: &Path,
     cluster: &str,
     members: &[u64],
     before: &Path,
 ) -> Result<Vec<PathBuf>, PkiError> {
-    found(dir, cluster, members, &rotation::origin_of(before)?)
+    create_ca_and_certificates(dir, cluster, members, &rotation::seed_certificate(before)?)
 }
 
 /// Creates the files of [`init`], and appends `more` to `ca.pem`.
-fn found(dir: &Path, cluster: &str, members: &[u64], more: &str) -> Result<Vec<PathBuf>, PkiError> {
+fn create_ca_and_certificates(
+    dir: &Path,
+    cluster: &str,
+    members: &[u64],
+    more: &str,
+) -> Result<Vec<PathBuf>, PkiError> {
     if members.is_empty() {
         return Err(PkiError::NoMembers);
     }
     fs::create_dir_all(dir).map_err(|source| PkiError::File { path: dir.to_owned(), source })?;
-    let ca = Authority::new(cluster)?;
+    let ca = CertificateAuthority::new(cluster)?;
     let mut files = ca.save(dir, more)?;
     for member in members {
-        files.extend(ca.admit(*member)?.save(dir, &format!("member-{member}"))?);
+        files.extend(ca.issue_member(*member)?.save(dir, &format!("member-{member}"))?);
     }
     Ok(files)
 }
@@ -106,7 +111,7 @@ fn found(dir: &Path, cluster: &str, members: &[u64], more: &str) -> Result<Vec<P
 /// # Errors
 /// Fails if the CA's files are missing or the target's files already exist.
 pub fn issue_target(dir: &Path, cluster: &str, name: &str) -> Result<Vec<PathBuf>, PkiError> {
-    let issuer = issuer_in(dir)?;
+    let issuer = load_issuer(dir)?;
     let stem = format!("target-{name}");
     issue_target_pair(cluster, &issuer, name)?.save(dir, &stem)
 }
@@ -115,10 +120,10 @@ fn issue_target_pair(
     cluster: &str,
     issuer: &Issuer<'_, KeyPair>,
     name: &str,
-) -> Result<Pair, PkiError> {
+) -> Result<CertifiedKeyPair, PkiError> {
     let key = KeyPair::generate()?;
     let mut parameters = long_lived_params(&format!("Holdfast target {name}"));
-    let dns = name_of_target(name);
+    let dns = target_dns_name(name);
     let uri = format!("holdfast://{cluster}/{}", dns.trim_end_matches(".holdfast"));
     parameters.subject_alt_names =
         vec![SanType::DnsName(dns.try_into()?), SanType::URI(uri.try_into()?)];
@@ -126,7 +131,7 @@ fn issue_target_pair(
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     parameters.use_authority_key_identifier_extension = true;
     let certificate = parameters.signed_by(&key, issuer)?;
-    Ok(Pair { certificate, key_pem: key.serialize_pem() })
+    Ok(CertifiedKeyPair { certificate, key_pem: key.serialize_pem() })
 }
 
 /// Issues a certificate for an additional member from the CA in `dir`.
@@ -134,38 +139,41 @@ fn issue_target_pair(
 /// # Errors
 /// Fails if the CA's files are missing or the member's files already exist.
 pub fn issue(dir: &Path, member: u64) -> Result<Vec<PathBuf>, PkiError> {
-    admit(&issuer_in(dir)?, None, member)?.save(dir, &format!("member-{member}"))
+    issue_member_pair(&load_issuer(dir)?, None, member)?.save(dir, &format!("member-{member}"))
 }
 
 /// Loads the CA that [`init`] left in `dir`.
-fn issuer_in(dir: &Path) -> Result<Issuer<'static, KeyPair>, PkiError> {
-    let key = KeyPair::from_pem(&read(&dir.join("ca.key"), Wanted::Keys)?)?;
-    Ok(Issuer::from_ca_cert_pem(&read(&dir.join("ca.pem"), Wanted::Certificates)?, key)?)
+fn load_issuer(dir: &Path) -> Result<Issuer<'static, KeyPair>, PkiError> {
+    let key = KeyPair::from_pem(&read(&dir.join("ca.key"), ItemKind::Keys)?)?;
+    Ok(Issuer::from_ca_cert_pem(&read(&dir.join("ca.pem"), ItemKind::Certificates)?, key)?)
 }
 
-struct Authority {
+struct CertificateAuthority {
     cluster: String,
-    own: Pair,
+    own: CertifiedKeyPair,
     issuer: Issuer<'static, KeyPair>,
 }
 
-struct Pair {
+struct CertifiedKeyPair {
     certificate: Certificate,
     key_pem: String,
 }
 
-impl Authority {
+impl CertificateAuthority {
     fn new(cluster: &str) -> Result<Self, PkiError> {
         let key = KeyPair::generate()?;
         let mut parameters = long_lived_params(&format!("Holdfast cluster {cluster}"));
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let own = Pair { certificate: parameters.self_signed(&key)?, key_pem: key.serialize_pem() };
+        let own = CertifiedKeyPair {
+            certificate: parameters.self_signed(&key)?,
+            key_pem: key.serialize_pem(),
+        };
         Ok(Self { cluster: cluster.to_owned(), own, issuer: Issuer::new(parameters, key) })
     }
 
-    fn admit(&self, member: u64) -> Result<Pair, PkiError> {
-        admit(&self.issuer, Some(&self.cluster), member)
+    fn issue_member(&self, member: u64) -> Result<CertifiedKeyPair, PkiError> {
+        issue_member_pair(&self.issuer, Some(&self.cluster), member)
     }
 
     fn save(&self, dir: &Path, more: &str) -> Result<Vec<PathBuf>, PkiError> {
@@ -174,14 +182,14 @@ impl Authority {
 }
 
 /// Issues a certificate for `member`. The cluster name in the certificate is only informational.
-fn admit(
+fn issue_member_pair(
     issuer: &Issuer<'_, KeyPair>,
     cluster: Option<&str>,
     member: u64,
-) -> Result<Pair, PkiError> {
+) -> Result<CertifiedKeyPair, PkiError> {
     let key = KeyPair::generate()?;
     let mut parameters = long_lived_params(&format!("Holdfast member {member}"));
-    parameters.subject_alt_names = vec![SanType::DnsName(name_of(member).try_into()?)];
+    parameters.subject_alt_names = vec![SanType::DnsName(member_dns_name(member).try_into()?)];
     if let Some(cluster) = cluster {
         let uri = format!("holdfast://{cluster}/member/{member}");
         parameters.subject_alt_names.push(SanType::URI(uri.try_into()?));
@@ -191,10 +199,10 @@ fn admit(
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     parameters.use_authority_key_identifier_extension = true;
     let certificate = parameters.signed_by(&key, issuer)?;
-    Ok(Pair { certificate, key_pem: key.serialize_pem() })
+    Ok(CertifiedKeyPair { certificate, key_pem: key.serialize_pem() })
 }
 
-impl Pair {
+impl CertifiedKeyPair {
     fn save(&self, dir: &Path, stem: &str) -> Result<Vec<PathBuf>, PkiError> {
         self.save_with(dir, stem, "")
     }
@@ -238,20 +246,20 @@ fn write_new(path: &Path, content: &[u8], mode: u32) -> Result<(), PkiError> {
 }
 
 /// Returns the DNS name in a member's certificate.
-fn name_of(member: u64) -> String {
+fn member_dns_name(member: u64) -> String {
     format!("member-{member}.holdfast")
 }
 
 /// Returns the DNS name in a target's certificate. It contains a hash, because a target's name need
 /// not be a valid host name.
-fn name_of_target(name: &str) -> String {
+fn target_dns_name(name: &str) -> String {
     format!("target-{:016x}.holdfast", crate::config::target_id(name))
 }
 
 /// Returns the name to expect in the certificate of `member`.
 #[must_use]
 pub fn expected_name(member: u64) -> Option<ServerName<'static>> {
-    ServerName::try_from(name_of(member)).ok()
+    ServerName::try_from(member_dns_name(member)).ok()
 }
 
 /// Returns whether a certificate names `member`. The caller must already have verified the CA's
@@ -266,7 +274,7 @@ pub fn belongs_to(certificate: &CertificateDer<'_>, member: u64) -> bool {
 /// CA's signature.
 #[must_use]
 pub fn belongs_to_target(certificate: &CertificateDer<'_>, name: &str) -> bool {
-    ServerName::try_from(name_of_target(name)).is_ok_and(|name| names(certificate, &name))
+    ServerName::try_from(target_dns_name(name)).is_ok_and(|name| names(certificate, &name))
 }
 
 fn names(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
@@ -360,7 +368,7 @@ mod tests {
         // 2119-12-31T12:00 and 2120-01-02T00:00.
         let (before, after) = (4_733_510_400_000 - 43_200_000, 4_733_510_400_000 + 86_400_000);
         assert_eq!(credentials.own_days_left(before), Some(0));
-        assert_eq!(credentials.authority_days_left(after), Some(-1));
+        assert_eq!(credentials.ca_days_left(after), Some(-1));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::config::packet_memory::Demand;
 use crate::config::shared::Document;
 use crate::config::{self, AgentConfig, Config, ConfigError, Problems, Traffic, Warning};
 use holdfast_dpdk_types::Device;
-use holdfast_pki::Wanted;
+use holdfast_pki::ItemKind;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -71,7 +71,7 @@ pub fn check_member(path: &Path) -> Result<Checked<Config>, ConfigError> {
 pub fn check_agent(path: &Path) -> Result<Checked<AgentConfig>, ConfigError> {
     let text = config::text::read(path)?;
     let config = AgentConfig::of_file(path, &text)?;
-    let own = config.marks.as_ref().map(|marks| marks.address);
+    let own = config.gue.as_ref().map(|marks| marks.address);
     let mut checks = Preflight::new(path, &text, own.is_some_and(is_local));
     let files = [&config.ca, &config.certificate, &config.key].map(AsRef::as_ref);
     let name = &config.name;
@@ -87,7 +87,7 @@ pub fn check_agent(path: &Path) -> Result<Checked<AgentConfig>, ConfigError> {
 type Place = [&'static str; 2];
 
 struct Preflight<'t> {
-    folder: &'t Path,
+    dir: &'t Path,
     table: DeTable<'t>,
     problems: Problems<'t>,
     unchecked: Vec<String>,
@@ -98,8 +98,8 @@ struct Preflight<'t> {
 impl<'t> Preflight<'t> {
     fn new(path: &'t Path, text: &'t str, is_home: bool) -> Self {
         let table = DeTable::parse(text).map(toml::Spanned::into_inner).unwrap_or_default();
-        let folder = path.parent().unwrap_or(Path::new("."));
-        Self { folder, table, problems: Problems::of(text), unchecked: Vec::new(), is_home }
+        let dir = path.parent().unwrap_or(Path::new("."));
+        Self { dir, table, problems: Problems::of(text), unchecked: Vec::new(), is_home }
     }
 
     fn finish<T>(self, mut findings: Vec<Warning>, config: T) -> Checked<T> {
@@ -153,7 +153,7 @@ impl<'t> Preflight<'t> {
             }
         };
         let absolute = |path: &Path| std::path::absolute(Path::new(".").join(path)).ok();
-        let is_beside = absolute(path).zip(absolute(self.folder));
+        let is_beside = absolute(path).zip(absolute(self.dir));
         let is_beside = is_beside.is_some_and(|(path, folder)| path.starts_with(folder));
         let is_elsewhere = !self.is_home && !is_beside && !certificate.exists() && !key.exists();
         if kind == Some(ErrorKind::PermissionDenied)
@@ -169,7 +169,7 @@ impl<'t> Preflight<'t> {
 
     /// Checks the shared sections in the form in which the members store and read them.
     fn shared_settings(&self, text: &str) {
-        let errors = match Document::parse(text, self.folder) {
+        let errors = match Document::parse(text, self.dir) {
             Err(error) => vec![error],
             Ok(document) => match document.excess() {
                 Some(excess) => vec![excess],
@@ -236,7 +236,9 @@ impl<'t> Preflight<'t> {
         let Some(traffic) = &config.traffic else { return };
         // The member itself gives these addresses to the kernel.
         let made = [&traffic.outside, &traffic.inside].map(|port| port.address.map(IpAddr::from));
-        if let Some(listen) = traffic.notice_address.filter(|it| !made.contains(&Some(it.ip()))) {
+        if let Some(listen) =
+            traffic.agent_listen_address.filter(|it| !made.contains(&Some(it.ip())))
+        {
             self.address(["targets", "listen"], listen.ip());
         }
         self.device(["outside", "device"], &traffic.outside.device);
@@ -265,7 +267,7 @@ impl<'t> Preflight<'t> {
             self.interface(place, interface);
         }
         // A port that is named without a PCI address may be one that `dpdk.devices` creates.
-        for card in device.cards().filter(|card| card.matches(':').count() == 2) {
+        for card in device.nics().filter(|card| card.matches(':').count() == 2) {
             if !Path::new("/sys/bus/pci/devices").join(&card).exists() {
                 let what = format!("this machine has no PCI device {card}");
                 self.lacks(place, &what, "`lspci -D` lists the devices");
@@ -301,7 +303,7 @@ fn verify(
     is_own: impl Fn(&CertificateDer<'_>) -> bool,
 ) -> Result<(), String> {
     let read = |path| {
-        let pem = pki::files::read(path, Wanted::Certificates).map_err(|it| it.to_string())?;
+        let pem = pki::files::read(path, ItemKind::Certificates).map_err(|it| it.to_string())?;
         Ok::<Vec<_>, String>(
             CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).collect(),
         )

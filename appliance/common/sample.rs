@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The timeout for requests to the daemon.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for the status behind a probe result, which a load balancer should get before its
 /// own timeout.
-const VERDICT_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of Child SAs above which per-connection counters are omitted, because listing the SAs
 /// would take longer than a scrape may.
 pub(crate) const CHILD_SAS_MAX: u64 = 20_000;
@@ -46,9 +46,9 @@ pub(crate) struct Sample {
 pub(crate) struct Connection {
     pub(crate) peers: u64,
     pub(crate) packets_in: u64,
-    pub(crate) octets_in: u64,
+    pub(crate) bytes_in: u64,
     pub(crate) packets_out: u64,
-    pub(crate) octets_out: u64,
+    pub(crate) bytes_out: u64,
 }
 
 impl Connection {
@@ -57,9 +57,9 @@ impl Connection {
         let more = |before: u64, now: u64| if now < before { now } else { now - before };
         for (sum, before, now) in [
             (&mut self.packets_in, before.packets_in, now.packets_in),
-            (&mut self.octets_in, before.octets_in, now.octets_in),
+            (&mut self.bytes_in, before.octets_in, now.octets_in),
             (&mut self.packets_out, before.packets_out, now.packets_out),
-            (&mut self.octets_out, before.octets_out, now.octets_out),
+            (&mut self.bytes_out, before.octets_out, now.octets_out),
         ] {
             *sum = sum.saturating_add(more(before, now));
         }
@@ -69,7 +69,7 @@ impl Connection {
 impl Sample {
     /// Asks a member for its status and nothing else.
     pub(crate) fn of_status(socket: &Path) -> Result<Self, ClientError> {
-        let status = status(&mut Client::connect(socket, VERDICT_TIMEOUT)?)?;
+        let status = status(&mut Client::connect(socket, PROBE_TIMEOUT)?)?;
         Ok(Self { status, ..Self::default() })
     }
 
@@ -89,7 +89,7 @@ impl Sample {
 
 /// A client that samples the daemon and accumulates the traffic counters of its SAs.
 #[derive(Debug)]
-pub(crate) struct Source {
+pub(crate) struct Sampler {
     socket: PathBuf,
     /// The last traffic counters of each Child SA, by inbound SPI.
     seen: BTreeMap<u32, Traffic>,
@@ -104,7 +104,7 @@ pub(crate) struct Source {
     events: Vec<Event>,
 }
 
-impl Source {
+impl Sampler {
     pub(crate) fn new(socket: &Path) -> Self {
         Self {
             socket: socket.to_owned(),
@@ -122,7 +122,7 @@ impl Source {
     /// # Errors
     /// Fails if the daemon does not answer.
     pub(crate) fn sample(&mut self) -> Result<Sample, ClientError> {
-        let mut client = Client::connect(&self.socket, PATIENCE)?;
+        let mut client = Client::connect(&self.socket, REQUEST_TIMEOUT)?;
         let status = status(&mut client)?;
         let drops = match client.call(RequestKind::DropReasons(DropReasonsRequest {}))? {
             ResponseKind::DropReasons(drops) => drops.reasons,
@@ -141,7 +141,7 @@ impl Source {
             self.configured = None;
         }
         self.started_unix_ms = status.started_unix_ms;
-        self.events.extend(new.into_iter().filter(|event| is_about_owners(&event.event)));
+        self.events.extend(new.into_iter().filter(|event| is_ownership_event(&event.event)));
         let too_many = self.events.len().saturating_sub(EVENTS_KEPT);
         self.events.drain(..too_many);
         let connections = self.connections(&mut client, status.child_sas_total)?;
@@ -213,7 +213,7 @@ fn configured(client: &mut Client) -> Result<BTreeSet<String>, ClientError> {
 }
 
 /// Returns whether an event is part of a failover or a switchover.
-fn is_about_owners(event: &str) -> bool {
+fn is_ownership_event(event: &str) -> bool {
     ["owner_failed", "leader_changed", "ownership_taken", "owner_changed", "handover_done"]
         .contains(&event)
 }
@@ -230,6 +230,6 @@ mod tests {
         sum.add(&carried(100), &carried(130));
         // After a failover, the SA's counter restarts.
         sum.add(&carried(130), &carried(7));
-        assert_eq!(sum.octets_in, 137);
+        assert_eq!(sum.bytes_in, 137);
     }
 }

@@ -26,7 +26,7 @@ pub enum Access {
     /// All requests are allowed.
     Full,
     /// Only queries are allowed, and they cannot reveal keys or captured packets.
-    Reading,
+    ReadOnly,
 }
 
 impl Access {
@@ -36,7 +36,7 @@ impl Access {
     pub const fn default_group(self) -> &'static str {
         match self {
             Self::Full => "holdfast",
-            Self::Reading => "holdfast-read",
+            Self::ReadOnly => "holdfast-read",
         }
     }
 }
@@ -52,7 +52,7 @@ const ENTRY_BYTES_MAX: u64 = 1_024;
 pub(crate) fn group_of(member: &Member, access: Access) -> (&str, bool) {
     let requested = match access {
         Access::Full => &member.socket_group,
-        Access::Reading => &member.read_group,
+        Access::ReadOnly => &member.read_group,
     };
     (requested.as_deref().unwrap_or(access.default_group()), requested.is_some())
 }
@@ -64,14 +64,14 @@ pub(crate) fn group_of(member: &Member, access: Access) -> (&str, bool) {
 /// Fails if the socket's directory cannot be created, or if a group cannot enter it and it contains
 /// other files.
 pub fn prepare(member: &Member) -> io::Result<()> {
-    let groups = [Access::Full, Access::Reading].map(|access| group_of(member, access).0);
+    let groups = [Access::Full, Access::ReadOnly].map(|access| group_of(member, access).0);
     // The daemon repeats the lookup and logs why it failed.
     for group in groups.into_iter().filter_map(|name| find_group(name).ok()) {
         let dir = member.socket.parent().unwrap_or(Path::new("/"));
-        make_folder(dir)?;
-        open_folder(dir, &member.socket, group)?;
-        let own = folder_of(dir, group);
-        make_folder(&own)?;
+        create_private_dir(dir)?;
+        allow_group_in_dir(dir, &member.socket, group)?;
+        let own = group_dir(dir, group);
+        create_private_dir(&own)?;
         chown(&own, None, Some(group))?;
         fs::set_permissions(&own, Permissions::from_mode(0o2700))?;
     }
@@ -79,12 +79,12 @@ pub fn prepare(member: &Member) -> io::Result<()> {
 }
 
 /// Creates a directory that only its owner can access, unless it exists.
-pub(crate) fn make_folder(dir: &Path) -> io::Result<()> {
+pub(crate) fn create_private_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
 /// Returns the path of the setgid directory for `group`.
-fn folder_of(dir: &Path, group: u32) -> PathBuf {
+fn group_dir(dir: &Path, group: u32) -> PathBuf {
     dir.join(format!("group-{group}"))
 }
 
@@ -93,7 +93,7 @@ fn folder_of(dir: &Path, group: u32) -> PathBuf {
 /// # Errors
 /// Fails if the socket cannot be created or its group cannot be changed.
 pub(crate) fn bind_for(path: &Path, group: u32) -> io::Result<UnixListener> {
-    let own = folder_of(path.parent().unwrap_or(Path::new("/")), group);
+    let own = group_dir(path.parent().unwrap_or(Path::new("/")), group);
     let created = if own.is_dir() { own.join("new") } else { path.with_added_extension("new") };
     // Remove any leftover from an interrupted start.
     let _none = fs::remove_file(&created);
@@ -118,12 +118,12 @@ pub(crate) fn bind_for(path: &Path, group: u32) -> io::Result<UnixListener> {
 pub(crate) fn find_group(group: &str) -> io::Result<u32> {
     match group_id(group, &fs::read_to_string("/etc/group").unwrap_or_default()) {
         Some(id) => Ok(id),
-        None => ask_name_service(Command::new("getent"), group, LOOKUP_TIMEOUT),
+        None => query_name_service(Command::new("getent"), group, LOOKUP_TIMEOUT),
     }
 }
 
 /// Runs `getent` for a group and returns the group's number.
-pub(crate) fn ask_name_service(
+pub(crate) fn query_name_service(
     mut getent: Command,
     group: &str,
     timeout: Duration,
@@ -163,7 +163,7 @@ pub(crate) fn group_id(group: &str, known: &str) -> Option<u32> {
 
 /// Allows `group` to enter the socket's directory. Fails if a closed directory contains unrelated
 /// files.
-pub(crate) fn open_folder(dir: &Path, socket: &Path, group: u32) -> io::Result<()> {
+pub(crate) fn allow_group_in_dir(dir: &Path, socket: &Path, group: u32) -> io::Result<()> {
     let found = fs::metadata(dir)?;
     let passes = found.mode() & 0o001 != 0 || (found.gid() == group && found.mode() & 0o010 != 0);
     if passes {

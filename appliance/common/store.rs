@@ -30,7 +30,7 @@ mod files;
 mod thread;
 pub mod vote_promise;
 
-pub use thread::{DiskMetrics, StorageThread, Stored};
+pub use thread::{DiskMetrics, StorageReport, StorageThread};
 
 use crate::common::durable;
 use crate::config::files::{BULK_BYTES_MAX, STATE_BYTES_MAX, read_plain, read_text};
@@ -50,7 +50,7 @@ use zeroize::Zeroizing;
 /// The fix for a damaged data directory. Emptying it and keeping the member ID is not an option:
 /// the member could vote twice and let sequence numbers be reused, so the others detect this and it
 /// exits.
-const REPLACE: &str = "replace this member with a new member that has a new ID (`holdfast cluster replace`); the \
+const REPLACE_MEMBER_HINT: &str = "replace this member with a new member that has a new ID (`holdfast cluster replace`); the \
     other members keep running meanwhile";
 
 const LOCK: &str = "lock";
@@ -117,7 +117,7 @@ pub enum StoreError {
     },
     /// The log is corrupt or cannot be used.
     #[error(
-        "cannot use the replicated log in {folder}: {source}; nothing was changed. To recover, {REPLACE}"
+        "cannot use the replicated log in {folder}: {source}; nothing was changed. To recover, {REPLACE_MEMBER_HINT}"
     )]
     Log {
         /// The data directory.
@@ -162,15 +162,15 @@ impl Store {
             .map_err(StoreError::io(dir))?;
         let lock = lock(dir)?;
         remove_unfinished(dir)?;
-        take_for(dir, member)?;
+        claim_directory(dir, member)?;
         let logs = log_files(dir)?;
-        let incarnation = raise_incarnation(dir, !logs.is_empty())?;
+        let incarnation = increment_incarnation(dir, !logs.is_empty())?;
         let key = seal_key(dir, !logs.is_empty())?;
         let recovery = read_log(dir, &WalKey::new(&key), &logs)?;
         let mut files = Files::open(dir).map_err(StoreError::io(dir))?;
         let (writer, begin) = WalWriter::start(WalKey::new(&key), *random()?, &recovery)
             .map_err(|source| StoreError::Log { folder: dir.to_owned(), source })?;
-        files.carry_out(begin).map_err(StoreError::io(dir))?;
+        files.execute(begin).map_err(StoreError::io(dir))?;
         let Recovery { recovered, torn_tail, .. } = recovery;
         Ok(Self { incarnation, recovered, torn_tail, writer, files, lock })
     }
@@ -190,7 +190,7 @@ impl Store {
 
 /// The result of [`check`].
 #[derive(Debug, PartialEq, Eq)]
-pub struct Checked {
+pub struct CheckReport {
     /// The boot counter of the last process.
     pub incarnation: u64,
     /// The number of log files.
@@ -208,17 +208,17 @@ pub struct Checked {
 /// # Errors
 /// Returns a [`StoreError`] if the directory is in use, a file is missing or unreadable, or the log
 /// is corrupt.
-pub fn check(dir: &Path) -> Result<Checked, StoreError> {
+pub fn check(dir: &Path) -> Result<CheckReport, StoreError> {
     let _lock = lock(dir)?;
     let logs = log_files(dir)?;
     let incarnation = read_incarnation(dir)?.unwrap_or(0);
     if logs.is_empty() {
         let (files, snapshot_index, entries) = (0, 0, 0);
-        return Ok(Checked { incarnation, files, snapshot_index, entries, torn_tail: None });
+        return Ok(CheckReport { incarnation, files, snapshot_index, entries, torn_tail: None });
     }
     let key = seal_key(dir, true)?;
     let recovery = read_log(dir, &WalKey::new(&key), &logs)?;
-    Ok(Checked {
+    Ok(CheckReport {
         incarnation,
         files: logs.len(),
         snapshot_index: recovery.recovered.snapshot.map_or(0, |snapshot| snapshot.index),
@@ -229,7 +229,7 @@ pub fn check(dir: &Path) -> Result<Checked, StoreError> {
 
 /// The result of [`force_quorum`].
 #[derive(Debug, PartialEq, Eq)]
-pub struct Forced {
+pub struct ForcedQuorum {
     /// The log index from which the surviving member is the only member.
     pub index: u64,
     /// The number of times that a quorum has been forced, including this time.
@@ -244,7 +244,7 @@ pub struct Forced {
 /// # Errors
 /// Returns a [`StoreError`] if the directory is in use, belongs to another member, has no log or
 /// cannot be written, or if the log is corrupt or cannot be read by this release.
-pub fn force_quorum(dir: &Path, config: &Config) -> Result<Forced, StoreError> {
+pub fn force_quorum(dir: &Path, config: &Config) -> Result<ForcedQuorum, StoreError> {
     let lock = lock(dir)?;
     expect_member(dir, config.id.0)?;
     let logs = log_files(dir)?;
@@ -262,7 +262,7 @@ pub fn force_quorum(dir: &Path, config: &Config) -> Result<Forced, StoreError> {
         let source = ReplicaError::Snapshot { index, error };
         StoreError::Force { folder: dir.to_owned(), source }
     })?;
-    let forced = Forced {
+    let forced = ForcedQuorum {
         index: checkpoint.snapshot.index,
         generation: state.membership().generation(),
         retired: state.membership().retired().map(|id| id.0).collect(),
@@ -279,7 +279,7 @@ pub fn force_quorum(dir: &Path, config: &Config) -> Result<Forced, StoreError> {
     };
     steps.extend(writer.write(&batch).map_err(refused)?);
     let mut files = Files::open(dir).map_err(StoreError::io(dir))?;
-    files.carry_out(steps).map_err(StoreError::io(dir))?;
+    files.execute(steps).map_err(StoreError::io(dir))?;
     drop(lock);
     Ok(forced)
 }
@@ -301,7 +301,7 @@ fn remove_unfinished(dir: &Path) -> Result<(), StoreError> {
     for entry in fs::read_dir(dir).map_err(StoreError::io(dir))? {
         let path = entry.map_err(StoreError::io(dir))?.path();
         let unfinished = path.file_name().and_then(|name| name.to_str()).is_some_and(|name| {
-            let whole = name.strip_suffix(files::UNFINISHED);
+            let whole = name.strip_suffix(files::TEMPORARY_SUFFIX);
             whole.is_some_and(|whole| {
                 is_wal_file(whole) || [INCARNATION, SEAL_KEY, MEMBER, CACHE_TAG.0].contains(&whole)
             })
@@ -315,7 +315,7 @@ fn remove_unfinished(dir: &Path) -> Result<(), StoreError> {
 
 /// Refuses another member's directory, claims an unclaimed directory for `member`, and writes the
 /// cache tag.
-fn take_for(dir: &Path, member: &str) -> Result<(), StoreError> {
+fn claim_directory(dir: &Path, member: &str) -> Result<(), StoreError> {
     let path = dir.join(MEMBER);
     match read_text(&path, STATE_BYTES_MAX) {
         Ok(found) if found.trim_end() == member => {}
@@ -387,19 +387,19 @@ fn read_incarnation(dir: &Path) -> Result<Option<u64>, StoreError> {
     number.map(Some).ok_or(StoreError::Unusable {
         path,
         what: "the file is corrupt (expected a number)",
-        remedy: REPLACE,
+        remedy: REPLACE_MEMBER_HINT,
     })
 }
 
 /// Increments the boot counter, syncs it to disk and returns it.
-fn raise_incarnation(dir: &Path, log_exists: bool) -> Result<u64, StoreError> {
+fn increment_incarnation(dir: &Path, log_exists: bool) -> Result<u64, StoreError> {
     let path = dir.join(INCARNATION);
     let earlier = read_incarnation(dir)?;
     if earlier.is_none() && log_exists {
         return Err(StoreError::Unusable {
             path,
             what: "the file is missing, although the directory contains a replicated log",
-            remedy: REPLACE,
+            remedy: REPLACE_MEMBER_HINT,
         });
     }
     let incarnation = earlier.unwrap_or(0).saturating_add(1);
@@ -420,7 +420,7 @@ fn seal_key(dir: &Path, log_exists: bool) -> Result<Zeroizing<[u8; 32]>, StoreEr
             return Err(StoreError::Unusable {
                 path,
                 what: "the key that decrypts the replicated log is missing",
-                remedy: REPLACE,
+                remedy: REPLACE_MEMBER_HINT,
             });
         }
         Err(source) => return Err(StoreError::Io { path, source }),
@@ -428,7 +428,7 @@ fn seal_key(dir: &Path, log_exists: bool) -> Result<Zeroizing<[u8; 32]>, StoreEr
     let key = <[u8; 32]>::try_from(bytes.as_slice()).map_err(|_| StoreError::Unusable {
         path,
         what: "the key file is corrupt (expected 32 bytes)",
-        remedy: REPLACE,
+        remedy: REPLACE_MEMBER_HINT,
     })?;
     Ok(Zeroizing::new(key))
 }
@@ -436,7 +436,7 @@ fn seal_key(dir: &Path, log_exists: bool) -> Result<Zeroizing<[u8; 32]>, StoreEr
 /// Writes a file so that a crash leaves either the old content or the new.
 fn write_durably(dir: &Path, name: &str, content: &[u8]) -> Result<(), StoreError> {
     let path = dir.join(name);
-    let written = dir.join(format!("{name}{}", files::UNFINISHED));
+    let written = dir.join(format!("{name}{}", files::TEMPORARY_SUFFIX));
     durable::replace(&path, &written, content, 0o600).map_err(StoreError::io(&path))
 }
 

@@ -32,9 +32,9 @@ mod redundant;
 mod refusal;
 mod rotation;
 
-pub(crate) use channel::{Channel, Drained, End, QueueLimits};
-pub(crate) use incoming::{ArrivalLimits, IncomingConnections};
-pub use redundant::{Addresses, Ways};
+pub(crate) use channel::{Channel, CloseReason, Drained, QueueLimits};
+pub(crate) use incoming::{IncomingConnections, IncomingLimits};
+pub use redundant::{Addresses, RedundantTransport};
 pub use refusal::{Refusal, RefusalCounters};
 
 use crate::common::pki::{Credentials, belongs_to, days_left, expected_name};
@@ -56,34 +56,34 @@ const LANES: [Lane; 3] = [Lane::Heartbeat, Lane::Append, Lane::Snapshot];
 
 /// The number of poll tokens reserved for outgoing connections. Incoming connections get the tokens
 /// after these.
-const DIALLED_TOKENS: usize = 128;
+const OUTGOING_TOKENS: usize = 128;
 
 /// The limits for incoming connections, which are only read from.
-const ARRIVALS: ArrivalLimits = ArrivalLimits {
+const INCOMING_LIMITS: IncomingLimits = IncomingLimits {
     // Three lanes and the guardians of seven members, twice.
-    strangers: 56,
-    introduction_ms: GREETING_MS,
+    unidentified: 56,
+    greeting_timeout_ms: GREETING_TIMEOUT_MS,
     queue: QueueLimits { messages: 0, bytes: 0 },
     message_bytes: GREETING_BYTES,
 };
 
 /// The initial and the maximum delay before reconnecting to a member.
-const REDIAL_MS: (u64, u64) = (5, 200);
+const RECONNECT_DELAY_MS: (u64, u64) = (5, 200);
 
 /// The delay before reconnecting after a refusal. It is longer because certificates do not change
 /// quickly.
-const REFUSED_REDIAL_MS: u64 = 1_000;
+const REFUSED_RECONNECT_DELAY_MS: u64 = 1_000;
 
 /// The TCP connect timeout. It is shorter than the kernel's first SYN retransmission (1 s), because
 /// a new attempt finds a restarted member sooner.
-const CONNECT_MS: u64 = 300;
+const CONNECT_TIMEOUT_MS: u64 = 300;
 
 /// The time for which a replaced connection stays open. The peer must see the replacement first, or
 /// it would take the close for a failure of this member.
-const REPLACED_MS: u64 = 1_000;
+const REPLACED_LINGER_MS: u64 = 1_000;
 
 /// The time allowed for the TLS handshake and the greeting after the TCP connection is established.
-const GREETING_MS: u64 = 3_000;
+const GREETING_TIMEOUT_MS: u64 = 3_000;
 
 /// The time for which sent data may stay unacknowledged before the connection is closed
 /// (`TCP_USER_TIMEOUT`).
@@ -129,43 +129,43 @@ pub struct Transport {
     members: BTreeMap<u64, SocketAddr>,
     /// The IDs of members that were removed from the cluster.
     retired: BTreeSet<u64>,
-    dialled: BTreeMap<Token, Dialled>,
+    outgoing: BTreeMap<Token, Outgoing>,
     /// The connections with unsent data that no poll event will signal.
     unsent: BTreeSet<Token>,
     /// Connections to read from, by member and lane.
-    arrivals: IncomingConnections<(u64, Purpose)>,
+    incoming: IncomingConnections<(u64, Purpose)>,
     events: VecDeque<TransportEvent>,
     dropped_messages: u64,
 }
 
 /// An outgoing connection, which is only written to.
 #[derive(Debug)]
-struct Dialled {
+struct Outgoing {
     member: u64,
     lane: Lane,
-    state: DialState,
-    pause_ms: u64,
+    state: OutgoingState,
+    backoff_ms: u64,
     /// The number of snapshots that are queued and neither sent nor lost yet.
     snapshots: u64,
     /// The connection that this connection replaces once it is established.
     replaces: Option<Token>,
 }
 
-impl Dialled {
+impl Outgoing {
     const fn new(member: u64, lane: Lane, replaces: Option<Token>) -> Self {
-        let state = DialState::Waiting { until: Nanos::ZERO };
-        Self { member, lane, state, pause_ms: REDIAL_MS.0, snapshots: 0, replaces }
+        let state = OutgoingState::Waiting { until: Nanos::ZERO };
+        Self { member, lane, state, backoff_ms: RECONNECT_DELAY_MS.0, snapshots: 0, replaces }
     }
 
     /// Returns whether this connection, established or not, is the current one for its member and
     /// class of messages (lane).
-    const fn serves(&self) -> bool {
-        self.replaces.is_none() && !matches!(self.state, DialState::Replaced { .. })
+    const fn is_current(&self) -> bool {
+        self.replaces.is_none() && !matches!(self.state, OutgoingState::Replaced { .. })
     }
 }
 
 #[derive(Debug)]
-enum DialState {
+enum OutgoingState {
     Waiting {
         until: Nanos,
     },
@@ -173,7 +173,7 @@ enum DialState {
         channel: Box<Channel>,
         deadline: Nanos,
     },
-    Shaking {
+    Handshaking {
         channel: Box<Channel>,
         deadline: Nanos,
     },
@@ -226,8 +226,8 @@ impl Transport {
             "member",
             address,
             Token(first_token),
-            first_token.saturating_add(DIALLED_TOKENS),
-            ARRIVALS,
+            first_token.saturating_add(OUTGOING_TOKENS),
+            INCOMING_LIMITS,
             credentials.clone(),
             registry.try_clone()?,
         )?;
@@ -235,7 +235,7 @@ impl Transport {
         let lanes = members.keys().flat_map(|member| LANES.map(|lane| (*member, lane)));
         let outgoing = lanes.enumerate().map(|(number, (member, lane))| {
             let token = Token(first_token.saturating_add(1).saturating_add(number));
-            (token, Dialled::new(member, lane, None))
+            (token, Outgoing::new(member, lane, None))
         });
         let outgoing = outgoing.collect();
         Ok(Self {
@@ -245,9 +245,9 @@ impl Transport {
             first_token,
             members,
             retired: BTreeSet::new(),
-            dialled: outgoing,
+            outgoing,
             unsent: BTreeSet::new(),
-            arrivals: incoming,
+            incoming,
             events: VecDeque::new(),
             dropped_messages: 0,
         })
@@ -260,14 +260,14 @@ impl Transport {
     pub fn set_members(&mut self, members: BTreeMap<u64, SocketAddr>, retired: BTreeSet<u64>) {
         let moved = |id: &u64| self.members.get(id) != members.get(id);
         let stale: BTreeSet<u64> = self.members.keys().copied().filter(moved).collect();
-        self.dialled.retain(|_, outgoing| !stale.contains(&outgoing.member));
-        self.arrivals.set_members(members.values().map(SocketAddr::ip).collect());
-        self.arrivals.retain(|(from, _)| !retired.contains(&from));
-        let known: BTreeSet<u64> = self.dialled.values().map(|outgoing| outgoing.member).collect();
+        self.outgoing.retain(|_, outgoing| !stale.contains(&outgoing.member));
+        self.incoming.set_members(members.values().map(SocketAddr::ip).collect());
+        self.incoming.retain(|(from, _)| !retired.contains(&from));
+        let known: BTreeSet<u64> = self.outgoing.values().map(|outgoing| outgoing.member).collect();
         for member in members.keys().copied().filter(|member| !known.contains(member)) {
             for lane in LANES {
                 let Some(token) = self.free_token() else { return };
-                self.dialled.insert(token, Dialled::new(member, lane, None));
+                self.outgoing.insert(token, Outgoing::new(member, lane, None));
             }
         }
         (self.members, self.retired) = (members, retired);
@@ -275,8 +275,8 @@ impl Transport {
 
     /// Returns the first unused token for an outgoing connection.
     fn free_token(&self) -> Option<Token> {
-        let tokens = (1..DIALLED_TOKENS).map(|at| Token(self.first_token.saturating_add(at)));
-        tokens.into_iter().find(|token| !self.dialled.contains_key(token))
+        let tokens = (1..OUTGOING_TOKENS).map(|at| Token(self.first_token.saturating_add(at)));
+        tokens.into_iter().find(|token| !self.outgoing.contains_key(token))
     }
 
     /// Returns the members to which all connections (lanes) are established.
@@ -286,7 +286,7 @@ impl Transport {
 
     /// Returns the members whose guardian (crash monitor) is connected to this member.
     pub fn guardians(&self) -> impl Iterator<Item = u64> {
-        let known = self.arrivals.certificates().map(|(identity, _)| identity);
+        let known = self.incoming.certificates().map(|(identity, _)| identity);
         known.filter(|(_, purpose)| *purpose == Purpose::Guardian).map(|(member, _)| member)
     }
 
@@ -295,14 +295,14 @@ impl Transport {
     /// # Errors
     /// Returns the error of `getsockname`.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
-        self.arrivals.local_address()
+        self.incoming.local_address()
     }
 
     /// Returns the days until the certificates of this member and the connected members expire.
     #[must_use]
     pub fn certificate_days(&self, now_unix_ms: u64) -> BTreeMap<u64, i64> {
         let own = self.credentials.own_days_left(now_unix_ms).map(|days| (self.own, days));
-        let certificates = self.arrivals.certificates();
+        let certificates = self.incoming.certificates();
         let of_lanes = certificates.filter(|((_, purpose), _)| *purpose != Purpose::Guardian);
         let others = of_lanes.filter_map(|((member, _), certificate)| {
             Some((member, days_left(certificate, now_unix_ms)?))
@@ -312,14 +312,14 @@ impl Transport {
 
     /// Returns the days until the first of the trusted CAs expires.
     #[must_use]
-    pub fn authority_days(&self, now_unix_ms: u64) -> Option<i64> {
-        self.credentials.authority_days_left(now_unix_ms)
+    pub fn ca_days_left(&self, now_unix_ms: u64) -> Option<i64> {
+        self.credentials.ca_days_left(now_unix_ms)
     }
 
     /// Returns the numbers of refused connections, by reason.
     #[must_use]
     pub fn refusals(&self) -> &RefusalCounters {
-        self.arrivals.refusals()
+        self.incoming.refusals()
     }
 
     /// Returns the number of messages dropped because their connection was down or its queue was
@@ -332,16 +332,16 @@ impl Transport {
     /// Returns whether all connections (lanes) to `member` are established.
     #[must_use]
     pub fn connected(&self, member: u64) -> bool {
-        let serves = |dialled: &&Dialled| dialled.member == member && dialled.serves();
-        let mut lanes = self.dialled.values().filter(serves).peekable();
-        lanes.peek().is_some() && lanes.all(|lane| matches!(lane.state, DialState::Up { .. }))
+        let serves = |dialled: &&Outgoing| dialled.member == member && dialled.is_current();
+        let mut lanes = self.outgoing.values().filter(serves).peekable();
+        lanes.peek().is_some() && lanes.all(|lane| matches!(lane.state, OutgoingState::Up { .. }))
     }
 
     /// Sends a message, or drops it if the lane is down. A [`Lane::Heartbeat`] message is sent
     /// twice; see [`Transport::send_heartbeat_copy`].
     pub fn send(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
         let beside = (lane == Lane::Heartbeat).then(|| bytes.clone());
-        self.send_in(now, to, lane, bytes);
+        self.send_on_lane(now, to, lane, bytes);
         if let Some(bytes) = beside {
             self.send_heartbeat_copy(now, to, bytes);
         }
@@ -354,8 +354,8 @@ impl Transport {
     /// timeout of 200 ms, which is several leases. The other connection is not affected. Raft
     /// tolerates duplicate and late messages.
     fn send_heartbeat_copy(&mut self, now: Nanos, to: u64, bytes: MessageBytes) {
-        let Some((token, outgoing)) = self.serving(to, Lane::Append) else { return };
-        if let DialState::Up { channel } = &mut outgoing.state
+        let Some((token, outgoing)) = self.current_connection(to, Lane::Append) else { return };
+        if let OutgoingState::Up { channel } = &mut outgoing.state
             && channel.is_idle()
         {
             channel.enqueue(bytes);
@@ -365,15 +365,15 @@ impl Transport {
     }
 
     /// Returns the current connection of `lane` to a member.
-    fn serving(&mut self, to: u64, lane: Lane) -> Option<(Token, &mut Dialled)> {
-        let serves = |d: &Dialled| d.member == to && d.lane == lane && d.serves();
-        let found = self.dialled.iter_mut().find(|(_, outgoing)| serves(outgoing));
+    fn current_connection(&mut self, to: u64, lane: Lane) -> Option<(Token, &mut Outgoing)> {
+        let serves = |d: &Outgoing| d.member == to && d.lane == lane && d.is_current();
+        let found = self.outgoing.iter_mut().find(|(_, outgoing)| serves(outgoing));
         found.map(|(token, outgoing)| (*token, outgoing))
     }
 
-    fn send_in(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
-        let Some((token, outgoing)) = self.serving(to, lane) else { return };
-        if let DialState::Up { channel } = &mut outgoing.state {
+    fn send_on_lane(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
+        let Some((token, outgoing)) = self.current_connection(to, lane) else { return };
+        if let OutgoingState::Up { channel } = &mut outgoing.state {
             channel.enqueue(bytes);
             if lane == Lane::Snapshot {
                 outgoing.snapshots = outgoing.snapshots.saturating_add(1);
@@ -406,80 +406,84 @@ impl Transport {
     /// Handles a poll event.
     pub fn handle_event(&mut self, now: Nanos, token: Token) {
         if token.0 == self.first_token {
-            while self.arrivals.accept_one(now) {}
-        } else if self.dialled.contains_key(&token) {
-            self.progress_dialled(now, token);
+            while self.incoming.accept_one(now) {}
+        } else if self.outgoing.contains_key(&token) {
+            self.advance_outgoing(now, token);
         } else {
-            self.read_arrived(now, token);
+            self.read_incoming(now, token);
         }
     }
 
     /// Returns whether [`Transport::handle_unfinished`] has work that no poll event will signal.
     #[must_use]
     pub fn has_unfinished(&self) -> bool {
-        self.arrivals.has_unread() || !self.unsent.is_empty()
+        self.incoming.has_unread() || !self.unsent.is_empty()
     }
 
     /// Continues the socket reads and writes that stopped at their per-call byte limit.
     pub fn handle_unfinished(&mut self, now: Nanos) {
         for token in std::mem::take(&mut self.unsent) {
-            self.pump_dialled(now, token);
+            self.pump_outgoing(now, token);
         }
-        for token in self.arrivals.take_unread() {
-            self.read_arrived(now, token);
+        for token in self.incoming.take_unread() {
+            self.read_incoming(now, token);
         }
     }
 
     /// Returns the time at which [`Transport::handle_timeout`] must be called.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
-        let outgoing = self.dialled.values().filter_map(|outgoing| match outgoing.state {
-            DialState::Waiting { until } | DialState::Replaced { until, .. } => Some(until),
-            DialState::Connecting { deadline, .. } | DialState::Shaking { deadline, .. } => {
-                Some(deadline)
-            }
-            DialState::Up { .. } => None,
+        let outgoing = self.outgoing.values().filter_map(|outgoing| match outgoing.state {
+            OutgoingState::Waiting { until } | OutgoingState::Replaced { until, .. } => Some(until),
+            OutgoingState::Connecting { deadline, .. }
+            | OutgoingState::Handshaking { deadline, .. } => Some(deadline),
+            OutgoingState::Up { .. } => None,
         });
-        outgoing.chain(self.arrivals.poll_timeout()).min()
+        outgoing.chain(self.incoming.poll_timeout()).min()
     }
 
     /// Starts the connection attempts that are due, and closes connections that have timed out.
     pub fn handle_timeout(&mut self, now: Nanos) {
-        let due: Vec<Token> = self.dialled.keys().copied().collect();
+        let due: Vec<Token> = self.outgoing.keys().copied().collect();
         for token in due {
-            let Some(outgoing) = self.dialled.get(&token) else { continue };
+            let Some(outgoing) = self.outgoing.get(&token) else { continue };
             match outgoing.state {
-                DialState::Waiting { until } if until <= now => self.dial(now, token),
-                DialState::Replaced { until, .. } if until <= now => {
-                    self.dialled.remove(&token);
+                OutgoingState::Waiting { until } if until <= now => self.connect(now, token),
+                OutgoingState::Replaced { until, .. } if until <= now => {
+                    self.outgoing.remove(&token);
                 }
-                DialState::Connecting { deadline, .. } | DialState::Shaking { deadline, .. }
+                OutgoingState::Connecting { deadline, .. }
+                | OutgoingState::Handshaking { deadline, .. }
                     if deadline <= now =>
                 {
-                    self.dialled_end(now, token, End::Lost(io::ErrorKind::TimedOut.into()));
+                    self.close_outgoing(
+                        now,
+                        token,
+                        CloseReason::Lost(io::ErrorKind::TimedOut.into()),
+                    );
                 }
                 _ => {}
             }
         }
-        self.arrivals.handle_timeout(now);
+        self.incoming.handle_timeout(now);
     }
 
     /// Sends a TLS `close_notify` on all established outgoing connections.
     pub fn close(&mut self) {
-        for outgoing in self.dialled.values_mut() {
-            if let DialState::Up { channel } = &mut outgoing.state {
+        for outgoing in self.outgoing.values_mut() {
+            if let OutgoingState::Up { channel } = &mut outgoing.state {
                 channel.close();
             }
         }
     }
 
-    fn dial(&mut self, now: Nanos, token: Token) {
-        let Some(outgoing) = self.dialled.get_mut(&token) else { return };
+    fn connect(&mut self, now: Nanos, token: Token) {
+        let Some(outgoing) = self.outgoing.get_mut(&token) else { return };
         let Some(address) = self.members.get(&outgoing.member) else { return };
         let Some(name) = expected_name(outgoing.member) else { return };
         let connect = || -> io::Result<Box<Channel>> {
             let mut stream = TcpStream::connect(*address)?;
-            prepare(&stream)?;
+            set_socket_options(&stream)?;
             self.registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
             let tls =
                 ClientConnection::new(self.credentials.client(), name).map_err(io::Error::other)?;
@@ -488,59 +492,60 @@ impl Transport {
         };
         match connect() {
             Ok(channel) => {
-                let deadline = now.plus_ms(CONNECT_MS);
-                outgoing.state = DialState::Connecting { channel, deadline };
+                let deadline = now.plus_ms(CONNECT_TIMEOUT_MS);
+                outgoing.state = OutgoingState::Connecting { channel, deadline };
             }
-            Err(error) => self.dialled_end(now, token, End::Lost(error)),
+            Err(error) => self.close_outgoing(now, token, CloseReason::Lost(error)),
         }
     }
 
     /// Advances an outgoing connection after a poll event.
-    fn progress_dialled(&mut self, now: Nanos, token: Token) {
-        let Some(outgoing) = self.dialled.get_mut(&token) else { return };
-        if let DialState::Replaced { channel, .. } = &mut outgoing.state {
+    fn advance_outgoing(&mut self, now: Nanos, token: Token) {
+        let Some(outgoing) = self.outgoing.get_mut(&token) else { return };
+        if let OutgoingState::Replaced { channel, .. } = &mut outgoing.state {
             if channel.read().and_then(|_| channel.flush()).is_err() {
-                self.dialled.remove(&token);
+                self.outgoing.remove(&token);
             }
             return;
         }
-        let waiting = DialState::Waiting { until: Nanos::MAX };
+        let waiting = OutgoingState::Waiting { until: Nanos::MAX };
         outgoing.state = match std::mem::replace(&mut outgoing.state, waiting) {
-            DialState::Connecting { mut channel, deadline } => {
+            OutgoingState::Connecting { mut channel, deadline } => {
                 match is_connected(channel.stream_mut()) {
                     Ok(true) => {
                         let greeting = Greeting::of_lane(self.own, outgoing.member, outgoing.lane);
                         channel.enqueue(greeting.encode());
-                        let deadline = now.plus_ms(GREETING_MS);
-                        DialState::Shaking { channel, deadline }
+                        let deadline = now.plus_ms(GREETING_TIMEOUT_MS);
+                        OutgoingState::Handshaking { channel, deadline }
                     }
-                    Ok(false) => DialState::Connecting { channel, deadline },
-                    Err(error) => return self.dialled_end(now, token, End::Lost(error)),
+                    Ok(false) => OutgoingState::Connecting { channel, deadline },
+                    Err(error) => return self.close_outgoing(now, token, CloseReason::Lost(error)),
                 }
             }
             other => other,
         };
-        self.pump_dialled(now, token);
+        self.pump_outgoing(now, token);
     }
 
-    fn pump_dialled(&mut self, now: Nanos, token: Token) {
-        let Some(outgoing) = self.dialled.get_mut(&token) else { return };
-        let (DialState::Shaking { channel, .. } | DialState::Up { channel }) = &mut outgoing.state
+    fn pump_outgoing(&mut self, now: Nanos, token: Token) {
+        let Some(outgoing) = self.outgoing.get_mut(&token) else { return };
+        let (OutgoingState::Handshaking { channel, .. } | OutgoingState::Up { channel }) =
+            &mut outgoing.state
         else {
             return;
         };
         let outcome = channel.read().and_then(|_| channel.flush());
         let stands = outcome.is_ok() && !channel.handshaking();
-        let waiting = DialState::Waiting { until: Nanos::MAX };
-        if stands && matches!(outgoing.state, DialState::Shaking { .. }) {
-            if let DialState::Shaking { mut channel, .. } =
+        let waiting = OutgoingState::Waiting { until: Nanos::MAX };
+        if stands && matches!(outgoing.state, OutgoingState::Handshaking { .. }) {
+            if let OutgoingState::Handshaking { mut channel, .. } =
                 std::mem::replace(&mut outgoing.state, waiting)
             {
                 // The greeting is not a message.
                 channel.take_completed();
-                outgoing.state = DialState::Up { channel };
+                outgoing.state = OutgoingState::Up { channel };
             }
-            outgoing.pause_ms = REDIAL_MS.0;
+            outgoing.backoff_ms = RECONNECT_DELAY_MS.0;
             let member = outgoing.member;
             if let Some(previous) = outgoing.replaces.take() {
                 self.end_replaced(now, previous);
@@ -551,9 +556,9 @@ impl Transport {
         self.after_write(now, token, outcome);
     }
 
-    fn after_write(&mut self, now: Nanos, token: Token, outcome: Result<Drained, End>) {
-        if let Some(outgoing) = self.dialled.get_mut(&token)
-            && let DialState::Up { channel } = &mut outgoing.state
+    fn after_write(&mut self, now: Nanos, token: Token, outcome: Result<Drained, CloseReason>) {
+        if let Some(outgoing) = self.outgoing.get_mut(&token)
+            && let OutgoingState::Up { channel } = &mut outgoing.state
         {
             let dropped = channel.take_dropped();
             self.dropped_messages = self.dropped_messages.saturating_add(dropped);
@@ -571,23 +576,24 @@ impl Transport {
         match outcome {
             Ok(Drained::Wholly) => {}
             Ok(Drained::Partly) => drop(self.unsent.insert(token)),
-            Err(end) => self.dialled_end(now, token, end),
+            Err(end) => self.close_outgoing(now, token, end),
         }
     }
 
-    fn dialled_end(&mut self, now: Nanos, token: Token, end: End) {
-        let Some(outgoing) = self.dialled.get_mut(&token) else { return };
+    fn close_outgoing(&mut self, now: Nanos, token: Token, end: CloseReason) {
+        let Some(outgoing) = self.outgoing.get_mut(&token) else { return };
         let member = outgoing.member;
-        let was_up = matches!(outgoing.state, DialState::Up { .. });
+        let was_up = matches!(outgoing.state, OutgoingState::Up { .. });
         for _ in 0..std::mem::replace(&mut outgoing.snapshots, 0) {
             self.events.push_back(TransportEvent::SnapshotSent { to: member, delivered: false });
         }
-        let until = now.plus_ms(outgoing.pause_ms);
-        outgoing.state = DialState::Waiting { until };
-        outgoing.pause_ms = outgoing.pause_ms.saturating_mul(2).min(REDIAL_MS.1);
+        let until = now.plus_ms(outgoing.backoff_ms);
+        outgoing.state = OutgoingState::Waiting { until };
+        outgoing.backoff_ms = outgoing.backoff_ms.saturating_mul(2).min(RECONNECT_DELAY_MS.1);
         match end {
-            End::Refused(refusal) => {
-                outgoing.state = DialState::Waiting { until: now.plus_ms(REFUSED_REDIAL_MS) };
+            CloseReason::Refused(refusal) => {
+                outgoing.state =
+                    OutgoingState::Waiting { until: now.plus_ms(REFUSED_RECONNECT_DELAY_MS) };
                 if let Some(count) = self.refusals().add(refusal) {
                     tracing::warn!(
                         member,
@@ -598,11 +604,11 @@ impl Transport {
                     );
                 }
             }
-            End::Lost(error) if was_up => {
+            CloseReason::Lost(error) if was_up => {
                 tracing::info!(member, lane = ?outgoing.lane, %error, "lost a cluster connection to member {member}; \
                     reconnecting");
             }
-            End::Lost(error) => {
+            CloseReason::Lost(error) => {
                 tracing::trace!(member, %error, "cannot connect to member {member}");
             }
         }
@@ -611,26 +617,26 @@ impl Transport {
         }
     }
 
-    fn read_arrived(&mut self, now: Nanos, token: Token) {
-        let outcome = self.arrivals.pump(token);
+    fn read_incoming(&mut self, now: Nanos, token: Token) {
+        let outcome = self.incoming.pump(token);
         // Process the messages that arrived before the connection ended.
-        match self.take_messages(now, token).and(outcome) {
+        match self.handle_messages(now, token).and(outcome) {
             Ok(Drained::Wholly) => {}
-            Ok(Drained::Partly) => self.arrivals.mark_unread(token),
-            Err(end) => self.arrived_end(token, &end),
+            Ok(Drained::Partly) => self.incoming.mark_unread(token),
+            Err(end) => self.close_incoming(token, &end),
         }
     }
 
-    fn take_messages(&mut self, now: Nanos, token: Token) -> Result<(), End> {
-        while let Some(bytes) = self.arrivals.next_message(token)? {
-            self.take_message(now, token, bytes).map_err(End::Refused)?;
+    fn handle_messages(&mut self, now: Nanos, token: Token) -> Result<(), CloseReason> {
+        while let Some(bytes) = self.incoming.next_message(token)? {
+            self.handle_message(now, token, bytes).map_err(CloseReason::Refused)?;
         }
         Ok(())
     }
 
-    fn take_message(&mut self, now: Nanos, token: Token, bytes: Vec<u8>) -> Result<(), Refusal> {
-        let Some(connection) = self.arrivals.get_mut(token) else { return Ok(()) };
-        match connection.who {
+    fn handle_message(&mut self, now: Nanos, token: Token, bytes: Vec<u8>) -> Result<(), Refusal> {
+        let Some(connection) = self.incoming.get_mut(token) else { return Ok(()) };
+        match connection.identity {
             Some((from, Purpose::Lane(_))) => {
                 self.events.push_back(TransportEvent::Message { from, bytes });
                 return Ok(());
@@ -665,34 +671,34 @@ impl Transport {
         let Purpose::Lane(lane) = greeting.purpose else {
             // A guardian outlives its daemon, so its connection does not show that the member is
             // up.
-            self.arrivals.introduce(token, identity);
+            self.incoming.identify(token, identity);
             return Ok(());
         };
-        connection.channel.allow(message_bytes_max(lane));
+        connection.channel.set_message_limit(message_bytes_max(lane));
         // First process any messages left on the previous connection.
-        if let Some((previous, _)) = self.arrivals.find_mut(identity) {
-            self.read_arrived(now, previous);
+        if let Some((previous, _)) = self.incoming.find_mut(identity) {
+            self.read_incoming(now, previous);
         }
-        self.arrivals.introduce(token, identity);
-        self.dial_soon(now, greeting.from);
-        if self.knows_another_certificate(greeting.from, &certificate) {
+        self.incoming.identify(token, identity);
+        self.reconnect_now(now, greeting.from);
+        if self.has_changed_certificate(greeting.from, &certificate) {
             self.replace_lanes(greeting.from);
         }
         Ok(())
     }
 
     /// Reconnects without delay to a member that has just connected to us, and so must be up.
-    fn dial_soon(&mut self, now: Nanos, member: u64) {
-        for outgoing in self.dialled.values_mut().filter(|outgoing| outgoing.member == member) {
-            outgoing.pause_ms = REDIAL_MS.0;
-            if let DialState::Waiting { until } = &mut outgoing.state {
+    fn reconnect_now(&mut self, now: Nanos, member: u64) {
+        for outgoing in self.outgoing.values_mut().filter(|outgoing| outgoing.member == member) {
+            outgoing.backoff_ms = RECONNECT_DELAY_MS.0;
+            if let OutgoingState::Waiting { until } = &mut outgoing.state {
                 *until = (*until).min(now);
             }
         }
     }
 
-    fn arrived_end(&mut self, token: Token, end: &End) {
-        if let Some((member, Purpose::Lane(lane))) = self.arrivals.end(token, end) {
+    fn close_incoming(&mut self, token: Token, end: &CloseReason) {
+        if let Some((member, Purpose::Lane(lane))) = self.incoming.end(token, end) {
             tracing::debug!(
                 member,
                 ?lane,
@@ -710,7 +716,7 @@ pub(crate) fn guardians_greeting(from: u64, to: u64) -> Vec<u8> {
 }
 
 /// Sets the socket options that all connections between members use.
-pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
+pub(crate) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_user_timeout(Some(USER_TIMEOUT))

@@ -22,14 +22,14 @@ const RESEEDED: &[u8] = b"random: crng reseeded due to virtual machine fork";
 const RECORD_LEN_MAX: usize = 8_192;
 
 /// The lowest priority value of kernel log records written by user space.
-const PROGRAMS_PRIORITY_FIRST: u32 = 8;
+const USER_SPACE_PRIORITY_MIN: u32 = 8;
 
 /// A flag that is set if the machine was rolled back or cloned since the daemon started.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Rewound(Arc<AtomicBool>);
+pub(crate) struct RollbackDetector(Arc<AtomicBool>);
 
-impl Rewound {
-    pub(crate) fn is_told(&self) -> bool {
+impl RollbackDetector {
+    pub(crate) fn is_detected(&self) -> bool {
         self.0.load(Ordering::Acquire)
     }
 
@@ -42,10 +42,9 @@ impl Rewound {
         let listen = move || {
             // This thread ends the lease, so it needs the controller's priority. The controller
             // logs it if that priority is refused.
-            let _refused = crate::common::os::schedule_first_in_first_out(
-                crate::common::os::CONTROLLER_PRIORITY,
-            );
-            if wait_for_word(log).is_ok() {
+            let _refused =
+                crate::common::os::set_realtime_priority(crate::common::os::CONTROLLER_PRIORITY);
+            if wait_for_rollback(log).is_ok() {
                 reported.store(true, Ordering::Release);
                 then();
             }
@@ -80,7 +79,7 @@ impl KernelLog {
     /// Returns the sequence number that the kernel will give its next record.
     pub(crate) fn end() -> io::Result<u64> {
         let mut log = Self::open(Some(0))?;
-        log.has_notice()?;
+        log.reports_rollback()?;
         Ok(log.next)
     }
 
@@ -88,7 +87,7 @@ impl KernelLog {
     /// restored.
     ///
     /// Fails if there was no such record but some were overwritten before they could be read.
-    pub(crate) fn has_notice(&mut self) -> io::Result<bool> {
+    pub(crate) fn reports_rollback(&mut self) -> io::Result<bool> {
         let (mut buffer, mut outcome) = ([0; RECORD_LEN_MAX], Ok(false));
         for _ in 0..RECORDS_MAX {
             let record = match self.file.read(&mut buffer) {
@@ -110,7 +109,7 @@ impl KernelLog {
                 number.and_then(|number| std::str::from_utf8(number).ok()?.parse::<u64>().ok());
             if let Some(number) = number.filter(|number| *number >= self.next) {
                 self.next = number.saturating_add(1);
-                if tells(record) {
+                if is_rollback_record(record) {
                     outcome = Ok(true);
                 }
             }
@@ -128,12 +127,12 @@ impl KernelLog {
 }
 
 /// Blocks until the log reports a rollback or clone.
-fn wait_for_word(mut log: impl Read) -> io::Result<()> {
+fn wait_for_rollback(mut log: impl Read) -> io::Result<()> {
     let mut record = [0; RECORD_LEN_MAX];
     loop {
         match log.read(&mut record) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-            Ok(len) if tells(record.get(..len).unwrap_or_default()) => return Ok(()),
+            Ok(len) if is_rollback_record(record.get(..len).unwrap_or_default()) => return Ok(()),
             Ok(_) => {}
             // The read was interrupted, records were overwritten, or a record is too long.
             Err(error)
@@ -148,13 +147,13 @@ fn wait_for_word(mut log: impl Read) -> io::Result<()> {
 
 /// Returns whether a record is the kernel's reseed message. The format is
 /// `PRIORITY,NUMBER,MICROSECONDS,FLAGS;TEXT`.
-fn tells(record: &[u8]) -> bool {
+fn is_rollback_record(record: &[u8]) -> bool {
     let mut parts = record.splitn(2, |byte| *byte == b';');
     let (head, text) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let priority = std::str::from_utf8(head).ok().and_then(|head| head.split(',').next());
     let is_kernels = priority
         .and_then(|priority| priority.parse().ok())
-        .is_some_and(|priority: u32| priority < PROGRAMS_PRIORITY_FIRST);
+        .is_some_and(|priority: u32| priority < USER_SPACE_PRIORITY_MIN);
     is_kernels && text.starts_with(RESEEDED)
 }
 
@@ -162,7 +161,8 @@ fn tells(record: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    const WORD: &str = "5,812,93417000,-;random: crng reseeded due to virtual machine fork\n";
+    const ROLLBACK_RECORD: &str =
+        "5,812,93417000,-;random: crng reseeded due to virtual machine fork\n";
 
     /// A reader that returns one record per read, as the kernel does.
     struct Records(Vec<io::Result<&'static str>>);
@@ -181,28 +181,30 @@ mod tests {
     #[test]
     fn vm_rollback_message_is_detected_among_other_and_lost_kernel_log_records() {
         let lost = || Err(ErrorKind::BrokenPipe.into());
-        let records = vec![Ok("6,1,0,-;Linux version 6.1.0\n"), lost(), Ok(WORD)];
-        assert!(wait_for_word(Records(records)).is_ok());
-        assert!(wait_for_word(Records(vec![Ok("6,1,0,-;random: crng init done\n")])).is_err());
+        let records = vec![Ok("6,1,0,-;Linux version 6.1.0\n"), lost(), Ok(ROLLBACK_RECORD)];
+        assert!(wait_for_rollback(Records(records)).is_ok());
+        assert!(wait_for_rollback(Records(vec![Ok("6,1,0,-;random: crng init done\n")])).is_err());
     }
 
     #[test]
     fn vm_clone_records_from_before_the_daemons_start_are_ignored() {
         for (first, counts) in [(812, true), (813, false)] {
             let (mut log, kernel) = KernelLog::mock(first);
-            assert!(!log.has_notice().unwrap());
-            kernel.send(WORD.as_bytes()).unwrap();
+            assert!(!log.reports_rollback().unwrap());
+            kernel.send(ROLLBACK_RECORD.as_bytes()).unwrap();
             kernel.send(b"6,813,93418000,-;eth0: link up\n").unwrap();
-            assert_eq!((log.has_notice().unwrap(), log.next), (counts, 814));
+            assert_eq!((log.reports_rollback().unwrap(), log.next), (counts, 814));
         }
     }
 
     #[test]
     fn vm_rollback_message_written_by_user_space_is_ignored() {
-        assert!(tells(WORD.as_bytes()));
+        assert!(is_rollback_record(ROLLBACK_RECORD.as_bytes()));
         // Priority 13 is facility "user", level "notice".
-        assert!(!tells(WORD.replacen('5', "13", 1).as_bytes()));
-        assert!(!tells(b"5,812,93417000,-;app: random: crng reseeded due to virtual machine fork"));
-        assert!(!tells(b""));
+        assert!(!is_rollback_record(ROLLBACK_RECORD.replacen('5', "13", 1).as_bytes()));
+        assert!(!is_rollback_record(
+            b"5,812,93417000,-;app: random: crng reseeded due to virtual machine fork"
+        ));
+        assert!(!is_rollback_record(b""));
     }
 }

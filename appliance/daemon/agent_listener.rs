@@ -8,7 +8,8 @@ use crate::common::clock;
 use crate::common::fair_queue::{FairQueue, Turn};
 use crate::common::pki::{Credentials, belongs_to_target};
 use crate::common::transport::{
-    ArrivalLimits, Drained, End, IncomingConnections, QueueLimits, Refusal, RefusalCounters,
+    CloseReason, Drained, IncomingConnections, IncomingLimits, QueueLimits, Refusal,
+    RefusalCounters,
 };
 use holdfast_cluster::{Epoch, TargetId};
 use holdfast_member::{OwnerAnnouncement, TargetEvent};
@@ -20,10 +21,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 /// The limits for connections from target agents.
-const ARRIVALS: ArrivalLimits = ArrivalLimits {
+const INCOMING_LIMITS: IncomingLimits = IncomingLimits {
     // Enough for all targets of a large cluster to connect at once.
-    strangers: 300,
-    introduction_ms: 3_000,
+    unidentified: 300,
+    greeting_timeout_ms: 3_000,
     // A short queue is enough, because the newest announcement supersedes all earlier ones.
     queue: QueueLimits { messages: 4, bytes: 4 * MESSAGE_BYTES_MAX },
     message_bytes: MESSAGE_BYTES_MAX,
@@ -48,13 +49,13 @@ pub struct AgentListener {
     first_token: usize,
     /// The IDs of the configured targets, by name.
     targets: BTreeMap<String, u64>,
-    arrivals: IncomingConnections<TargetId>,
+    incoming: IncomingConnections<TargetId>,
     events: VecDeque<(TargetId, TargetEvent)>,
     /// The ready connections of authenticated targets, by address.
     target_queue: FairQueue<Option<IpAddr>>,
     /// The readable connections that have not identified themselves yet, and the TLS handshake
     /// thread's wake-ups, which have no address.
-    stranger_queue: FairQueue<Option<IpAddr>>,
+    unidentified_queue: FairQueue<Option<IpAddr>>,
     /// Connections that are out of the poll until they have been drained, because they kept waking
     /// the controller.
     muted: BTreeSet<Token>,
@@ -80,7 +81,7 @@ impl AgentListener {
             address,
             Token(first_token),
             first_token.saturating_add(1),
-            ARRIVALS,
+            INCOMING_LIMITS,
             credentials,
             registry.try_clone()?,
         )?;
@@ -88,10 +89,10 @@ impl AgentListener {
             own,
             first_token,
             targets,
-            arrivals: incoming,
+            incoming,
             events: VecDeque::new(),
             target_queue: FairQueue::new(SHARE_PERCENT),
-            stranger_queue: FairQueue::new(SHARE_PERCENT),
+            unidentified_queue: FairQueue::new(SHARE_PERCENT),
             muted: BTreeSet::new(),
             registry,
         })
@@ -104,14 +105,17 @@ impl AgentListener {
     }
 
     /// Uses `credentials` for all new connections.
-    pub fn renew(&mut self, credentials: Credentials) {
-        self.arrivals.renew(credentials);
+    pub fn set_credentials(&mut self, credentials: Credentials) {
+        self.incoming.set_credentials(credentials);
     }
 
     /// Returns the connected targets whose certificates are from a CA that `credentials` is
     /// replacing.
-    pub fn of_former_authority(&self, credentials: &Credentials) -> impl Iterator<Item = &str> {
-        let certificates = self.arrivals.certificates();
+    pub fn targets_with_previous_ca(
+        &self,
+        credentials: &Credentials,
+    ) -> impl Iterator<Item = &str> {
+        let certificates = self.incoming.certificates();
         let previous = certificates.filter(|(_, it)| credentials.is_from_previous_ca(it));
         previous.filter_map(|(target, _)| {
             let named = self.targets.iter().find(|(_, id)| **id == target.0);
@@ -124,13 +128,13 @@ impl AgentListener {
     /// # Errors
     /// Returns the system's error if the address cannot be determined.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
-        self.arrivals.local_address()
+        self.incoming.local_address()
     }
 
     /// Returns the numbers of refused connections, by reason.
     #[must_use]
     pub fn refusals(&self) -> &RefusalCounters {
-        self.arrivals.refusals()
+        self.incoming.refusals()
     }
 
     /// Returns the next event from a target, if there is one.
@@ -141,7 +145,7 @@ impl AgentListener {
     /// Sends an owner announcement to a target, if it is connected. The member repeats lost
     /// announcements.
     pub fn send(&mut self, target: TargetId, notice: &OwnerAnnouncement) {
-        let Some((token, connection)) = self.arrivals.find_mut(target) else { return };
+        let Some((token, connection)) = self.incoming.find_mut(target) else { return };
         connection.channel.enqueue(notice_message(notice).encode_to_vec());
         if let Err(end) = connection.channel.flush_all() {
             self.end(token, &end);
@@ -150,8 +154,9 @@ impl AgentListener {
 
     /// Notes that a socket is ready. [`Self::handle_unread`] does the work.
     pub fn handle_event(&mut self, _now: Nanos, token: Token) {
-        let is_queued = self.target_queue.contains(token) || self.stranger_queue.contains(token);
-        match self.arrivals.get_mut(token) {
+        let is_queued =
+            self.target_queue.contains(token) || self.unidentified_queue.contains(token);
+        match self.incoming.get_mut(token) {
             Some(connection) if is_queued => {
                 if self.registry.deregister(connection.channel.stream_mut()).is_ok() {
                     self.muted.insert(token);
@@ -172,7 +177,9 @@ impl AgentListener {
         let (mut turn, mut now) = (Turn::default(), clock::now());
         while turn.allows_step(now) {
             let of_target = self.target_queue.pop(now);
-            let Some(token) = of_target.or_else(|| self.stranger_queue.pop(now)) else { return };
+            let Some(token) = of_target.or_else(|| self.unidentified_queue.pop(now)) else {
+                return;
+            };
             if token.0 == self.first_token {
                 self.accept(now);
             } else {
@@ -181,7 +188,7 @@ impl AgentListener {
             let started_at = std::mem::replace(&mut now, clock::now());
             match of_target {
                 Some(_) => self.target_queue.charge(started_at, now),
-                None => self.stranger_queue.charge(started_at, now),
+                None => self.unidentified_queue.charge(started_at, now),
             }
         }
     }
@@ -189,23 +196,23 @@ impl AgentListener {
     /// Returns when [`Self::handle_timeout`] or [`Self::handle_unread`] is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
-        self.arrivals.poll_timeout().into_iter().chain(self.work_due()).min()
+        self.incoming.poll_timeout().into_iter().chain(self.work_due()).min()
     }
 
     /// Closes connections that have not sent their `Hello` in time.
     pub fn handle_timeout(&mut self, now: Nanos) {
-        self.arrivals.handle_timeout(now);
+        self.incoming.handle_timeout(now);
     }
 
     fn work_due(&self) -> Option<Nanos> {
-        self.target_queue.due().into_iter().chain(self.stranger_queue.due()).min()
+        self.target_queue.due().into_iter().chain(self.unidentified_queue.due()).min()
     }
 
     fn enqueue(&mut self, token: Token) {
-        match self.arrivals.get_mut(token) {
-            Some(it) if it.who.is_some() => self.target_queue.push(Some(it.from.ip()), token),
-            Some(it) => self.stranger_queue.push(Some(it.from.ip()), token),
-            None if token.0 == self.first_token => self.stranger_queue.push(None, token),
+        match self.incoming.get_mut(token) {
+            Some(it) if it.identity.is_some() => self.target_queue.push(Some(it.from.ip()), token),
+            Some(it) => self.unidentified_queue.push(Some(it.from.ip()), token),
+            None if token.0 == self.first_token => self.unidentified_queue.push(None, token),
             None => {}
         }
     }
@@ -213,11 +220,11 @@ impl AgentListener {
     fn accept(&mut self, now: Nanos) {
         // Forgetting the closed connections before each new one keeps the queue as short as the
         // table.
-        self.stranger_queue.retain(|token| self.arrivals.contains(token));
-        if self.arrivals.accept_one(now) {
+        self.unidentified_queue.retain(|token| self.incoming.contains(token));
+        if self.incoming.accept_one(now) {
             self.enqueue(Token(self.first_token));
         }
-        self.muted.retain(|token| self.arrivals.contains(*token));
+        self.muted.retain(|token| self.incoming.contains(*token));
     }
 
     fn serve(&mut self, token: Token) {
@@ -228,21 +235,21 @@ impl AgentListener {
         }
     }
 
-    fn step(&mut self, token: Token) -> Result<Drained, End> {
+    fn step(&mut self, token: Token) -> Result<Drained, CloseReason> {
         let mut budget = MESSAGES_PER_STEP;
         // Nothing is read while whole messages wait, so the buffer stays small.
-        self.take_messages(token, &mut budget)?;
+        self.handle_messages(token, &mut budget)?;
         if budget == 0 {
             return Ok(Drained::Partly);
         }
-        let outcome = self.arrivals.pump_some(token, READ_BYTES_PER_STEP);
+        let outcome = self.incoming.pump_some(token, READ_BYTES_PER_STEP);
         // Process the messages that arrived before the connection ended.
-        self.take_messages(token, &mut budget)?;
+        self.handle_messages(token, &mut budget)?;
         if outcome? == Drained::Partly || budget == 0 {
             return Ok(Drained::Partly);
         }
         if self.muted.remove(&token)
-            && let Some(connection) = self.arrivals.get_mut(token)
+            && let Some(connection) = self.incoming.get_mut(token)
         {
             let interest = Interest::READABLE | Interest::WRITABLE;
             self.registry.register(connection.channel.stream_mut(), token, interest)?;
@@ -250,19 +257,19 @@ impl AgentListener {
         Ok(Drained::Wholly)
     }
 
-    fn take_messages(&mut self, token: Token, budget: &mut usize) -> Result<(), End> {
+    fn handle_messages(&mut self, token: Token, budget: &mut usize) -> Result<(), CloseReason> {
         while *budget > 0 {
-            let Some(bytes) = self.arrivals.next_message(token)? else { break };
-            self.take_message(token, &bytes).map_err(End::Refused)?;
+            let Some(bytes) = self.incoming.next_message(token)? else { break };
+            self.handle_message(token, &bytes).map_err(CloseReason::Refused)?;
             *budget -= 1;
         }
         Ok(())
     }
 
-    fn take_message(&mut self, token: Token, bytes: &[u8]) -> Result<(), Refusal> {
+    fn handle_message(&mut self, token: Token, bytes: &[u8]) -> Result<(), Refusal> {
         let message = FromTarget::decode(bytes).map_err(|_| Refusal::GreetingMalformed)?;
-        let Some(connection) = self.arrivals.get_mut(token) else { return Ok(()) };
-        let event = match (connection.who, message.body) {
+        let Some(connection) = self.incoming.get_mut(token) else { return Ok(()) };
+        let event = match (connection.identity, message.body) {
             (None, Some(FromTargetBody::Hello(hello))) => {
                 if hello.version_major != VERSION_MAJOR {
                     return Err(Refusal::GreetingMalformed);
@@ -273,7 +280,7 @@ impl AgentListener {
                 if !belongs_to_target(certificate, &hello.name) {
                     return Err(Refusal::WrongTarget);
                 }
-                self.arrivals.introduce(token, TargetId(id));
+                self.incoming.identify(token, TargetId(id));
                 self.events.push_back((TargetId(id), TargetEvent::Joined));
                 return Ok(());
             }
@@ -290,14 +297,14 @@ impl AgentListener {
             // Ignore a message type from a newer release.
             (_, None) => return Ok(()),
         };
-        if let Some(target) = connection.who {
+        if let Some(target) = connection.identity {
             self.events.push_back((target, event));
         }
         Ok(())
     }
 
-    fn end(&mut self, token: Token, end: &End) {
-        if let Some(target) = self.arrivals.end(token, end) {
+    fn end(&mut self, token: Token, end: &CloseReason) {
+        if let Some(target) = self.incoming.end(token, end) {
             self.events.push_back((target, TargetEvent::Left));
         }
     }

@@ -26,13 +26,13 @@ mod settings;
 mod status;
 
 pub use capture::{CaptureParams, parse_capture};
-pub use settings::{DigestKeys, settings_wish, shown_settings};
+pub use settings::{DigestKeys, settings_request, shown_settings};
 pub use status::{Context, refusal, reply};
 
 use crate::common::clock;
 use crate::common::fair_queue::{FairQueue, Turn};
 pub use crate::common::socket_access::Access;
-use crate::common::socket_access::{bind_for, find_group, make_folder, open_folder};
+use crate::common::socket_access::{allow_group_in_dir, bind_for, create_private_dir, find_group};
 use connection::{Connection, Progress, State};
 use holdfast_api::{
     Failure, FailureKind, Request, RequestKind, Response, ResponseKind, encode_frame,
@@ -69,7 +69,7 @@ const ACCEPTS_PER_STEP: usize = 8;
 const ACCEPT_RETRY_MS: u64 = 100;
 
 /// The time after which a client that neither sends nor reads is disconnected.
-const SILENCE_MS: u64 = 60_000;
+const IDLE_TIMEOUT_MS: u64 = 60_000;
 
 /// The listening sockets and their clients.
 #[derive(Debug)]
@@ -108,7 +108,7 @@ impl Server {
     /// Fails if another daemon listens on `path` or the socket cannot be created.
     pub fn new(path: &Path, registry: Registry, first_token: usize) -> io::Result<Self> {
         if let Some(folder) = path.parent() {
-            make_folder(folder)?;
+            create_private_dir(folder)?;
         }
         remove_stale(path)?;
         let mut listener = UnixListener::bind(path)?;
@@ -144,11 +144,11 @@ impl Server {
     pub fn admit(&mut self, group: &str, access: Access) -> io::Result<()> {
         let id = find_group(group)?;
         if let Some(folder) = self.path.parent() {
-            open_folder(folder, &self.path, id)?;
+            allow_group_in_dir(folder, &self.path, id)?;
         }
         let (path, token) = match access {
             Access::Full => (self.path.clone(), Token(self.first_token)),
-            Access::Reading => {
+            Access::ReadOnly => {
                 (readers_socket(&self.path), Token(self.first_token.saturating_add(1)))
             }
         };
@@ -156,7 +156,7 @@ impl Server {
         self.registry.register(&mut listener, token, Interest::READABLE)?;
         match access {
             Access::Full => self.listener = listener,
-            Access::Reading => self.readers = Some(listener),
+            Access::ReadOnly => self.readers = Some(listener),
         }
         Ok(())
     }
@@ -188,7 +188,7 @@ impl Server {
             self.end_step(now);
             let next = self.turn.allows_step(now).then(|| {
                 let full = self.full_queue.pop(now).map(|token| (Access::Full, token));
-                full.or_else(|| Some((Access::Reading, self.reading_queue.pop(now)?)))
+                full.or_else(|| Some((Access::ReadOnly, self.reading_queue.pop(now)?)))
             });
             let Some((access, token)) = next.flatten() else {
                 self.turn = Turn::default();
@@ -205,7 +205,7 @@ impl Server {
 
     /// Returns the number of the client that waits for the response to `request`.
     #[must_use]
-    pub fn asker(&self, request: u64) -> Option<u64> {
+    pub fn client_of_request(&self, request: u64) -> Option<u64> {
         let asker = self.clients.values().find(|client| client.open_request() == Some(request));
         asker.map(|client| client.number)
     }
@@ -241,7 +241,8 @@ impl Server {
     /// further event.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
-        let silent = self.clients.values().map(|client| client.last_active.plus_ms(SILENCE_MS));
+        let silent =
+            self.clients.values().map(|client| client.last_active.plus_ms(IDLE_TIMEOUT_MS));
         let work = [self.full_queue.due(), self.reading_queue.due(), self.accept_again];
         silent.chain(work.into_iter().flatten()).min()
     }
@@ -252,7 +253,7 @@ impl Server {
         // early.
         self.end_step(now);
         self.turn = Turn::default();
-        let is_silent = |client: &Connection| client.last_active.plus_ms(SILENCE_MS) <= now;
+        let is_silent = |client: &Connection| client.last_active.plus_ms(IDLE_TIMEOUT_MS) <= now;
         while let Some((&token, _)) = self.clients.iter().find(|(_, client)| is_silent(client)) {
             self.close(token);
         }
@@ -266,7 +267,7 @@ impl Server {
     const fn access_of_listener(&self, token: Token) -> Option<Access> {
         match token.0.wrapping_sub(self.first_token) {
             0 => Some(Access::Full),
-            1 => Some(Access::Reading),
+            1 => Some(Access::ReadOnly),
             _ => None,
         }
     }
@@ -274,7 +275,7 @@ impl Server {
     const fn queue(&mut self, access: Access) -> &mut FairQueue<Option<u32>> {
         match access {
             Access::Full => &mut self.full_queue,
-            Access::Reading => &mut self.reading_queue,
+            Access::ReadOnly => &mut self.reading_queue,
         }
     }
 
@@ -288,7 +289,7 @@ impl Server {
         for _ in 0..ACCEPTS_PER_STEP {
             let listener = match access {
                 Access::Full => Some(&self.listener),
-                Access::Reading => self.readers.as_ref(),
+                Access::ReadOnly => self.readers.as_ref(),
             };
             let Some(listener) = listener else { return };
             match self.reserve.accept(listener, access) {
@@ -333,7 +334,7 @@ impl Server {
         let mut places = BTreeMap::from([(newcomer, 1_usize)]);
         clients().for_each(|(_, client)| *places.entry(client.user).or_default() += 1);
         let victim = clients()
-            .filter(|(_, it)| access == Access::Reading || it.open_request().is_none())
+            .filter(|(_, it)| access == Access::ReadOnly || it.open_request().is_none())
             .filter(|(_, it)| places.get(&it.user) >= places.get(&newcomer))
             .min_by_key(|(_, it)| (Reverse(places.get(&it.user)), it.last_active, it.number))
             .map(|(token, client)| (*token, client.user));

@@ -40,9 +40,9 @@ use crate::common::event_log::EventHistory;
 use crate::common::guardian_files::GuardianHandle;
 use crate::common::log::Control;
 use crate::common::signals::Signals;
-use crate::common::store::{StorageThread, Stored};
-use crate::common::transport::{Refusal, TransportEvent, Ways};
-use crate::common::vm_rollback::Rewound;
+use crate::common::store::{StorageReport, StorageThread};
+use crate::common::transport::{RedundantTransport, Refusal, TransportEvent};
+use crate::common::vm_rollback::RollbackDetector;
 use crate::config::Config;
 use crate::daemon::agent_listener::AgentListener;
 use crate::daemon::api::{Context, Server, parse_capture, reply};
@@ -52,10 +52,10 @@ use crate::daemon::health_checks::Checker;
 use crate::daemon::platform::sd_notify::ServiceManager;
 use crate::daemon::settings::{SettingsReader, Task};
 use crate::daemon::worker::WorkerSet;
-use backlog::{Backlog, Order};
+use backlog::{Backlog, PendingCommand};
 use capture::Capture;
 use certificates::CertificateReader;
-use commits::Commits;
+use commits::CommitLatency;
 pub use error::ControllerError;
 pub use event_loop::EventLoop;
 use events::EventLog;
@@ -69,7 +69,7 @@ use holdfast_packet::{Nanos, Side};
 use intake::Intake;
 pub use kernel_ports::KernelPorts;
 use mio::{Events, Token};
-use reload::{FILE_EDITS, FileEdits};
+use reload::{FILE_EDITS_REQUEST, FileEdits};
 use resources::ResourceWatch;
 use services::ServiceReports;
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,7 +85,7 @@ const KERNEL_FIRST: usize = 8;
 const SERVER_FIRST: usize = 16;
 const TRANSPORT_FIRST: usize = 1_024;
 /// The first poll token for target agents, far above any token of the transport.
-const NOTICE_FIRST: usize = 1 << 40;
+const AGENTS_FIRST: usize = 1 << 40;
 /// The first poll token for RADIUS, far above any token for target agents.
 const RADIUS_FIRST: usize = 1 << 41;
 
@@ -112,14 +112,14 @@ const BACKLOG_RETRY_MS: u64 = 1;
 
 /// The time after which a member that knows no leader reports readiness to the service manager
 /// anyway. Otherwise the first member of a cluster would wait forever.
-const ALONE_MS: u64 = 30_000;
+const READY_WITHOUT_LEADER_MS: u64 = 30_000;
 
 /// The maximum time that a stopping member waits for another member to take over.
-const FAREWELL_MS: u64 = 1_000;
+const SHUTDOWN_TIMEOUT_MS: u64 = 1_000;
 
 /// The time for which a stopping member keeps forwarding frames to the new owner after a
 /// switchover. By then, the new owner's announcements have reached the neighbours.
-const FAREWELL_FORWARDING_MS: u64 = 250;
+const SHUTDOWN_FORWARDING_MS: u64 = 250;
 
 /// The request ID of the switchover on shutdown. The control server numbers its requests from 1.
 const SHUTDOWN_REQUEST: u64 = 0;
@@ -130,13 +130,13 @@ pub struct Parts {
     /// The configuration.
     pub config: Config,
     /// The poll instance with which the sockets are registered.
-    pub foundation: EventLoop,
+    pub event_loop: EventLoop,
     /// The member's state machine.
     pub member: Member,
     /// The connections to the other members.
-    pub transport: Ways,
+    pub transport: RedundantTransport,
     /// The listener for target agents, if one is configured.
-    pub notices: Option<AgentListener>,
+    pub agents: Option<AgentListener>,
     /// The RADIUS client.
     pub radius: RadiusSockets,
     /// The threads for key exchanges, certificates and EAP-TLS.
@@ -150,7 +150,7 @@ pub struct Parts {
     /// The runner of the targets' health checks.
     pub checker: Checker,
     /// The monitor of file descriptors and BGP sessions.
-    pub host_watch: crate::daemon::platform::host_monitor::HostWatch,
+    pub host_monitor: crate::daemon::platform::host_monitor::HostMonitor,
     /// The kernel interfaces of the data ports.
     pub kernel_ports: KernelPorts,
     /// The publisher of the forwarding tables that the workers read.
@@ -165,7 +165,7 @@ pub struct Parts {
     /// cluster.
     pub settings_seed: u64,
     /// The state shared with the guardian (crash monitor), or `None` if it could not be set up.
-    pub ward: Option<GuardianHandle>,
+    pub guardian: Option<GuardianHandle>,
     /// The log of the process.
     pub log: Control,
 }
@@ -181,16 +181,16 @@ pub struct Controller {
     trial: TrialWatch,
     /// The other members' addresses, kept until the cluster's feature level allows the guardian
     /// (crash monitor) to connect to all of them.
-    unguarded: Option<BTreeMap<u64, std::net::SocketAddr>>,
+    pending_guardian_members: Option<BTreeMap<u64, std::net::SocketAddr>>,
     backlog: Backlog,
     intake: Intake,
     capture: Option<Capture>,
     events: EventLog,
-    chronicle: EventHistory,
+    history: EventHistory,
     /// The time at which a temporary log level expires.
-    talkative_until: Option<Nanos>,
+    log_level_expires: Option<Nanos>,
     /// A description of the lack of disk space for the replicated log, if any.
-    shortage: Option<String>,
+    disk_shortage: Option<String>,
     /// Whether writing the replicated log has failed. A restart may fix such a failure.
     storage_failed: bool,
     counters: Vec<u64>,
@@ -200,20 +200,20 @@ pub struct Controller {
     links_up: [u32; 2],
     next_housekeeping: Nanos,
     workers_checked: Nanos,
-    calendar: UnixTimeConverter,
+    unix_time: UnixTimeConverter,
     started: Nanos,
     started_unix_ms: u64,
     /// The time at which the daemon exits, once shutdown has begun.
-    ends: Option<Nanos>,
+    exit_at: Option<Nanos>,
     /// Whether the daemon is exiting because a NIC was reset or removed.
     port_lost: bool,
-    rewound: Rewound,
+    rollback: RollbackDetector,
     file_edits: FileEdits,
     certificates: CertificateReader,
-    commits: Commits,
+    commits: CommitLatency,
     resources: ResourceWatch,
     /// Whether work remains that no poll event will signal.
-    hurry: bool,
+    has_pending_work: bool,
 }
 
 impl Controller {
@@ -223,24 +223,24 @@ impl Controller {
     /// Fails if the timer, the signal handlers or the watch on the system's trial state cannot be
     /// set up.
     pub fn new(parts: Parts) -> io::Result<Self> {
-        let registry = parts.foundation.poll.registry();
+        let registry = parts.event_loop.poll.registry();
         let timer = Timer::new(registry, TIMER)?;
         let signals = Signals::new(registry, SIGNALS)?;
         let workers = usize::try_from(parts.workers.count()).unwrap_or(0);
         Ok(Self {
             timer,
             signals,
-            service: ServiceManager::of_this_process(),
+            service: ServiceManager::from_environment(),
             reports: ServiceReports::default(),
             trial: TrialWatch::start()?,
-            unguarded: None,
+            pending_guardian_members: None,
             backlog: Backlog::default(),
             intake: Intake::new(),
             capture: None,
             events: EventLog::new(&parts.config),
-            chronicle: EventHistory::new(parts.log.recorder.clone()),
-            talkative_until: None,
-            shortage: None,
+            history: EventHistory::new(parts.log.recorder.clone()),
+            log_level_expires: None,
+            disk_shortage: None,
             storage_failed: false,
             counters: vec![0; COUNTERS_LEN],
             stuck: vec![false; workers],
@@ -248,17 +248,17 @@ impl Controller {
             links_up: [0; 2],
             next_housekeeping: Nanos::ZERO,
             workers_checked: Nanos::ZERO,
-            calendar: UnixTimeConverter::new(clock::now(), clock::unix_ms()),
+            unix_time: UnixTimeConverter::new(clock::now(), clock::unix_ms()),
             started: clock::now(),
             started_unix_ms: clock::unix_ms(),
-            ends: None,
+            exit_at: None,
             port_lost: false,
-            rewound: Rewound::default(),
+            rollback: RollbackDetector::default(),
             file_edits: FileEdits::default(),
             certificates: CertificateReader::default(),
-            commits: Commits::default(),
+            commits: CommitLatency::default(),
             resources: ResourceWatch::default(),
-            hurry: false,
+            has_pending_work: false,
             parts,
         })
     }
@@ -270,12 +270,12 @@ impl Controller {
     /// no longer hold the lease when this returns.
     pub fn run(mut self) -> Result<(), ControllerError> {
         if let Err(error) =
-            crate::common::os::schedule_first_in_first_out(crate::common::os::CONTROLLER_PRIORITY)
+            crate::common::os::set_realtime_priority(crate::common::os::CONTROLLER_PRIORITY)
         {
             tracing::info!(%error, "cannot use real-time scheduling; high CPU load on this machine may delay a failover");
         }
-        let (lease, wake) = (self.parts.lease.clone(), self.parts.foundation.wake());
-        let locks = self.parts.ward.as_ref().map(GuardianHandle::locks);
+        let (lease, wake) = (self.parts.lease.clone(), self.parts.event_loop.wake());
+        let locks = self.parts.guardian.as_ref().map(GuardianHandle::locks);
         let silence = move || {
             if let Some(locks) = locks {
                 locks.invalidate();
@@ -283,28 +283,28 @@ impl Controller {
             lease.set(Nanos::ZERO);
             wake();
         };
-        if let Err(error) = self.rewound.listen(silence) {
+        if let Err(error) = self.rollback.listen(silence) {
             tracing::info!(%error, "cannot read the kernel log, so a rollback of this virtual machine will not be detected while holdfastd runs");
         }
-        let outcome = self.turns();
+        let outcome = self.run_loop();
         // Whatever the outcome, the workers must stop serving the common address.
         self.parts.lease.set(Nanos::ZERO);
         self.parts.transport.close();
         outcome
     }
 
-    fn turns(&mut self) -> Result<(), ControllerError> {
+    fn run_loop(&mut self) -> Result<(), ControllerError> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         let tick_ns = self.parts.config.cluster.timing.election_timing().tick_ns();
         self.follow_level();
-        self.carry_out()?;
-        self.look_at_file();
+        self.execute_outputs()?;
+        self.apply_file_edits();
         loop {
             self.wait(&mut events)?;
-            if self.rewound.is_told() {
-                return Err(ControllerError::Rewound);
+            if self.rollback.is_detected() {
+                return Err(ControllerError::VmRolledBack);
             }
-            self.hurry = false;
+            self.has_pending_work = false;
             let stopwatch = Stopwatch::start();
             for event in &events {
                 self.dispatch(event.token());
@@ -312,7 +312,7 @@ impl Controller {
             if self.parts.transport.has_unfinished() {
                 self.parts.transport.handle_unfinished(clock::now());
             }
-            if let Some(notices) = self.parts.notices.as_mut().filter(|n| n.has_unread()) {
+            if let Some(notices) = self.parts.agents.as_mut().filter(|n| n.has_unread()) {
                 notices.handle_unread();
             }
             if self.parts.radius.has_unread() {
@@ -321,8 +321,8 @@ impl Controller {
             // A received heartbeat replaces a standby's tick, but the member's other periodic work
             // must still run.
             let was_due = self.is_member_due(clock::now());
-            self.take_inbox()?;
-            self.let_time_pass(was_due)?;
+            self.handle_inputs()?;
+            self.handle_timeouts(was_due)?;
             stopwatch.stop(LONG_TURN_TICKS * tick_ns);
             if self.has_ended() {
                 return if self.port_lost { Err(ControllerError::PortLost) } else { Ok(()) };
@@ -337,7 +337,7 @@ impl Controller {
         let deadline = [
             parts.member.latest_deadline(),
             parts.transport.poll_timeout(),
-            parts.notices.as_ref().and_then(AgentListener::poll_timeout),
+            parts.agents.as_ref().and_then(AgentListener::poll_timeout),
             parts.server.poll_timeout(),
             parts.radius.poll_timeout(),
             Some(self.next_housekeeping),
@@ -346,18 +346,19 @@ impl Controller {
             Some(self.workers_checked.plus_ns(WORKER_CHECK_TICKS_MAX * tick_ns)),
             retry,
             self.intake.deadline(),
-            self.ends,
+            self.exit_at,
         ];
         let deadline = deadline.into_iter().flatten().min();
         let due = deadline.is_some_and(|deadline| deadline <= clock::now());
-        let unread = parts.notices.as_ref().is_some_and(AgentListener::has_unread);
+        let unread = parts.agents.as_ref().is_some_and(AgentListener::has_unread);
         let unread = unread || parts.radius.has_unread();
-        let concurrency = due || self.hurry || unread || parts.transport.has_unfinished();
-        let timeout = concurrency.then_some(Duration::ZERO);
-        if !concurrency {
+        let must_not_wait =
+            due || self.has_pending_work || unread || parts.transport.has_unfinished();
+        let timeout = must_not_wait.then_some(Duration::ZERO);
+        if !must_not_wait {
             self.timer.set(deadline)?;
         }
-        match parts.foundation.poll.poll(events, timeout) {
+        match parts.event_loop.poll.poll(events, timeout) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
             outcome => outcome,
         }
@@ -367,13 +368,13 @@ impl Controller {
         match token {
             WAKE => {}
             TIMER => self.timer.acknowledge(),
-            SIGNALS => self.take_signals(),
+            SIGNALS => self.handle_signals(),
             Token(number) if (KERNEL_FIRST..SERVER_FIRST).contains(&number) => {
                 self.parts.kernel_ports.handle_event(number.saturating_sub(KERNEL_FIRST));
             }
             Token(number) if number >= RADIUS_FIRST => self.parts.radius.handle_event(token),
-            Token(number) if number >= NOTICE_FIRST => {
-                if let Some(notices) = &mut self.parts.notices {
+            Token(number) if number >= AGENTS_FIRST => {
+                if let Some(notices) = &mut self.parts.agents {
                     notices.handle_event(clock::now(), token);
                 }
             }
@@ -384,15 +385,15 @@ impl Controller {
         }
     }
 
-    fn take_signals(&mut self) {
+    fn handle_signals(&mut self) {
         if self.signals.take_hangup() {
             tracing::info!(
                 "received SIGHUP; reloading the configuration file and the certificates"
             );
             self.reload_file(None);
-            self.read_certificates(None);
+            self.reload_certificates(None);
         }
-        if self.signals.take_stop() && self.ends.is_none() {
+        if self.signals.take_stop() && self.exit_at.is_none() {
             tracing::info!(
                 "received a stop signal; if this member is the owner, it switches over first"
             );
@@ -405,42 +406,42 @@ impl Controller {
     /// Starts a switchover if this member is the owner, and schedules the exit.
     fn begin_shutdown(&mut self) {
         let now = clock::now();
-        self.ends = Some(now.plus_ms(FAREWELL_MS));
+        self.exit_at = Some(now.plus_ms(SHUTDOWN_TIMEOUT_MS));
         let request = OperatorRequest::handover(None);
         self.parts.member.handle(now, Input::Operator { id: SHUTDOWN_REQUEST, request });
     }
 
     /// Passes all pending input to the member.
-    fn take_inbox(&mut self) -> Result<(), ControllerError> {
-        self.take_stored()?;
-        self.take_messages()?;
-        self.take_worker_events()?;
-        self.take_targets()?;
-        self.take_checks()?;
-        self.take_server_answers()?;
-        self.take_public_key_results()?;
-        self.take_settings_news()?;
-        self.take_certificates();
-        self.take_requests()
+    fn handle_inputs(&mut self) -> Result<(), ControllerError> {
+        self.handle_storage_reports()?;
+        self.handle_member_messages()?;
+        self.handle_worker_events()?;
+        self.handle_target_events()?;
+        self.handle_health_checks()?;
+        self.handle_radius_answers()?;
+        self.handle_public_key_results()?;
+        self.handle_settings_result()?;
+        self.apply_reloaded_certificates();
+        self.handle_requests()
     }
 
-    fn take_stored(&mut self) -> Result<(), ControllerError> {
+    fn handle_storage_reports(&mut self) -> Result<(), ControllerError> {
         while let Some(stored) = self.parts.storage.poll_report() {
             match stored {
-                Stored::Persisted(number) => self.handle(Input::Persisted(number))?,
+                StorageReport::Persisted(number) => self.handle(Input::Persisted(number))?,
                 // The member switches over if it is the owner, and then ends the process.
-                Stored::Failed(error) => {
+                StorageReport::Failed(error) => {
                     self.storage_failed = true;
                     self.handle(Input::StorageFailed(error))?;
                 }
-                Stored::Room(room) => self.take_room(room.err()),
+                StorageReport::DiskSpace(room) => self.handle_disk_space(room.err()),
             }
         }
         Ok(())
     }
 
-    fn take_room(&mut self, shortage: Option<String>) {
-        match (&self.shortage, &shortage) {
+    fn handle_disk_space(&mut self, shortage: Option<String>) {
+        match (&self.disk_shortage, &shortage) {
             (None, Some(shortage)) => tracing::warn!(event = "disk_short", "{shortage}"),
             (Some(_), None) => tracing::info!(
                 event = "disk_well",
@@ -448,10 +449,10 @@ impl Controller {
             ),
             _ => {}
         }
-        self.shortage = shortage;
+        self.disk_shortage = shortage;
     }
 
-    fn take_messages(&mut self) -> Result<(), ControllerError> {
+    fn handle_member_messages(&mut self) -> Result<(), ControllerError> {
         while let Some(event) = self.parts.transport.poll_event() {
             let input = match event {
                 TransportEvent::Message { from, bytes } => {
@@ -474,61 +475,61 @@ impl Controller {
         Ok(())
     }
 
-    fn take_targets(&mut self) -> Result<(), ControllerError> {
-        while let Some(output) = self.parts.notices.as_mut().and_then(AgentListener::poll_event) {
+    fn handle_target_events(&mut self) -> Result<(), ControllerError> {
+        while let Some(output) = self.parts.agents.as_mut().and_then(AgentListener::poll_event) {
             let (target, event) = output;
             self.handle(Input::Target { target, event })?;
         }
         Ok(())
     }
 
-    fn take_checks(&mut self) -> Result<(), ControllerError> {
+    fn handle_health_checks(&mut self) -> Result<(), ControllerError> {
         while let Some((target, serves)) = self.parts.checker.poll() {
             self.handle(Input::Target { target, event: TargetEvent::Checked { serves } })?;
         }
         Ok(())
     }
 
-    fn take_server_answers(&mut self) -> Result<(), ControllerError> {
+    fn handle_radius_answers(&mut self) -> Result<(), ControllerError> {
         while let Some((ike, answer)) = self.parts.radius.poll_answer(clock::now()) {
             self.handle(Input::ServerAnswered { ike, answer })?;
         }
         Ok(())
     }
 
-    fn take_public_key_results(&mut self) -> Result<(), ControllerError> {
+    fn handle_public_key_results(&mut self) -> Result<(), ControllerError> {
         for _ in 0..PUBLIC_KEY_RESULTS_MAX {
             let Some(input) = self.parts.public_key.poll() else { return Ok(()) };
             self.handle(input)?;
         }
-        self.hurry = true;
+        self.has_pending_work = true;
         Ok(())
     }
 
-    fn take_requests(&mut self) -> Result<(), ControllerError> {
+    fn handle_requests(&mut self) -> Result<(), ControllerError> {
         while let Some((id, request)) = self.parts.server.poll_request() {
             match request {
                 RequestKind::Capture(request) => {
                     let answer = match parse_capture(&request) {
-                        Ok(params) => self.begin_capture(id, params),
+                        Ok(params) => self.start_capture(id, params),
                         Err(message) => ResponseKind::Failure(Failure::invalid(message)),
                     };
                     self.parts.server.answer(clock::now(), id, answer);
                 }
                 RequestKind::ChangeSettings(change) => self.change_settings(id, change),
                 RequestKind::ReloadSettings(_) => self.reload_file(Some(id)),
-                RequestKind::TakeCertificates(_) => self.read_certificates(Some(id)),
+                RequestKind::TakeCertificates(_) => self.reload_certificates(Some(id)),
                 RequestKind::CaptureNext(_) => {
                     let answer = self.next_captured(id);
                     self.parts.server.answer(clock::now(), id, answer);
                 }
                 RequestKind::Events(wanted) => {
-                    self.take_events();
-                    let page = self.chronicle.page(&wanted, self.started_unix_ms);
+                    self.record_events();
+                    let page = self.history.page(&wanted, self.started_unix_ms);
                     self.parts.server.answer(clock::now(), id, ResponseKind::Events(page));
                 }
                 RequestKind::ServiceReport(report) => {
-                    let answer = self.reports.take(clock::now(), report);
+                    let answer = self.reports.store(clock::now(), report);
                     self.parts.server.answer(clock::now(), id, answer);
                 }
                 RequestKind::SetLogLevel(wish) => {
@@ -537,7 +538,7 @@ impl Controller {
                 }
                 RequestKind::DropReasons(_) => {
                     let now = clock::now();
-                    self.count();
+                    self.sum_counters();
                     let answer = self.context(now).drop_reasons();
                     self.parts.server.answer(now, id, answer);
                 }
@@ -553,68 +554,69 @@ impl Controller {
         self.parts.member.next_deadline().is_some_and(|due| due <= now)
     }
 
-    fn let_time_pass(&mut self, member_was_due: bool) -> Result<(), ControllerError> {
+    fn handle_timeouts(&mut self, member_was_due: bool) -> Result<(), ControllerError> {
         let now = clock::now();
         self.parts.transport.handle_timeout(now);
         self.parts.server.handle_timeout(now);
         self.parts.radius.handle_timeout(now);
-        self.take_server_answers()?;
-        if let Some(notices) = &mut self.parts.notices {
+        self.handle_radius_answers()?;
+        if let Some(notices) = &mut self.parts.agents {
             notices.handle_timeout(now);
         }
-        self.look_after_ports()?;
+        self.check_ports()?;
         let tick_ns = self.parts.config.cluster.timing.election_timing().tick_ns();
         // A heartbeat may come a little early.
         if now.since(self.workers_checked) >= tick_ns - tick_ns / 4 {
             self.workers_checked = now;
-            self.look_after_workers(now)?;
+            self.check_workers(now)?;
         }
         if self.next_housekeeping <= now {
             self.next_housekeeping = now.plus_ms(HOUSEKEEPING_MS);
             let unix_ms = clock::unix_ms();
-            self.calendar.follow(now, unix_ms);
+            self.unix_time.follow(now, unix_ms);
             self.parts.member.set_clock(now, unix_ms / 1_000);
             self.end_capture_without_reader();
-            self.events.let_time_pass(now);
-            self.take_events();
+            self.events.handle_timeout(now);
+            self.record_events();
             self.restore_log_level(now);
-            self.look_at_file_when_due(now);
-            self.tell_service_manager(now);
+            self.retry_file_edits(now);
+            self.notify_service_manager(now);
             self.follow_level();
             self.publish_counters()?;
-            self.look_at_resources(now)?;
+            self.check_resources(now)?;
         }
         let now = clock::now();
         if member_was_due || self.is_member_due(now) {
             self.parts.member.handle_timeout(now);
         }
-        self.carry_out()
+        self.execute_outputs()
     }
 
-    fn tell_service_manager(&mut self, now: Nanos) {
-        self.service.sign(now);
-        if self.service.was_told_ready() {
+    fn notify_service_manager(&mut self, now: Nanos) {
+        self.service.keep_alive(now);
+        if self.service.reported_ready() {
             return;
         }
         let member = &self.parts.member;
-        let is_alone = !member.knows_leader() && self.started.plus_ms(ALONE_MS) <= now;
-        if member.has_taken_its_place() || is_alone {
+        let is_alone =
+            !member.knows_leader() && self.started.plus_ms(READY_WITHOUT_LEADER_MS) <= now;
+        if member.has_joined() || is_alone {
             self.service.ready();
         }
     }
 
-    fn look_after_ports(&mut self) -> Result<(), ControllerError> {
+    fn check_ports(&mut self) -> Result<(), ControllerError> {
         if self.parts.workers.count() == 0 {
             return Ok(());
         }
-        self.parts.workers.look();
+        self.parts.workers.poll_ports();
         if self.parts.workers.any_port_lost() && !self.port_lost {
             tracing::warn!(
                 event = "port_lost",
                 "a NIC was reset or removed; holdfastd will exit, after a switchover if this member is the owner"
             );
             self.port_lost = true;
-            if self.ends.is_none() {
+            if self.exit_at.is_none() {
                 self.begin_shutdown();
             }
         }
@@ -648,7 +650,7 @@ impl Controller {
 
     /// Reports stalled workers to the member. A stall stops traffic, so it must be detected as fast
     /// as a crashed member.
-    fn look_after_workers(&mut self, now: Nanos) -> Result<(), ControllerError> {
+    fn check_workers(&mut self, now: Nanos) -> Result<(), ControllerError> {
         for worker in 0..self.parts.workers.count() {
             let stalled = self.parts.workers.is_stuck(worker, now);
             let Some(known) = self.stuck.get_mut(worker as usize) else { continue };
@@ -675,7 +677,7 @@ impl Controller {
         }
         self.parts.statistics.update_ports(&self.parts.workers.port_losses());
         self.parts.tables.reclaim();
-        self.count();
+        self.sum_counters();
         let counters = CountersView::new(&self.counters);
         let done = [Metric::Opened, Metric::Sealed].map(|metric| counters.metric(metric));
         let packets = done.into_iter().fold(0, u64::wrapping_add);
@@ -684,11 +686,11 @@ impl Controller {
 
     fn handle(&mut self, input: Input) -> Result<(), ControllerError> {
         self.parts.member.handle(clock::now(), input);
-        self.carry_out()
+        self.execute_outputs()
     }
 
     /// Carries out all pending outputs of the member.
-    fn carry_out(&mut self) -> Result<(), ControllerError> {
+    fn execute_outputs(&mut self) -> Result<(), ControllerError> {
         self.commits.end(clock::now(), self.parts.member.state().applied());
         while let Some(output) = self.parts.member.poll_output() {
             match output {
@@ -702,20 +704,22 @@ impl Controller {
                     self.parts.storage.write(batch);
                 }
                 Output::Worker { worker, command } => {
-                    self.backlog.push(Order::Command(worker, command));
+                    self.backlog.push(PendingCommand::Command(worker, command));
                 }
                 Output::NotifyTarget { target, notice } => {
-                    if let Some(notices) = &mut self.parts.notices {
+                    if let Some(notices) = &mut self.parts.agents {
                         notices.send(target, &notice);
                     }
                 }
-                Output::PublishTables(tables) => self.backlog.push(Order::Tables(tables)),
+                Output::PublishTables(tables) => self.backlog.push(PendingCommand::Tables(tables)),
                 Output::Operator { id: SHUTDOWN_REQUEST, reply } => {
                     self.handle_shutdown_reply(&reply)
                 }
-                Output::Operator { id: FILE_EDITS, reply } => self.take_file_reply(&reply),
+                Output::Operator { id: FILE_EDITS_REQUEST, reply } => {
+                    self.handle_file_reply(&reply)
+                }
                 Output::ReadSettings { purpose, settings } => {
-                    self.parts.settings.give(Task::Read(purpose, settings));
+                    self.parts.settings.submit(Task::Read(purpose, settings));
                 }
                 Output::Operator { id, reply: OperatorReply::Settings { reply, with_keys } } => {
                     self.show_settings(id, reply, with_keys);
@@ -725,23 +729,23 @@ impl Controller {
                         status.problems.extend(self.file_problems());
                     }
                     let now = clock::now();
-                    self.count();
+                    self.sum_counters();
                     let answer = reply(answer, &self.context(now));
                     self.parts.server.answer(now, id, answer);
                 }
                 Output::AskServer { ike, peer, question } => {
                     let now = clock::now();
                     match question.is_for_tls {
-                        true => self.parts.public_key.ask_tls(ike, peer, question),
-                        false => self.parts.radius.ask(now, ike, peer, *question),
+                        true => self.parts.public_key.submit_tls(ike, peer, question),
+                        false => self.parts.radius.request_access(now, ike, peer, *question),
                     }
                     // The request may already have been answered.
-                    self.hurry = true;
+                    self.has_pending_work = true;
                 }
                 Output::RunJob(job) => self.parts.public_key.run(job),
                 Output::Account(accounting) => {
                     self.parts.radius.account(clock::now(), *accounting);
-                    self.hurry = true;
+                    self.has_pending_work = true;
                 }
                 Output::Others { others, retired } => self.connect_to(&others, &retired),
                 Output::Discard(discarded) => self.parts.storage.discard(discarded),
@@ -759,7 +763,7 @@ impl Controller {
                 Output::Halt { reason } if self.storage_failed => {
                     return Err(ControllerError::Halted(reason));
                 }
-                Output::Halt { reason } => return Err(ControllerError::HaltedForGood(reason)),
+                Output::Halt { reason } => return Err(ControllerError::HaltedPermanently(reason)),
             }
         }
         self.flush_backlog()
@@ -770,7 +774,7 @@ impl Controller {
     /// Extending or ending a lease takes effect at once.
     fn set_lease(&mut self, end: Nanos) {
         // After a VM rollback, this member's sequence numbers may already have been used.
-        let end = if self.rewound.is_told() { Nanos::ZERO } else { end };
+        let end = if self.rollback.is_detected() { Nanos::ZERO } else { end };
         let begins = self.parts.lease.end() == Nanos::ZERO;
         match end {
             Nanos::ZERO => {
@@ -793,33 +797,33 @@ impl Controller {
             }
         }
         let retired = retired.iter().map(|member| member.0).collect();
-        self.tell_guardian(&addresses);
+        self.update_guardian(&addresses);
         self.parts.transport.set_members(addresses, retired);
     }
 
     fn flush_backlog(&mut self) -> Result<(), ControllerError> {
-        let (parts, rewound) = (&mut self.parts, &self.rewound);
+        let (parts, rewound) = (&mut self.parts, &self.rollback);
         parts.tables.catch_up();
         let give = |order| match order {
-            Order::Command(worker, command) => parts
+            PendingCommand::Command(worker, command) => parts
                 .workers
                 .send(worker, command)
-                .map_err(|command| Order::Command(worker, command)),
-            Order::Tables(tables) => {
+                .map_err(|command| PendingCommand::Command(worker, command)),
+            PendingCommand::Tables(tables) => {
                 parts.tables.publish(tables);
                 Ok(())
             }
-            Order::Lease(end) => {
-                if !rewound.is_told() {
+            PendingCommand::Lease(end) => {
+                if !rewound.is_detected() {
                     parts.lease.set(end);
                     parts.workers.wake();
                 }
                 Ok(())
             }
         };
-        self.backlog.flush(|worker| parts.workers.untaken(worker), give);
+        self.backlog.flush(|worker| parts.workers.queued_commands(worker), give);
         parts.workers.set_unsent_frames(self.backlog.dropped_frames());
-        if self.backlog.is_hopeless() { Err(ControllerError::Backlog) } else { Ok(()) }
+        if self.backlog.has_overflowed() { Err(ControllerError::Backlog) } else { Ok(()) }
     }
 
     /// Handles the result of the switchover on shutdown. After a success, the daemon stays up
@@ -828,16 +832,16 @@ impl Controller {
         let handed_over = matches!(reply, OperatorReply::Done(_));
         let how = if handed_over { "after" } else { "without" };
         tracing::info!(outcome = ?reply, "shutting down {how} a switchover");
-        let forwarding_ms = if handed_over { FAREWELL_FORWARDING_MS } else { 0 };
-        self.ends = Some(clock::now().plus_ms(forwarding_ms));
+        let forwarding_ms = if handed_over { SHUTDOWN_FORWARDING_MS } else { 0 };
+        self.exit_at = Some(clock::now().plus_ms(forwarding_ms));
     }
 
     fn has_ended(&self) -> bool {
-        self.ends.is_some_and(|ends| ends <= clock::now())
+        self.exit_at.is_some_and(|ends| ends <= clock::now())
     }
 
     /// Sums up the workers' counters.
-    fn count(&mut self) {
+    fn sum_counters(&mut self) {
         self.counters.fill(0);
         for counters in self.parts.workers.counters() {
             for (sum, count) in self.counters.iter_mut().zip(counters.snapshot()) {
@@ -848,7 +852,7 @@ impl Controller {
 
     /// Returns the numbers of refused connections from members and targets, by reason.
     fn refusals(&self) -> Vec<(Refusal, u64)> {
-        let of_targets = self.parts.notices.iter().flat_map(|n| n.refusals().iter());
+        let of_targets = self.parts.agents.iter().flat_map(|n| n.refusals().iter());
         let mut sums: BTreeMap<Refusal, u64> = BTreeMap::new();
         for (refusal, count) in self.parts.transport.refusals().chain(of_targets) {
             let sum = sums.entry(refusal).or_default();
@@ -859,12 +863,12 @@ impl Controller {
 
     /// Returns the members and targets that still present a certificate from the CA that is being
     /// replaced.
-    fn of_former_authority(&self) -> Vec<String> {
+    fn holders_of_previous_ca(&self) -> Vec<String> {
         let transport = &self.parts.transport;
-        let members = transport.of_former_authority().into_iter();
+        let members = transport.members_with_previous_ca().into_iter();
         let members = members.map(|member| format!("member {member}"));
-        let targets = self.parts.notices.iter();
-        let targets = targets.flat_map(|it| it.of_former_authority(transport.credentials()));
+        let targets = self.parts.agents.iter();
+        let targets = targets.flat_map(|it| it.targets_with_previous_ca(transport.credentials()));
         members.chain(targets.map(|target| format!("target {target}"))).collect()
     }
 
@@ -873,23 +877,23 @@ impl Controller {
         Context {
             config: &self.parts.config,
             now,
-            calendar: self.calendar,
+            calendar: self.unix_time,
             started_unix_ms: self.started_unix_ms,
             refusals: self.refusals(),
             certificate_days: {
                 let now_unix_ms = clock::unix_ms();
-                (transport.certificate_days(now_unix_ms), transport.authority_days(now_unix_ms))
+                (transport.certificate_days(now_unix_ms), transport.ca_days_left(now_unix_ms))
             },
-            of_former_authority: self.of_former_authority(),
+            using_previous_ca: self.holders_of_previous_ca(),
             connected: transport.connected_members(),
-            missing_ways: transport.missing(),
+            failed_links: transport.failed_links(),
             guardians: transport.guardians(),
             own_guardian: self.reports.problems(now, Service::Guardian),
             failing_hooks: self.reports.problems(now, Service::Hooks).unwrap_or_default(),
             counters: &self.counters,
-            shortage: self.shortage.as_deref(),
-            disk: &self.parts.storage.figures,
-            commits: self.commits.figures(),
+            shortage: self.disk_shortage.as_deref(),
+            disk: &self.parts.storage.metrics,
+            commits: self.commits.totals(),
             workers: &self.parts.workers,
             ike: self.parts.member.ike_counters(),
         }

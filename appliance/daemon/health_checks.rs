@@ -31,13 +31,13 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The pause between two health checks of a target. `LIMIT` is the timeout for connecting and for
+/// The pause between two health checks of a target. `IO_TIMEOUT` is the timeout for connecting and for
 /// each read or write.
-const PAUSE: Duration = Duration::from_secs(1);
-const LIMIT: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const IO_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time for the whole exchange after connecting, so that a target cannot keep its check open by
 /// answering slowly.
-const EXCHANGE_LIMIT: Duration = Duration::from_secs(2);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of health check threads that the controller restarts in one iteration of its
 /// event loop.
 const RESTARTS_PER_TURN: usize = 4;
@@ -51,7 +51,7 @@ const STATUS_LEN: usize = 12;
 const RESPONSE_BYTES_MAX: u64 = 64 * 1_024;
 
 /// A target, and whether its health check passes.
-type Finding = (TargetId, bool);
+type HealthChange = (TargetId, bool);
 
 /// A callback that wakes the thread that calls [`Checker::poll`].
 type Wake = Arc<dyn Fn() + Send + Sync>;
@@ -63,23 +63,23 @@ type Spawn = fn(Box<dyn FnOnce() + Send>) -> io::Result<()>;
 pub struct Checker {
     own: Option<Ipv4Addr>,
     /// The targets that have a check. A thread ends when its token is dropped.
-    asked: BTreeMap<TargetId, (TargetConfig, Arc<()>)>,
+    checks: BTreeMap<TargetId, (TargetConfig, Arc<()>)>,
     /// The reason for each check that cannot be run at present.
     faults: BTreeMap<TargetId, String>,
     /// The targets whose thread has ended or did not start, with the time of the next attempt.
     restarts: VecDeque<(Instant, TargetId)>,
-    news: (Sender<Message>, Receiver<Message>),
+    reports: (Sender<Message>, Receiver<Message>),
     wake: Wake,
     spawn: Spawn,
 }
 
 /// A report from a health check thread, with the thread's target and the token that identifies the
 /// thread.
-type Message = (TargetId, Weak<()>, News);
+type Message = (TargetId, Weak<()>, CheckReport);
 
 #[derive(Debug, PartialEq, Eq)]
-enum News {
-    Serves(bool),
+enum CheckReport {
+    Healthy(bool),
     /// The reason why the check cannot be run, or `None` if it can be run.
     LocalFault(Option<String>),
     Ended,
@@ -105,7 +105,7 @@ impl From<io::Error> for Failure {
 
 impl fmt::Debug for Checker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Checker").field("asked", &self.asked.keys()).finish_non_exhaustive()
+        f.debug_struct("Checker").field("asked", &self.checks.keys()).finish_non_exhaustive()
     }
 }
 
@@ -117,10 +117,10 @@ impl Checker {
         let own = inside.and_then(|inside| inside.address.filter(|_| inside.kernel.is_some()));
         let mut new = Self {
             own,
-            asked: BTreeMap::new(),
+            checks: BTreeMap::new(),
             faults: BTreeMap::new(),
             restarts: VecDeque::new(),
-            news: channel(),
+            reports: channel(),
             wake,
             spawn: |body| {
                 thread::Builder::new().name("holdfast-check".into()).spawn(body).map(drop)
@@ -132,11 +132,11 @@ impl Checker {
 
     /// Replaces the set of targets to check.
     pub fn set_targets(&mut self, targets: &[TargetConfig]) {
-        self.asked.retain(|_, (known, _)| targets.contains(known));
-        self.faults.retain(|id, _| self.asked.contains_key(id));
-        self.restarts.retain(|(_, id)| self.asked.contains_key(id));
+        self.checks.retain(|_, (known, _)| targets.contains(known));
+        self.faults.retain(|id, _| self.checks.contains_key(id));
+        self.restarts.retain(|(_, id)| self.checks.contains_key(id));
         for target in targets.iter().filter(|target| target.check.is_some()) {
-            if !self.asked.contains_key(&target.id) {
+            if !self.checks.contains_key(&target.id) {
                 self.start(target.clone());
             }
         }
@@ -144,26 +144,26 @@ impl Checker {
 
     /// Returns the next change in a target's health. Call this in every iteration of the event
     /// loop: it also updates [`Self::local_fault`] and restarts threads.
-    pub fn poll(&mut self) -> Option<Finding> {
-        while let Ok((id, token, reports)) = self.news.1.try_recv() {
+    pub fn poll(&mut self) -> Option<HealthChange> {
+        while let Ok((id, token, reports)) = self.reports.1.try_recv() {
             // A report from a check that has been changed or removed is out of date.
             if token.strong_count() == 0 {
                 continue;
             }
             match reports {
-                News::Serves(serves) => return Some((id, serves)),
-                News::LocalFault(reason) => self.set_fault(id, reason),
-                News::Ended => {
+                CheckReport::Healthy(serves) => return Some((id, serves)),
+                CheckReport::LocalFault(reason) => self.set_fault(id, reason),
+                CheckReport::Ended => {
                     if !self.faults.contains_key(&id) {
                         self.set_fault(id, Some("the health check thread has exited".into()));
                     }
-                    self.restarts.push_back((Instant::now() + PAUSE, id));
+                    self.restarts.push_back((Instant::now() + CHECK_INTERVAL, id));
                 }
             }
         }
         for _ in 0..RESTARTS_PER_TURN {
             let due = self.restarts.pop_front_if(|(at, _)| *at <= Instant::now());
-            let (target, _) = self.asked.remove(&due?.1)?;
+            let (target, _) = self.checks.remove(&due?.1)?;
             self.start(target);
         }
         None
@@ -174,7 +174,7 @@ impl Checker {
     #[must_use]
     pub fn local_fault(&self) -> Option<String> {
         let (id, reason) = self.faults.first_key_value()?;
-        let name = &self.asked.get(id)?.0.name;
+        let name = &self.checks.get(id)?.0.name;
         Some(format!("this member cannot run the health check of target {name}: {reason}"))
     }
 
@@ -186,19 +186,25 @@ impl Checker {
         };
         let (id, name, token) = (target.id, target.name.clone(), Arc::new(()));
         let weak = Arc::downgrade(&token);
-        self.asked.insert(id, (target, token));
+        self.checks.insert(id, (target, token));
         let Some(own) = self.own else {
             let reason = "the daemon was started without inside.address and inside.kernel; set both and restart \
                 holdfastd";
             return self.set_fault(id, Some(reason.into()));
         };
-        let reporter =
-            Reporter { id, token: weak, news: self.news.0.clone(), wake: Arc::clone(&self.wake) };
+        let reporter = Reporter {
+            id,
+            token: weak,
+            reports: self.reports.0.clone(),
+            wake: Arc::clone(&self.wake),
+        };
         let body = move || {
-            let mut watch = Watch::default();
+            let mut watch = TargetMonitor::default();
             while reporter.token.strong_count() > 0 {
-                watch.hear(&name, ask(own, address, &check), |reports| reporter.send(reports));
-                thread::sleep(PAUSE);
+                watch.record(&name, run_check(own, address, &check), |reports| {
+                    reporter.send(reports)
+                });
+                thread::sleep(CHECK_INTERVAL);
             }
         };
         if let Err(error) = (self.spawn)(Box::new(body)) {
@@ -228,45 +234,50 @@ impl Checker {
 struct Reporter {
     id: TargetId,
     token: Weak<()>,
-    news: Sender<Message>,
+    reports: Sender<Message>,
     wake: Wake,
 }
 
 impl Reporter {
-    fn send(&self, report: News) {
+    fn send(&self, report: CheckReport) {
         // If the checker is gone, the thread ends in its next iteration.
-        let _sent = self.news.send((self.id, self.token.clone(), report));
+        let _sent = self.reports.send((self.id, self.token.clone(), report));
         (self.wake)();
     }
 }
 
 impl Drop for Reporter {
     fn drop(&mut self) {
-        self.send(News::Ended);
+        self.send(CheckReport::Ended);
     }
 }
 
 /// The state of the thread that checks the health of one target.
 #[derive(Debug, Default)]
-struct Watch {
-    judge: Judge,
+struct TargetMonitor {
+    debouncer: HealthDebouncer,
     /// Whether the previous check could be run; `None` before the first one.
     could_run: Option<bool>,
 }
 
-impl Watch {
+impl TargetMonitor {
     /// Takes the outcome of a check and reports what has changed.
-    fn hear(&mut self, name: &str, outcome: Result<(), Failure>, mut report: impl FnMut(News)) {
+    fn record(
+        &mut self,
+        name: &str,
+        outcome: Result<(), Failure>,
+        mut report: impl FnMut(CheckReport),
+    ) {
         let (fault, answer) = match outcome {
             Ok(()) => (None, Some(Ok(()))),
             Err(Failure::Target(error)) => (None, Some(Err(error))),
             Err(Failure::Local(error)) => (Some(error.to_string()), None),
         };
         if self.could_run.replace(fault.is_none()) != Some(fault.is_none()) {
-            report(News::LocalFault(fault));
+            report(CheckReport::LocalFault(fault));
         }
         let Some(answer) = answer else { return };
-        let Some(serves) = self.judge.hear(answer.is_ok()) else { return };
+        let Some(serves) = self.debouncer.record(answer.is_ok()) else { return };
         match answer {
             Err(error) => {
                 tracing::warn!(event = "check", target = name, %error, "target {name} failed its health check");
@@ -277,43 +288,43 @@ impl Watch {
                 "target {name} passed its health check"
             ),
         }
-        report(News::Serves(serves));
+        report(CheckReport::Healthy(serves));
     }
 }
 
 /// A target's current health, and the number of consecutive results that contradict it.
 #[derive(Debug, Default)]
-struct Judge {
-    serves: Option<bool>,
-    others: u8,
+struct HealthDebouncer {
+    is_healthy: Option<bool>,
+    contrary_results: u8,
 }
 
-impl Judge {
+impl HealthDebouncer {
     /// Records the result of a check, and returns the target's health if it has changed.
-    fn hear(&mut self, served: bool) -> Option<bool> {
-        if self.serves == Some(served) {
-            self.others = 0;
+    fn record(&mut self, served: bool) -> Option<bool> {
+        if self.is_healthy == Some(served) {
+            self.contrary_results = 0;
             return None;
         }
-        self.others = self.others.saturating_add(1);
+        self.contrary_results = self.contrary_results.saturating_add(1);
         let needed = if served { SUCCESSES } else { FAILURES };
         // The first result is reported at once if it is a success; failures must reach the
         // threshold.
-        let is_new = self.others >= needed || served && self.serves.is_none();
+        let is_new = self.contrary_results >= needed || served && self.is_healthy.is_none();
         if !is_new {
             return None;
         }
-        self.others = 0;
-        self.serves.replace(served);
+        self.contrary_results = 0;
+        self.is_healthy.replace(served);
         Some(served)
     }
 }
 
-fn ask(own: Ipv4Addr, target: Ipv4Addr, check: &Check) -> Result<(), Failure> {
+fn run_check(own: Ipv4Addr, target: Ipv4Addr, check: &Check) -> Result<(), Failure> {
     let (Check::Tcp { port } | Check::Http { port, .. } | Check::Tls { port, .. }) = check;
     let socket = begin_connecting(own, (target, *port).into())?;
     let connected = finish_connecting(socket)?;
-    let stream = DeadlineStream::new(&connected, EXCHANGE_LIMIT, LIMIT);
+    let stream = DeadlineStream::new(&connected, EXCHANGE_TIMEOUT, IO_TIMEOUT);
     match check {
         Check::Tcp { .. } => Ok(()),
         Check::Http { path, .. } => Ok(check_http(stream, target, path)?),
@@ -341,7 +352,7 @@ fn begin_connecting(own: Ipv4Addr, target: SocketAddr) -> Result<Socket, Failure
 }
 
 fn finish_connecting(socket: Socket) -> io::Result<TcpStream> {
-    let limit = Timespec::try_from(LIMIT).map_err(io::Error::other)?;
+    let limit = Timespec::try_from(IO_TIMEOUT).map_err(io::Error::other)?;
     if retry_on_intr(|| poll(&mut [PollFd::new(&socket, PollFlags::OUT)], Some(&limit)))? == 0 {
         return Err(io::ErrorKind::TimedOut.into());
     }
@@ -471,16 +482,16 @@ mod tests {
 
     #[test]
     fn target_health_changes_only_after_consecutive_results_or_a_first_success() {
-        let mut debouncer = Judge::default();
+        let mut debouncer = HealthDebouncer::default();
         let answers = [true, false, false, true, false, false, false, true, false, true, true];
         let reported: Vec<_> =
-            answers.map(|served| debouncer.hear(served)).into_iter().enumerate().collect();
+            answers.map(|served| debouncer.record(served)).into_iter().enumerate().collect();
         let reported: Vec<_> =
             reported.into_iter().filter_map(|(at, reports)| Some((at, reports?))).collect();
         assert_eq!(reported, [(0, true), (6, false), (10, true)]);
-        let mut debouncer = Judge::default();
+        let mut debouncer = HealthDebouncer::default();
         assert_eq!(
-            [false, false, false].map(|served| debouncer.hear(served)),
+            [false, false, false].map(|served| debouncer.record(served)),
             [None, None, Some(false)]
         );
     }
@@ -531,7 +542,7 @@ mod tests {
                 ("www.example.com", false),
             ] {
                 let port = serve_tls(&["www.example.org", "*.apps.example.org"], version);
-                let answer = ask(HERE, HERE, &Check::Tls { port, name: name.into() });
+                let answer = run_check(HERE, HERE, &Check::Tls { port, name: name.into() });
                 assert_eq!(answer.is_ok(), is_healthy, "{version:?}, {name}: {answer:?}");
             }
         }
@@ -552,15 +563,15 @@ mod tests {
             ("", false),
         ] {
             let check = Check::Http { port: serve(answer), path: "/health".into() };
-            assert_eq!(ask(HERE, HERE, &check).is_ok(), is_healthy, "{answer:?}");
+            assert_eq!(run_check(HERE, HERE, &check).is_ok(), is_healthy, "{answer:?}");
         }
         // Keep the port bound, or the check could get it as its source port and connect to itself.
         let closed = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         closed.bind(&SocketAddr::from((HERE, 0)).into()).unwrap();
         let port = closed.local_addr().unwrap().as_socket().unwrap().port();
-        assert!(matches!(ask(HERE, HERE, &Check::Tcp { port }), Err(Failure::Target(_))));
+        assert!(matches!(run_check(HERE, HERE, &Check::Tcp { port }), Err(Failure::Target(_))));
         assert!(
-            ask(HERE, HERE, &Check::Tls { port: serve("no TLS"), name: "a.example".into() })
+            run_check(HERE, HERE, &Check::Tls { port: serve("no TLS"), name: "a.example".into() })
                 .is_err()
         );
     }
@@ -576,18 +587,21 @@ mod tests {
     #[test]
     fn a_local_failure_is_reported_and_does_not_mark_the_target_down() {
         for errno in [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS] {
-            let (mut watch, mut reports) = (Watch::default(), Vec::new());
+            let (mut watch, mut reports) = (TargetMonitor::default(), Vec::new());
             let mut hear = |errno: Option<Errno>| {
                 let outcome = errno.map_or(Ok(()), |it| Err(io::Error::from(it).into()));
-                watch.hear("web1", outcome, |it| reports.push(it));
+                watch.record("web1", outcome, |it| reports.push(it));
             };
             hear(None);
             (0..2 * FAILURES).for_each(|_| hear(Some(errno)));
             hear(None);
             (0..FAILURES).for_each(|_| hear(Some(Errno::CONNREFUSED)));
-            let fault = News::LocalFault(Some(io::Error::from(errno).to_string()));
-            let well = || News::LocalFault(None);
-            assert_eq!(reports, [well(), News::Serves(true), fault, well(), News::Serves(false)]);
+            let fault = CheckReport::LocalFault(Some(io::Error::from(errno).to_string()));
+            let well = || CheckReport::LocalFault(None);
+            assert_eq!(
+                reports,
+                [well(), CheckReport::Healthy(true), fault, well(), CheckReport::Healthy(false)]
+            );
         }
     }
 
@@ -616,7 +630,7 @@ mod tests {
         (checker, move || woken.recv_timeout(Duration::from_secs(20)).unwrap())
     }
 
-    fn next_finding(checker: &mut Checker, wait: impl Fn()) -> Finding {
+    fn next_finding(checker: &mut Checker, wait: impl Fn()) -> HealthChange {
         loop {
             match checker.poll() {
                 Some(finding) => return finding,
@@ -683,10 +697,10 @@ mod tests {
             for byte in *b"HTTP/1.1 200 OK" {
                 let _closed = stream.write_all(&[byte]);
                 // Each pause is within the limit of one read, and the whole answer is not.
-                thread::sleep(LIMIT / 4);
+                thread::sleep(IO_TIMEOUT / 4);
             }
         });
-        let answer = ask(HERE, HERE, &Check::Http { port, path: "/".into() });
+        let answer = run_check(HERE, HERE, &Check::Http { port, path: "/".into() });
         let Err(Failure::Target(error)) = answer else { panic!("{answer:?}") };
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }

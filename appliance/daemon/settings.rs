@@ -24,7 +24,7 @@ use crate::config::shared::needs_restart;
 use crate::config::shared::{Document, shown_name};
 use crate::config::{Config, ConfigError, Problem, Warning};
 use crate::daemon::start::{open_store, shared_config};
-use applied_file::Taken;
+use applied_file::AppliedFile;
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded, unbounded};
 use holdfast_cluster::SettingMap;
 use holdfast_crypto::SecretBytes;
@@ -55,10 +55,10 @@ pub enum Task {
     /// Parse and validate these settings.
     Read(ReadingPurpose, SettingMap),
     /// Find the edits in the member's configuration file since it was last applied.
-    LookAtFile(Removals),
+    FindFileEdits(Removals),
     /// The edits that were found in this version of the configuration file have been applied by the
     /// cluster.
-    FileTaken(Version),
+    FileApplied(Version),
 }
 
 /// The settings that may be removed, or lose options, because the member's configuration file lacks
@@ -74,7 +74,7 @@ pub enum Removals {
 
 /// A result from the settings thread.
 #[derive(Debug)]
-pub enum News {
+pub enum TaskResult {
     /// The parsed settings, or the reason why this member cannot use them.
     Read(ReadingPurpose, Result<Box<SharedConfig>, String>),
     /// The edits in the file, or the reason why the file cannot be used.
@@ -109,16 +109,16 @@ pub struct Version {
 #[derive(Debug)]
 pub struct SettingsReader {
     tasks: Sender<Task>,
-    news: Receiver<News>,
+    results: Receiver<TaskResult>,
     /// The error results of tasks that did not fit into the queue.
-    overruns: VecDeque<News>,
+    overruns: VecDeque<TaskResult>,
     /// The thread that handles operators' messages about the shared configuration.
     pub translator: SecretRedactor,
 }
 
 /// The initial state of the settings thread.
 #[derive(Debug)]
-pub struct Origin {
+pub struct StartupState {
     /// The path of the member's configuration file.
     pub path: PathBuf,
     /// The file's content when this process started.
@@ -149,12 +149,12 @@ pub fn config_at_start(path: &Path) -> Result<Config, ConfigError> {
         let own = document.config_with_placeholders()?;
         // Opening a new data directory would claim it for a member ID that has not been checked
         // yet.
-        Taken::exists(&own.member.data_dir).then_some(())?;
+        AppliedFile::exists(&own.member.data_dir).then_some(())?;
         let cluster = &own.cluster;
         let credentials =
             Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key).ok()?;
         let logged = open_store(&own, &credentials).ok()?.recovered.settings().ok()?;
-        document.config(logged.in_force()).ok()
+        document.config(logged.active()).ok()
     };
     Config::load(path).or_else(|error| with_logged_settings().ok_or(error))
 }
@@ -164,7 +164,10 @@ impl SettingsReader {
     ///
     /// # Errors
     /// Fails if a thread cannot be started or the system provides no random numbers.
-    pub fn start(origin: Origin, wake: impl Fn() + Send + Sync + 'static) -> io::Result<Self> {
+    pub fn start(
+        origin: StartupState,
+        wake: impl Fn() + Send + Sync + 'static,
+    ) -> io::Result<Self> {
         let wake = Arc::new(wake);
         let translator = SecretRedactor::start(origin.seed, wake.clone())?;
         let (tasks, received) = bounded(TASKS_MAX);
@@ -172,29 +175,34 @@ impl SettingsReader {
         let (report, reports) = unbounded();
         let thread = Builder::new().name("holdfast-settings".into());
         thread.spawn(move || work(origin, &received, &report, &*wake))?;
-        Ok(Self { tasks, news: reports, overruns: VecDeque::new(), translator })
+        Ok(Self { tasks, results: reports, overruns: VecDeque::new(), translator })
     }
 
     /// Queues a task for the settings thread. Never blocks.
-    pub fn give(&mut self, task: Task) {
+    pub fn submit(&mut self, task: Task) {
         let Err(TrySendError::Full(task)) = self.tasks.try_send(task) else { return };
         let why = "too many configuration changes are waiting; try again in a moment".to_owned();
         self.overruns.extend(match task {
-            Task::Read(purpose, _) => Some(News::Read(purpose, Err(why))),
-            Task::LookAtFile(_) => Some(News::File(Err(why))),
+            Task::Read(purpose, _) => Some(TaskResult::Read(purpose, Err(why))),
+            Task::FindFileEdits(_) => Some(TaskResult::File(Err(why))),
             // The next read of the file finds that its edits are in force, and records that then.
-            Task::FileTaken(_) => None,
+            Task::FileApplied(_) => None,
         });
     }
 
     /// Returns the thread's next result, if there is one.
-    pub fn poll_report(&mut self) -> Option<News> {
-        self.overruns.pop_front().or_else(|| self.news.try_recv().ok())
+    pub fn poll_report(&mut self) -> Option<TaskResult> {
+        self.overruns.pop_front().or_else(|| self.results.try_recv().ok())
     }
 }
 
-fn work(mut origin: Origin, tasks: &Receiver<Task>, report: &Sender<News>, wake: &impl Fn()) {
-    let mut taken = Taken::load(&origin.started.member.data_dir, origin.seed);
+fn work(
+    mut origin: StartupState,
+    tasks: &Receiver<Task>,
+    report: &Sender<TaskResult>,
+    wake: &impl Fn(),
+) {
+    let mut taken = AppliedFile::load(&origin.started.member.data_dir, origin.seed);
     let Config { cluster, traffic, .. } = &origin.started;
     let mut used = traffic.as_ref().map(|traffic| shared_config(cluster, traffic, Vec::new()));
     // The send fails only if the daemon is shutting down.
@@ -203,16 +211,18 @@ fn work(mut origin: Origin, tasks: &Receiver<Task>, report: &Sender<News>, wake:
         wake();
     };
     let unshared = origin.document.excess().filter(|_| origin.in_force.is_none());
-    send(News::Faults(unshared.into_iter().chain(faults(&origin.started.warnings)).collect()));
+    send(TaskResult::Faults(
+        unshared.into_iter().chain(faults(&origin.started.warnings)).collect(),
+    ));
     while let Ok(task) = tasks.recv() {
         let result = match task {
             Task::Read(purpose, settings) => {
                 let config = origin.document.config(&settings);
                 let found = config.as_ref().map(|it| faults(&it.warnings)).unwrap_or_default();
-                let config = config.map_err(|problems| named(&problems));
+                let config = config.map_err(|problems| summarize_problems(&problems));
                 let mut outcome = read(&origin, used.as_ref(), &settings, config);
                 if let ReadingPurpose::InForce(_) = purpose {
-                    send(News::Faults(found));
+                    send(TaskResult::Faults(found));
                     if let Ok(shared) = &mut outcome {
                         let digests =
                             connection_digests(origin.connection_seeds, &shared.connections);
@@ -221,13 +231,13 @@ fn work(mut origin: Origin, tasks: &Receiver<Task>, report: &Sender<News>, wake:
                     }
                     follow(&mut origin, &mut taken, settings);
                 }
-                Some(News::Read(purpose, outcome.map(Box::new)))
+                Some(TaskResult::Read(purpose, outcome.map(Box::new)))
             }
-            Task::LookAtFile(allowed) => {
-                Some(News::File(look_at_file(&mut origin, &mut taken, &allowed)))
+            Task::FindFileEdits(allowed) => {
+                Some(TaskResult::File(find_file_edits(&mut origin, &mut taken, &allowed)))
             }
-            Task::FileTaken(Version { settings, held }) => {
-                note(taken.take(&settings, origin.in_force.as_ref(), &held));
+            Task::FileApplied(Version { settings, held }) => {
+                note(taken.mark_applied(&settings, origin.in_force.as_ref(), &held));
                 None
             }
         };
@@ -243,7 +253,7 @@ fn faults(findings: &[Warning]) -> Vec<Problem> {
 }
 
 /// Records that `settings` are now in force.
-fn follow(origin: &mut Origin, taken: &mut Taken, settings: SettingMap) {
+fn follow(origin: &mut StartupState, taken: &mut AppliedFile, settings: SettingMap) {
     // Reread the file, so that changes that `config apply` took from it do not count as new edits.
     if let Ok(file) = Document::load(&origin.path) {
         note(taken.follow(file.settings(), &settings));
@@ -251,15 +261,15 @@ fn follow(origin: &mut Origin, taken: &mut Taken, settings: SettingMap) {
     origin.in_force = Some(settings);
 }
 
-fn look_at_file(
-    origin: &mut Origin,
-    taken: &mut Taken,
+fn find_file_edits(
+    origin: &mut StartupState,
+    taken: &mut AppliedFile,
     allowed: &Removals,
 ) -> Result<Findings, String> {
     let load =
         Config::load(&origin.path).and_then(|config| Ok((config, Document::load(&origin.path)?)));
     let (config, document) = load.map_err(|error| in_one_line(error.to_string().lines()))?;
-    note(Document::keep_own(&origin.path, &origin.started.member.data_dir));
+    note(Document::save_own_sections(&origin.path, &origin.started.member.data_dir));
     let at_next_start = origin.document.follow(&document);
     // The file of a witness has no shared sections, which is not a request to remove them.
     if origin.started.is_witness() || config.is_witness() {
@@ -280,7 +290,7 @@ fn look_at_file(
         )
     })?;
     if edits.is_empty() {
-        note(taken.take(file, in_force, &held));
+        note(taken.mark_applied(file, in_force, &held));
     }
     let version = Version { settings: file.clone(), held };
     Ok(Findings { edits, removals, version, at_next_start })
@@ -296,7 +306,7 @@ fn note(outcome: io::Result<()>) {
 /// Returns the parts of `config` that a running member applies. `config` was parsed from
 /// `settings`, and `used` is the configuration that the member has applied so far.
 fn read(
-    origin: &Origin,
+    origin: &StartupState,
     used: Option<&SharedConfig>,
     settings: &SettingMap,
     config: Result<Config, String>,
@@ -335,7 +345,7 @@ fn read(
 
 /// Returns the first problems in one line, without their positions, which refer to a generated
 /// text.
-fn named(problems: &[Problem]) -> String {
+fn summarize_problems(problems: &[Problem]) -> String {
     in_one_line(problems.iter().map(|problem| problem.what.as_str()))
 }
 

@@ -1,7 +1,7 @@
 //! Startup of the daemon. Each step runs only if the previous step succeeded.
 
 use crate::common::clock;
-use crate::common::guardian_files::{GuardianHandle, Proof};
+use crate::common::guardian_files::{CredentialPaths, GuardianHandle};
 use crate::common::life_locks::LifeLocks;
 use crate::common::log::Control;
 use crate::common::os::lock_memory;
@@ -16,9 +16,9 @@ use crate::daemon::auth::eap_tls::TlsServer;
 use crate::daemon::auth::public_key::PublicKeyThreads;
 use crate::daemon::controller::{Controller, ControllerError, EventLoop, Parts};
 use crate::daemon::health_checks::Checker;
-use crate::daemon::platform::host_monitor::HostWatch;
-use crate::daemon::settings::{Origin, SettingsReader};
-use crate::daemon::worker::{self, WorkerError, WorkerPlan, WorkerSet};
+use crate::daemon::platform::host_monitor::HostMonitor;
+use crate::daemon::settings::{SettingsReader, StartupState};
+use crate::daemon::worker::{self, WorkerError, WorkerOptions, WorkerSet};
 use holdfast_cluster::MemberId;
 use holdfast_cluster::SettingMap;
 use holdfast_crypto::{CryptoError, Level};
@@ -72,7 +72,7 @@ impl DaemonError {
     /// operator fixes the cause.
     #[must_use]
     pub const fn is_permanent(&self) -> bool {
-        matches!(self, Self::Member(_) | Self::Controller(ControllerError::HaltedForGood(_)))
+        matches!(self, Self::Member(_) | Self::Controller(ControllerError::HaltedPermanently(_)))
     }
 }
 
@@ -106,7 +106,7 @@ pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError>
              the owner, run `holdfast switchover` before you pause, migrate or snapshot the machine"
         );
     }
-    let shared = Shared::of(config, path, &store)?;
+    let shared = StartupConfig::of(config, path, &store)?;
     let parts = assemble(shared, store, credentials, log)?;
     Controller::new(parts).map_err(io("cannot start the controller thread"))?.run()?;
     tracing::info!("holdfastd stopped");
@@ -163,7 +163,7 @@ pub(crate) fn open_store(config: &Config, credentials: &Credentials) -> Result<S
 }
 
 /// The configuration that a member starts with, and its source.
-struct Shared {
+struct StartupConfig {
     path: std::path::PathBuf,
     config: Config,
     document: Document,
@@ -172,7 +172,7 @@ struct Shared {
     settings: SettingMap,
 }
 
-impl Shared {
+impl StartupConfig {
     fn of(config: Config, path: &Path, store: &Store) -> Result<Self, DaemonError> {
         let whole = Config::load(path).and_then(|_| Document::load(path));
         let document = whole.or_else(|error| Document::load_own(path).ok_or(error))?;
@@ -187,13 +187,13 @@ impl Shared {
         if generation == 0 || config.is_witness() {
             return Ok(of_file(config, document));
         }
-        match document.config(logged.in_force()) {
+        match document.config(logged.active()) {
             Ok(config) => {
                 tracing::info!(
                     revision = generation,
                     "starting with revision {generation} of the cluster-wide configuration"
                 );
-                let settings = logged.in_force().clone();
+                let settings = logged.active().clone();
                 Ok(Self { path, config, document, generation, settings })
             }
             // With the file's configuration the member can still vote, and reports why it cannot
@@ -204,7 +204,7 @@ impl Shared {
 }
 
 fn assemble(
-    shared: Shared,
+    shared: StartupConfig,
     store: Store,
     credentials: Credentials,
     log: Control,
@@ -215,11 +215,11 @@ fn assemble(
     let lease = LeaseCell::new();
     let mut tables = TablesPublisher::new();
     let seed = fresh_seed()?;
-    let mut ward = ward(&config, Member::process_of(&seed));
+    let mut ward = create_guardian_handle(&config, Member::process_of(&seed));
     let locks = ward.as_ref().map(GuardianHandle::locks);
     let workers = start_workers(&config, &event_loop, &lease, locks, &mut tables)?;
     if let Some(ward) = &mut ward {
-        ward.expect(workers.count());
+        ward.expect_threads(workers.count());
     }
     let macs = PortMacs { outside: workers.outside_mac(), inside: workers.inside_mac() };
     let kernel_ports =
@@ -236,7 +236,7 @@ fn assemble(
     member.offload_jobs();
     let listening =
         config.own_address().map(|address| format!("cannot listen for other members on {address}"));
-    let agent_listener = config.traffic.as_ref().and_then(|traffic| traffic.notice_address);
+    let agent_listener = config.traffic.as_ref().and_then(|traffic| traffic.agent_listen_address);
     let agent_listener =
         agent_listener.map(|address| format!("cannot listen for target agents on {address}"));
     let radius = event_loop.radius(&config).map_err(io("cannot set up the RADIUS client"))?;
@@ -249,7 +249,7 @@ fn assemble(
     let public_key = PublicKeyThreads::start(tls, event_loop.wake())
         .map_err(io("cannot start the threads for public-key operations"))?;
     let notices = event_loop
-        .notices(&config, credentials.clone())
+        .agent_listener(&config, credentials.clone())
         .map_err(io(agent_listener.unwrap_or_default()))?;
     let transport =
         event_loop.transport(&config, credentials).map_err(io(listening.unwrap_or_default()))?;
@@ -258,7 +258,7 @@ fn assemble(
         .server(&config)
         .map_err(io(format!("cannot create the control socket {}", socket.display())))?;
     let statistics = statistics(&config, &workers)?;
-    let origin = Origin {
+    let origin = StartupState {
         path: shared.path,
         document: shared.document,
         started: shared.config,
@@ -273,7 +273,7 @@ fn assemble(
     let outside = config.traffic.as_ref().map(|traffic| &traffic.outside);
     let speaker = outside.filter(|port| port.kernel.is_some()).and_then(|port| port.address);
     let host_watch =
-        HostWatch::start(speaker).map_err(io("cannot start the host monitoring thread"))?;
+        HostMonitor::start(speaker).map_err(io("cannot start the host monitoring thread"))?;
     tracing::info!(
         version = env!("HOLDFAST_VERSION"),
         member = config.member.id,
@@ -284,37 +284,37 @@ fn assemble(
     );
     Ok(Parts {
         config,
-        foundation: event_loop,
+        event_loop,
         member,
         transport,
-        notices,
+        agents: notices,
         radius,
         public_key,
         server,
         storage,
         workers,
         checker,
-        host_watch,
+        host_monitor: host_watch,
         kernel_ports,
         tables,
         lease,
         statistics,
         settings,
         settings_seed,
-        ward,
+        guardian: ward,
         log,
     })
 }
 
 /// Sets up the state that the guardian (crash monitor) needs. Without it, a crash is detected only
 /// when the lease expires.
-fn ward(config: &Config, process: u64) -> Option<GuardianHandle> {
+fn create_guardian_handle(config: &Config, process: u64) -> Option<GuardianHandle> {
     let config::Cluster { ca, certificate, key, .. } = config.cluster.clone();
     let guardian = GuardianHandle::new(
         &config.member.socket,
         config.member.id,
         process,
-        Proof { ca, certificate, key },
+        CredentialPaths { ca, certificate, key },
     );
     guardian.inspect_err(|error| tracing::warn!(%error, "the guardian (crash monitor) cannot watch this daemon; the other members will take longer to detect a crash")).ok()
 }
@@ -342,7 +342,7 @@ fn start_workers(
     tables: &mut TablesPublisher,
 ) -> Result<WorkerSet, WorkerError> {
     let Some(traffic) = &config.traffic else { return Ok(WorkerSet::none()) };
-    let plan = WorkerPlan {
+    let plan = WorkerOptions {
         outside: traffic.outside.clone(),
         inside: traffic.inside.clone(),
         local: traffic.local.clone(),
@@ -377,12 +377,12 @@ fn member_config(
         join,
         release,
         level_max,
-        level_by_hand: config.cluster.finalize == Finalize::ByHand,
+        level_by_hand: config.cluster.finalize == Finalize::Manual,
         epoch_floor: clock::unix_ms() / 1_000,
         timing,
         traffic: config.traffic.as_ref().map(|traffic| Traffic {
             addresses: addresses_of(traffic),
-            stations: PortMacs { outside: workers.outside_mac(), inside: workers.inside_mac() },
+            port_macs: PortMacs { outside: workers.outside_mac(), inside: workers.inside_mac() },
             virtual_router: traffic.addresses.virtual_router,
             own: MemberAddresses {
                 v4: [traffic.outside.address, traffic.inside.address],
@@ -448,16 +448,17 @@ fn addresses_of(traffic: &config::Traffic) -> Addresses {
     let outside_prefix = network(own.network.unwrap_or(addresses.outside_prefix));
     let gateway = own.gateway.or(addresses.outside_gateway);
     let way_v6 = addresses.outside_ipv6.map(|own| (own.prefix, own.gateway.map(IpAddr::from)));
-    let additional = addresses.further.iter().filter_map(|additional| match additional.address {
-        IpAddr::V4(_) => Some(additional.resolve((outside_prefix, gateway.map(IpAddr::from)))),
-        IpAddr::V6(_) => Some(additional.resolve(way_v6?)),
-    });
+    let additional =
+        addresses.additional_vips.iter().filter_map(|additional| match additional.address {
+            IpAddr::V4(_) => Some(additional.resolve((outside_prefix, gateway.map(IpAddr::from)))),
+            IpAddr::V6(_) => Some(additional.resolve(way_v6?)),
+        });
     Addresses {
         common: addresses.common,
         inside: addresses.inside,
         service: addresses.service.first().copied().unwrap_or(addresses.common),
         v6: addresses.ipv6,
-        more_services: addresses.more_services().collect(),
+        more_services: addresses.additional_services().collect(),
         inside_hosts: addresses.inside_hosts.then(|| network(addresses.inside_prefix)),
         inside_gateway: addresses.inside_gateway,
         outside_prefix,

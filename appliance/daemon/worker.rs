@@ -47,7 +47,7 @@ pub use steering::MovingAddresses;
 
 use crate::common::life_locks::LifeLocks;
 use crate::config;
-use builder::{Ends, WorkerBuilder};
+use builder::{ControllerRings, WorkerBuilder};
 use holdfast_datapath::{
     Counters, DropReason, Handoff, LeaseCell, Metric, PuntClass, TablesPublisher, WorkerCommand,
     WorkerEvent,
@@ -66,7 +66,7 @@ use std::sync::Arc;
 use thread::{ThreadOptions, WakeSignals, WorkerThread};
 
 /// The configuration for starting the workers.
-pub struct WorkerPlan {
+pub struct WorkerOptions {
     /// The port towards the peers.
     pub outside: config::Port,
     /// The port towards the targets.
@@ -148,12 +148,12 @@ pub struct WorkerSet {
     threads: Vec<WorkerThread>,
     workers: Vec<Controls>,
     /// The MAC addresses of the outside and inside ports.
-    stations: [MacAddr; 2],
+    macs: [MacAddr; 2],
     /// The index of the inside port among the monitored ports. It is 0 if both sides share a port.
     inside_port: usize,
     hashed_esp: EspKinds,
     /// `None` for a witness.
-    lookout: Option<PortMonitor>,
+    port_monitor: Option<PortMonitor>,
     /// `None` for a witness.
     dpdk: Option<(Eal, Mempool)>,
     /// The dead-queue detectors of the outside and inside ports.
@@ -164,8 +164,8 @@ pub struct WorkerSet {
 /// The controller's state for one worker.
 #[derive(Debug)]
 struct Controls {
-    ends: Ends,
-    bells: Arc<WakeSignals>,
+    rings: ControllerRings,
+    wake_signals: Arc<WakeSignals>,
     watch: WorkerWatchdog,
 }
 
@@ -174,7 +174,7 @@ struct Controls {
 ///
 /// # Errors
 /// See [`WorkerError`]. DPDK cannot be started a second time in the same process.
-pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSet, WorkerError> {
+pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<WorkerSet, WorkerError> {
     let Ports { eal, pool, held, outside, inside, local, local_queues, queues } =
         ports::open(plan)?;
     let mac = local.as_ref().map(|(_, mac)| *mac);
@@ -188,10 +188,10 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
     let mut sockets = if count == 1 { ports::sockets(&ports) } else { Vec::new() };
     let monitor = PortMonitor::start(ports, Arc::clone(&plan.wake)).map_err(WorkerError::Thread)?;
     let mut set = WorkerSet {
-        stations: macs,
+        macs,
         inside_port,
         hashed_esp,
-        lookout: Some(monitor),
+        port_monitor: Some(monitor),
         dpdk: Some((eal, pool)),
         ..WorkerSet::none()
     };
@@ -217,7 +217,7 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
             locks: plan.locks,
             ports: std::mem::take(&mut sockets),
         };
-        let (thread, ends) = match queues {
+        let (thread, rings) = match queues {
             (outside, Some(inside)) if is_plain => {
                 let build = move || supplies.on_ports(outside, inside);
                 WorkerThread::start(eal, options, Arc::clone(&signals), build)
@@ -229,8 +229,8 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
         }?;
         set.threads.push(thread);
         set.workers.push(Controls {
-            ends,
-            bells: signals,
+            rings,
+            wake_signals: signals,
             watch: WorkerWatchdog::new(plan.timing),
         });
     }
@@ -251,10 +251,10 @@ impl WorkerSet {
         Self {
             threads: Vec::new(),
             workers: Vec::new(),
-            stations: macs,
+            macs,
             inside_port: 1,
             hashed_esp: EspKinds { plain: [false; 2], in_udp: [false; 2] },
-            lookout: None,
+            port_monitor: None,
             dpdk: None,
             queue_watches: [QueueWatch::new(), QueueWatch::new()],
             unsent_frames: 0,
@@ -274,13 +274,13 @@ impl WorkerSet {
 
     /// Returns the outside port's MAC address.
     pub const fn outside_mac(&self) -> MacAddr {
-        let [outside, _] = self.stations;
+        let [outside, _] = self.macs;
         outside
     }
 
     /// Returns the inside port's MAC address.
     pub const fn inside_mac(&self) -> MacAddr {
-        let [_, inside] = self.stations;
+        let [_, inside] = self.macs;
         inside
     }
 
@@ -295,7 +295,7 @@ impl WorkerSet {
     /// Returns the command if the ring is full or the worker does not exist.
     pub fn send(&self, worker: u32, command: WorkerCommand) -> Result<(), WorkerCommand> {
         match self.workers.get(worker as usize) {
-            Some(controls) => controls.ends.commands.push(command)?,
+            Some(controls) => controls.rings.commands.push(command)?,
             None => return Err(command),
         }
         if let Some(thread) = self.threads.get(worker as usize) {
@@ -305,60 +305,60 @@ impl WorkerSet {
     }
 
     /// Returns the number of commands that wait in a worker's ring.
-    pub fn untaken(&self, worker: u32) -> usize {
-        self.workers.get(worker as usize).map_or(0, |controls| controls.ends.commands.len())
+    pub fn queued_commands(&self, worker: u32) -> usize {
+        self.workers.get(worker as usize).map_or(0, |controls| controls.rings.commands.len())
     }
 
     /// Takes a worker's oldest event, excluding the frames that it passes to the controller.
     pub fn receive(&self, worker: u32) -> Option<WorkerEvent> {
-        self.workers.get(worker as usize)?.ends.events.pop_event()
+        self.workers.get(worker as usize)?.rings.events.pop_event()
     }
 
     /// Lets the next worker event wake the controller, and returns whether an event is already
     /// waiting.
     pub fn listen_for_events(&self) -> bool {
-        self.workers.iter().for_each(|controls| controls.bells.events.rearm());
-        self.workers.iter().any(|controls| controls.ends.events.has_events())
+        self.workers.iter().for_each(|controls| controls.wake_signals.events.rearm());
+        self.workers.iter().any(|controls| controls.rings.events.has_events())
     }
 
     /// Lets the next frame that a worker passes up (punts) wake the controller, and returns whether
     /// such a frame is already waiting.
     pub fn listen_for_punts(&self) -> bool {
-        self.workers.iter().for_each(|controls| controls.bells.punts.rearm());
-        self.workers.iter().any(|controls| controls.ends.events.has_punts())
+        self.workers.iter().for_each(|controls| controls.wake_signals.punts.rearm());
+        self.workers.iter().any(|controls| controls.rings.events.has_punts())
     }
 
     /// Takes the oldest frame of a class that a worker has passed to the controller (punted).
     pub fn receive_punt(&self, worker: u32, class: PuntClass) -> Option<Box<[u8]>> {
-        self.workers.get(worker as usize)?.ends.events.pop_punt(class)
+        self.workers.get(worker as usize)?.rings.events.pop_punt(class)
     }
 
     /// Returns the counters of each worker, in worker order.
     pub fn counters(&self) -> impl Iterator<Item = &Arc<Counters>> {
-        self.workers.iter().map(|controls| &controls.ends.counters)
+        self.workers.iter().map(|controls| &controls.rings.counters)
     }
 
     /// Returns whether a worker had waited long for its CPU at the last call of [`Self::is_stuck`].
     pub fn any_is_late(&self, now: Nanos) -> bool {
         let mut workers = self.workers.iter().zip(&self.threads);
-        workers.any(|(controls, thread)| controls.watch.is_late() && !thread.is_resting(now))
+        workers.any(|(controls, thread)| controls.watch.is_late() && !thread.is_sleeping(now))
     }
 
     /// Returns whether a worker has stopped polling and will not resume by itself. Call this on
     /// every tick.
     pub fn is_stuck(&mut self, worker: u32, now: Nanos) -> bool {
         let thread = self.threads.get(worker as usize);
-        if thread.is_some_and(|thread| thread.is_resting(now)) {
+        if thread.is_some_and(|thread| thread.is_sleeping(now)) {
             return false;
         }
         self.workers.get_mut(worker as usize).is_some_and(|controls| {
-            let polls = controls.ends.counters.metric(Metric::Polls);
-            controls.watch.is_stuck(now, polls, || thread.and_then(WorkerThread::sight))
+            let polls = controls.rings.counters.metric(Metric::Polls);
+            controls.watch.is_stuck(now, polls, || thread.and_then(WorkerThread::scheduler_state))
         })
     }
 
     /// Returns a worker whose queue on `side` is dead although the link is up, or worker 0 if the
-    /// buffer pool stays empty. Call this about every 100 ms, after [`Self::look`]. The verdict
+    /// buffer pool stays empty. Call this about every 100 ms, after [`Self::poll_ports`]. The verdict
     /// ends when the queue works again, or after ten seconds in which nothing has tested the queue.
     pub fn queue_fault(&mut self, side: Side, now: Nanos) -> Option<u32> {
         let (_, pool) = self.dpdk?;
@@ -384,7 +384,7 @@ impl WorkerSet {
             is_link_up: self.link_up(side),
             // Drivers refill their receive rings in bursts.
             is_pool_empty: (pool.available() as usize) < BURST,
-            port: *self.lookout.as_ref()?.last().statistics.get(port)?,
+            port: *self.port_monitor.as_ref()?.last().statistics.get(port)?,
             workers: self.counters().map(counts).collect(),
         };
         self.queue_watches.get_mut(side.index())?.fault(now, sample)
@@ -393,19 +393,19 @@ impl WorkerSet {
     /// Collects the port observations since the last call, and runs the drivers' timers. Call this
     /// from the thread that called [`start`], which owns those timers. Like every method here that
     /// reports on the ports, it never waits for a driver.
-    pub fn look(&mut self) {
+    pub fn poll_ports(&mut self) {
         if let Some((eal, _)) = self.dpdk {
             eal.run_timers();
         }
-        if let Some(monitor) = &mut self.lookout {
+        if let Some(monitor) = &mut self.port_monitor {
             monitor.update();
         }
     }
 
     /// Returns a bit mask of the member links that are up, if the side's port is a bond.
     pub fn bond_links_up(&self, side: Side) -> u32 {
-        let seen = self.lookout.as_ref().map(PortMonitor::last);
-        seen.and_then(|seen| seen.below.get(self.port_of(side)).copied()).unwrap_or(0)
+        let seen = self.port_monitor.as_ref().map(PortMonitor::last);
+        seen.and_then(|seen| seen.bond_links.get(self.port_of(side)).copied()).unwrap_or(0)
     }
 
     /// Returns the index of a side's port among the monitored ports.
@@ -418,27 +418,27 @@ impl WorkerSet {
 
     /// Returns whether the link of a side's port is up.
     pub fn link_up(&self, side: Side) -> bool {
-        let seen = self.lookout.as_ref().map(PortMonitor::last);
+        let seen = self.port_monitor.as_ref().map(PortMonitor::last);
         seen.is_some_and(|seen| seen.up.get(self.port_of(side)) == Some(&true))
     }
 
     /// Returns whether a port was removed, or reset by the host that provides it. Only a new
     /// process can use such a port again.
     pub fn any_port_lost(&self) -> bool {
-        self.lookout.as_ref().is_some_and(|monitor| monitor.last().any_lost)
+        self.port_monitor.as_ref().is_some_and(|monitor| monitor.last().any_lost)
     }
 
     /// Returns the counters of a side's port, which are up to 100 ms old. They are zero if the
     /// device is gone.
     pub fn port_statistics(&self, side: Side) -> PortStatistics {
-        let seen = self.lookout.as_ref().map(PortMonitor::last);
+        let seen = self.port_monitor.as_ref().map(PortMonitor::last);
         seen.and_then(|seen| seen.statistics.get(side.index())).copied().unwrap_or_default()
     }
 
     /// Returns the frames lost at the ports since the start, in the order of [`port_loss_names`].
     /// The counts are up to 100 ms old.
     pub fn port_losses(&self) -> [u64; PORT_LOSSES_LEN] {
-        let seen = self.lookout.as_ref().map(PortMonitor::last);
+        let seen = self.port_monitor.as_ref().map(PortMonitor::last);
         seen.map_or([0; PORT_LOSSES_LEN], |seen| {
             crate::common::port_losses::port_losses(&seen.statistics, self.unsent_frames)
         })
@@ -454,7 +454,7 @@ impl WorkerSet {
     pub fn stop(self) {}
 }
 
-impl fmt::Debug for WorkerPlan {
+impl fmt::Debug for WorkerOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("WorkerPlan")
             .field("outside", &self.outside)

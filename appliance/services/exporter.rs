@@ -28,10 +28,10 @@ mod page;
 
 pub use listener::{Listener, ListenerError};
 
-use crate::common::sample::{Sample, Source};
+use crate::common::sample::{Sample, Sampler};
 use history::History;
 use holdfast_api::{ClientError, Health, Role};
-use http::{Answer, Request};
+use http::{HttpResponse, Request};
 use serde_json::json;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -40,12 +40,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// The time for which the exporter caches the daemon's status and counters.
-const FRESH: Duration = Duration::from_secs(1);
+const SAMPLE_TTL: Duration = Duration::from_secs(1);
 /// The time for which a probe result is cached. This limits the work that clients without a token
 /// cause in the daemon.
-const VERDICT_FRESH: Duration = Duration::from_millis(200);
+const PROBE_TTL: Duration = Duration::from_millis(200);
 /// The interval between two points of the status page's graphs.
-const POINT: Duration = Duration::from_secs(10);
+const HISTORY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The state shared by all requests.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ struct Exporter {
 
 #[derive(Debug)]
 struct State {
-    source: Source,
+    source: Sampler,
     last: Cache,
     history: History,
     /// The last logged error in reading the daemon's statistics file, kept until the error ends so
@@ -81,7 +81,7 @@ pub fn run(socket: &Path, listener: &Listener, probes: Option<Listener>) -> io::
     thread::Builder::new().name("observer".into()).spawn(move || {
         loop {
             observer.observe();
-            thread::sleep(POINT);
+            thread::sleep(HISTORY_INTERVAL);
         }
     })?;
     let answer = move |request: &Request| exporter.answer(request);
@@ -100,7 +100,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Exporter {
     fn new(socket: &Path) -> Self {
-        let (source, history) = (Source::new(socket), History::default());
+        let (source, history) = (Sampler::new(socket), History::default());
         let state = Mutex::new(State { source, last: Cache::default(), history, logged: None });
         Self { socket: socket.to_owned(), state, status: Mutex::default() }
     }
@@ -113,20 +113,20 @@ impl Exporter {
         }
     }
 
-    fn answer(&self, request: &Request) -> Answer {
+    fn answer(&self, request: &Request) -> HttpResponse {
         let sample = || lock(&self.state).sample(&mut io::stderr());
-        let status = || lock(&self.status).get(VERDICT_FRESH, || Sample::of_status(&self.socket));
+        let status = || lock(&self.status).get(PROBE_TTL, || Sample::of_status(&self.socket));
         let data = || page::data(&sample(), &lock(&self.state).history);
         match request.path.as_str() {
             "/metrics" => {
-                Answer::metrics(metrics::text(sample().as_deref().map_err(String::as_str)))
+                HttpResponse::metrics(metrics::text(sample().as_deref().map_err(String::as_str)))
             }
-            "/owner" => verdict(&status(), Sample::is_owner),
-            "/ready" => verdict(&status(), Sample::is_ready),
-            "/live" => verdict(&status(), |_| true),
-            "/data.json" => Answer::json(&data()),
-            "/" => Answer::page(page::html(&data())),
-            _ => Answer::not_found(),
+            "/owner" => probe_response(&status(), Sample::is_owner),
+            "/ready" => probe_response(&status(), Sample::is_ready),
+            "/live" => probe_response(&status(), |_| true),
+            "/data.json" => HttpResponse::json(&data()),
+            "/" => HttpResponse::page(page::html(&data())),
+            _ => HttpResponse::not_found(),
         }
     }
 }
@@ -134,7 +134,7 @@ impl Exporter {
 impl State {
     /// Returns a fresh sample, and writes a new problem with the statistics segment to `log`.
     fn sample(&mut self, log: &mut impl Write) -> Result<Arc<Sample>, String> {
-        let sample = self.last.get(FRESH, || self.source.sample())?;
+        let sample = self.last.get(SAMPLE_TTL, || self.source.sample())?;
         if self.logged != sample.counters_problem {
             self.logged.clone_from(&sample.counters_problem);
             if let Some(problem) = &self.logged {
@@ -168,7 +168,10 @@ impl Cache {
 
 /// Returns a probe response for a load balancer or uptime check: 200 if `holds` is true,
 /// otherwise 503.
-fn verdict(sample: &Result<Arc<Sample>, String>, holds: impl Fn(&Sample) -> bool) -> Answer {
+fn probe_response(
+    sample: &Result<Arc<Sample>, String>,
+    holds: impl Fn(&Sample) -> bool,
+) -> HttpResponse {
     match sample {
         Ok(sample) => {
             let status = &sample.status;
@@ -183,9 +186,9 @@ fn verdict(sample: &Result<Arc<Sample>, String>, holds: impl Fn(&Sample) -> bool
                 "owner": owner.map(|owner| owner.member),
                 "epoch": owner.map(|owner| owner.epoch),
             });
-            Answer::json(&body).with_status(if holds(sample) { 200 } else { 503 })
+            HttpResponse::json(&body).with_status(if holds(sample) { 200 } else { 503 })
         }
-        Err(error) => Answer::json(&json!({ "error": error })).with_status(503),
+        Err(error) => HttpResponse::json(&json!({ "error": error })).with_status(503),
     }
 }
 

@@ -21,13 +21,13 @@
 mod clones;
 mod link;
 
-use crate::common::guardian_files::{WatchInfo, locks_beside};
-use crate::common::life_locks::Watched;
+use crate::common::guardian_files::{WatchInfo, lock_file_path};
+use crate::common::life_locks::WatchedLocks;
 use crate::common::service_commands::WithoutCloneDetection;
 use crate::common::vm_rollback::KernelLog;
 use clones::CloneCheck;
 use holdfast_api::{Client, RequestKind, Service, ServiceReport};
-use link::Way;
+use link::Recipient;
 use rustix::event::{EventfdFlags, eventfd};
 use std::collections::BTreeSet;
 use std::io;
@@ -40,15 +40,15 @@ use std::time::Duration;
 
 /// The interval between checks for a new daemon process or a changed member list. Both take longer
 /// than this to appear.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The time for which a crash report is retried. After that, the other members have detected the
 /// crash themselves.
-const TELL: Duration = Duration::from_secs(2);
+const REPORT_RETRY_PERIOD: Duration = Duration::from_secs(2);
 
 /// The interval at which the guardian (crash monitor) reports its state to the daemon, for
 /// `holdfast cluster status`.
-const REPORT_AGAIN: Duration = Duration::from_secs(2);
+const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The crash monitor's real-time priority. It equals the controller's, so that a crash report does
 /// not wait for a CPU.
@@ -56,23 +56,23 @@ const REAL_TIME_PRIORITY: i32 = 10;
 
 /// The state of watching one daemon process for its death.
 #[derive(Debug)]
-pub(crate) struct Death {
+pub(crate) struct ProcessWatch {
     process: u64,
     /// An eventfd that becomes readable when the death is to be reported.
     signal: OwnedFd,
     /// The members to notify of a crash, with their addresses.
-    ways: Mutex<BTreeSet<Way>>,
+    recipients: Mutex<BTreeSet<Recipient>>,
     /// Whether watching has ended: the process has been dead for a while, or its death cannot be
     /// proved.
-    over: AtomicBool,
+    finished: AtomicBool,
     clones: Mutex<CloneCheck>,
 }
 
-impl Death {
+impl ProcessWatch {
     fn of(process: u64, clones: CloneCheck) -> io::Result<Self> {
         let signal = eventfd(0, EventfdFlags::CLOEXEC)?;
         let (recipients, stop) = (Mutex::default(), AtomicBool::new(false));
-        Ok(Self { process, signal, ways: recipients, over: stop, clones: Mutex::new(clones) })
+        Ok(Self { process, signal, recipients, finished: stop, clones: Mutex::new(clones) })
     }
 
     fn clones(&self) -> MutexGuard<'_, CloneCheck> {
@@ -87,14 +87,14 @@ impl Death {
         &self.signal
     }
 
-    fn is_awaited(&self, recipient: Way) -> bool {
-        let recipients = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
-        !self.over.load(Ordering::Relaxed) && recipients.contains(&recipient)
+    fn is_recipient(&self, recipient: Recipient) -> bool {
+        let recipients = self.recipients.lock().unwrap_or_else(PoisonError::into_inner);
+        !self.finished.load(Ordering::Relaxed) && recipients.contains(&recipient)
     }
 
     /// Waits for the process to die, and signals the threads that notify the members.
-    fn await_it(&self, watched: Watched) {
-        let _ordinary = crate::common::os::schedule_first_in_first_out(REAL_TIME_PRIORITY);
+    fn wait_for_exit(&self, watched: WatchedLocks) {
+        let _ordinary = crate::common::os::set_realtime_priority(REAL_TIME_PRIORITY);
         // The order matters: a clone that is made after the check has a daemon that is dead in both
         // machines.
         if watched.wait_for_death() && self.clones().allows_report() {
@@ -104,14 +104,14 @@ impl Death {
                 process = format!("{:x}", self.process),
                 "holdfastd has exited; notifying the other members"
             );
-            thread::sleep(TELL);
+            thread::sleep(REPORT_RETRY_PERIOD);
         }
-        self.over.store(true, Ordering::Relaxed);
+        self.finished.store(true, Ordering::Relaxed);
     }
 
     /// Replaces the members to notify, and returns the entries that are new.
-    fn set_ways(&self, recipients: BTreeSet<Way>) -> Vec<Way> {
-        let mut known = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
+    fn set_recipients(&self, recipients: BTreeSet<Recipient>) -> Vec<Recipient> {
+        let mut known = self.recipients.lock().unwrap_or_else(PoisonError::into_inner);
         let new = recipients.difference(&known).copied().collect();
         *known = recipients;
         new
@@ -124,34 +124,34 @@ impl Death {
 /// # Errors
 /// Fails if a thread or file descriptor cannot be created.
 pub fn run(socket: &Path, policy: WithoutCloneDetection) -> io::Result<()> {
-    let _ordinary = crate::common::os::schedule_first_in_first_out(REAL_TIME_PRIORITY);
-    let mut awaited: Option<Arc<Death>> = None;
+    let _ordinary = crate::common::os::set_realtime_priority(REAL_TIME_PRIORITY);
+    let mut awaited: Option<Arc<ProcessWatch>> = None;
     loop {
         if let Ok(info) = WatchInfo::read(socket) {
             let log = || KernelLog::open(info.kernel_log_from);
-            look_at(&info, socket, &mut awaited, || {
+            update_watch(&info, socket, &mut awaited, || {
                 CloneCheck::new(Path::new("/"), log(), policy)
             })?;
         }
-        thread::sleep(LOOK_AGAIN);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Starts watching the process in `info` if it is new, and updates the connections to the members
 /// listed there.
-fn look_at(
+fn update_watch(
     info: &WatchInfo,
     socket: &Path,
-    awaited: &mut Option<Arc<Death>>,
+    awaited: &mut Option<Arc<ProcessWatch>>,
     clones: impl FnOnce() -> CloneCheck,
 ) -> io::Result<()> {
-    let Some(process) = info.number() else { return Ok(()) };
+    let Some(process) = info.process_number() else { return Ok(()) };
     let known = awaited.as_ref().filter(|watch| watch.process == process);
     let watch = if let Some(watch) = known {
         Arc::clone(watch)
     } else {
         // If the daemon has restarted in the meantime, it will soon write a new file.
-        let Ok(watched) = Watched::open(&locks_beside(socket), process, info.locks) else {
+        let Ok(watched) = WatchedLocks::open(&lock_file_path(socket), process, info.locks) else {
             return Ok(());
         };
         let mut clones = clones();
@@ -160,11 +160,11 @@ fn look_at(
         if let Some(problem) = clones.problem() {
             tracing::warn!(event = "silent", "{}; {}", problem.what, problem.next_action);
         }
-        let watch = Arc::new(Death::of(process, clones)?);
+        let watch = Arc::new(ProcessWatch::of(process, clones)?);
         let (watched_death, path) = (Arc::downgrade(&watch), socket.to_owned());
         start("report", move || report(&path, &watched_death))?;
         let of_thread = Arc::clone(&watch);
-        start("locks", move || of_thread.await_it(watched))?;
+        start("locks", move || of_thread.wait_for_exit(watched))?;
         tracing::info!(
             event = "watching",
             process = info.process,
@@ -176,37 +176,38 @@ fn look_at(
     };
     if watch.clones().problem().is_some() {
         // Without connections, the other members see that this guardian would not report a crash.
-        watch.set_ways(BTreeSet::new());
+        watch.set_recipients(BTreeSet::new());
         return Ok(());
     }
     let from = info.member;
     let recipients = info.others.iter().flat_map(|(to, addresses)| {
-        addresses.iter().map(move |address| Way { from, to: *to, address: *address })
+        addresses.iter().map(move |address| Recipient { from, to: *to, address: *address })
     });
-    for recipient in watch.set_ways(recipients.collect()) {
+    for recipient in watch.set_recipients(recipients.collect()) {
         let (watch, proof) = (Arc::clone(&watch), info.proof.clone());
         start("member", move || {
-            let _ordinary = crate::common::os::schedule_first_in_first_out(REAL_TIME_PRIORITY);
-            link::keep(recipient, &proof, &watch);
+            let _ordinary = crate::common::os::set_realtime_priority(REAL_TIME_PRIORITY);
+            link::maintain(recipient, &proof, &watch);
         })?;
     }
     Ok(())
 }
 
 /// Reports the guardian's state to the daemon for as long as that process is watched.
-fn report(socket: &Path, watch: &Weak<Death>) {
-    while let Some(watch) = watch.upgrade().filter(|watch| !watch.over.load(Ordering::Relaxed)) {
+fn report(socket: &Path, watch: &Weak<ProcessWatch>) {
+    while let Some(watch) = watch.upgrade().filter(|watch| !watch.finished.load(Ordering::Relaxed))
+    {
         let problems = watch.clones().problem().into_iter().collect();
         let report = ServiceReport { service: Service::Guardian.into(), problems };
         // An older daemon refuses the report, and is watched all the same.
-        let answer = Client::connect(socket, REPORT_AGAIN)
+        let answer = Client::connect(socket, STATUS_INTERVAL)
             .and_then(|mut daemon| daemon.call(RequestKind::ServiceReport(report)));
         if answer.is_ok() {
             // The daemon is alive and reads the kernel log itself. Catching up now leaves little to
             // read after a crash.
             watch.clones().allows_report();
         }
-        thread::sleep(REPORT_AGAIN);
+        thread::sleep(STATUS_INTERVAL);
     }
 }
 
@@ -218,7 +219,7 @@ fn start(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::common::clock;
-    use crate::common::guardian_files::{GuardianHandle, Proof};
+    use crate::common::guardian_files::{CredentialPaths, GuardianHandle};
     use crate::common::pki::{self, Credentials};
     use crate::common::transport::{Transport, TransportEvent};
     use mio::{Events, Poll};
@@ -229,9 +230,9 @@ mod tests {
 
     const PROCESS: u64 = 0xfeed_0123_4567_89ab;
 
-    fn proof(dir: &Path, member: u64) -> Proof {
+    fn credential_paths(dir: &Path, member: u64) -> CredentialPaths {
         let file = |name: String| dir.join(name);
-        Proof {
+        CredentialPaths {
             ca: file("ca.pem".to_owned()),
             certificate: file(format!("member-{member}.pem")),
             key: file(format!("member-{member}.key")),
@@ -264,16 +265,16 @@ mod tests {
 
         let (end, ends) = mpsc::channel::<()>();
         let (ready, is_ready) = mpsc::channel();
-        let (path, own) = (socket.clone(), proof(dir.path(), 1));
+        let (path, own) = (socket.clone(), credential_paths(dir.path(), 1));
         let daemon = thread::spawn(move || {
             let mut guardian = GuardianHandle::new(&path, 1, PROCESS, own).unwrap();
-            guardian.tell(BTreeMap::from([(2, vec![address])])).unwrap();
+            guardian.write_members(BTreeMap::from([(2, vec![address])])).unwrap();
             ready.send(()).unwrap();
             let _sent = ends.recv();
         });
         is_ready.recv().unwrap();
 
-        let Proof { ca, certificate, key } = proof(dir.path(), 2);
+        let CredentialPaths { ca, certificate, key } = credential_paths(dir.path(), 2);
         let credentials = Credentials::load(&ca, &certificate, &key).unwrap();
         let mut poll = Poll::new().unwrap();
         let registry = poll.registry().try_clone().unwrap();
@@ -282,8 +283,8 @@ mod tests {
 
         let mut awaited = None;
         let info = WatchInfo::read(&socket).unwrap();
-        look_at(&info, &socket, &mut awaited, || CloneCheck::Unchecked).unwrap();
-        look_at(&info, &socket, &mut awaited, || CloneCheck::Unchecked).unwrap();
+        update_watch(&info, &socket, &mut awaited, || CloneCheck::Unchecked).unwrap();
+        update_watch(&info, &socket, &mut awaited, || CloneCheck::Unchecked).unwrap();
         drop(end);
         daemon.join().unwrap();
         let event = next_event(&mut poll, &mut transport);
@@ -296,11 +297,11 @@ mod tests {
         let path = dir.path().join("m.life");
         let locks = crate::common::life_locks::LifeLocks::create(&path, PROCESS).unwrap();
         let (log, kernel) = KernelLog::mock(0);
-        let watch = Death::of(PROCESS, CloneCheck::Log(log)).unwrap();
+        let watch = ProcessWatch::of(PROCESS, CloneCheck::Log(log)).unwrap();
         assert!(watch.clones().allows_report());
         kernel.send(b"5,9,1,-;random: crng reseeded due to virtual machine fork\n").unwrap();
         thread::spawn(move || locks.hold().unwrap()).join().unwrap();
-        watch.await_it(Watched::open(&path, PROCESS, 1).unwrap());
+        watch.wait_for_exit(WatchedLocks::open(&path, PROCESS, 1).unwrap());
         let mut signal = [PollFd::new(watch.signal(), PollFlags::IN)];
         assert_eq!(rustix::event::poll(&mut signal, Some(&Timespec::default())), Ok(0));
         assert!(watch.clones().problem().unwrap().what.contains("was cloned"));

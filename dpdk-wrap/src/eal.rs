@@ -107,7 +107,7 @@ impl EalConfig {
         // Two ports of one NIC share a PCI address, and a bond lists its NICs in its arguments.
         let (virtual_devices, on_pci): (Vec<&Device>, Vec<&Device>) =
             self.devices.iter().partition(|device| device.is_virtual());
-        let below = virtual_devices.iter().flat_map(|device| device.cards());
+        let below = virtual_devices.iter().flat_map(|device| device.nics());
         let mut cards: Vec<String> = Vec::new();
         for card in on_pci.iter().map(ToString::to_string).chain(below) {
             if !cards.contains(&card) {

@@ -29,7 +29,7 @@ const WINDOWS: [u32; 3] = [64, 1024, 131_072];
 fn main() {
     let algorithms = [AeadAlgorithm::Aes128Gcm16, AeadAlgorithm::Aes256Gcm16];
     let mut rows: Vec<Row> = algorithms.into_iter().flat_map(sas).collect();
-    rows.extend(places());
+    rows.extend(preallocated());
     rows.iter().for_each(|row| println!("{row}"));
     let bytes = |row: &Row| format!("{:.0}", row.value.unwrap_or(f64::NAN));
     let table = report::table(&rows, &["what", "aead", "window"], "unit", bytes);
@@ -40,17 +40,18 @@ fn main() {
 /// Measures outbound and inbound SAs, including all heap memory that they own.
 fn sas(algorithm: AeadAlgorithm) -> Vec<Row> {
     let row = |window| Row { aead: Some(algorithm.name()), window, ..Row::default() };
-    let outbound = kept(|| Box::new(OutboundSa::new(&parameters(algorithm, 1, 64), range())));
+    let outbound =
+        retained_bytes(|| Box::new(OutboundSa::new(&parameters(algorithm, 1, 64), range())));
     let mut rows = vec![row(None).counted("outbound SA", outbound, "octets")];
-    let halved = kept(|| {
+    let halved = retained_bytes(|| {
         let mut sa = Box::new(OutboundSa::new(&parameters(algorithm, 1, 64), range()));
-        sa.halve_key();
+        sa.compact_key();
         sa
     });
     rows.push(row(None).counted("outbound SA among many", halved, "octets"));
     for window in WINDOWS {
         let parameters = parameters(algorithm, 1, window);
-        let inbound = kept(|| Box::new(InboundSa::new(&parameters, 0, u64::MAX)));
+        let inbound = retained_bytes(|| Box::new(InboundSa::new(&parameters, 0, u64::MAX)));
         rows.push(row(Some(window)).counted("inbound SA", inbound, "octets"));
     }
     rows
@@ -58,12 +59,12 @@ fn sas(algorithm: AeadAlgorithm) -> Vec<Row> {
 
 /// Measures the memory that a worker preallocates per SA pair and per flow, and the memory of a
 /// single-host policy.
-fn places() -> Vec<Row> {
+fn preallocated() -> Vec<Row> {
     let few = WorkerLimits { sas: 64, flows: 64, ..WorkerLimits::default() };
-    let none = kept(|| worker(few));
-    let pairs = kept(|| worker(WorkerLimits { sas: MANY as usize, ..few })) - none;
-    let flows = kept(|| worker(WorkerLimits { flows: MANY as usize, ..few })) - none;
-    let policies = kept(|| {
+    let none = retained_bytes(|| worker(few));
+    let pairs = retained_bytes(|| worker(WorkerLimits { sas: MANY as usize, ..few })) - none;
+    let flows = retained_bytes(|| worker(WorkerLimits { flows: MANY as usize, ..few })) - none;
+    let policies = retained_bytes(|| {
         let mut spd = Spd::new();
         for n in 0..MANY {
             let parameters = parameters(AeadAlgorithm::Aes128Gcm16, n, 64);
@@ -80,7 +81,7 @@ fn places() -> Vec<Row> {
 }
 
 /// Returns the heap bytes retained by the value that `make` returns.
-fn kept<T>(make: impl FnOnce() -> T) -> f64 {
+fn retained_bytes<T>(make: impl FnOnce() -> T) -> f64 {
     let mut created = None;
     let counted = measure(|| created = Some(make()));
     drop(created);

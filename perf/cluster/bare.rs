@@ -12,8 +12,8 @@ use holdfast_dpdk_wrap::{
     Device, Eal, EalConfig, Mempool, MempoolOptions, Port, PortOptions, RegisteredThread,
 };
 use holdfast_ipsec::{
-    ChildSaParameters, Encapsulation, InboundSa, Mode, OutboundSa, SaKey, Selectors, SequenceRange,
-    Spi, TrafficSelector, WHOLE_KEY_PAIRS,
+    ChildSaParameters, Encapsulation, FULL_SIZE_KEY_PAIRS_MAX, InboundSa, Mode, OutboundSa, SaKey,
+    Selectors, SequenceRange, Spi, TrafficSelector,
 };
 use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
 use holdfast_packet::{MacAddr, Nanos, Port as _};
@@ -123,9 +123,9 @@ fn parse_sa(line: &str) -> Result<ChildSaParameters> {
 fn installation((index, sa): (usize, &ChildSaParameters)) -> [WorkerCommand; 2] {
     let mut inbound = Box::new(InboundSa::new(sa, 0, LAST_NUMBER));
     let mut outbound = Box::new(OutboundSa::new(sa, SequenceRange::new(1, LAST_NUMBER)));
-    if index >= WHOLE_KEY_PAIRS {
-        inbound.halve_key();
-        outbound.halve_key();
+    if index >= FULL_SIZE_KEY_PAIRS_MAX {
+        inbound.compact_key();
+        outbound.compact_key();
     }
     [
         WorkerCommand::InstallInbound(inbound),

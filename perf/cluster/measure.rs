@@ -7,7 +7,7 @@ use crate::switch::Setting;
 use crate::trial::{Outcome, System, Trial};
 use crate::{Arguments, Result};
 use holdfast_testbed::member::Profile;
-use holdfast_testbed::wait::let_pass;
+use holdfast_testbed::wait::sleep_for;
 use std::time::Duration;
 
 /// The shares of the zero-loss rate at which the events happen.
@@ -212,7 +212,7 @@ impl<'a> Bench<'a> {
         let owner = self.rig.settle()?;
         if kind == Kind::Idle {
             // Earlier traffic leaves large grants behind. The successor of an idle SA has none.
-            let_pass(IDLE_TIME)?;
+            sleep_for(IDLE_TIME)?;
             self.rig.switch.set(Setting::WarmUpNs, 0)?;
             self.rig.swarm.rekey_all(Duration::from_secs_f64(EVENT_LIMIT_S))?;
             self.rig.settle()?;
@@ -237,7 +237,7 @@ impl<'a> Bench<'a> {
                 self.rig.switch.set(Setting::Killed, owner.into())?;
                 self.rig.cluster.kill(owner)?;
                 self.run_until_recovered(&trial)?;
-                self.rig.cluster.bury(owner)?;
+                self.rig.cluster.reap(owner)?;
             }
         }
         trial.run(&self.rig, TAIL_S, |_| false)?;
@@ -252,7 +252,7 @@ impl<'a> Bench<'a> {
     /// Requests a switchover until the traffic has moved. The losses of failed attempts count too.
     fn switch_over(&mut self, trial: &Trial, owner: u8) -> Result {
         for _ in 0..ATTEMPTS {
-            let Err(error) = self.rig.cluster.ask(owner, &["handover"]) else { break };
+            let Err(error) = self.rig.cluster.run_cli(owner, &["handover"]) else { break };
             println!("  {}", error.to_string().lines().next().unwrap_or_default());
             self.finding.failed_switchovers += 1;
             if trial.run(&self.rig, TAIL_S, |_| false)?.moved_ns > 0 {

@@ -80,7 +80,7 @@ impl Rig {
         let switch = Arc::new(Switch::create(bed.memory_path("switch"))?);
         switch.set(Setting::NapNs, NAP_NS)?;
         let options = ClusterOptions {
-            programs: Programs::in_folder_or_found(arguments.programs.as_deref())?,
+            programs: Programs::in_dir_or_found(arguments.programs.as_deref())?,
             profile,
             connection_settings: connection_table()
                 + "esp_proposals = [\"aes128gcm16\"]\nesn = \"require\"\n",
@@ -94,7 +94,7 @@ impl Rig {
             .change_settings(|text| text.replace("memory_mb = 64\nidle = \"adaptive\"", &dpdk))?;
         let traffic = Arc::new(Mutex::new(Traffic::new(Arc::clone(&switch))));
         let of_swarm = Arc::clone(&traffic);
-        let pace = Pace { at_once: AT_ONCE, nice: 0 };
+        let pace = Pace { concurrency: AT_ONCE, nice: 0 };
         let swarm = Swarm::join_observed(&bed.topology, pace, move |peer, sa| {
             lock(&of_swarm).use_sa(peer, sa)
         })?;
@@ -120,7 +120,11 @@ impl Rig {
     /// Starts a member, which inherits the CPUs of this process.
     pub(crate) fn start_member(&mut self, member: u8) -> Result {
         let launcher = self.switch.launcher(&self.library, member);
-        Ok(self.cluster.start_under(&self.bed, member, &launcher.each_ref().map(String::as_str))?)
+        Ok(self.cluster.start_wrapped(
+            &self.bed,
+            member,
+            &launcher.each_ref().map(String::as_str),
+        )?)
     }
 
     pub(crate) fn traffic(&self) -> MutexGuard<'_, Traffic> {
@@ -177,7 +181,7 @@ impl Rig {
                 Process::start(&self.bare_namespace, "the bare worker", &log, &[], &words)?;
             wait_until("the bare worker", SETTLE_LIMIT, || {
                 process.expect_running()?;
-                Ok((process.last_words(1) == "ready").then_some(()))
+                Ok((process.log_tail(1) == "ready").then_some(()))
             })?;
             self.bare = Some(Bare { _process: process, negotiated });
         }
@@ -205,7 +209,7 @@ impl Rig {
     pub(crate) fn drops(&self) -> Result<BTreeMap<(u8, String), u64>> {
         let mut drops = BTreeMap::new();
         for member in self.cluster.running() {
-            let answer = self.cluster.ask(member, &["drop-reasons"])?;
+            let answer = self.cluster.run_cli(member, &["drop-reasons"])?;
             for reason in
                 answer["reasons"].as_array().ok_or("holdfast drop-reasons lists no reasons")?
             {
@@ -235,10 +239,10 @@ fn lock(traffic: &Mutex<Traffic>) -> MutexGuard<'_, Traffic> {
 
 /// Creates two ports like a member's, which lead nowhere.
 fn bare_namespace(bed: &Testbed) -> std::result::Result<Namespace, TestbedError> {
-    let namespace = Namespace::create(&format!("{}-bare", bed.topology.wires.name()))?;
+    let namespace = Namespace::create(&format!("{}-bare", bed.topology.bridges.name()))?;
     let [outside, inside] = [member_outside_mac(BARE_WORKER), member_inside_mac(BARE_WORKER)]
         .map(holdfast_packet::MacAddr);
-    namespace.links(&format!(
+    namespace.ip_batch(&format!(
         "link add outside address {outside} type veth peer name inside address {inside}\n\
          link set outside up\nlink set inside up\n"
     ))?;

@@ -134,11 +134,9 @@ impl Trial {
                 return Ok(counts);
             }
             if Instant::now() > limit {
-                return Err(format!(
-                    "no member receives the traffic\n{}",
-                    rig.cluster.last_words(8)
-                )
-                .into());
+                return Err(
+                    format!("no member receives the traffic\n{}", rig.cluster.log_tail(8)).into()
+                );
             }
         }
     }

@@ -84,12 +84,12 @@ impl Cluster {
     fn new() -> Self {
         let now = Nanos::from_secs(1);
         let node = |id: MemberId| {
-            let stations = PortMacs {
+            let port_macs = PortMacs {
                 outside: MacAddr([2, 0, 0, 0, 0, id.0 as u8]),
                 inside: MacAddr([2, 0, 0, 1, 0, id.0 as u8]),
             };
             let config = config();
-            let traffic = config.traffic.map(|it| Traffic { ike: gateway(), stations, ..it });
+            let traffic = config.traffic.map(|it| Traffic { ike: gateway(), port_macs, ..it });
             let config = MemberConfig { id, members: MEMBERS.to_vec(), traffic, ..config };
             let member = Member::new(config, Default::default(), [id.0 as u8; 32], now);
             Node {
@@ -108,7 +108,7 @@ impl Cluster {
     }
 
     fn owner(&self) -> MemberId {
-        let owner = self.nodes.iter().find(|node| node.member.speaks(self.now));
+        let owner = self.nodes.iter().find(|node| node.member.is_active_owner(self.now));
         owner.expect("an owner").id
     }
 

@@ -40,7 +40,7 @@ pub(crate) fn config() -> MemberConfig {
                 further_commons: std::sync::Arc::default(),
                 mapped_ports: std::sync::Arc::default(),
             },
-            stations: PortMacs {
+            port_macs: PortMacs {
                 outside: MacAddr([2, 0, 0, 0, 0, 1]),
                 inside: MacAddr([2, 0, 0, 1, 0, 1]),
             },

@@ -4,10 +4,10 @@ use super::frames::{COMMON, INSIDE_MAC, Load, OTHER_MAC, OUTSIDE_MAC, SERVICE, T
 use super::report::Row;
 use holdfast_crypto::AeadBurst;
 use holdfast_datapath::{
-    AddressesV6, ConnectionCount, Controls, Keeps, Metric, Prefix, SaRef, Tables, TargetEntry,
-    TargetTable, Way, WorkerCommand, WorkerLimits, WorkerParts,
+    AddressesV6, ConnectionCount, Controls, Keeps, Metric, Prefix, SaRef, Tables, TargetDelivery,
+    TargetEntry, TargetTable, WorkerCommand, WorkerLimits, WorkerParts,
 };
-use holdfast_ipsec::{InboundSa, OutboundSa, SequenceRange, WHOLE_KEY_PAIRS};
+use holdfast_ipsec::{FULL_SIZE_KEY_PAIRS_MAX, InboundSa, OutboundSa, SequenceRange};
 use holdfast_maglev::{DEFAULT_SIZE, Table};
 use holdfast_packet::{Nanos, Port, Side};
 use std::collections::BTreeMap;
@@ -68,19 +68,19 @@ impl Direction {
         let most = u64::from(u32::MAX);
         // Halve the expanded keys of the same SAs as a member that installed them in this order
         // would.
-        let is_halved = sa as usize >= WHOLE_KEY_PAIRS;
+        let is_halved = sa as usize >= FULL_SIZE_KEY_PAIRS_MAX;
         match self {
             Self::Encrypt => {
                 let mut sa = Box::new(OutboundSa::new(&parameters, SequenceRange::new(1, most)));
                 if is_halved {
-                    sa.halve_key();
+                    sa.compact_key();
                 }
                 WorkerCommand::InstallOutbound { id: parameters.inbound_spi, sa }
             }
             Self::Decrypt => {
                 let mut sa = Box::new(InboundSa::new(&parameters, 0, most));
                 if is_halved {
-                    sa.halve_key();
+                    sa.compact_key();
                 }
                 WorkerCommand::InstallInbound(sa)
             }
@@ -110,7 +110,7 @@ fn tables(load: &Load) -> Tables {
         mac: Some(OTHER_MAC),
         draining: false,
         keeps: Keeps::All,
-        way: Way::Clear,
+        delivery: TargetDelivery::Clear,
         connections: ConnectionCount::default(),
     };
     let weights: Vec<(u64, u32)> = (1..=TARGETS).map(|id| (id, 1)).collect();

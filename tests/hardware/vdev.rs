@@ -36,7 +36,7 @@ use own_process::{Namespace, in_own_process, in_own_process_through, succeeds};
 type Burst = ArrayVec<Mbuf, BURST>;
 
 /// The timeout for a frame to cross a veth pair on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 // ---- the tests -----------------------------------------------------------------------------
 
@@ -435,7 +435,8 @@ fn stale_frames_are_sent_after_link_up_only_with_qdisc_bypass() {
     let name = "stale_frames_are_sent_after_link_up_only_with_qdisc_bypass";
     in_own_process_through(&namespace.prefix(), name, || {
         assert!(succeeds(&["tc", "qdisc", "add", "dev", "dw-a", "root", "pfifo"]), "a queue");
-        let queued = "net_af_packet0,iface=dw-a".parse::<Device>().unwrap().queued().to_string();
+        let queued =
+            "net_af_packet0,iface=dw-a".parse::<Device>().unwrap().through_qdisc().to_string();
         let far_ends = ["net_af_packet2,iface=dw-b", "net_af_packet3,iface=dw-d"];
         let eal = start(&[&queued, "net_af_packet1,iface=dw-c", far_ends[0], far_ends[1]]);
         let pool = Mempool::new(eal, "pool", &MempoolOptions::default()).unwrap();
@@ -490,7 +491,7 @@ fn filled(queue: &mut QueuePair, bytes: &[u8]) -> Mbuf {
 
 /// Polls until `count` test frames have arrived or the timeout expires.
 fn receive(queue: &mut QueuePair, count: usize) -> Vec<Vec<u8>> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mut frames = Vec::new();
     while frames.len() < count && Instant::now() < deadline {
         let mut burst = Burst::new();
@@ -503,7 +504,7 @@ fn receive(queue: &mut QueuePair, count: usize) -> Vec<Vec<u8>> {
 
 /// Sends `bytes` repeatedly until a test frame arrives, and returns that frame.
 fn first_to_arrive(from: &mut QueuePair, to: &mut QueuePair, bytes: &[u8]) -> Vec<u8> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         assert!(Instant::now() < deadline, "nothing arrives");
         let mut burst: Burst = std::iter::once(filled(from, bytes)).collect();

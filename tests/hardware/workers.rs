@@ -17,7 +17,7 @@
 
 use holdfast::common::clock;
 use holdfast::config;
-use holdfast::daemon::worker::{self, WorkerError, WorkerPlan, WorkerSet};
+use holdfast::daemon::worker::{self, WorkerError, WorkerOptions, WorkerSet};
 use holdfast_datapath::{
     LeaseCell, Metric, Prefix, PuntClass, Tables, TablesPublisher, WorkerCommand,
 };
@@ -38,13 +38,13 @@ const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
 const INSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
 const PINGS: u32 = 50;
 /// The timeout for an event on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[test]
 fn workers_of_three_members_on_one_host_reply_only_while_they_hold_a_lease() {
     let test = "workers_of_three_members_on_one_host_reply_only_while_they_hold_a_lease";
     if is_child() {
-        return serve_and_fall_silent();
+        return assert_replies_only_with_lease();
     }
     let names = ["dw-m1", "dw-m2", "dw-m3"];
     let namespaces: Option<Vec<Namespace>> = names.map(member_namespace).into_iter().collect();
@@ -60,7 +60,7 @@ fn workers_of_three_members_on_one_host_reply_only_while_they_hold_a_lease() {
 fn two_workers_run_on_the_queues_of_the_same_ports() {
     let test = "two_workers_run_on_the_queues_of_the_same_ports";
     in_own_process(test, || {
-        let plan = |queues, memory_mb| WorkerPlan {
+        let plan = |queues, memory_mb| WorkerOptions {
             outside: config::Port::new("net_null0", queues),
             inside: config::Port::new("net_null1,no-rx=1", queues),
             local: None,
@@ -81,7 +81,7 @@ fn two_workers_run_on_the_queues_of_the_same_ports() {
 
         let mut set = worker::start(&plan(2, 64), &mut publisher).unwrap();
         assert_eq!(set.count(), 2);
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while set.counters().any(|c| c.metric(Metric::OutsideRxPackets) < 10_000) {
             assert!(Instant::now() < deadline, "a worker receives nothing");
             thread::yield_now();
@@ -96,7 +96,7 @@ fn two_workers_run_on_the_queues_of_the_same_ports() {
 #[test]
 fn sleeping_idle_worker_is_not_reported_as_stuck() {
     in_own_process("sleeping_idle_worker_is_not_reported_as_stuck", || {
-        let plan = WorkerPlan {
+        let plan = WorkerOptions {
             outside: config::Port::new("net_null0,no-rx=1", 1),
             inside: config::Port::new("net_null1,no-rx=1", 1),
             local: None,
@@ -105,7 +105,7 @@ fn sleeping_idle_worker_is_not_reported_as_stuck() {
             dpdk: dpdk(64),
             lease: LeaseCell::new(),
             locks: None,
-            timing: Timing::BRISK,
+            timing: Timing::FAST,
             wake: Arc::new(|| {}),
         };
         let mut set = worker::start(&plan, &mut TablesPublisher::new()).unwrap();
@@ -123,7 +123,7 @@ fn two_af_xdp_ports_have_enough_buffers_to_start() {
     let Some(namespace) = member_namespace("dw-xdp") else { return };
     in_own_process_through(&namespace.prefix(), test, || {
         let port = |device: &str| config::Port::new(device, 1);
-        let plan = WorkerPlan {
+        let plan = WorkerOptions {
             outside: port("net_af_xdp0,iface=out0"),
             inside: port("net_af_xdp1,iface=in0"),
             local: None,
@@ -142,13 +142,13 @@ fn two_af_xdp_ports_have_enough_buffers_to_start() {
 }
 
 /// Checks, in one member's process, that the worker answers only while it holds the lease.
-fn serve_and_fall_silent() {
+fn assert_replies_only_with_lease() {
     for (end, address) in [("peer-out", "198.51.100.10/24"), ("peer-in", "192.0.2.11/24")] {
         assert!(succeeds(&["ip", "address", "add", address, "dev", end]));
     }
     let lease = LeaseCell::new();
     let (wake, woken) = mpsc::channel();
-    let plan = WorkerPlan {
+    let plan = WorkerOptions {
         outside: config::Port::new("net_af_packet0,iface=out0", 1),
         inside: config::Port::new("net_af_packet1,iface=in0", 1),
         local: None,
@@ -179,7 +179,7 @@ fn serve_and_fall_silent() {
     wait_for("sent frames", &mut set, |set| {
         set.port_statistics(Side::Outside).tx_packets > u64::from(PINGS)
     });
-    take_a_burst_asleep(&mut set);
+    assert_sleeping_worker_receives_burst(&mut set);
     overflow_a_queue(&mut set);
     lease.set(Nanos::ZERO);
     assert!(!answers(COMMON, 1), "answers after the lease");
@@ -190,7 +190,7 @@ fn serve_and_fall_silent() {
 }
 
 /// Sends a burst that fits the queue to a sleeping worker, and checks that all of it is received.
-fn take_a_burst_asleep(set: &mut WorkerSet) {
+fn assert_sleeping_worker_receives_burst(set: &mut WorkerSet) {
     const BURST: u64 = 500;
     let count = |set: &WorkerSet, metric| set.counters().map(|c| c.metric(metric)).sum::<u64>();
     // A worker that has to poll its ports does so 5000 times per second.
@@ -233,20 +233,20 @@ fn overflow_a_queue(set: &mut WorkerSet) {
 
 /// Refreshes the ports' state until `seen` is true.
 fn wait_for(what: &str, set: &mut WorkerSet, seen: impl Fn(&WorkerSet) -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !seen(set) {
         assert!(Instant::now() < deadline, "never saw {what}");
         thread::yield_now();
-        set.look();
+        set.poll_ports();
     }
 }
 
 /// Waits for a frame that is punted to the controller, and returns whether it is ARP.
 fn punted_arp(set: &WorkerSet, woken: &Receiver<()>) -> bool {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
         if !set.listen_for_punts() {
-            let _ = woken.recv_timeout(PATIENCE);
+            let _ = woken.recv_timeout(TIMEOUT);
         }
         if let Some(frame) = set.receive_punt(0, PuntClass::NeighbourRequest(Side::Outside)) {
             return frame.get(12..14) == Some(&[0x08, 0x06]);

@@ -9,11 +9,11 @@
 #[path = "../support/common/mod.rs"]
 mod common;
 
-use common::{PATIENCE, Plan, Scene, serve_ipv6};
-use holdfast_testbed::guest::{Guest, Place};
+use common::{TIMEOUT, TestPlan, TestSetup, serve_ipv6};
+use holdfast_testbed::guest::{Guest, Location};
 use holdfast_testbed::peer::{Connection, PRE_SHARED_KEY};
 use holdfast_testbed::topology::{COMMON, COMMON_V6, INSIDE, SERVICE_V6};
-use holdfast_testbed::wait::let_pass;
+use holdfast_testbed::wait::sleep_for;
 use holdfast_testbed::wire::OutsideAnalysis;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
@@ -30,31 +30,31 @@ const INNER_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x77);
 const IDENTITY: &str = "host@holdfast.example";
 
 /// Returns a plan whose members accept the host with the traffic selectors `host_ts`.
-fn plan_for(host_ts: &str, large_file_bytes: u64, limit_bytes_per_s: u64) -> Plan {
+fn options_for(host_ts: &str, large_file_bytes: u64, limit_bytes_per_s: u64) -> TestPlan {
     let settings = format!(
         "\n[[connection]]\nname = \"host\"\nremote_id = \"{IDENTITY}\"\npsk = \"{PRE_SHARED_KEY}\"\n\
          remote_ts = [{host_ts}]\nmode = \"transport\"\n"
     );
-    Plan { large_file_bytes, limit_bytes_per_s, settings, ..Plan::default() }
+    TestPlan { large_file_bytes, limit_bytes_per_s, settings, ..TestPlan::default() }
 }
 
 /// Boots the host and gives the targets a return route to it.
-fn boot(setup: &Scene, place: Place, connection: &Connection) -> Guest {
+fn boot(setup: &TestSetup, place: Location, connection: &Connection) -> Guest {
     for target in &setup.testbed.topology.targets {
-        target.links(&format!("route add {HOST}/32 via {INSIDE}\n")).expect("a return route");
+        target.ip_batch(&format!("route add {HOST}/32 via {INSIDE}\n")).expect("a return route");
     }
     Guest::start(&setup.testbed, "host", place, connection).expect("the host boots")
 }
 
-fn initiate(setup: &Scene, host: &Guest) {
+fn initiate(setup: &TestSetup, host: &Guest) {
     let up = host.control("--initiate --child home --timeout 20");
-    up.inspect_err(|_| explain(setup, host)).expect("the SA comes up");
+    up.inspect_err(|_| print_logs(setup, host)).expect("the SA comes up");
 }
 
 /// Builds a cluster that allows transport mode, and connects the host in that mode.
-fn connected(place: Place) -> (Scene, Guest) {
+fn connected(place: Location) -> (TestSetup, Guest) {
     let bytes = 8 << 20;
-    let plan = plan_for(&format!("\"{HOST}/32\""), bytes, bytes / 12);
+    let plan = options_for(&format!("\"{HOST}/32\""), bytes, bytes / 12);
     let setup = plan.build().expect("the testbed starts");
     let connection = Connection {
         child_settings: "mode = transport".to_owned(),
@@ -67,9 +67,9 @@ fn connected(place: Place) -> (Scene, Guest) {
     (setup, host)
 }
 
-fn explain(setup: &Scene, host: &Guest) {
-    println!("host:\n{}", host.last_words(40));
-    setup.explain();
+fn print_logs(setup: &TestSetup, host: &Guest) {
+    println!("host:\n{}", host.log_tail(40));
+    setup.print_logs();
 }
 
 /// Returns a shell script that downloads the large file from a service address and prints its
@@ -91,16 +91,16 @@ fn transport_spis(host: &Guest) -> Vec<String> {
 
 #[test]
 fn a_download_in_transport_mode_survives_the_kill_of_its_owner() {
-    for place in [Place::Outside(HOST), Place::BehindNat(HOST)] {
+    for place in [Location::Outside(HOST), Location::BehindNat(HOST)] {
         let (mut setup, host) = connected(place);
         let captures = setup.testbed.start_member_captures().expect("captures start");
         let spis = transport_spis(&host);
         let job = host.begin(&download(COMMON.into())).expect("the download starts");
-        let_pass(Duration::from_secs(4)).expect("the wait is not interrupted");
-        let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        sleep_for(Duration::from_secs(4)).expect("the wait is not interrupted");
+        let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
         setup.cluster.kill(before).expect("the owner runs");
-        setup.cluster.bury(before).expect("the killed member is reaped");
-        let loaded = host.finish(job, PATIENCE).inspect_err(|_| explain(&setup, &host));
+        setup.cluster.reap(before).expect("the killed member is reaped");
+        let loaded = host.finish(job, TIMEOUT).inspect_err(|_| print_logs(&setup, &host));
         let loaded = loaded.expect("the download ends");
         assert!(loaded.contains(&setup.testbed.content.sha256), "{loaded}");
 
@@ -109,8 +109,8 @@ fn a_download_in_transport_mode_survives_the_kill_of_its_owner() {
         assert!(sas.contains("INSTALLED, TRANSPORT"), "{sas}");
         let common = transport_spis(&host).iter().filter(|spi| spis.contains(spi)).count();
         println!("{common} of {} SAs go on", spis.len());
-        let owner = setup.cluster.wait_for_owner(PATIENCE).expect("a member is the owner");
-        let list = setup.cluster.ask(owner, &["sa", "list"]).expect("the owner lists");
+        let owner = setup.cluster.wait_for_owner(TIMEOUT).expect("a member is the owner");
+        let list = setup.cluster.run_cli(owner, &["sa", "list"]).expect("the owner lists");
         assert_eq!(list.pointer("/child_sas/0/mode"), Some(&"transport".into()), "{list}");
 
         let wires = captures.finish().expect("captures end");
@@ -123,7 +123,7 @@ fn a_download_in_transport_mode_survives_the_kill_of_its_owner() {
 
 #[test]
 fn transport_mode_sas_carry_traffic_after_child_and_ike_rekeys() {
-    let (setup, host) = connected(Place::Outside(HOST));
+    let (setup, host) = connected(Location::Outside(HOST));
     for renewed in ["--rekey --child home", "--rekey --ike home", "--rekey --child home"] {
         let before = transport_spis(&host);
         host.control(renewed).expect("a rekey starts");
@@ -137,11 +137,11 @@ fn transport_mode_sas_carry_traffic_after_child_and_ike_rekeys() {
 }
 
 /// Asserts that an HTTP request through the SA gets a response.
-fn assert_answered(setup: &Scene, host: &Guest) {
+fn assert_answered(setup: &TestSetup, host: &Guest) {
     let who = format!(
         "exec 3<>/dev/tcp/{COMMON}/80\nprintf 'GET /who HTTP/1.0\\r\\n\\r\\n' >&3\ncat <&3\n"
     );
-    let answer = host.run(&who).inspect_err(|_| explain(setup, host)).expect("an answer");
+    let answer = host.run(&who).inspect_err(|_| print_logs(setup, host)).expect("an answer");
     assert!(answer.contains("200 OK"), "{answer}");
 }
 
@@ -153,9 +153,10 @@ struct Algorithm {
 }
 
 /// The algorithm that every mode and IP version is tested with.
-const USUAL: Algorithm = Algorithm { proposal: "aes256gcm16", in_kernel: "rfc4106(gcm(aes))" };
+const DEFAULT_ALGORITHM: Algorithm =
+    Algorithm { proposal: "aes256gcm16", in_kernel: "rfc4106(gcm(aes))" };
 /// One algorithm of each other family. Each is tested with one connection.
-const OTHERS: [Algorithm; 4] = [
+const OTHER_ALGORITHMS: [Algorithm; 4] = [
     Algorithm { proposal: "aes256-sha256", in_kernel: "enc cbc(aes)" },
     Algorithm { proposal: "aes256ctr-sha256", in_kernel: "enc rfc3686(ctr(aes))" },
     Algorithm { proposal: "aes256gmac", in_kernel: "rfc4543(gcm(aes))" },
@@ -188,7 +189,7 @@ impl Case {
             for (shape, (inner_v6, transport)) in shapes.into_iter().enumerate() {
                 let numbers = [(false, false), (true, false), (true, true)];
                 for (number, (esn, in_udp)) in numbers.into_iter().enumerate() {
-                    let algorithm = USUAL;
+                    let algorithm = DEFAULT_ALGORITHM;
                     if is_long || (shape + usize::from(over_v6)) % 3 == number {
                         cases.push(Self { algorithm, over_v6, inner_v6, transport, esn, in_udp });
                     }
@@ -197,7 +198,7 @@ impl Case {
         }
         // Each algorithm family authenticates the high half of the sequence number differently.
         let plain = Self { esn: true, ..cases[0] };
-        cases.extend(OTHERS.map(|algorithm| Self { algorithm, ..plain }));
+        cases.extend(OTHER_ALGORITHMS.map(|algorithm| Self { algorithm, ..plain }));
         cases
     }
 
@@ -248,12 +249,13 @@ impl Case {
 #[test]
 fn linux_esp_interoperates_in_every_mode_ip_version_and_cipher_family() {
     let host_ts = format!("\"{HOST}/32\", \"{HOST_V6}/128\", \"{INNER_V6}/128\"");
-    let mut plan = plan_for(&host_ts, 300_000, 10 << 20);
-    let proposals = iter::once(USUAL).chain(OTHERS).map(|algorithm| algorithm.proposal);
+    let mut plan = options_for(&host_ts, 300_000, 10 << 20);
+    let proposals =
+        iter::once(DEFAULT_ALGORITHM).chain(OTHER_ALGORITHMS).map(|algorithm| algorithm.proposal);
     plan.settings += &format!("esp_proposals = {:?}\n", proposals.collect::<Vec<_>>());
     let setup = plan.build_with(|cluster, testbed| {
         for member in cluster.numbers() {
-            serve_common_v6(&testbed.folder(&format!("m{member}")).join("holdfast.toml"));
+            serve_common_v6(&testbed.dir(&format!("m{member}")).join("holdfast.toml"));
         }
         cluster.start_all(testbed)
     });
@@ -263,26 +265,26 @@ fn linux_esp_interoperates_in_every_mode_ip_version_and_cipher_family() {
         serve_ipv6(target, number, COMMON_V6, &peers.each_ref().map(String::as_str));
     }
     let cases = Case::chosen();
-    let host = boot(&setup, Place::Outside(HOST), &cases[0].connection());
+    let host = boot(&setup, Location::Outside(HOST), &cases[0].connection());
     host.add_ipv6(&[HOST_V6, INNER_V6]).expect("it has IPv6");
     for case in cases {
         host.configure(&case.connection()).expect("charon reads it");
         initiate(&setup, &host);
         case.expect_in(&host);
         let loaded = host.run(&download(case.service()));
-        let loaded = loaded.inspect_err(|_| explain(&setup, &host)).expect("a download");
+        let loaded = loaded.inspect_err(|_| print_logs(&setup, &host)).expect("a download");
         assert!(loaded.contains(&setup.testbed.content.sha256), "{case:?}: {loaded}");
         host.control("--terminate --ike home").expect("a DELETE is answered");
     }
     // Check the drop counters, because TCP retransmissions would hide any loss.
     let (owner, _) = setup.owner();
-    for reason in NEVER {
+    for reason in FORBIDDEN_DROPS {
         assert_eq!(setup.dropped(owner, reason), 0, "{reason}");
     }
 }
 
 /// Drop reasons that traffic from a well-behaved peer must never cause.
-const NEVER: [&str; 11] = [
+const FORBIDDEN_DROPS: [&str; 11] = [
     "esp_malformed",
     "icv_mismatch",
     "replayed",

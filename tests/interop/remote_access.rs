@@ -8,7 +8,7 @@
 #[path = "../support/common/mod.rs"]
 mod common;
 
-use common::{Plan, Scene};
+use common::{TestPlan, TestSetup};
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::namespace::Namespace;
 use holdfast_testbed::peer::Connection;
@@ -46,7 +46,7 @@ fn start(
     testbed: &Testbed,
 ) -> Result<(), holdfast_testbed::error::TestbedError> {
     for number in 1..=3 {
-        let path = testbed.folder(&format!("m{number}")).join("holdfast.toml");
+        let path = testbed.dir(&format!("m{number}")).join("holdfast.toml");
         let text = fs::read_to_string(&path).expect("its configuration");
         let [first, second] = SERVICES;
         let served = text.replace(
@@ -65,7 +65,7 @@ fn start(
 }
 
 /// Makes a host answer UDP requests at `address` with the byte `name` until `stop` is set.
-fn tell(host: &Namespace, address: Ipv4Addr, name: u8, stop: &Arc<AtomicBool>) {
+fn serve_name(host: &Namespace, address: Ipv4Addr, name: u8, stop: &Arc<AtomicBool>) {
     let stop = Arc::clone(stop);
     let serve = move || -> io::Result<()> {
         let socket = UdpSocket::bind(SocketAddrV4::new(address, PORT))?;
@@ -81,8 +81,8 @@ fn tell(host: &Namespace, address: Ipv4Addr, name: u8, stop: &Arc<AtomicBool>) {
 }
 
 /// Returns the only leased address in the output of `lease list`.
-fn leased(setup: &Scene, owner: u8) -> Ipv4Addr {
-    let answer = setup.cluster.ask(owner, &["lease", "list"]).expect("leases");
+fn leased(setup: &TestSetup, owner: u8) -> Ipv4Addr {
+    let answer = setup.cluster.run_cli(owner, &["lease", "list"]).expect("leases");
     let leases = answer["leases"].as_array().expect("a list");
     assert_eq!(leases.len(), 1, "{answer}");
     leases[0]["address"].as_str().and_then(|text| text.parse().ok()).expect("an address")
@@ -90,7 +90,7 @@ fn leased(setup: &Scene, owner: u8) -> Ipv4Addr {
 
 /// Sends `calls` UDP requests to `address`, each from its own source port, and returns the names in
 /// the replies.
-fn names(setup: &Scene, own: Ipv4Addr, address: Ipv4Addr, calls: usize) -> BTreeSet<u8> {
+fn names(setup: &TestSetup, own: Ipv4Addr, address: Ipv4Addr, calls: usize) -> BTreeSet<u8> {
     let call = move |_| -> io::Result<u8> {
         let socket = UdpSocket::bind(SocketAddrV4::new(own, 0))?;
         socket.connect(SocketAddrV4::new(address, PORT))?;
@@ -116,28 +116,28 @@ fn full_tunnel_client_reaches_services_dns_and_internet_across_a_failover() {
         ..Connection::default()
     };
     let settings = "local_ts = [\"0.0.0.0/0\"]".to_owned();
-    let plan = Plan { connection, settings, ..Plan::default() };
+    let plan = TestPlan { connection, settings, ..TestPlan::default() };
     let mut setup = plan.build_with(start).expect("a cluster");
     let topology = &setup.testbed.topology;
     let stop = Arc::new(AtomicBool::new(false));
     for (name, target) in (1..).zip(&topology.targets) {
         for service in SERVICES {
-            target.links(&format!("addr add {service}/32 dev lo\n")).expect("an address");
-            tell(target, service, name, &stop);
+            target.ip_batch(&format!("addr add {service}/32 dev lo\n")).expect("an address");
+            serve_name(target, service, name, &stop);
         }
-        tell(target, COMMON, name, &stop);
+        serve_name(target, COMMON, name, &stop);
     }
     let back = format!("route add 10.77.0.0/16 via {INSIDE}\n");
     let join = |name, address, last| {
         let host = topology.join_inside(name, address, [2, 0x68, 0x66, 1, 0x99, last]);
         let host = host.expect("a host inside");
-        host.links(&back).expect("a route");
+        host.ip_batch(&back).expect("a route");
         host
     };
     let (resolver, router) = (join("dns", RESOLVER, 1), join("gw", ROUTER, 2));
-    router.links(&format!("addr add {BEYOND}/32 dev lo\n")).expect("an address");
-    tell(&resolver, RESOLVER, 53, &stop);
-    tell(&router, BEYOND, 99, &stop);
+    router.ip_batch(&format!("addr add {BEYOND}/32 dev lo\n")).expect("an address");
+    serve_name(&resolver, RESOLVER, 53, &stop);
+    serve_name(&router, BEYOND, 99, &stop);
     // As on phones, the route to the gateway takes precedence over the tunnel's routing rules.
     let common = COMMON.to_string();
     let past = ["ip", "rule", "add", "to", &common, "lookup", "main", "priority", "100"];
@@ -148,7 +148,7 @@ fn full_tunnel_client_reaches_services_dns_and_internet_across_a_failover() {
     let own = leased(&setup, owner);
     assert_eq!(own.octets()[..3], [10, 77, 1], "from the pool");
     let every_target = BTreeSet::from([1, 2, 3]);
-    let reaches_all = |setup: &Scene| {
+    let reaches_all = |setup: &TestSetup| {
         SERVICES.iter().all(|service| names(setup, own, *service, 40) == every_target)
             && names(setup, own, RESOLVER, 2) == BTreeSet::from([53])
             && names(setup, own, BEYOND, 2) == BTreeSet::from([99])
@@ -170,16 +170,16 @@ fn full_tunnel_client_reaches_services_dns_and_internet_across_a_failover() {
     let client = &topology_of(&setup).client;
     let (old, new) = (CLIENT_OUTER, Ipv4Addr::new(198, 51, 100, 77));
     client
-        .links(&format!("addr del {old}/24 dev outside\naddr add {new}/24 dev outside\n"))
+        .ip_batch(&format!("addr del {old}/24 dev outside\naddr add {new}/24 dev outside\n"))
         .expect("it moves");
-    call.go_on(&setup);
-    let peers = setup.cluster.ask(next, &["lease", "list"]).expect("leases");
+    call.resume(&setup);
+    let peers = setup.cluster.run_cli(next, &["lease", "list"]).expect("leases");
     let peer = peers["leases"][0]["peer"].as_str().expect("its place");
     assert!(peer.starts_with(&format!("{new}:")), "{peer}");
     stop.store(true, Ordering::Relaxed);
 }
 
-const fn topology_of(setup: &Scene) -> &Topology {
+const fn topology_of(setup: &TestSetup) -> &Topology {
     &setup.testbed.topology
 }
 
@@ -198,13 +198,13 @@ fn echo(host: &Namespace, address: Ipv4Addr) {
 
 /// A TCP connection from the client that pauses between two exchanges.
 struct Call {
-    go_on: Sender<()>,
+    resume: Sender<()>,
     rest: JoinHandle<io::Result<io::Result<()>>>,
 }
 
 impl Call {
-    fn begin(setup: &Scene, address: Ipv4Addr) -> Self {
-        let ((started, has_started), (go_on, may_go_on)) = (channel(), channel());
+    fn begin(setup: &TestSetup, address: Ipv4Addr) -> Self {
+        let ((started, has_started), (resume, may_go_on)) = (channel(), channel());
         let call = move || -> io::Result<()> {
             let connected = |_| TcpStream::connect((address, PORT)).ok();
             // Retry until the server listens.
@@ -221,13 +221,13 @@ impl Call {
         };
         let rest = topology_of(setup).client.spawn("call", call).expect("a thread starts");
         assert!(has_started.recv().expect("an answer"));
-        Self { go_on, rest }
+        Self { resume, rest }
     }
 
-    fn go_on(self, setup: &Scene) {
-        self.go_on.send(()).expect("the message is sent");
+    fn resume(self, setup: &TestSetup) {
+        self.resume.send(()).expect("the message is sent");
         let output =
             self.rest.join().expect("the thread does not panic").expect("in the namespace");
-        output.inspect_err(|_| setup.explain()).expect("the same connection answers");
+        output.inspect_err(|_| setup.print_logs()).expect("the same connection answers");
     }
 }

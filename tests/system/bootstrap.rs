@@ -9,8 +9,8 @@
 #[path = "../support/common/mod.rs"]
 mod common;
 
-use common::{PATIENCE, programs};
-use holdfast_testbed::guest::{Guest, Place};
+use common::{TIMEOUT, programs};
+use holdfast_testbed::guest::{Guest, Location};
 use holdfast_testbed::peer::Connection;
 use holdfast_testbed::process::{Process, run};
 use holdfast_testbed::testbed::{Testbed, TestbedOptions};
@@ -50,7 +50,7 @@ fn start(testbed: &Testbed, lab: &Path, number: u8) -> Process {
 fn make_target(testbed: &Testbed, lab: &Path, number: u8) {
     let target = testbed.topology.target(number).expect("a target");
     let forget = format!("addr del {COMMON}/32 dev lo\nroute del 10.77.0.0/16 via {INSIDE}\n");
-    target.links(&forget).expect("the ip commands succeed");
+    target.ip_batch(&forget).expect("the ip commands succeed");
     let script = lab.join("targets.sh").display().to_string();
     target.run(&["sh", &script]).expect("the setup script succeeds");
 }
@@ -60,7 +60,7 @@ fn files_generated_by_cluster_new_give_a_working_tunnel() {
     let (size, bytes) = (Size { members: 3, targets: 2 }, 1 << 20);
     let options = TestbedOptions { size, large_file_bytes: bytes, limit_bytes_per_s: bytes };
     let testbed = Testbed::build(&options).expect("the testbed starts");
-    let lab = testbed.folder("lab");
+    let lab = testbed.dir("lab");
     let holdfast = programs().holdfast.display().to_string();
     let dir = lab.display().to_string();
     let words: Vec<_> =
@@ -75,13 +75,13 @@ fn files_generated_by_cluster_new_give_a_working_tunnel() {
     [1, 2].into_iter().for_each(|number| make_target(&testbed, &lab, number));
     let mut members: Vec<_> = (1..=3).map(|number| start(&testbed, &lab, number)).collect();
     let socket = lab.join("m1/socket").display().to_string();
-    wait_until("a cluster that is whole", PATIENCE, || {
+    wait_until("a cluster that is whole", TIMEOUT, || {
         members.iter_mut().try_for_each(Process::expect_running)?;
         Ok(run(&holdfast, &["--socket", &socket, "status"]).ok())
     })
-    .inspect_err(|_| members.iter().for_each(|member| println!("{}", member.last_words(20))))
+    .inspect_err(|_| members.iter().for_each(|member| println!("{}", member.log_tail(20))))
     .expect("every member serves");
-    wait_until("a first revision that has fail_open", PATIENCE, || {
+    wait_until("a first revision that has fail_open", TIMEOUT, || {
         let shown = run(&holdfast, &["--socket", &socket, "config", "show", "--json"]).ok();
         let shown = shown.filter(|text| text.contains("fail_open = true"));
         let shown = shown.and_then(|text| serde_json::from_str::<serde_json::Value>(&text).ok());
@@ -89,9 +89,9 @@ fn files_generated_by_cluster_new_give_a_working_tunnel() {
     })
     .expect("the cluster takes the members' files");
 
-    let peer = Guest::start(&testbed, "peer", Place::Outside(PEER), &Connection::default());
+    let peer = Guest::start(&testbed, "peer", Location::Outside(PEER), &Connection::default());
     let peer = peer.expect("the peer boots");
-    let file = testbed.folder("peer").join("swanctl/swanctl.conf");
+    let file = testbed.dir("peer").join("swanctl/swanctl.conf");
     fs::copy(lab.join("peers/road/swanctl.conf"), file).expect("the file is written");
     peer.run("ip addr add 10.77.0.5/32 dev lo\n").expect("it has an inner address");
     peer.control("--load-all").expect("strongSwan takes it");
@@ -101,8 +101,8 @@ fn files_generated_by_cluster_new_give_a_working_tunnel() {
          while IFS= read -r line <&3 && [ \"$line\" != $'\\r' ]; do :; done\nsha256sum <&3\n"
     );
     let loaded = peer.run(&download).inspect_err(|_| {
-        println!("{}", peer.last_words(40));
-        members.iter().for_each(|member| println!("{}", member.last_words(20)));
+        println!("{}", peer.log_tail(40));
+        members.iter().for_each(|member| println!("{}", member.log_tail(20)));
     });
     assert!(loaded.expect("a download").contains(&testbed.content.sha256));
     let sas = peer.control("--list-sas").expect("swanctl lists");

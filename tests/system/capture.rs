@@ -10,12 +10,12 @@
 #[path = "../support/common/mod.rs"]
 mod common;
 
-use common::{PATIENCE, Scene, log_keys, logged_key, programs};
+use common::{TIMEOUT, TestSetup, log_keys, logged_key, programs};
 use holdfast_testbed::fetch::short_connections;
-use holdfast_testbed::hostile::{PROTOCOL_ESP, STRANGER, Stranger, ipv4};
+use holdfast_testbed::hostile::{OUTSIDE_HOST, PROTOCOL_ESP, UnauthenticatedHost, ipv4};
 use holdfast_testbed::peer::Connection;
 use holdfast_testbed::process::{Process, run};
-use holdfast_testbed::time::Wall;
+use holdfast_testbed::time::Timestamp;
 use holdfast_testbed::topology::{CLIENT_INNER, CLIENT_OUTER, COMMON};
 use holdfast_testbed::wait::wait_until;
 use rustix::process::Signal;
@@ -78,11 +78,11 @@ impl Frame {
 struct Recording {
     tool: Process,
     file: PathBuf,
-    since: Wall,
+    since: Timestamp,
 }
 
 impl Recording {
-    fn begin(setup: &Scene, member: u8, words: &[&str]) -> Self {
+    fn begin(setup: &TestSetup, member: u8, words: &[&str]) -> Self {
         let file = setup.testbed.memory_path("captured.pcapng");
         let (program, socket) = (programs().holdfast, setup.cluster.socket(member));
         let text = |path: &Path| path.display().to_string();
@@ -90,13 +90,13 @@ impl Recording {
         command.extend(["capture", "--write"].map(str::to_owned));
         command.push(text(&file));
         command.extend(words.iter().map(|word| (*word).to_owned()));
-        let (wires, since) = (&setup.testbed.topology.wires, Wall::now());
+        let (wires, since) = (&setup.testbed.topology.bridges, Timestamp::now());
         // A file from an earlier capture would look as if this capture had started.
         std::fs::remove_file(&file).ok();
         let log = file.with_extension("log");
         let mut tool =
             Process::start(wires, "holdfast capture", &log, &[], &command).expect("the CLI runs");
-        wait_until("the beginning of a capture", PATIENCE, || {
+        wait_until("the beginning of a capture", TIMEOUT, || {
             tool.expect_running()?;
             Ok(std::fs::metadata(&file).ok().filter(|file| file.len() > 0))
         })
@@ -107,7 +107,7 @@ impl Recording {
     /// Stops the capture with SIGINT, and decodes every frame with tshark and its `preferences`.
     fn finish(mut self, preferences: &[String]) -> Vec<Frame> {
         self.tool.stop(Signal::INT);
-        let output = self.tool.last_words(5);
+        let output = self.tool.log_tail(5);
         assert!(output.contains("Wrote ") && !output.contains("missed"), "all that came: {output}");
         let file = self.file.display().to_string();
         let mut arguments = vec!["-n", "-r", &file, "-T", "json"];
@@ -118,26 +118,26 @@ impl Recording {
         let frames: Vec<Value> = serde_json::from_str(&read).expect("JSON");
         let frames: Vec<Frame> = frames.into_iter().map(Frame).collect();
         assert!(!frames.is_empty(), "{output}");
-        self.expect_sense(&frames);
+        self.expect_well_formed(&frames);
         frames
     }
 
     /// Asserts that every frame has a known interface and a plausible timestamp, and is not
     /// malformed.
-    fn expect_sense(&self, frames: &[Frame]) {
-        let until = Wall::now();
+    fn expect_well_formed(&self, frames: &[Frame]) {
+        let until = Timestamp::now();
         for frame in frames {
             assert!(frame.is_on("outside") || frame.is_on("inside"), "{frame:?}");
             assert!(!frame.first("frame.protocols").contains("malformed"), "{frame:?}");
             let at: f64 = frame.first("frame.time_epoch").parse().expect("a time");
-            let at = Wall::from(Duration::from_secs_f64(at));
+            let at = Timestamp::from(Duration::from_secs_f64(at));
             assert!(self.since <= at && at <= until, "{frame:?}");
         }
     }
 }
 
 /// Returns the tshark preferences for decrypting the client's ESP packets.
-fn with_key_of_client(setup: &Scene) -> Vec<String> {
+fn with_key_of_client(setup: &TestSetup) -> Vec<String> {
     let key = hex::encode(logged_key(&setup.client));
     vec![
         "esp.enable_encryption_decode:TRUE".to_owned(),
@@ -150,22 +150,23 @@ fn with_key_of_client(setup: &Scene) -> Vec<String> {
 
 #[test]
 fn wireshark_reads_captures_of_either_side_with_drop_reasons_and_decrypts_them() {
-    let mut setup = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
-    let hostile_host = Stranger::join(&setup.testbed.topology).expect("an additional host");
+    let mut setup = TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
+    let hostile_host =
+        UnauthenticatedHost::join(&setup.testbed.topology).expect("an additional host");
     log_keys(&setup.client);
     setup.client.terminate().expect("a DELETE is answered");
     setup.client.initiate().expect("the tunnel comes up again");
-    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let owner = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
 
     let recording = Recording::begin(&setup, owner, &[]);
-    call_and_provoke(&setup, owner, &hostile_host);
+    connect_and_cause_drop(&setup, owner, &hostile_host);
     let frames = recording.finish(&with_key_of_client(&setup));
     expect_both_sides(&frames);
     expect_drop(&frames);
 
     let recording =
         Recording::begin(&setup, owner, &["--side", "inside", "--filter", "tcp port 80"]);
-    call_and_provoke(&setup, owner, &hostile_host);
+    connect_and_cause_drop(&setup, owner, &hostile_host);
     let frames = recording.finish(&[]);
     assert!(frames.iter().any(|frame| !frame.first("http.request.uri").is_empty()));
     for frame in &frames {
@@ -174,21 +175,21 @@ fn wireshark_reads_captures_of_either_side_with_drop_reasons_and_decrypts_them()
     }
 
     let recording = Recording::begin(&setup, owner, &["--filter", "reason unknown_spi"]);
-    call_and_provoke(&setup, owner, &hostile_host);
+    connect_and_cause_drop(&setup, owner, &hostile_host);
     let frames = recording.finish(&[]);
     assert_eq!(frames.len(), 1, "{frames:?}");
     expect_drop(&frames);
 }
 
 /// Makes connections through the tunnel, and sends one packet that the owner drops.
-fn call_and_provoke(setup: &Scene, owner: u8, hostile_host: &Stranger) {
+fn connect_and_cause_drop(setup: &TestSetup, owner: u8, hostile_host: &UnauthenticatedHost) {
     let connections =
         short_connections(&setup.testbed.topology.client, CONNECTIONS).expect("threads start");
     assert_eq!(connections.failures, Vec::<String>::new());
     let before = setup.dropped(owner, "unknown_spi");
     let mut esp = UNKNOWN_SPI.to_be_bytes().to_vec();
     esp.resize(100, 7);
-    hostile_host.send(vec![ipv4(STRANGER, PROTOCOL_ESP, &esp)]).expect("the message is sent");
+    hostile_host.send(vec![ipv4(OUTSIDE_HOST, PROTOCOL_ESP, &esp)]).expect("the message is sent");
     setup.wait_for("the drop", |setup| setup.dropped(owner, "unknown_spi") > before);
 }
 
@@ -223,6 +224,9 @@ fn expect_drop(frames: &[Frame]) {
     let dropped: Vec<&Frame> = dropped.collect();
     assert_eq!(dropped.len(), 1, "{dropped:?}");
     let (frame, spi) = (dropped[0], format!("{UNKNOWN_SPI:#010x}"));
-    assert_eq!((frame.first("esp.spi"), frame.first("ip.src")), (&*spi, &*STRANGER.to_string()));
+    assert_eq!(
+        (frame.first("esp.spi"), frame.first("ip.src")),
+        (&*spi, &*OUTSIDE_HOST.to_string())
+    );
     assert!(frame.is_on("outside"));
 }

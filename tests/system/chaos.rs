@@ -9,12 +9,12 @@ use holdfast_testbed::chaos::fault::Fault;
 use holdfast_testbed::chaos::report::SERVICE_IN_TIME;
 use holdfast_testbed::chaos::{ChaosOptions, run};
 use holdfast_testbed::member::{PROGRAMS_VARIABLE, Profile, Programs};
-use holdfast_testbed::time::Wall;
+use holdfast_testbed::time::Timestamp;
 use std::path::Path;
 use std::time::Duration;
 
 /// The test's duration, which is long enough for every fault in `Fault::CLEAN` to occur once.
-const STORM: Duration = Duration::from_secs(60);
+const DURATION: Duration = Duration::from_secs(60);
 
 /// Returns the binaries under test: those that the environment selects, or else those that Cargo
 /// built.
@@ -22,7 +22,7 @@ fn programs() -> Programs {
     let built = Path::new(env!("CARGO_BIN_EXE_holdfastd")).parent();
     let named = std::env::var_os(PROGRAMS_VARIABLE);
     let dir = named.as_ref().map(Path::new).or(built);
-    Programs::in_folder(dir.expect("a program is in a directory"))
+    Programs::in_dir(dir.expect("a program is in a directory"))
 }
 
 #[test]
@@ -32,9 +32,9 @@ fn random_faults_violate_no_guarantee() {
         profile: Profile::Relaxed,
         // The first line of output shows the seed. `scripts/chaos --only clean --seed` repeats the
         // same faults.
-        seed: Wall::now().0 / 1_000_000_000,
+        seed: Timestamp::now().0 / 1_000_000_000,
         faults: Fault::CLEAN.to_vec(),
-        time: STORM,
+        time: DURATION,
         keep: None,
     };
     let report = run(&options, &mut |line: &str| println!("{line}")).expect("the testbed starts");

@@ -6,17 +6,17 @@
 #[path = "../support/common/mod.rs"]
 mod common;
 
-use common::{PATIENCE, Plan, Scene, programs};
+use common::{TIMEOUT, TestPlan, TestSetup, programs};
 use holdfast_testbed::chaos::disk::Disk;
-use holdfast_testbed::chaos::inject::Faults;
+use holdfast_testbed::chaos::inject::FaultInjector;
 use holdfast_testbed::demo::{DemoOptions, run};
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::impair::{Impairment, Link};
 use holdfast_testbed::member::Profile;
 use holdfast_testbed::peer::Connection;
 use holdfast_testbed::probe::Outage;
-use holdfast_testbed::time::Wall;
-use holdfast_testbed::wait::{let_pass, wait_until};
+use holdfast_testbed::time::Timestamp;
+use holdfast_testbed::wait::{sleep_for, wait_until};
 use holdfast_testbed::wire::{OutsideAnalysis, Sender};
 use rustix::process::{Pid, Signal, kill_process};
 use std::thread;
@@ -47,26 +47,26 @@ const CLEAN_MIN: usize = 9;
 
 #[test]
 fn a_handover_loses_no_probe_and_keeps_the_security_association() {
-    let mut setup = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
+    let mut setup = TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
     setup.expect_traffic();
-    setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
     let captures = setup.testbed.start_captures().expect("captures start");
     let prober = setup.testbed.start_prober().expect("the prober starts");
     let answered = || Ok((prober.answered() > 500).then_some(()));
-    wait_until("answers to the prober", PATIENCE, answered).expect("the service answers");
-    let started_at = Wall::now();
-    let handovers: Result<Vec<(Wall, String)>, TestbedError> =
+    wait_until("answers to the prober", TIMEOUT, answered).expect("the service answers");
+    let started_at = Timestamp::now();
+    let handovers: Result<Vec<(Timestamp, String)>, TestbedError> =
         (0..HANDOVERS).map(|_| hand_over(&mut setup)).collect();
     let handovers = handovers.expect("each handover moves the address");
-    let_pass(AFTER_HANDOVER).expect("nothing interrupts");
-    let ended = Wall::now();
+    sleep_for(AFTER_HANDOVER).expect("nothing interrupts");
+    let ended = Timestamp::now();
     let probes = prober.finish().expect("the prober worked");
     let wires = captures.finish().expect("captures end");
     let outside = OutsideAnalysis::read(&wires.outside).expect("captures are readable");
 
     let outages: Vec<Outage> = handovers
         .iter()
-        .map(|(at, _)| probes.outage(Wall(at.0.saturating_sub(50_000_000)), at.plus_ms(900)))
+        .map(|(at, _)| probes.outage(Timestamp(at.0.saturating_sub(50_000_000)), at.plus_ms(900)))
         .collect();
     for (number, (outage, (_, answer))) in (1..).zip(outages.iter().zip(&handovers)) {
         println!(
@@ -75,16 +75,16 @@ fn a_handover_loses_no_probe_and_keeps_the_security_association() {
             outage.probes_lost, outage.probes_sent, outage.outage_ms, outage.longest_send_gap_ms
         );
     }
-    println!("{} frames passed on outside", outside.passed_on);
+    println!("{} frames passed on outside", outside.forwarded);
     let members = setup.cluster.numbers().into_iter();
-    let renewals: u64 = members.map(|n| outside.renewals(n, started_at, ended)).sum();
+    let renewals: u64 = members.map(|n| outside.rekeys_by(n, started_at, ended)).sum();
     assert_eq!(renewals, 0, "no renewal");
     assert_eq!(outside.negotiations(started_at, ended), 0, "no negotiation");
     expect_no_repeat(&outside);
     assert_eq!((outside.clear_packets, outside.target_packets), (0, 0));
     let clean = outages.iter().filter(|outage| outage.probes_lost == 0).count();
     if clean < CLEAN_MIN {
-        setup.explain();
+        setup.print_logs();
     }
     assert!(clean >= CLEAN_MIN, "{clean} of {HANDOVERS} handovers lost no probe");
     setup.expect_traffic();
@@ -95,7 +95,7 @@ fn a_handover_loses_no_probe_and_keeps_the_security_association() {
 /// Asserts that no ESP sequence number and no IV was used twice.
 fn expect_no_repeat(outside: &OutsideAnalysis) {
     let repeats = &outside.repeats;
-    let output = repeats.told(Wall::default());
+    let output = repeats.details(Timestamp::default());
     assert_eq!((repeats.duplicate_numbers, repeats.duplicate_ivs), (0, 0), "{output:#?}");
 }
 
@@ -104,47 +104,47 @@ const AFTER_HANDOVER: Duration = Duration::from_secs(1);
 
 /// Makes the owner hand over to a member of its choice. Returns the time of the request and the
 /// response.
-fn hand_over(setup: &mut Scene) -> Result<(Wall, String), TestbedError> {
-    let before = setup.cluster.wait_until_ready(PATIENCE)?;
-    let_pass(AFTER_HANDOVER)?;
-    let (mut asked, mut answer) = (Wall::now(), String::new());
-    wait_until("another owner", PATIENCE, || {
+fn hand_over(setup: &mut TestSetup) -> Result<(Timestamp, String), TestbedError> {
+    let before = setup.cluster.wait_until_ready(TIMEOUT)?;
+    sleep_for(AFTER_HANDOVER)?;
+    let (mut asked, mut answer) = (Timestamp::now(), String::new());
+    wait_until("another owner", TIMEOUT, || {
         if setup.cluster.status(before)?.owner() == Some(before) {
-            asked = Wall::now();
-            answer = setup.cluster.ask(before, &["handover"])?.to_string();
+            asked = Timestamp::now();
+            answer = setup.cluster.run_cli(before, &["handover"])?.to_string();
         }
         Ok((setup.cluster.status(before)?.owner() != Some(before)).then_some(()))
     })
-    .inspect_err(|_| setup.explain())?;
+    .inspect_err(|_| setup.print_logs())?;
     Ok((asked, answer))
 }
 
 /// The witness, which only votes. Members 1 and 2 can be the owner.
 const WITNESS: u8 = 3;
 
-fn pair_with_witness() -> Result<Scene, TestbedError> {
-    Plan { witnesses: vec![WITNESS], ..Plan::default() }.connected()
+fn pair_with_witness() -> Result<TestSetup, TestbedError> {
+    TestPlan { witnesses: vec![WITNESS], ..TestPlan::default() }.connected()
 }
 
 #[test]
 fn a_pair_with_a_witness_survives_the_kill_of_its_owner() {
     let mut setup = pair_with_witness().expect("the tunnel comes up");
     setup.expect_traffic();
-    let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
     assert_ne!(before, WITNESS);
-    let roles = setup.cluster.ask(WITNESS, &["status"]).expect("the witness answers");
+    let roles = setup.cluster.run_cli(WITNESS, &["status"]).expect("the witness answers");
     assert_eq!(roles.pointer("/role").and_then(|role| role.as_str()), Some("witness"));
     let killed = setup.cluster.kill(before).expect("the owner runs");
-    setup.cluster.bury(before).expect("the killed member is reaped");
+    setup.cluster.reap(before).expect("the killed member is reaped");
     let next = 3 - before;
-    let moved = wait_until("the other full member owns", PATIENCE, || {
+    let moved = wait_until("the other full member owns", TIMEOUT, || {
         Ok((setup.cluster.status(next)?.owner() == Some(next)).then_some(()))
     });
     if moved.is_err() {
-        setup.explain();
+        setup.print_logs();
     }
     moved.expect("the address moves");
-    println!("taken over within {:.1} ms", Wall::now().ms_since(killed));
+    println!("taken over within {:.1} ms", Timestamp::now().ms_since(killed));
     setup.expect_traffic();
     let sas = setup.client.list().expect("swanctl lists");
     assert!(sas.contains("home: #1, ESTABLISHED"), "the first IKE SA still stands: {sas}");
@@ -153,21 +153,22 @@ fn a_pair_with_a_witness_survives_the_kill_of_its_owner() {
 #[test]
 fn owner_hands_over_when_its_outside_or_inside_link_goes_down() {
     for port in ["outside", "inside"] {
-        let mut setup = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
+        let mut setup =
+            TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
         setup.expect_traffic();
-        let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-        let_pass(AFTER_HANDOVER).expect("nothing interrupts");
+        let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
+        sleep_for(AFTER_HANDOVER).expect("nothing interrupts");
         let link = |state| {
             let member = setup.testbed.topology.members.get(usize::from(before) - 1);
             member.expect("its namespace").run(&["ip", "link", "set", port, state])
         };
-        let cut = Wall::now();
+        let cut = Timestamp::now();
         link("down").expect("the link goes down");
         let next = setup.wait_for_new_owner(before);
-        println!("{port} down: member {next} owns {:.0} ms later", Wall::now().ms_since(cut));
+        println!("{port} down: member {next} owns {:.0} ms later", Timestamp::now().ms_since(cut));
         setup.expect_traffic();
         link("up").expect("the link comes up");
-        let_pass(AFTER_HANDOVER).expect("nothing interrupts");
+        sleep_for(AFTER_HANDOVER).expect("nothing interrupts");
         assert_eq!(setup.cluster.status(next).expect("a status").owner(), Some(next));
         setup.expect_traffic();
         let sas = setup.client.list().expect("swanctl lists");
@@ -178,8 +179,8 @@ fn owner_hands_over_when_its_outside_or_inside_link_goes_down() {
 #[test]
 fn silent_port_or_stalled_disk_causes_a_failover_and_is_shown_in_status() {
     let mut faults = None;
-    let setup = Plan::default().build_with(|cluster, testbed| {
-        faults = Some(Faults::prepare(testbed)?);
+    let setup = TestPlan::default().build_with(|cluster, testbed| {
+        faults = Some(FaultInjector::prepare(testbed)?);
         cluster.start_all(testbed)
     });
     let mut setup = setup.expect("the members start");
@@ -188,11 +189,11 @@ fn silent_port_or_stalled_disk_causes_a_failover_and_is_shown_in_status() {
     let faults = faults.expect("every member has a disk of its own");
     setup.connect_all().expect("the tunnel comes up");
     setup.expect_traffic();
-    let first = setup.cluster.wait_until_warm(PATIENCE).expect("every member is ready");
+    let first = setup.cluster.wait_until_warm(TIMEOUT).expect("every member is ready");
     let expect_failover_from = |sick: u8| {
         let next = setup.wait_for_new_owner(sick);
         setup.wait_for(&format!("a status that names member {sick}"), |setup| {
-            setup.cluster.status(next).is_ok_and(|status| status.blames(sick))
+            setup.cluster.status(next).is_ok_and(|status| status.names_as_faulty(sick))
         });
         setup.expect_traffic();
         next
@@ -214,17 +215,17 @@ fn silent_port_or_stalled_disk_causes_a_failover_and_is_shown_in_status() {
 
 #[test]
 fn a_frozen_owner_that_wakes_up_sends_nothing_as_the_owner() {
-    let mut setup = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
+    let mut setup = TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
     setup.expect_traffic();
-    let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
     let captures = setup.testbed.start_captures().expect("captures start");
     let prober = setup.testbed.start_prober().expect("the prober starts");
-    let_pass(AFTER_HANDOVER).expect("nothing interrupts");
+    sleep_for(AFTER_HANDOVER).expect("nothing interrupts");
     setup.cluster.freeze(before, true).expect("the member is suspended");
     let next = setup.wait_for_new_owner(before);
-    let_pass(AFTER_HANDOVER).expect("nothing interrupts");
+    sleep_for(AFTER_HANDOVER).expect("nothing interrupts");
     let woken = setup.cluster.freeze(before, false).expect("the member resumes");
-    let_pass(AFTER_HANDOVER).expect("nothing interrupts");
+    sleep_for(AFTER_HANDOVER).expect("nothing interrupts");
     assert_eq!(setup.cluster.status(next).expect("a status").owner(), Some(next));
     prober.finish().expect("the prober worked");
     let wires = captures.finish().expect("captures end");
@@ -242,7 +243,7 @@ fn a_frozen_owner_that_wakes_up_sends_nothing_as_the_owner() {
 const AFTER_START: Duration = Duration::from_secs(1);
 
 /// Returns the cause of the most recent owner failure in the log of the new owner `next`.
-fn cause_of_takeover(setup: &Scene, next: u8) -> Option<String> {
+fn cause_of_takeover(setup: &TestSetup, next: u8) -> Option<String> {
     let log = std::fs::read_to_string(setup.cluster.log(next)).unwrap_or_default();
     let last =
         log.rsplit("event=\"owner_failed\"").next().filter(|_| log.contains("owner_failed"))?;
@@ -251,14 +252,14 @@ fn cause_of_takeover(setup: &Scene, next: u8) -> Option<String> {
 
 #[test]
 fn guardian_reports_a_crashed_owner_but_not_a_frozen_one() {
-    let mut setup = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
+    let mut setup = TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
     setup.expect_traffic();
-    let Scene { cluster, testbed, .. } = &mut setup;
-    cluster.set_guardians(testbed, true, PATIENCE).expect("every member has a guardian");
-    wait_until("every member's cluster status to show every guardian", PATIENCE, || {
+    let TestSetup { cluster, testbed, .. } = &mut setup;
+    cluster.set_guardians(testbed, true, TIMEOUT).expect("every member has a guardian");
+    wait_until("every member's cluster status to show every guardian", TIMEOUT, || {
         let mut all = true;
         for number in cluster.numbers() {
-            let status = cluster.ask(number, &["cluster", "status"])?;
+            let status = cluster.run_cli(number, &["cluster", "status"])?;
             let members = status["members"].as_array().expect("a list of members");
             all &= members.iter().all(|member| member["guardian_connected"] == true);
         }
@@ -267,46 +268,46 @@ fn guardian_reports_a_crashed_owner_but_not_a_frozen_one() {
     .expect("the guardians are connected");
     // These simulate the OOM killer, a memory fault, and a panic that cannot unwind.
     for signal in [Signal::KILL, Signal::SEGV, Signal::ABORT] {
-        let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
         // A member that has just started does not vote for one lease duration, even if the owner is
         // proven dead.
-        let_pass(AFTER_START).expect("nothing interrupts");
-        let at = Wall::now();
+        sleep_for(AFTER_START).expect("nothing interrupts");
+        let at = Timestamp::now();
         // Repeat the signal until it ends the process. The standard library's handler returns from
         // the first SIGSEGV and expects the fault to occur again.
-        wait_until("the owner's end", PATIENCE, || {
+        wait_until("the owner's end", TIMEOUT, || {
             setup.cluster.signal(before, signal)?;
             Ok(setup.cluster.process_id(before).is_none().then_some(()))
         })
         .expect("the signal ends it");
-        setup.cluster.bury(before).expect("the killed member is reaped");
+        setup.cluster.reap(before).expect("the killed member is reaped");
         let next = setup.wait_for_new_owner(before);
-        println!("{signal:?}: member {next} owns {:.1} ms later", Wall::now().ms_since(at));
+        println!("{signal:?}: member {next} owns {:.1} ms later", Timestamp::now().ms_since(at));
         assert_eq!(cause_of_takeover(&setup, next).as_deref(), Some("died"), "{signal:?}");
         setup.expect_traffic();
-        let Scene { cluster, testbed, .. } = &mut setup;
+        let TestSetup { cluster, testbed, .. } = &mut setup;
         cluster.start(testbed, before).expect("the member starts");
-        cluster.set_guardians(testbed, true, PATIENCE).expect("its guardian sees the new process");
+        cluster.set_guardians(testbed, true, TIMEOUT).expect("its guardian sees the new process");
     }
     // A stopped process may resume, so its guardian (crash monitor) reports nothing and its lease
     // must expire.
-    let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
     setup.cluster.freeze(before, true).expect("the member is suspended");
     let next = setup.wait_for_new_owner(before);
     assert_ne!(cause_of_takeover(&setup, next).as_deref(), Some("died"));
     setup.cluster.freeze(before, false).expect("the member resumes");
     // Killing the guardians causes no failover.
-    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let owner = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
     setup.cluster.numbers().into_iter().for_each(|number| {
         setup.cluster.kill_guardian(number).expect("a member");
     });
-    let_pass(AFTER_HANDOVER).expect("nothing interrupts");
-    assert_eq!(setup.cluster.wait_until_ready(PATIENCE).expect("all run"), owner);
-    let status = setup.cluster.ask(owner, &["cluster", "status"]).expect("the owner answers");
+    sleep_for(AFTER_HANDOVER).expect("nothing interrupts");
+    assert_eq!(setup.cluster.wait_until_ready(TIMEOUT).expect("all run"), owner);
+    let status = setup.cluster.run_cli(owner, &["cluster", "status"]).expect("the owner answers");
     let members = status["members"].as_array().expect("a list of members");
     assert!(members.iter().all(|it| it["this"] == true || it["guardian_connected"] == false));
     setup.cluster.kill(owner).expect("the owner runs");
-    setup.cluster.bury(owner).expect("the killed member is reaped");
+    setup.cluster.reap(owner).expect("the killed member is reaped");
     let next = setup.wait_for_new_owner(owner);
     assert_ne!(cause_of_takeover(&setup, next).as_deref(), Some("died"));
     setup.expect_traffic();
@@ -319,7 +320,7 @@ const STOPPED_AFTER_MS: [u64; 5] = [0, 5, 10, 20, 40];
 /// Makes `before` hand over to `to`, and stops the process of `to` after `after_ms`. Returns the
 /// response that the operator gets.
 fn hand_over_to_one_that_stops(
-    setup: &mut Scene,
+    setup: &mut TestSetup,
     before: u8,
     to: u8,
     after_ms: u64,
@@ -327,13 +328,13 @@ fn hand_over_to_one_that_stops(
     let id = setup.cluster.process_id(to).and_then(|id| i32::try_from(id).ok());
     let process = id.and_then(Pid::from_raw).ok_or(TestbedError::Interrupted)?;
     let stop = move || {
-        let_pass(Duration::from_millis(after_ms))?;
+        sleep_for(Duration::from_millis(after_ms))?;
         kill_process(process, Signal::STOP)
             .map_err(|e| TestbedError::io("stop the successor", e.into()))
     };
     let (answer, stopped) = thread::scope(|scope| {
         let stopping = scope.spawn(stop);
-        let answer = setup.cluster.ask(before, &["handover", "--to", &to.to_string()]);
+        let answer = setup.cluster.run_cli(before, &["handover", "--to", &to.to_string()]);
         (answer, stopping.join().unwrap_or(Err(TestbedError::Interrupted)))
     });
     stopped?;
@@ -342,26 +343,26 @@ fn hand_over_to_one_that_stops(
 
 #[test]
 fn successor_frozen_during_switchover_leaves_one_owner_and_reuses_no_iv() {
-    let mut setup = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
+    let mut setup = TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
     setup.expect_traffic();
     let captures = setup.testbed.start_captures().expect("captures start");
     let prober = setup.testbed.start_prober().expect("the prober starts");
     let mut carried_on = 0;
     for after_ms in STOPPED_AFTER_MS {
-        let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-        let_pass(AFTER_HANDOVER).expect("nothing interrupts");
+        let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
+        sleep_for(AFTER_HANDOVER).expect("nothing interrupts");
         let to = before % 3 + 1;
         let answer = hand_over_to_one_that_stops(&mut setup, before, to, after_ms);
         let answer = answer.expect("the successor stops");
         let third = 6 - before - to;
-        wait_until("an owner that runs", PATIENCE, || {
+        wait_until("an owner that runs", TIMEOUT, || {
             let owner = setup.cluster.status(third)?.owner();
             Ok(owner.filter(|&owner| owner != to).map(drop))
         })
-        .inspect_err(|_| setup.explain())
+        .inspect_err(|_| setup.print_logs())
         .expect("a running member is the owner");
         setup.cluster.freeze(to, false).expect("the member resumes");
-        let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        let owner = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
         println!("{to} stopped after {after_ms} ms: {owner} owns after {before}; {answer}");
         carried_on += u64::from(owner == before);
         setup.expect_traffic();

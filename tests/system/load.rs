@@ -3,7 +3,7 @@
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test fails with its expectations")]
 
-use holdfast_testbed::load::{Lab, Load, Way};
+use holdfast_testbed::load::{Lab, Load, LoadDirection};
 use holdfast_testbed::member::{PROGRAMS_VARIABLE, Profile, Programs};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,12 +70,12 @@ fn packets_of_the_trex_profile_go_through_the_tunnel_without_loss() {
     let dir = tempfile::tempdir().expect("a directory");
     let built = Path::new(env!("CARGO_BIN_EXE_holdfastd")).parent().map(Path::to_owned);
     let programs = std::env::var_os(PROGRAMS_VARIABLE).map(PathBuf::from).or(built);
-    let programs = Programs::in_folder(&programs.expect("a program is in a directory"));
+    let programs = Programs::in_dir(&programs.expect("a program is in a directory"));
     let mut lab = Lab::build(&programs, Profile::Relaxed).expect("the tunnel comes up");
-    for path in [Way::Answers, Way::Requests] {
+    for path in [LoadDirection::Answers, LoadDirection::Requests] {
         let frames = frames(dir.path(), 1200, &["--send", path.name(), "--size", "imix"]);
         let time = Duration::from_secs(2);
-        let load = Load { way: path, frames, packets_per_s: 1000, time, kill_owner: false };
+        let load = Load { direction: path, frames, packets_per_s: 1000, time, kill_owner: false };
         let outcome = lab.measure(&load).expect("packets come through");
         assert_eq!(outcome.packets_received, outcome.packets_sent, "{outcome:?}");
         assert!(outcome.packets_received >= 1200, "less than the whole file: {outcome:?}");

@@ -12,45 +12,44 @@
 #[path = "../support/common/mod.rs"]
 mod common;
 
-use common::{PATIENCE, Plan, Scene};
+use common::{TIMEOUT, TestPlan, TestSetup};
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::peer::Connection;
-use holdfast_testbed::time::Wall;
-use holdfast_testbed::wait::{let_pass, wait_until};
+use holdfast_testbed::time::Timestamp;
+use holdfast_testbed::wait::{sleep_for, wait_until};
 use std::fs;
 use std::time::Duration;
 
 /// Builds a connected test setup in which a download takes about `download_s` seconds.
-fn setup_with_download(settings: &str, download_s: u64) -> Result<Scene, TestbedError> {
+fn setup_with_download(settings: &str, download_s: u64) -> Result<TestSetup, TestbedError> {
     let bytes = 8 << 20;
-    Plan {
+    TestPlan {
         large_file_bytes: bytes,
         limit_bytes_per_s: bytes / download_s,
         settings: settings.to_owned(),
-        ..Plan::default()
+        ..TestPlan::default()
     }
     .connected()
 }
 
 /// Returns the client's whole log.
-fn client_log(setup: &Scene) -> String {
+fn client_log(setup: &TestSetup) -> String {
     fs::read_to_string(setup.client.log()).expect("the client logs")
 }
 
 /// Kills the owner and waits until the client logs `words`, which must not be in its log before the
 /// kill.
-fn kill_the_owner_and_wait_for(setup: &mut Scene, words: &str) {
-    let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+fn kill_the_owner_and_wait_for(setup: &mut TestSetup, words: &str) {
+    let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
     assert!(!client_log(setup).contains(words), "{words}: too early");
     let killed = setup.cluster.kill(before).expect("the owner runs");
-    setup.cluster.bury(before).expect("the killed member is reaped");
-    let output =
-        wait_until(words, PATIENCE, || Ok(client_log(setup).contains(words).then_some(())));
+    setup.cluster.reap(before).expect("the killed member is reaped");
+    let output = wait_until(words, TIMEOUT, || Ok(client_log(setup).contains(words).then_some(())));
     if output.is_err() {
-        setup.explain();
+        setup.print_logs();
     }
     output.expect(words);
-    println!("{words}: {:.0} ms after the kill", Wall::now().ms_since(killed));
+    println!("{words}: {:.0} ms after the kill", Timestamp::now().ms_since(killed));
 }
 
 #[test]
@@ -58,21 +57,21 @@ fn reestablish_policy_negotiates_a_new_ike_sa_and_the_download_continues() {
     let mut setup =
         setup_with_download("policy = \"reestablish\"", 16).expect("the tunnel comes up");
     let download = setup.testbed.start_download().expect("the download starts");
-    let_pass(Duration::from_secs(4)).expect("the wait is not interrupted");
+    sleep_for(Duration::from_secs(4)).expect("the wait is not interrupted");
     // Until now, the client has initiated every exchange.
     kill_the_owner_and_wait_for(&mut setup, "parsed IKE_SA_INIT request 0");
-    let replaced = wait_until("the old IKE SA is deleted", PATIENCE, || {
+    let replaced = wait_until("the old IKE SA is deleted", TIMEOUT, || {
         Ok(client_log(&setup).contains("received DELETE for IKE_SA home[1]").then_some(()))
     });
     if replaced.is_err() {
-        setup.explain();
+        setup.print_logs();
     }
     replaced.expect("the new owner deletes it with its own keys");
     let done = wait_until("the end of the download", Duration::from_secs(60), || {
         Ok(download.is_done().then_some(()))
     });
     if done.is_err() {
-        setup.explain();
+        setup.print_logs();
     }
     done.expect("the download ends");
     let log = download.finish().expect("the download is known");
@@ -89,12 +88,12 @@ fn reestablish_policy_negotiates_a_new_ike_sa_and_the_download_continues() {
 
 #[test]
 fn sync_policy_synchronizes_message_ids_with_strongswan() {
-    let mut setup =
-        Scene::connected(&Connection::default(), "policy = \"sync\"").expect("the tunnel comes up");
+    let mut setup = TestSetup::connected(&Connection::default(), "policy = \"sync\"")
+        .expect("the tunnel comes up");
     setup.expect_traffic();
     assert!(client_log(&setup).contains("N(MSG_ID_SYN_SUP)"), "both assert it");
     kill_the_owner_and_wait_for(&mut setup, "parsed INFORMATIONAL request 0 [ N(MSG_ID_SYN) ]");
-    let answered = wait_until("an answer", PATIENCE, || {
+    let answered = wait_until("an answer", TIMEOUT, || {
         let words = "generating INFORMATIONAL response 0 [ N(MSG_ID_SYN) ]";
         Ok(client_log(&setup).contains(words).then_some(()))
     });

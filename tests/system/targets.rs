@@ -12,7 +12,7 @@
 mod common;
 
 use common::{
-    PATIENCE, Plan, Scene, allow_ipv6, forged_marked_packet, pinned_to, programs,
+    TIMEOUT, TestPlan, TestSetup, allow_ipv6, forged_marked_packet, pinned_to, programs,
     responding_targets, serve_target_number,
 };
 use holdfast_testbed::error::TestbedError;
@@ -40,12 +40,12 @@ const LARGE_BYTES: u64 = 24 << 20;
 const LIMIT_BYTES_PER_S: u64 = 3 << 20;
 
 /// Builds a test setup with the given delivery mode and connects the client.
-fn connected(delivery: Delivery) -> Result<Scene, TestbedError> {
-    Plan {
+fn connected(delivery: Delivery) -> Result<TestSetup, TestbedError> {
+    TestPlan {
         large_file_bytes: LARGE_BYTES,
         limit_bytes_per_s: LIMIT_BYTES_PER_S,
         delivery: Some(delivery),
-        ..Plan::default()
+        ..TestPlan::default()
     }
     .connected()
 }
@@ -54,26 +54,26 @@ fn connected(delivery: Delivery) -> Result<Scene, TestbedError> {
 fn targets_follow_a_failover_and_accept_only_marked_packets() {
     let mut setup = connected(Delivery::Marked).expect("the testbed starts");
     let (first, epoch) = setup.wait_until_followed();
-    assert_eq!(setup.stations(), BTreeSet::from([pinned_to(first)]));
+    assert_eq!(setup.neighbor_entries(), BTreeSet::from([pinned_to(first)]));
 
     let prober = setup.testbed.start_prober().expect("a prober");
     let download = setup.testbed.start_download().expect("a download");
-    setup.cluster.wait_until_ready(PATIENCE).expect("ready for a takeover");
-    let runs = wait_until("the download to run", PATIENCE, || {
+    setup.cluster.wait_until_ready(TIMEOUT).expect("ready for a takeover");
+    let runs = wait_until("the download to run", TIMEOUT, || {
         Ok((download.bytes() > 1 << 20).then_some(()))
     });
-    runs.inspect_err(|_| setup.explain()).expect("the download runs");
+    runs.inspect_err(|_| setup.print_logs()).expect("the download runs");
     setup.cluster.kill(first).expect("the owner dies");
-    setup.cluster.bury(first).expect("the killed member is reaped");
+    setup.cluster.reap(first).expect("the killed member is reaped");
     let (second, later) = setup.wait_until_followed_after(epoch);
     assert!(second != first && later > epoch, "epoch {later} of member {second}");
-    assert_eq!(setup.stations(), BTreeSet::from([pinned_to(second)]));
+    assert_eq!(setup.neighbor_entries(), BTreeSet::from([pinned_to(second)]));
     members_see_acknowledgements(&setup, second, later);
-    tell_how_long_it_took(&setup, second);
+    print_failover_times(&setup, second);
 
     let log = download.finish().expect("the download ends");
     if log.failure.is_some() {
-        setup.explain();
+        setup.print_logs();
     }
     assert_eq!(log.failure, None);
     assert_eq!(log.sha256, setup.testbed.content.sha256);
@@ -85,7 +85,7 @@ fn targets_follow_a_failover_and_accept_only_marked_packets() {
     assert_eq!(setup.wait_until_followed(), (second, later), "nothing of that moved a target");
 
     // When the agent exits, it restores the host's previous network state.
-    setup.followers_mut().stop(1).expect("the agent stops");
+    setup.target_agents_mut().stop(1).expect("the agent stops");
     let target = setup.testbed.topology.target(1).expect("a target");
     let left = target.run(&["nft", "list", "tables"]).expect("nft");
     assert!(!left.contains("holdfast"), "{left}");
@@ -96,21 +96,26 @@ fn targets_follow_a_failover_and_accept_only_marked_packets() {
 }
 
 /// Builds a test setup with a dual-stack client and with targets that accept GUE-encapsulated
-/// packets and also serve IPv6 until `stop` is set. `serving` names a member whose host is also a
+/// packets and also serve IPv6 until `stop` is set. `member_target` names a member whose host is also a
 /// target.
-fn serving_ipv6(serving: Option<u8>, stop: &Arc<AtomicBool>) -> Scene {
+fn serving_ipv6(member_target: Option<u8>, stop: &Arc<AtomicBool>) -> TestSetup {
     let selectors = format!(
         "local_ts = {CLIENT_INNER}/32,{CLIENT_INNER_V6}/128\n\
          remote_ts = {COMMON}/32,{SERVICE_V6}/128"
     );
     let connection = Connection { child_settings: selectors, ..Connection::default() };
-    let serving = serving.map(|member| (member, 1 << 20));
-    let plan = Plan { delivery: Some(Delivery::Marked), connection, serving, ..Plan::default() };
+    let member_target = member_target.map(|member| (member, 1 << 20));
+    let plan = TestPlan {
+        delivery: Some(Delivery::Marked),
+        connection,
+        member_target,
+        ..TestPlan::default()
+    };
     let mut setup = plan.build().expect("the testbed starts");
-    let agents = setup.followers.as_mut().expect("the agents run");
+    let agents = setup.target_agents.as_mut().expect("the agents run");
     let topology = &setup.testbed.topology;
     let mut hosts: Vec<_> = topology.targets.iter().map(|target| (target, "inside")).collect();
-    if let Some((member, _)) = serving {
+    if let Some((member, _)) = member_target {
         hosts.push((topology.member(member).expect("a member"), MEMBER_TARGET_DEVICE));
     }
     for (number, (host, device)) in (1..).zip(hosts) {
@@ -119,7 +124,7 @@ fn serving_ipv6(serving: Option<u8>, stop: &Arc<AtomicBool>) -> Scene {
     }
     allow_ipv6(&setup.testbed.topology.client);
     let address = format!("addr add {CLIENT_INNER_V6}/128 dev lo nodad\n");
-    setup.testbed.topology.client.links(&address).expect("an address");
+    setup.testbed.topology.client.ip_batch(&address).expect("an address");
     setup.connect_all().expect("the tunnel comes up");
     setup
 }
@@ -144,7 +149,7 @@ fn ipv6_reaches_a_target_on_a_member_host_under_every_owner() {
 fn ipv6_is_delivered_marked_and_replies_follow_a_failover() {
     let stop = Arc::new(AtomicBool::new(false));
     let mut setup = serving_ipv6(None, &stop);
-    let answers = |setup: &Scene| {
+    let answers = |setup: &TestSetup| {
         responding_targets(&setup.testbed.topology.client, 40) == BTreeSet::from([1, 2, 3])
     };
     setup.wait_for("answers over IPv6", answers);
@@ -162,9 +167,9 @@ const THIRD_V6: &str = "fd00::13";
 fn mark_third_over_ipv6(testbed: &Testbed) -> Result<(), TestbedError> {
     let target = testbed.topology.target(3)?;
     allow_ipv6(target);
-    target.links(&format!("addr add {THIRD_V6}/64 dev inside nodad\n"))?;
+    target.ip_batch(&format!("addr add {THIRD_V6}/64 dev inside nodad\n"))?;
     let before = target_address(3).to_string();
-    let path = testbed.folder("cluster").join("target3.toml");
+    let path = testbed.dir("cluster").join("target3.toml");
     let text = fs::read_to_string(&path).map_err(|e| TestbedError::file("read", &path, e))?;
     fs::write(&path, text.replace(&before, THIRD_V6))
         .map_err(|e| TestbedError::file("write", &path, e))
@@ -182,12 +187,12 @@ fn clear_delivery_works_to_a_target_with_an_ipv6_address() {
 }
 
 /// Downloads from the third target, configured with an IPv6 address, across a failover.
-fn download_from_third_over_ipv6(delivery: Delivery) -> Scene {
-    let plan = Plan {
+fn download_from_third_over_ipv6(delivery: Delivery) -> TestSetup {
+    let plan = TestPlan {
         large_file_bytes: LARGE_BYTES,
         limit_bytes_per_s: LIMIT_BYTES_PER_S,
         delivery: Some(delivery),
-        ..Plan::default()
+        ..TestPlan::default()
     };
     let setup = plan.build_with(|cluster, testbed| {
         mark_third_over_ipv6(testbed)?;
@@ -195,16 +200,16 @@ fn download_from_third_over_ipv6(delivery: Delivery) -> Scene {
     });
     let mut setup = setup.expect("the members start");
     setup.connect_all().expect("the tunnel comes up");
-    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let owner = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
     let command = ["target", "add", "target3", THIRD_V6];
-    setup.cluster.ask(owner, &command).expect("the command succeeds");
+    setup.cluster.run_cli(owner, &command).expect("the command succeeds");
     setup.wait_for("the target's station", |setup| {
-        let list = setup.cluster.ask(owner, &["target", "list"]).unwrap_or_default();
+        let list = setup.cluster.run_cli(owner, &["target", "list"]).unwrap_or_default();
         let third = &list["targets"][2];
         third["address"] == THIRD_V6 && third["mac"].as_str().is_some_and(|mac| !mac.is_empty())
     });
     let download = setup.testbed.start_download_from("target3").expect("the download starts");
-    setup.lose(owner);
+    setup.fail_over_from(owner);
     setup.wait_for("the end of the download", |_| download.is_done());
     let log = download.finish().expect("the download is known");
     assert_eq!(log.sha256, setup.testbed.content.sha256, "{:?}", log.failure);
@@ -224,7 +229,7 @@ fn targets_follow_the_last_owner_after_two_quick_switchovers() {
     let (owner, later) = setup.wait_until_followed();
     assert_eq!(owner, third);
     assert!(later >= epoch + 2, "epoch {epoch}, then {later}");
-    assert_eq!(setup.stations(), BTreeSet::from([pinned_to(third)]));
+    assert_eq!(setup.neighbor_entries(), BTreeSet::from([pinned_to(third)]));
     let connections = short_connections(&setup.testbed.topology.client, 30).expect("threads start");
     assert_eq!(connections.failures, Vec::<String>::new());
 }
@@ -236,33 +241,36 @@ fn target_keeps_its_flows_and_return_route_across_a_link_outage() {
     let mut setup = connected(Delivery::Clear).expect("the testbed starts");
     let (owner, _) = setup.wait_until_followed();
     let name = setup.testbed.target_names().first().cloned().expect("a target");
-    let wires = &setup.testbed.topology.wires;
-    let plug = |batch: &str| wires.links(batch).expect("ip link");
+    let wires = &setup.testbed.topology.bridges;
+    let plug = |batch: &str| wires.ip_batch(batch).expect("ip link");
     let download = setup.testbed.start_download_from(&name).expect("a download");
     wait_for("the download to run", || download.bytes() > 1 << 20);
 
     plug("link set t1-in nomaster\n");
-    setup.wait_for("the owner to miss the target", |setup| is_missed(setup, owner, &name));
+    setup.wait_for("the owner to miss the target", |setup| {
+        is_reported_unreachable(setup, owner, &name)
+    });
     plug("link set t1-in master inside\n");
     let log = download.finish().expect("the download ends");
     if log.failure.is_some() {
-        setup.explain();
+        setup.print_logs();
     }
     assert_eq!((log.failure, log.target.as_str()), (None, name.as_str()));
     assert_eq!(log.sha256, setup.testbed.content.sha256, "the connection was never reset");
 
     let target = setup.testbed.topology.target(1).expect("a target");
-    target.links("link set inside down\n").expect("ip link");
-    let problem = |setup: &Scene| setup.followers().status(1).expect("a status")["problem"].clone();
+    target.ip_batch("link set inside down\n").expect("ip link");
+    let problem =
+        |setup: &TestSetup| setup.followers().status(1).expect("a status")["problem"].clone();
     setup.wait_for("the target to say that it has no way back", |setup| {
-        let list = setup.cluster.ask(owner, &["target", "list"]).expect("a list");
+        let list = setup.cluster.run_cli(owner, &["target", "list"]).expect("a list");
         problem(setup).is_string() && list["targets"][0]["healthy"] == false
     });
-    target.links("link set inside up\n").expect("ip link");
+    target.ip_batch("link set inside up\n").expect("ip link");
     setup.wait_for("the target to have its way back", |setup| problem(setup).is_null());
     let route = target.run(&["ip", "route", "show", "10.77.0.0/16"]).expect("ip route");
     assert!(route.contains(&format!("via {INSIDE}")), "{route}");
-    assert_eq!(setup.stations(), BTreeSet::from([pinned_to(owner)]));
+    assert_eq!(setup.neighbor_entries(), BTreeSet::from([pinned_to(owner)]));
     setup.expect_traffic();
 }
 
@@ -271,7 +279,7 @@ fn target_keeps_its_flows_and_return_route_across_a_link_outage() {
 fn target_reloads_its_certificate_and_follows_the_next_owner() {
     let mut setup = connected(Delivery::Marked).expect("the testbed starts");
     let (owner, epoch) = setup.wait_until_followed();
-    let (old, new) = (setup.testbed.folder("cluster"), setup.testbed.folder("new"));
+    let (old, new) = (setup.testbed.dir("cluster"), setup.testbed.dir("new"));
     fs::create_dir(&new).expect("a directory");
     for file in ["ca.pem", "ca.key"] {
         fs::copy(old.join(file), new.join(file)).expect("the CA");
@@ -284,7 +292,7 @@ fn target_reloads_its_certificate_and_follows_the_next_owner() {
     let read = |folder: &Path| fs::read(folder.join(&file)).expect("a certificate");
     assert_ne!(read(&old), read(&new));
 
-    setup.followers_mut().renew(1, &new).expect("the directory is accepted");
+    setup.target_agents_mut().install_credentials(1, &new).expect("the directory is accepted");
     assert!(read(&old).starts_with(&read(&new)), "the program's own files");
     let log = setup.followers().log(1);
     wait_for("the target to use it", || {
@@ -296,14 +304,14 @@ fn target_reloads_its_certificate_and_follows_the_next_owner() {
         status["connected"].as_array().is_some_and(|all| all.len() == members)
     });
     setup.cluster.kill(owner).expect("the owner dies");
-    setup.cluster.bury(owner).expect("the killed member is reaped");
+    setup.cluster.reap(owner).expect("the killed member is reaped");
     let (next, _) = setup.wait_until_followed_after(epoch);
     assert_ne!(next, owner);
     setup.expect_traffic();
 }
 
 /// Returns whether the owner reports that the target does not answer ARP.
-fn is_missed(setup: &Scene, owner: u8, name: &str) -> bool {
+fn is_reported_unreachable(setup: &TestSetup, owner: u8, name: &str) -> bool {
     let status = setup.cluster.status(owner).expect("a status");
     let problems = status.0["problems"].as_array().cloned().unwrap_or_default();
     let output = format!("target {name} ");
@@ -314,11 +322,11 @@ fn is_missed(setup: &Scene, owner: u8, name: &str) -> bool {
 }
 
 fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
-    wait_until(what, PATIENCE, || Ok(condition().then_some(()))).expect("in time");
+    wait_until(what, TIMEOUT, || Ok(condition().then_some(()))).expect("in time");
 }
 
-fn members_see_acknowledgements(setup: &Scene, owner: u8, epoch: u64) {
-    let list = || setup.cluster.ask(owner, &["target", "list"]).expect("a list");
+fn members_see_acknowledgements(setup: &TestSetup, owner: u8, epoch: u64) {
+    let list = || setup.cluster.run_cli(owner, &["target", "list"]).expect("a list");
     let acknowledged = |target: &Value| {
         target["notice"] == "acknowledged"
             && target["epoch"] == epoch
@@ -332,7 +340,7 @@ fn members_see_acknowledgements(setup: &Scene, owner: u8, epoch: u64) {
 
 /// Prints when the new owner took the address and when each target acknowledged it. The times are
 /// not asserted, because the machine may be busy.
-fn tell_how_long_it_took(setup: &Scene, owner: u8) {
+fn print_failover_times(setup: &TestSetup, owner: u8) {
     let log = fs::read_to_string(setup.cluster.log(owner)).expect("a log");
     let output = ["ownership_taken", "target_acknowledged"];
     for line in log.lines().filter(|line| output.iter().any(|event| line.contains(event))) {
@@ -342,7 +350,7 @@ fn tell_how_long_it_took(setup: &Scene, owner: u8) {
 
 /// Asserts that a target drops tunnel traffic that is sent in cleartext directly from the inside
 /// network.
-fn a_clear_packet_is_dropped(setup: &Scene) {
+fn a_clear_packet_is_dropped(setup: &TestSetup) {
     let hostile_host =
         InsideUnauthenticatedHost::join(&setup.testbed.topology).expect("an unauthenticated host");
     let before = setup.followers().count(1, "/marks/clear_dropped");
@@ -355,7 +363,7 @@ fn a_clear_packet_is_dropped(setup: &Scene) {
     });
 }
 
-fn a_forged_or_stale_mark_is_dropped(setup: &Scene, epoch: u64) {
+fn a_forged_or_stale_mark_is_dropped(setup: &TestSetup, epoch: u64) {
     let hostile_host =
         InsideUnauthenticatedHost::join(&setup.testbed.topology).expect("an unauthenticated host");
     let mark = |epoch: u64| forged_marked_packet(epoch, target_address(2));

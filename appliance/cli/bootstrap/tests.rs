@@ -68,8 +68,11 @@ fn cluster_new_writes_member_directories_that_load_after_being_moved() {
         assert_eq!(config.member.data_dir, Path::new("/var/lib/holdfast"));
         assert_eq!(config.member.socket, Path::new(crate::config::SOCKET_DEFAULT));
         assert_eq!(config.cluster.members[1].address.to_string(), "10.99.0.2:7100");
-        assert_eq!((config.carrying().connections.len(), config.carrying().targets.len()), (2, 2));
-        assert!(config.carrying().tunnel.fail_open);
+        assert_eq!(
+            (config.expect_traffic().connections.len(), config.expect_traffic().targets.len()),
+            (2, 2)
+        );
+        assert!(config.expect_traffic().tunnel.fail_open);
         let cluster = &config.cluster;
         Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key).unwrap();
     }
@@ -102,7 +105,7 @@ fn cluster_new_writes_a_peer_config_that_matches_the_members_config() {
     let (_home, lab, _) = lab(WORDS);
     let config = load(&lab.join("m2"));
     let peer = fs::read_to_string(lab.join("peers/branch.7/swanctl.conf")).unwrap();
-    let connection = &config.carrying().connections[1];
+    let connection = &config.expect_traffic().connections[1];
     assert_eq!(connection.remote_identity, Some(Identity::Email("branch.7@lab".to_owned())));
     let key = std::str::from_utf8(connection.psk.as_bytes()).unwrap();
     for line in [
@@ -133,10 +136,10 @@ fn cluster_new_supports_witnesses_and_per_member_ports() {
     let third = load(&lab.join("m3"));
     assert_eq!(third.cluster.members[1].role, Role::Witness);
     assert_eq!(
-        [&third.carrying().outside.device, &third.carrying().inside.device],
+        [&third.expect_traffic().outside.device, &third.expect_traffic().inside.device],
         ["net_tap0,iface=a", "net_tap1,iface=b"]
     );
-    assert_eq!(load(&lab.join("m1")).carrying().outside.device, "0000:41:00.0");
+    assert_eq!(load(&lab.join("m1")).expect_traffic().outside.device, "0000:41:00.0");
 }
 
 #[test]
@@ -210,7 +213,7 @@ fn cluster_new_reads_an_existing_psk_from_a_file() {
     let lab = home.path().join("lab");
     assert_eq!(new_cluster(&lab, &words).exit, Exit::Ok);
     assert_eq!(
-        load(&lab.join("m1")).carrying().connections[0].psk.as_bytes(),
+        load(&lab.join("m1")).expect_traffic().connections[0].psk.as_bytes(),
         b"a \"good\" \\ key"
     );
     let peer = fs::read_to_string(lab.join("peers/road/swanctl.conf")).unwrap();
@@ -251,18 +254,21 @@ fn cluster_new_from_an_export_replaces_the_members_and_keeps_the_configuration()
     assert!(ran.out.contains("--dir") && !ran.out.contains("targets.sh"), "{}", ran.out);
     let after = load(&anew.join("n2"));
     assert_eq!(
-        (&after.carrying().addresses, &after.carrying().targets),
-        (&before.carrying().addresses, &before.carrying().targets)
+        (&after.expect_traffic().addresses, &after.expect_traffic().targets),
+        (&before.expect_traffic().addresses, &before.expect_traffic().targets)
     );
     assert_eq!(
-        format!("{:?}", after.carrying().connections),
-        format!("{:?}", before.carrying().connections)
+        format!("{:?}", after.expect_traffic().connections),
+        format!("{:?}", before.expect_traffic().connections)
     );
     let keys = |config: &Config| {
-        config.carrying().connections.iter().map(|it| it.psk.clone()).collect::<Vec<_>>()
+        config.expect_traffic().connections.iter().map(|it| it.psk.clone()).collect::<Vec<_>>()
     };
     assert_eq!(keys(&after), keys(&before));
-    assert_eq!((after.cluster.members.len(), after.carrying().notice_address), (3, None));
+    assert_eq!(
+        (after.cluster.members.len(), after.expect_traffic().agent_listen_address),
+        (3, None)
+    );
     assert!(load(&anew.join("n3")).is_witness() && !anew.join("peers").exists());
 
     let text = fs::read_to_string(&export).unwrap();
@@ -270,7 +276,7 @@ fn cluster_new_from_an_export_replaces_the_members_and_keeps_the_configuration()
         .unwrap();
     let marked = home.path().join("marked");
     assert_eq!(new_cluster(&marked, &words).exit, Exit::Ok);
-    let listening = load(&marked.join("n2")).carrying().notice_address;
+    let listening = load(&marked.join("n2")).expect_traffic().agent_listen_address;
     assert_eq!(listening, Some("10.99.1.2:7001".parse().unwrap()));
 }
 

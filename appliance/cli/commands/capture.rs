@@ -13,7 +13,7 @@ mod sink;
 
 use crate::cli::answer::{Answer, Exit, Fault};
 use crate::cli::lists::Screen;
-use crate::cli::request::Member;
+use crate::cli::request::DaemonClient;
 use crate::common::plural::counted;
 use crate::common::programs::examples;
 use clap::{ArgAction, Args, ValueEnum};
@@ -143,7 +143,7 @@ pub(super) fn run(
             Fault::failure(format_args!("cannot install a signal handler: {error}"), "try again")
         })?;
     }
-    let mut member = Member::connect(socket)?;
+    let mut member = DaemonClient::connect(socket)?;
     let page = expect_page(member.ask(RequestKind::Capture(request))?)?;
     let sink =
         if takes_output { Sink::Output(out) } else { Sink::file(Path::new(&arguments.write))? };
@@ -159,7 +159,7 @@ pub(super) fn run(
 fn expect_page(answer: ResponseKind) -> Result<CapturePage, Fault> {
     match answer {
         ResponseKind::Capture(page) => Ok(page),
-        _ => Err(crate::cli::request::misunderstood()),
+        _ => Err(crate::cli::request::unexpected_response()),
     }
 }
 
@@ -203,7 +203,7 @@ impl<'a> Recording<'a> {
     /// occurs.
     fn follow(
         &mut self,
-        member: &mut Member<'_>,
+        member: &mut DaemonClient<'_>,
         mut page: CapturePage,
         ended: impl Fn() -> bool,
         stderr: &mut dyn Write,

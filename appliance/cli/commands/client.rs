@@ -1,13 +1,15 @@
 //! `holdfast client profile`: generates a VPN profile to give to users.
 
-use crate::cli::answer::{Answer, Exit, Fault, unsound};
-use crate::cli::render::clean;
+use crate::cli::answer::{Answer, Exit, Fault, config_error};
+use crate::cli::render::escape;
 use crate::cli::settings::{as_map, fetch};
 use crate::common::pki::{write_private, write_public};
 use crate::common::programs::examples;
 use crate::config::Config;
 use crate::config::shared::{Document, config_of};
-use crate::convert::profiles::{Access, Client, Profile, Unusable, Wish, profile};
+use crate::convert::profiles::{
+    Client, ClientSettings, Profile, ProfileOptions, Unusable, profile,
+};
 use clap::{Args, Subcommand, ValueEnum};
 use holdfast_cluster::SettingMap;
 use serde_json::json;
@@ -62,7 +64,7 @@ pub(super) fn run(socket: &Path, command: ClientCommand) -> Result<Answer, Fault
         Some(file) => of_file(file)?,
         None => as_map(&fetch(socket, with_key)?),
     };
-    let access = Access::new(&settings, &name, &Wish { server, user, with_key });
+    let access = ClientSettings::new(&settings, &name, &ProfileOptions { server, user, with_key });
     let mut written = access.and_then(|access| profile(client, &access)).map_err(refused)?;
     written.remarks.extend(faults_of(&settings, &name));
     let kind = client.to_possible_value();
@@ -81,7 +83,7 @@ pub(super) fn run(socket: &Path, command: ClientCommand) -> Result<Answer, Fault
         Some(output) => {
             let files = write(output, &written, with_key)?;
             put("files", json!(files));
-            let wrote = |file: &PathBuf| format!("Wrote {}", clean(&file.display().to_string()));
+            let wrote = |file: &PathBuf| format!("Wrote {}", escape(&file.display().to_string()));
             files.iter().map(wrote).collect::<Vec<_>>().join("\n")
         }
         None => {
@@ -97,7 +99,7 @@ pub(super) fn run(socket: &Path, command: ClientCommand) -> Result<Answer, Fault
         }
     };
     let mut answer = Answer::new(text, &value)?;
-    answer.notes = remarks.iter().map(|remark| clean(remark)).collect();
+    answer.notes = remarks.iter().map(|remark| escape(remark)).collect();
     Ok(answer)
 }
 
@@ -114,14 +116,14 @@ fn faults_of(settings: &SettingMap, name: &str) -> Vec<String> {
 /// Reads the cluster-wide settings from a member's configuration file.
 fn of_file(file: &Path) -> Result<SettingMap, Fault> {
     // `Config::load` runs first because it reports every problem in the file.
-    Config::load(file).map_err(|error| unsound(&error))?;
-    let document = Document::load(file).map_err(|error| unsound(&error))?;
+    Config::load(file).map_err(|error| config_error(&error))?;
+    let document = Document::load(file).map_err(|error| config_error(&error))?;
     Ok(document.settings().clone())
 }
 
 fn refused(unusable: Unusable) -> Fault {
     let Unusable { what, remedy } = unusable;
-    Fault { exit: Exit::Failure, message: clean(&what), next_action: clean(&remedy) }
+    Fault { exit: Exit::Failure, message: escape(&what), next_action: escape(&remedy) }
 }
 
 /// Writes the profile and, if needed, the CA certificates next to it. On failure, neither file is

@@ -7,7 +7,7 @@ mod status;
 mod upgrade;
 
 use crate::cli::answer::{Answer, Fault};
-use crate::cli::lists::{Screen, View};
+use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::Width;
 use crate::cli::request;
 use crate::common::programs::examples;
@@ -27,7 +27,7 @@ pub(super) enum ClusterCommand {
     /// The exit code is 3 if a member is unreachable, or if the cluster has no owner or no Raft
     /// leader.
     #[command(after_help = examples!["holdfast cluster status", "holdfast cluster status --watch"])]
-    Status(View),
+    Status(ListOptions),
     /// Generate the configuration files, certificates and keys for a new cluster.
     ///
     /// The new directory contains one subdirectory per member (copy it to /etc/holdfast on that

@@ -5,16 +5,18 @@ mod crls;
 mod import;
 mod reload;
 
-use crate::cli::answer::{Answer, Exit, Fault, unsound};
-use crate::cli::render::{Column, Table, Width, clean, duration, rfc3339};
-use crate::cli::settings::{Trial, as_map, change, fetch, order, planned, read_input, told};
+use crate::cli::answer::{Answer, Exit, Fault, config_error};
+use crate::cli::render::{Column, Table, Width, duration, escape, rfc3339};
+use crate::cli::settings::{
+    ChangeOptions, as_map, change, fetch, format_plan, preview, read_input, send_change,
+};
 use crate::common::pki::write_private;
 use crate::common::programs::examples;
 use crate::config::files::CONFIG_BYTES_MAX;
 use crate::config::shared::{self, Document, shown_name};
 use clap::{Args, Subcommand};
 use holdfast_api::{ChangeSettings, ConfirmSettings, RequestKind, Setting, Settings};
-use holdfast_cluster::{Occasion, SettingMap};
+use holdfast_cluster::{ChangeMetadata, SettingMap};
 use import::ImportArguments;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -78,7 +80,7 @@ pub(super) enum ConfigCommand {
         #[arg(value_name = "REVISION")]
         revision: Option<u64>,
         #[command(flatten)]
-        trial: Trial,
+        trial: ChangeOptions,
     },
     /// List the recent configuration revisions, newest first.
     #[command(after_help = examples!["holdfast config log"])]
@@ -115,7 +117,7 @@ pub(super) struct ApplyArguments {
     /// standard input.
     file: PathBuf,
     #[command(flatten)]
-    trial: Trial,
+    trial: ChangeOptions,
 }
 
 /// Runs a `holdfast config` subcommand.
@@ -128,10 +130,10 @@ pub(super) fn run(socket: &Path, command: ConfigCommand, width: Width) -> Result
         ConfigCommand::Export { file, new_names } => export(socket, &file, new_names),
         ConfigCommand::Diff { file } => {
             let desired = read_desired_config(&file)?;
-            let plan = planned(socket, whole(&desired))?;
+            let plan = preview(socket, whole(&desired))?;
             let notes = crls::warnings_for(socket, &desired);
             let exit = if plan.changes.is_empty() { Exit::Ok } else { Exit::Different };
-            Ok(Answer { notes, exit, ..Answer::new(told(&plan), &plan)? })
+            Ok(Answer { notes, exit, ..Answer::new(format_plan(&plan), &plan)? })
         }
         ConfigCommand::Apply(ApplyArguments { file, trial }) => {
             let desired = read_desired_config(&file)?;
@@ -140,8 +142,8 @@ pub(super) fn run(socket: &Path, command: ConfigCommand, width: Width) -> Result
         }
         ConfigCommand::Reload => reload::run(socket),
         ConfigCommand::Confirm => {
-            let done = order(socket, RequestKind::ConfirmSettings(ConfirmSettings {}))?;
-            Answer::new(clean(&done.text), &done)
+            let done = send_change(socket, RequestKind::ConfirmSettings(ConfirmSettings {}))?;
+            Answer::new(escape(&done.text), &done)
         }
         ConfigCommand::Rollback { revision, trial } => {
             let before = fetch(socket, false)?;
@@ -158,7 +160,7 @@ pub(super) fn run(socket: &Path, command: ConfigCommand, width: Width) -> Result
 /// daemon.
 fn read_desired_config(file: &Path) -> Result<SettingMap, Fault> {
     if file != Path::new("-") {
-        return Document::load_proposed(file).map_err(|error| unsound(&error));
+        return Document::load_proposed(file).map_err(|error| config_error(&error));
     }
     let bytes = read_input(file, CONFIG_BYTES_MAX)?;
     let text = std::str::from_utf8(&bytes)
@@ -193,8 +195,8 @@ fn show(socket: &Path, new_names: bool) -> Result<Answer, Fault> {
     if !settings.problem.is_empty() {
         answer
             .notes
-            .push(format!("this member cannot use this revision: {}", clean(&settings.problem)));
-        answer = answer.ending(Exit::Degraded);
+            .push(format!("this member cannot use this revision: {}", escape(&settings.problem)));
+        answer = answer.with_exit(Exit::Degraded);
     }
     Ok(answer)
 }
@@ -241,7 +243,7 @@ fn revisions(settings: &Settings, width: Width) -> String {
     for revision in &settings.revisions {
         let trial = match revision.confirm_within_s {
             0 => String::new(),
-            Occasion::UNTIL_CONFIRMED => " (awaiting confirmation)".to_owned(),
+            ChangeMetadata::UNTIL_CONFIRMED => " (awaiting confirmation)".to_owned(),
             within_s => format!(" (confirm within {})", duration(u64::from(within_s) * 1_000)),
         };
         table.push([

@@ -3,10 +3,10 @@
 mod key;
 
 use crate::cli::answer::{Answer, Fault};
-use crate::cli::lists::{Screen, View};
-use crate::cli::render::{Column, Table, Width, clean, duration};
-use crate::cli::request::{Member, call, misunderstood};
-use crate::cli::settings::{Trial, fetch, present, put, read_key, remove, set_others};
+use crate::cli::lists::{ListOptions, Screen};
+use crate::cli::render::{Column, Table, Width, duration, escape};
+use crate::cli::request::{DaemonClient, call, unexpected_response};
+use crate::cli::settings::{ChangeOptions, entry_or_new, fetch, put, read_key, remove, set_others};
 use crate::common::clock::unix_ms;
 use crate::common::plural::counted;
 use crate::common::programs::examples;
@@ -26,7 +26,7 @@ pub(super) enum ConnectionCommand {
     ///
     /// Only the owner knows the failures and the time of the next attempt to initiate a tunnel.
     #[command(after_help = examples!["holdfast connection list", "holdfast connection list --where up=no"])]
-    List(View),
+    List(ListOptions),
     /// Add or update a connection that uses a pre-shared key. Omitted options keep their values.
     #[command(after_help = examples![
         "holdfast connection add branch --remote-ts 10.78.0.0/16 --psk-file branch.psk \\",
@@ -58,7 +58,7 @@ pub(super) enum ConnectionCommand {
         /// The connection's name.
         name: String,
         #[command(flatten)]
-        trial: Trial,
+        trial: ChangeOptions,
     },
 }
 
@@ -81,7 +81,7 @@ pub(super) struct ConnectionArguments {
     #[arg(long = "set", value_name = "OPTION=VALUE")]
     others: Vec<String>,
     #[command(flatten)]
-    trial: Trial,
+    trial: ChangeOptions,
 }
 
 /// Runs a `holdfast connection` subcommand.
@@ -97,14 +97,14 @@ pub(super) fn run(
         ConnectionCommand::Start { name } => {
             let start = RequestKind::StartConnection(StartConnection { name });
             let ResponseKind::Dials(started) = call(socket, start)? else {
-                return Err(misunderstood());
+                return Err(unexpected_response());
             };
             Answer::new(dials(&started), &started)
         }
         ConnectionCommand::Remove { name, trial } => remove(socket, "connection", &name, &trial),
         ConnectionCommand::Add(arguments) => {
             let key = read_key(&arguments.psk_file)?;
-            let current = present(socket, "connection", &arguments.name)?;
+            let current = entry_or_new(socket, "connection", &arguments.name)?;
             let mut entry = key::with_key(current, &hex::encode(&key));
             entry.insert("remote_ts".to_owned(), arguments.remote_ts.clone().into());
             if let Some(id) = &arguments.remote_id {
@@ -137,7 +137,7 @@ pub(in crate::cli) struct ConnectionRow {
     pub(in crate::cli) last_refusal: String,
 }
 
-fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
+fn list(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault> {
     let settings = fetch(socket, false)?;
     let mut rows: BTreeMap<(u64, String), ConnectionRow> = BTreeMap::new();
     for setting in &settings.settings {
@@ -153,15 +153,15 @@ fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
         rows.values_mut().filter(|row| row.name == name).for_each(change);
     };
     let sas = call(socket, RequestKind::SaList(SaListRequest::default()))?;
-    let ResponseKind::SaList(sas) = sas else { return Err(misunderstood()) };
+    let ResponseKind::SaList(sas) = sas else { return Err(unexpected_response()) };
     for sa in &sas.ike_sas {
         row_of(&sa.connection, &|row| (row.up, row.peers) = (true, row.peers + 1));
     }
     for sa in &sas.child_sas {
         row_of(&sa.connection, &|row| row.child_sas += 1);
     }
-    let refused = Member::connect(socket)?.ask(RequestKind::Refusals(RefusalsRequest {}))?;
-    let ResponseKind::Refusals(refused) = refused else { return Err(misunderstood()) };
+    let refused = DaemonClient::connect(socket)?.ask(RequestKind::Refusals(RefusalsRequest {}))?;
+    let ResponseKind::Refusals(refused) = refused else { return Err(unexpected_response()) };
     // The list starts with the most recent refusal. Iterate in reverse, so that it wins.
     for refused in refused.refusals.iter().rev() {
         for name in refused.connection.split(", ") {
@@ -171,7 +171,7 @@ fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
     }
     // Ignore errors, because a daemon of an earlier release does not initiate tunnels.
     if let Ok(ResponseKind::Dials(dials)) =
-        Member::connect(socket)?.ask(RequestKind::Dials(DialsRequest {}))
+        DaemonClient::connect(socket)?.ask(RequestKind::Dials(DialsRequest {}))
     {
         for dial in &dials.dials {
             row_of(&dial.connection, &|row| {
@@ -233,7 +233,7 @@ pub(in crate::cli) fn connections(rows: &[ConnectionRow], width: Width) -> Strin
     }
     let up = rows.iter().filter(|row| row.up).count();
     let mut text = format!("{}\n{}, {up} up.", table.render(), counted(rows.len(), "connection"));
-    let former = rows.iter().filter(|row| row.former_key).map(|row| clean(&row.name));
+    let former = rows.iter().filter(|row| row.former_key).map(|row| escape(&row.name));
     let former: Vec<String> = former.collect();
     if !former.is_empty() {
         text += &format!("\nThe previous pre-shared key is still valid for: {}", former.join(", "));
@@ -244,7 +244,7 @@ pub(in crate::cli) fn connections(rows: &[ConnectionRow], width: Width) -> Strin
 /// Renders one line with the state of each connection that the cluster can initiate.
 fn dials(dials: &Dials) -> String {
     let line = |dial: &Dial| {
-        let (name, address) = (clean(&dial.connection), clean(&dial.address));
+        let (name, address) = (escape(&dial.connection), escape(&dial.address));
         match dial.state.as_str() {
             "up" => format!("Connection {name} is up."),
             "dialling" => format!(

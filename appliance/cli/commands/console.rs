@@ -7,7 +7,7 @@
 
 use crate::cli::answer::{Answer, Fault};
 use crate::cli::lists::Screen;
-use crate::cli::render::{TERMINAL_COLUMNS, Width, clean_lines};
+use crate::cli::render::{TERMINAL_COLUMNS, Width, escape_lines};
 use crate::cli::request;
 use holdfast_api::ResponseKind;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -140,7 +140,7 @@ fn member(socket: &Path) -> String {
 fn addresses() -> String {
     let told = Command::new("ip").args(["-brief", "address", "show", "scope", "global"]).output();
     let told = told.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
-    let told = clean_lines(told.unwrap_or_default().trim_end());
+    let told = escape_lines(told.unwrap_or_default().trim_end());
     if told.is_empty() { "This machine has no IP address.".to_owned() } else { told }
 }
 

@@ -1,8 +1,8 @@
 //! `holdfast drop-reasons` and `holdfast counters`: show the counters of the data path.
 
-use crate::cli::answer::{Answer, Fault, unsound};
-use crate::cli::render::{Width, clean, columns, duration, wrap};
-use crate::cli::request::{call, misunderstood};
+use crate::cli::answer::{Answer, Fault, config_error};
+use crate::cli::render::{Width, columns, duration, escape, wrap};
+use crate::cli::request::{call, unexpected_response};
 use crate::common::clock;
 use crate::common::stats::{self, Counter, Kind, Segment, StatsError};
 use crate::config::Config;
@@ -37,7 +37,7 @@ pub(super) fn drop_reasons(
     let (mut reasons, note) = match (&arguments.segment, &arguments.config) {
         (Some(segment), _) => from_segment(segment).map_err(unreadable)?,
         (None, Some(file)) => {
-            let config = Config::load_own(file).map_err(|error| unsound(&error))?;
+            let config = Config::load_own(file).map_err(|error| config_error(&error))?;
             from_segment(&stats::path_beside(&config.member.socket)).map_err(unreadable)?
         }
         (None, None) => from_member(socket)?,
@@ -60,7 +60,7 @@ pub(super) fn counters(
     let path = match (&arguments.segment, &arguments.config) {
         (Some(segment), _) => segment.clone(),
         (None, Some(file)) => {
-            let config = Config::load_own(file).map_err(|error| unsound(&error))?;
+            let config = Config::load_own(file).map_err(|error| config_error(&error))?;
             stats::path_beside(&config.member.socket)
         }
         (None, None) => stats::path_beside(socket),
@@ -98,7 +98,7 @@ type Counts = (DropReasons, Option<String>);
 fn from_member(socket: &Path) -> Result<Counts, Fault> {
     let fault = match call(socket, RequestKind::DropReasons(DropReasonsRequest {})) {
         Ok(ResponseKind::DropReasons(reasons)) => return Ok((reasons, None)),
-        Ok(_) => misunderstood(),
+        Ok(_) => unexpected_response(),
         Err(fault) => fault,
     };
     // If the fallback also fails, report the daemon's error, which is the one to fix.
@@ -160,8 +160,8 @@ fn counts(rows: &[(u64, &str, &str)], width: Width) -> String {
     let room = width.room(indent).max(16);
     let mut shown = String::new();
     for (count, name, description) in rows {
-        let sentence = wrap(&clean(description), room, usize::MAX);
-        shown.push_str(&format!("{count:>count_columns$}  {:<name_columns$}  ", clean(name)));
+        let sentence = wrap(&escape(description), room, usize::MAX);
+        shown.push_str(&format!("{count:>count_columns$}  {:<name_columns$}  ", escape(name)));
         shown.push_str(&sentence.join(&format!("\n{:indent$}", "")));
         shown.push('\n');
     }

@@ -1,8 +1,8 @@
 //! `holdfast doctor`: checks the local machine and its daemon for problems.
 
-use crate::cli::answer::{Answer, Fault, unsound};
+use crate::cli::answer::{Answer, Fault, config_error};
 use crate::cli::host_setup::{self, Finding, Verdict};
-use crate::cli::render::clean_lines;
+use crate::cli::render::escape_lines;
 use crate::cli::request::{self, call};
 use crate::common::clock;
 use crate::config::Config;
@@ -13,7 +13,7 @@ use std::path::Path;
 /// Checks this host against the member's configuration, and adds the problems that the running
 /// daemon reports.
 pub(super) fn run(socket: &Path, file: &Path) -> Result<Answer, Fault> {
-    let config = Config::load_own(file).map_err(|error| unsound(&error))?;
+    let config = Config::load_own(file).map_err(|error| config_error(&error))?;
     // The checks need only the member's own sections, so a fault in the shared sections is one
     // finding among others.
     let mut findings = Vec::from_iter(Config::load(file).err().map(|error| Finding {
@@ -35,7 +35,7 @@ pub(super) fn run(socket: &Path, file: &Path) -> Result<Answer, Fault> {
     let text: String = findings.iter().map(line).collect();
     let object = |it: &Finding| json!({ "check": it.check, "verdict": it.verdict.name(), "what": it.what, "remedy": it.remedy });
     let value: Vec<_> = findings.iter().map(object).collect();
-    let answer = Answer::new(clean_lines(&text), &value)?;
+    let answer = Answer::new(escape_lines(&text), &value)?;
     let is_well = findings.iter().all(|it| it.verdict != Verdict::Fault);
     Ok(answer.degraded_unless(is_well))
 }

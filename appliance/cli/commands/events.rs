@@ -2,8 +2,8 @@
 
 use crate::cli::answer::{Answer, Fault};
 use crate::cli::lists::Screen;
-use crate::cli::render::{clean, rfc3339};
-use crate::cli::request::{self, Member, misunderstood};
+use crate::cli::render::{escape, rfc3339};
+use crate::cli::request::{self, DaemonClient, unexpected_response};
 use crate::cli::settings::seconds;
 use crate::common::programs::examples;
 use clap::{Args, Subcommand};
@@ -85,13 +85,13 @@ pub(super) fn object(event: &Event) -> String {
 
 fn line(event: &Event) -> String {
     let moment = rfc3339(event.unix_ms).unwrap_or_else(|| "-".to_owned());
-    format!("{moment}  {:5}  {:20}  {}\n", event.level, event.event, clean(&event.message))
+    format!("{moment}  {:5}  {:20}  {}\n", event.level, event.event, escape(&event.message))
 }
 
 /// A reader that returns each event once and in order, even across restarts of the daemon.
 pub(super) struct Follower<'a> {
     socket: &'a Path,
-    member: Option<Member<'a>>,
+    member: Option<DaemonClient<'a>>,
     cursor: EventCursor,
     page: std::vec::IntoIter<Event>,
 }
@@ -100,7 +100,7 @@ impl<'a> Follower<'a> {
     /// Connects to the daemon on `socket` to read events from `since_unix_ms` on. Fails if the
     /// daemon is unreachable.
     pub(super) fn since(socket: &'a Path, since_unix_ms: u64) -> Result<Self, Fault> {
-        let member = Some(Member::connect(socket)?);
+        let member = Some(DaemonClient::connect(socket)?);
         let cursor = EventCursor::since(since_unix_ms);
         Ok(Self { socket, member, cursor, page: Vec::new().into_iter() })
     }
@@ -120,14 +120,14 @@ impl<'a> Follower<'a> {
     fn fetch(&mut self) -> Result<Option<Events>, Fault> {
         let mut member = match self.member.take() {
             Some(member) => member,
-            None => Member::connect(self.socket)?,
+            None => DaemonClient::connect(self.socket)?,
         };
         match member.ask(RequestKind::Events(self.cursor.question()))? {
             ResponseKind::Events(events) => {
                 self.member = Some(member);
                 Ok(self.cursor.take(events))
             }
-            _ => Err(misunderstood()),
+            _ => Err(unexpected_response()),
         }
     }
 }

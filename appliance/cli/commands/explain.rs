@@ -2,8 +2,8 @@
 //! the owner handles it, with one paragraph per direction.
 
 use crate::cli::answer::{Answer, Exit, Fault};
-use crate::cli::render::{Width, clean, columns, wrap};
-use crate::cli::request::{call, misunderstood};
+use crate::cli::render::{Width, columns, escape, wrap};
+use crate::cli::request::{call, unexpected_response};
 use clap::Args;
 use holdfast_api::{ExplainRequest, Explanation, Journey, RequestKind, ResponseKind};
 use std::net::{IpAddr, SocketAddr};
@@ -58,7 +58,7 @@ pub(super) fn run(
     width: Width,
 ) -> Result<Answer, Fault> {
     let ResponseKind::Explain(flow) = call(socket, arguments.request()?)? else {
-        return Err(misunderstood());
+        return Err(unexpected_response());
     };
     let arrives = flow.to_target.iter().chain(&flow.to_peer).all(|it| it.drop_reason.is_empty());
     Ok(Answer::new(explanation(&flow, width), &flow)?.degraded_unless(arrives))
@@ -149,9 +149,9 @@ pub(super) fn closest<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> O
 fn explanation(flow: &Explanation, width: Width) -> String {
     let mut text = format!(
         "{} {} > {}, worker {}\n",
-        clean(&flow.protocol),
-        clean(&flow.source),
-        clean(&flow.destination),
+        escape(&flow.protocol),
+        escape(&flow.source),
+        escape(&flow.destination),
         flow.worker
     );
     for (title, journey) in
@@ -169,7 +169,7 @@ fn journey(journey: &Journey, width: Width) -> String {
     let indent = names.saturating_add(4);
     let mut text = String::new();
     for step in &journey.steps {
-        let name = clean(label(&step.what));
+        let name = escape(label(&step.what));
         text.push_str(&format!("  {name:<names$}  {}\n", sentence(&step.found, indent, width)));
     }
     let outcome = sentence(&journey.outcome, 5, width);
@@ -200,7 +200,7 @@ fn label(step: &str) -> &str {
 
 /// Wraps text that starts at column `indent`, without truncating it.
 fn sentence(text: &str, indent: usize, width: Width) -> String {
-    wrap(&clean(text), width.room(indent), usize::MAX).join(&format!("\n{:indent$}", ""))
+    wrap(&escape(text), width.room(indent), usize::MAX).join(&format!("\n{:indent$}", ""))
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! `holdfast flow list`: lists the flows in the tunnels and their targets.
 
 use crate::cli::answer::{Answer, Fault};
-use crate::cli::lists::View;
+use crate::cli::lists::ListOptions;
 use crate::cli::render::{Column, Table, Width, dash, duration, row_count};
-use crate::cli::request::{call, misunderstood};
+use crate::cli::request::{call, unexpected_response};
 use crate::common::programs::examples;
 use clap::Subcommand;
 use holdfast_api::{FlowList, FlowListRequest, RequestKind, ResponseKind};
@@ -15,13 +15,13 @@ pub(super) enum FlowCommand {
     ///
     /// Run this command on the owner.
     #[command(after_help = examples!["holdfast flow list --where target=web1 --limit 20"])]
-    List(View),
+    List(ListOptions),
 }
 
-pub(super) fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
+pub(super) fn list(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault> {
     let request = FlowListRequest { limit: view.daemon_limit(), ..FlowListRequest::default() };
     let ResponseKind::FlowList(mut list) = call(socket, RequestKind::FlowList(request))? else {
-        return Err(misunderstood());
+        return Err(unexpected_response());
     };
     let picked = view.pick_flows(&mut list);
     let mut answer = Answer::new(flow_list(&list, width), &list)?;

@@ -1,6 +1,6 @@
 //! `holdfast host`: prepares the local machine for a member.
 
-use crate::cli::answer::{Answer, Exit, Fault, unsound};
+use crate::cli::answer::{Answer, Exit, Fault, config_error};
 use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::host_setup::{self, HostError, Step};
 use crate::common::programs::examples;
@@ -53,7 +53,7 @@ pub(super) fn run(command: HostCommand) -> Result<Answer, Fault> {
 
 /// Prepares this host for the member configured in `file`. With `dry_run`, only lists the steps.
 fn prepare(file: &Path, dry_run: bool) -> Result<Answer, Fault> {
-    let config = Config::load_own(file).map_err(|error| unsound(&error))?;
+    let config = Config::load_own(file).map_err(|error| config_error(&error))?;
     let root = Path::new("/");
     let steps = host_setup::plan(&config, root).map_err(|error| refused(&error))?;
     if !dry_run {
@@ -71,7 +71,7 @@ fn prepare(file: &Path, dry_run: bool) -> Result<Answer, Fault> {
     if !dry_run {
         answer.notes.extend(host_setup::missing_hugepages(&config, root));
     }
-    Ok(if answer.notes.is_empty() { answer } else { answer.ending(Exit::Degraded) })
+    Ok(if answer.notes.is_empty() { answer } else { answer.with_exit(Exit::Degraded) })
 }
 
 fn refused(error: &HostError) -> Fault {
@@ -93,7 +93,7 @@ fn refused(error: &HostError) -> Fault {
 
 /// Prepares the group ownership of the daemon's control sockets.
 fn sockets(file: &Path) -> Result<Answer, Fault> {
-    let config = Config::load_own(file).map_err(|error| unsound(&error))?;
+    let config = Config::load_own(file).map_err(|error| config_error(&error))?;
     socket_access::prepare(&config.member).map_err(|error| {
         Fault::failure(error, "check member.socket_group and member.read_group; until this is fixed, only root can use the control socket")
     })?;
@@ -102,7 +102,7 @@ fn sockets(file: &Path) -> Result<Answer, Fault> {
 
 /// Returns the kernel boot parameters recommended for the member configured in `file`.
 fn kernel_arguments(file: &Path) -> Result<Answer, Fault> {
-    let config = Config::load_own(file).map_err(|error| unsound(&error))?;
+    let config = Config::load_own(file).map_err(|error| config_error(&error))?;
     let arguments = host_setup::kernel_arguments(&config, Path::new("/"));
     let value = json!({ "file": file, "kernel_arguments": &arguments });
     Answer::new(arguments, &value)

@@ -1,9 +1,9 @@
 //! `holdfast lease list`: lists the leased pool addresses and their peers.
 
 use crate::cli::answer::{Answer, Fault};
-use crate::cli::lists::View;
+use crate::cli::lists::ListOptions;
 use crate::cli::render::{Column, Table, Width, dash};
-use crate::cli::request::{call, misunderstood};
+use crate::cli::request::{call, unexpected_response};
 use crate::common::plural::counted;
 use crate::common::programs::examples;
 use clap::Subcommand;
@@ -19,7 +19,7 @@ pub(super) enum LeaseCommand {
     ///
     /// Only the owner knows the clients' identities.
     #[command(after_help = examples!["holdfast lease list", "holdfast lease list --where identity=alice"])]
-    List(View),
+    List(ListOptions),
 }
 
 /// A leased address and the peer that holds it.
@@ -31,9 +31,9 @@ struct LeaseRow {
     connection: String,
 }
 
-pub(super) fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
+pub(super) fn list(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault> {
     let sas = call(socket, RequestKind::SaList(SaListRequest::default()))?;
-    let ResponseKind::SaList(sas) = sas else { return Err(misunderstood()) };
+    let ResponseKind::SaList(sas) = sas else { return Err(unexpected_response()) };
     let mut rows = rows(&sas);
     let picked = view.pick_rows(&mut rows, "address lease");
     let answer = Answer::new(table(&rows, width), &json!({ "leases": rows }))?;

@@ -1,9 +1,9 @@
 //! `holdfast refusals`: lists the refused peers, with one paragraph for each.
 
 use crate::cli::answer::{Answer, Fault};
-use crate::cli::lists::View;
-use crate::cli::render::{Width, clean, rfc3339, wrap};
-use crate::cli::request::{call, misunderstood};
+use crate::cli::lists::ListOptions;
+use crate::cli::render::{Width, escape, rfc3339, wrap};
+use crate::cli::request::{call, unexpected_response};
 use crate::common::plural::counted;
 use holdfast_api::{IkeSa, Refusals, RefusalsRequest, RefusedPeer, RequestKind, ResponseKind};
 use std::path::Path;
@@ -11,10 +11,10 @@ use std::path::Path;
 /// The width of the labels, including their indent.
 const INDENT: usize = 14;
 
-pub(super) fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
+pub(super) fn list(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault> {
     let ResponseKind::Refusals(mut list) = call(socket, RequestKind::Refusals(RefusalsRequest {}))?
     else {
-        return Err(misunderstood());
+        return Err(unexpected_response());
     };
     let picked = view.pick_rows(&mut list.refusals, "refused peer");
     Ok(picked.complete(Answer::new(refusals(&list, width), &list)?))
@@ -32,7 +32,7 @@ fn refusals(list: &Refusals, width: Width) -> String {
 
 fn paragraph(peer: &RefusedPeer, width: Width) -> String {
     let last = rfc3339(peer.last_unix_ms).map_or_else(String::new, |at| format!(", last at {at}"));
-    let mut text = format!("{}  {}{last}\n", clean(&peer.peer), counted(peer.count, "refusal"));
+    let mut text = format!("{}  {}{last}\n", escape(&peer.peer), counted(peer.count, "refusal"));
     for (title, value) in [
         ("identity", &peer.identity),
         ("connection", &peer.connection),
@@ -59,5 +59,5 @@ pub(super) fn of_established(sas: &[IkeSa], width: Width) -> String {
 }
 
 fn sentence(text: &str, width: Width) -> String {
-    wrap(&clean(text), width.room(INDENT), usize::MAX).join(&format!("\n{:INDENT$}", ""))
+    wrap(&escape(text), width.room(INDENT), usize::MAX).join(&format!("\n{:INDENT$}", ""))
 }

@@ -4,7 +4,7 @@
 //! Keys are replaced by digests. The addresses and identities of peers are not redacted.
 
 use crate::cli::answer::{Answer, Fault};
-use crate::cli::request::{self, Member, STATUS};
+use crate::cli::request::{self, DaemonClient, STATUS};
 use crate::common::pki::write_private;
 use crate::common::plural::counted;
 use clap::Args;
@@ -31,7 +31,7 @@ pub(super) struct ReportArguments {
 /// the response.
 pub(super) fn write(socket: &Path, arguments: &ReportArguments) -> Result<Answer, Fault> {
     // Fail early if the local daemon is not running, because there is nothing to report.
-    drop(Member::connect(socket)?);
+    drop(DaemonClient::connect(socket)?);
     let sockets = std::iter::once(socket).chain(arguments.also.iter().map(PathBuf::as_path));
     let mut members = Vec::new();
     let mut missing = BTreeMap::new();

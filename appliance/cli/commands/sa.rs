@@ -3,9 +3,9 @@
 
 use super::refusals::of_established;
 use crate::cli::answer::{Answer, Exit, Fault};
-use crate::cli::lists::{Screen, View, add_peers, nothing, relate};
-use crate::cli::render::{Column, Table, Width, dash, row_count, shown_value, volume, yes_no};
-use crate::cli::request::{call, misunderstood};
+use crate::cli::lists::{ListOptions, Screen, add_peers, keep_related_sas, no_match_message};
+use crate::cli::render::{Column, Table, Width, byte_count, dash, row_count, shown_value, yes_no};
+use crate::cli::request::{call, unexpected_response};
 use crate::common::plural::counted;
 use crate::common::programs::examples;
 use clap::{Args, Subcommand};
@@ -37,7 +37,7 @@ pub(super) enum SaCommand {
         #[command(flatten)]
         selection: Selection,
         #[command(flatten)]
-        view: View,
+        view: ListOptions,
     },
     /// Close SAs and notify the peer, which may reconnect.
     ///
@@ -133,8 +133,8 @@ impl Selection {
         if let Some(SaSpi::Child(spi)) = self.spi {
             list.child_sas.retain(|child| child.inbound_spi == spi);
         }
-        relate(list, matches!(self.spi, Some(SaSpi::Child(_))));
-        nothing(all, list.ike_sas.len(), "IKE SA")
+        keep_related_sas(list, matches!(self.spi, Some(SaSpi::Child(_))));
+        no_match_message(all, list.ike_sas.len(), "IKE SA")
     }
 }
 
@@ -161,20 +161,25 @@ pub(super) fn run(
 
 fn change_sas(socket: &Path, selection: Selection, change: SaChange) -> Result<Answer, Fault> {
     let ResponseKind::ChangedSas(changed) = call(socket, selection.request(change)?)? else {
-        return Err(misunderstood());
+        return Err(unexpected_response());
     };
     Answer::new(changed_sas(&changed), &changed)
 }
 
-fn list(socket: &Path, selection: &Selection, view: &View, width: Width) -> Result<Answer, Fault> {
+fn list(
+    socket: &Path,
+    selection: &Selection,
+    view: &ListOptions,
+    width: Width,
+) -> Result<Answer, Fault> {
     let limit = if selection.is_empty() { view.daemon_limit() } else { 0 };
     let request = RequestKind::SaList(SaListRequest { limit, ..SaListRequest::default() });
     let ResponseKind::SaList(mut list) = call(socket, request)? else {
-        return Err(misunderstood());
+        return Err(unexpected_response());
     };
     let nothing = selection.pick(&mut list);
     let mut picked = view.pick_sas(&mut list);
-    picked.nothing = nothing.or(picked.nothing);
+    picked.no_match = nothing.or(picked.no_match);
     Ok(picked.complete(Answer::new(sa_list(&list, width), &list)?))
 }
 
@@ -269,7 +274,7 @@ fn child_table(list: &SaList, width: Width) -> String {
             sa.traffic.as_ref().map_or_else(|| dash(""), |traffic| count(traffic).to_string())
         };
         let bytes = |bytes: fn(&Traffic) -> u64| {
-            sa.traffic.as_ref().map_or_else(|| dash(""), |traffic| volume(bytes(traffic)))
+            sa.traffic.as_ref().map_or_else(|| dash(""), |traffic| byte_count(bytes(traffic)))
         };
         table.push([
             format!("{:08x}", sa.inbound_spi),

@@ -6,10 +6,10 @@
 
 use crate::cli::answer::{Answer, Fault};
 use crate::cli::render::{
-    TERMINAL_COLUMNS, Width, clean, duration, fit, fitness, rfc3339, role_name, shown_value,
-    some_of, wrap,
+    TERMINAL_COLUMNS, Width, abbreviated_list, duration, escape, fitness, rfc3339, role_name,
+    shown_value, truncate, wrap,
 };
-use crate::cli::request::{self, call, misunderstood};
+use crate::cli::request::{self, call, unexpected_response};
 use crate::common::plural::counted;
 use holdfast_api::{ClusterStatus, Health, Named, Ownership, ResponseKind, Role, Status};
 use std::collections::BTreeMap;
@@ -56,7 +56,7 @@ const _: () = assert!(
 /// Shows the status. The exit code says whether the cluster is healthy.
 pub(super) fn run(socket: &Path, width: Width) -> Result<Answer, Fault> {
     let ResponseKind::Status(status) = call(socket, request::STATUS)? else {
-        return Err(misunderstood());
+        return Err(unexpected_response());
     };
     let is_healthy = Health::try_from(status.health) == Ok(Health::Ok);
     Ok(Answer::new(screen(&status, width), &status)?.degraded_unless(is_healthy))
@@ -100,13 +100,13 @@ impl StatusScreen {
     fn title(&mut self, status: &Status) {
         let health = Health::try_from(status.health).map_or("unknown", Health::name);
         let member = status.cluster.as_ref().map_or(0, |cluster| cluster.member);
-        let version = clean(&status.version);
+        let version = escape(&status.version);
         let health = health.to_uppercase();
         let mut title = format!("{health}  member {member}, Holdfast {version}");
         if !status.aead.is_empty() {
-            title.push_str(&format!(", AES-GCM {}", clean(&status.aead)));
+            title.push_str(&format!(", AES-GCM {}", escape(&status.aead)));
         }
-        self.lines.push(fit(&title, self.columns));
+        self.lines.push(truncate(&title, self.columns));
     }
 
     /// Adds a labelled value, wrapped to at most `lines_max` lines.
@@ -140,13 +140,13 @@ impl StatusScreen {
         // SAs that the daemon did not list still count in "and N more".
         spis.resize(total.saturating_sub(ready).max(spis.len()), String::new());
         const NOT_READY: &str = "not ready: ";
-        let list = some_of(&spis, VALUE_COLUMNS.saturating_sub(NOT_READY.len()));
+        let list = abbreviated_list(&spis, VALUE_COLUMNS.saturating_sub(NOT_READY.len()));
         self.field("", &format!("{NOT_READY}{list}"), 1);
-        self.field("", &clean(&first.takeover_reason), 1);
+        self.field("", &escape(&first.takeover_reason), 1);
     }
 
     fn targets(&mut self, status: &Status) {
-        let name = |target: &holdfast_api::Target| clean(&target.name);
+        let name = |target: &holdfast_api::Target| escape(&target.name);
         let down: Vec<_> =
             status.targets.iter().filter(|target| target.mac.is_empty()).map(name).collect();
         let draining: Vec<_> =
@@ -155,12 +155,12 @@ impl StatusScreen {
         let mut line = format!("{up} of {} up", status.targets.len());
         if !draining.is_empty() {
             line.push_str(", draining: ");
-            line.push_str(&some_of(&draining, VALUE_COLUMNS.saturating_sub(line.len())));
+            line.push_str(&abbreviated_list(&draining, VALUE_COLUMNS.saturating_sub(line.len())));
         }
         self.field("Targets", &line, 1);
         if !down.is_empty() {
             const DOWN: &str = "down: ";
-            let list = some_of(&down, VALUE_COLUMNS.saturating_sub(DOWN.len()));
+            let list = abbreviated_list(&down, VALUE_COLUMNS.saturating_sub(DOWN.len()));
             self.field("", &format!("{DOWN}{list}"), 1);
         }
     }
@@ -189,20 +189,20 @@ impl StatusScreen {
         // action.
         let spare = self.lines_left().saturating_sub(shown + usize::from(more > 0) + ACTION_LINES);
         for problem in status.problems.iter().take(shown) {
-            self.field("Problem", &clean(&problem.what), 1 + spare.div_ceil(shown + 1));
+            self.field("Problem", &escape(&problem.what), 1 + spare.div_ceil(shown + 1));
         }
         if more > 0 {
             let more = counted(more, "more problem");
             self.field("", &format!("and {more}; see `holdfast status --json`"), 1);
         }
         if let Some(first) = status.problems.first() {
-            self.field("NEXT ACTION", &clean(&first.next_action), self.lines_left());
+            self.field("NEXT ACTION", &escape(&first.next_action), self.lines_left());
         }
     }
 }
 
 fn common_address(status: &Status) -> String {
-    let address = clean(&status.common_address);
+    let address = escape(&status.common_address);
     let owner = status.cluster.as_ref().and_then(|cluster| cluster.owner.as_ref());
     let address = match status.further_common_addresses.len() {
         0 => address,
@@ -241,7 +241,7 @@ fn cluster_line(cluster: &ClusterStatus) -> String {
     let all = counted(cluster.members.len(), "member");
     let takeback = match cluster.takeback.as_str() {
         "" => String::new(),
-        word => format!(", failback {}", clean(word)),
+        word => format!(", failback {}", escape(word)),
     };
     format!("{reachable} of {all} reachable, {leader}, term {}{takeback}", cluster.term)
 }
@@ -250,7 +250,8 @@ fn members(cluster: &ClusterStatus) -> String {
     let each = cluster.members.iter().map(|member| {
         let this = if member.this { " (this)" } else { "" };
         let unfit = !matches!(member.fitness.as_str(), "" | "fit");
-        let fitness = if unfit { format!(" ({})", clean(&fitness(member))) } else { String::new() };
+        let fitness =
+            if unfit { format!(" ({})", escape(&fitness(member))) } else { String::new() };
         format!("{}: {}{this}{fitness}", member.member, role_name(member))
     });
     each.collect::<Vec<_>>().join(", ")
@@ -259,7 +260,7 @@ fn members(cluster: &ClusterStatus) -> String {
 /// Returns the reminder to finalize an upgrade, or an empty string if no upgrade is waiting.
 fn upgrade(cluster: &ClusterStatus) -> String {
     let Some(level) = cluster.level_held_back else { return String::new() };
-    let news = clean(&cluster.held_back.join(", "));
+    let news = escape(&cluster.held_back.join(", "));
     format!("run `holdfast cluster finalize` to enable feature level {level}: {news}")
 }
 
@@ -274,14 +275,17 @@ fn replication(cluster: &ClusterStatus) -> String {
 
 fn ports(status: &Status) -> String {
     let link = |up: bool| if up { "up" } else { "NO LINK" };
-    let inside = clean(&status.inside_address);
+    let inside = escape(&status.inside_address);
     format!("outside {}, inside {} ({inside})", link(status.outside_up), link(status.inside_up))
 }
 
 fn drops(status: &Status) -> String {
-    let reasons: Vec<String> =
-        status.drops.iter().map(|drop| format!("{} {}", drop.packets, clean(&drop.name))).collect();
-    if reasons.is_empty() { "none".to_owned() } else { some_of(&reasons, VALUE_COLUMNS) }
+    let reasons: Vec<String> = status
+        .drops
+        .iter()
+        .map(|drop| format!("{} {}", drop.packets, escape(&drop.name)))
+        .collect();
+    if reasons.is_empty() { "none".to_owned() } else { abbreviated_list(&reasons, VALUE_COLUMNS) }
 }
 
 /// Summarizes the failover policies of the Child SAs. Counts are included if the policies differ
@@ -294,12 +298,12 @@ fn policies(status: &Status) -> String {
     }
     let names: Vec<String> = match counts.len() {
         0 => return String::new(),
-        1 => counts.into_keys().map(clean).collect(),
+        1 => counts.into_keys().map(escape).collect(),
         // Counts would be misleading, because they would cover only the listed SAs.
         _ if status.child_sas_total > status.child_sas.len() as u64 => {
-            counts.into_keys().map(clean).collect()
+            counts.into_keys().map(escape).collect()
         }
-        _ => counts.iter().map(|(name, count)| format!("{count} {}", clean(name))).collect(),
+        _ => counts.iter().map(|(name, count)| format!("{count} {}", escape(name))).collect(),
     };
     format!(" (policy {})", names.join(", "))
 }

@@ -1,9 +1,9 @@
 //! `holdfast store`: lists the replicated SA records, and checks the Raft log on disk.
 
 use crate::cli::answer::{Answer, Fault};
-use crate::cli::lists::{Screen, View};
-use crate::cli::render::{Column, Table, Width, clean, duration};
-use crate::cli::request::{call, misunderstood};
+use crate::cli::lists::{ListOptions, Screen};
+use crate::cli::render::{Column, Table, Width, duration, escape};
+use crate::cli::request::{call, unexpected_response};
 use crate::common::plural::{counted, counted_irregular};
 use crate::common::programs::examples;
 use crate::common::store;
@@ -42,7 +42,7 @@ pub(super) struct StoreListArguments {
     #[arg(long, alias = "vip", value_name = "ADDRESS")]
     address: Option<Ipv4Addr>,
     #[command(flatten)]
-    view: View,
+    view: ListOptions,
 }
 
 /// Runs a `holdfast store` subcommand.
@@ -65,7 +65,7 @@ fn list(socket: &Path, arguments: &StoreListArguments, width: Width) -> Result<A
     let limit = arguments.view.daemon_limit();
     let request = StoreListRequest { address, limit, ..StoreListRequest::default() };
     let ResponseKind::StoreList(mut list) = call(socket, RequestKind::StoreList(request))? else {
-        return Err(misunderstood());
+        return Err(unexpected_response());
     };
     // An IKE SA has no inbound SPI, so it sorts before its Child SAs.
     list.records.sort_by_key(|record| (record.ike_spi, record.inbound_spi, record.kind));
@@ -110,10 +110,10 @@ fn head(list: &StoreList) -> String {
     format!(
         "Address      {}\nOwner        {owner}\nReported by  member {}, at log entry {}, {lag}\n\
          Failover     {ready}: {}\n",
-        clean(&list.common_address),
+        escape(&list.common_address),
         list.member,
         list.applied_index,
-        clean(&list.takeover_reason),
+        escape(&list.takeover_reason),
     )
 }
 

@@ -132,7 +132,7 @@ fn restart() -> Result<(), Fault> {
 fn member_status(socket: &Path) -> Result<Status, Fault> {
     match request::call(socket, request::STATUS)? {
         ResponseKind::Status(status) => Ok(*status),
-        _ => Err(request::misunderstood()),
+        _ => Err(request::unexpected_response()),
     }
 }
 
@@ -225,7 +225,7 @@ fn trial(socket: &Path, within: Duration) -> Result<Answer, Fault> {
                     &value,
                 );
             }
-            Verdict::GoBack => {
+            Verdict::RollBack => {
                 // Mark the attempts as used up. A boot loader that cannot count attempts would
                 // otherwise boot this image forever.
                 boot.set_tries(Some((0, 1))).map_err(refused)?;

@@ -1,10 +1,12 @@
 //! `holdfast target`: lists, drains and configures the targets (backend servers).
 
 use crate::cli::answer::{Answer, Fault};
-use crate::cli::lists::{Screen, View};
+use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{Column, Table, Width, dash, duration, shown_value};
-use crate::cli::request::{self, call, misunderstood};
-use crate::cli::settings::{Trial, entry_of, fetch, present, put, remove, seconds, set_others};
+use crate::cli::request::{self, call, unexpected_response};
+use crate::cli::settings::{
+    ChangeOptions, entry_of, entry_or_new, fetch, put, remove, seconds, set_others,
+};
 use crate::common::pki::{self, PkiError};
 use crate::common::programs::examples;
 use clap::{Args, Subcommand};
@@ -24,7 +26,7 @@ pub(super) enum TargetCommand {
     /// owner. HEALTH shows whether the target's services respond. A dash means that the value is
     /// not known.
     #[command(after_help = examples!["holdfast target list", "holdfast target list --sort -flows --watch"])]
-    List(View),
+    List(ListOptions),
     /// Stop sending new flows to a target. Existing flows continue.
     #[command(after_help = examples!["holdfast target drain web1", "holdfast target drain web1 --deadline 5m"])]
     Drain {
@@ -112,17 +114,17 @@ pub(super) fn run(
         }
         TargetCommand::Undrain { name } => set(name, false),
         TargetCommand::Add(target) => add_target(socket, &target),
-        TargetCommand::Remove { name } => remove(socket, "target", &name, &Trial::none()),
+        TargetCommand::Remove { name } => remove(socket, "target", &name, &ChangeOptions::none()),
         TargetCommand::Weight { name, weight } => set_weight(socket, &name, weight),
         TargetCommand::Certificate(arguments) => issue_certificate(&arguments),
     }
 }
 
-fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
+fn list(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault> {
     let ResponseKind::TargetList(mut list) =
         call(socket, RequestKind::TargetList(TargetListRequest {}))?
     else {
-        return Err(misunderstood());
+        return Err(unexpected_response());
     };
     let picked = view.pick_rows(&mut list.targets, "target");
     Ok(picked.complete(Answer::new(target_list(&list, width), &list)?))
@@ -130,20 +132,20 @@ fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
 
 /// Adds or updates a target.
 fn add_target(socket: &Path, target: &NewTarget) -> Result<Answer, Fault> {
-    let mut entry = present(socket, "target", &target.name)?;
+    let mut entry = entry_or_new(socket, "target", &target.name)?;
     entry.insert("address".to_owned(), target.address.to_string().into());
     if let Some(weight) = target.weight {
         entry.insert("weight".to_owned(), i64::from(weight).into());
     }
     set_others("target", &mut entry, &target.others)?;
-    put(socket, "target", &target.name, entry, &Trial::none())
+    put(socket, "target", &target.name, entry, &ChangeOptions::none())
 }
 
 /// Sets a target's load-balancing weight.
 fn set_weight(socket: &Path, name: &str, weight: u32) -> Result<Answer, Fault> {
     let mut entry = entry_of(&fetch(socket, false)?, "target", name)?;
     entry.insert("weight".to_owned(), i64::from(weight).into());
-    put(socket, "target", name, entry, &Trial::none())
+    put(socket, "target", name, entry, &ChangeOptions::none())
 }
 
 /// Issues a target's certificate.

@@ -2,9 +2,9 @@
 
 use crate::cli::answer::{Answer, Fault};
 use crate::cli::lists::{Screen, repeat};
-use crate::cli::render::{Column, Table, Width, clean, duration, shown_value};
+use crate::cli::render::{Column, Table, Width, duration, escape, shown_value};
 use crate::common::plural::counted;
-use crate::common::sample::{Connection, Sample, Source};
+use crate::common::sample::{Connection, Sample, Sampler};
 use clap::Args;
 use holdfast_api::{DropReason, Health, Named, Role};
 use serde::Serialize;
@@ -36,7 +36,7 @@ pub(super) fn run(
     screen: &mut Screen<'_>,
 ) -> Result<Answer, Fault> {
     let pause = Duration::from_secs(arguments.every);
-    let mut source = Source::new(socket);
+    let mut source = Sampler::new(socket);
     let mut look = || {
         source.sample().map_err(|error| {
             Fault::failure(
@@ -146,7 +146,7 @@ fn head(sample: &Sample) -> String {
         status.child_sas_ready
     );
     for problem in status.problems.iter().take(PROBLEMS_MAX) {
-        text.push_str(&format!("! {}: {}\n", clean(&problem.what), clean(&problem.next_action)));
+        text.push_str(&format!("! {}: {}\n", escape(&problem.what), escape(&problem.next_action)));
     }
     text
 }
@@ -172,9 +172,9 @@ fn connection_rates<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<C
         ConnectionRate {
             connection: name,
             peers: it.peers,
-            bits_in_per_s: rate(was.octets_in, it.octets_in, seconds) * 8.0,
-            bits_out_per_s: rate(was.octets_out, it.octets_out, seconds) * 8.0,
-            octets: it.octets_in.saturating_add(it.octets_out),
+            bits_in_per_s: rate(was.bytes_in, it.bytes_in, seconds) * 8.0,
+            bits_out_per_s: rate(was.bytes_out, it.bytes_out, seconds) * 8.0,
+            octets: it.bytes_in.saturating_add(it.bytes_out),
         }
     };
     let mut all: Vec<_> = now.connections.iter().map(of).collect();
@@ -227,13 +227,13 @@ fn most_dropped(drops: &[DropRate<'_>], width: Width) -> Table {
 mod tests {
     use super::*;
 
-    fn sample(ms: u64, octets_in: u64, dropped: u64) -> Sample {
+    fn sample(ms: u64, bytes_in: u64, dropped: u64) -> Sample {
         let mut sample = Sample::default();
         sample.status.now_unix_ms = ms;
         sample.connections.insert("idle".into(), Connection::default());
         sample
             .connections
-            .insert("road".into(), Connection { peers: 3, octets_in, ..Connection::default() });
+            .insert("road".into(), Connection { peers: 3, bytes_in, ..Connection::default() });
         sample.drops.push(DropReason {
             name: "replayed".into(),
             packets: dropped,

@@ -4,14 +4,14 @@
 //! command line.
 
 use crate::cli::answer::{Answer, Exit, Fault};
-use crate::cli::lists::{Screen, View};
+use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{self, Column, Width};
 use crate::cli::settings::{
-    Trial, change, entry_of, fetch, one, put, read_octets, text_of, written,
+    ChangeOptions, change, entry_of, fetch, put, read_secret, single_setting, text_of, to_toml,
 };
 use crate::common::plural::counted;
 use crate::common::programs::examples;
-use crate::config::line_of;
+use crate::config::only_line;
 use clap::{Args, Subcommand};
 use holdfast_api::{ChangeSettings, Settings};
 use holdfast_eap::normal_name;
@@ -26,7 +26,7 @@ const LIST: &str = "user";
 pub(super) enum UserCommand {
     /// List the configured users.
     #[command(after_help = examples!["holdfast user list"])]
-    List(View),
+    List(ListOptions),
     /// Add a user who can log in to connections with `auth = "eap"`.
     #[command(after_help = examples!["holdfast user add alice --password-file alice.txt"])]
     Add(UserArguments),
@@ -46,7 +46,7 @@ pub(super) enum UserCommand {
         #[command(flatten)]
         devices: Devices,
         #[command(flatten)]
-        trial: Trial,
+        trial: ChangeOptions,
     },
 }
 
@@ -66,11 +66,11 @@ impl Devices {
         socket: &Path,
         name: &str,
         entry: Option<&Table>,
-        trial: &Trial,
+        trial: &ChangeOptions,
     ) -> Result<Answer, Fault> {
         let setting = format!("{LIST}.{name}");
         let note = if entry.is_some() { setting.clone() } else { format!("remove {setting}") };
-        let request = one(setting, entry.map(written).transpose()?);
+        let request = single_setting(setting, entry.map(to_toml).transpose()?);
         change(
             socket,
             ChangeSettings { spares_users: self.keep_connected, ..request },
@@ -88,7 +88,7 @@ pub(super) struct UserArguments {
     #[arg(long, value_name = "FILE", default_value = "-")]
     password_file: PathBuf,
     #[command(flatten)]
-    trial: Trial,
+    trial: ChangeOptions,
 }
 
 /// One row of `holdfast user list`.
@@ -146,8 +146,8 @@ fn spelling<'a>(names: impl Iterator<Item = &'a str>, name: &str) -> Option<Stri
 }
 
 fn with_password(mut entry: Table, file: &Path) -> Result<Table, Fault> {
-    let bytes: Zeroizing<Vec<u8>> = read_octets(file)?;
-    let password = line_of(&bytes).map_err(|what| {
+    let bytes: Zeroizing<Vec<u8>> = read_secret(file)?;
+    let password = only_line(&bytes).map_err(|what| {
         Fault::failure(
             format_args!("{}: {what}", file.display()),
             "give the password as one line of text; nothing was changed",
@@ -158,7 +158,7 @@ fn with_password(mut entry: Table, file: &Path) -> Result<Table, Fault> {
     Ok(entry)
 }
 
-fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
+fn list(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault> {
     let settings = fetch(socket, false)?;
     let mut rows: Vec<UserRow> =
         names(&settings).map(|name| UserRow { name: name.to_owned() }).collect();

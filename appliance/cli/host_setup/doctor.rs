@@ -63,7 +63,7 @@ pub struct Finding {
     pub remedy: String,
 }
 
-pub(super) fn well(check: &'static str, what: impl Into<String>) -> Finding {
+pub(super) fn passed(check: &'static str, what: impl Into<String>) -> Finding {
     Finding { check, verdict: Verdict::Well, what: what.into(), remedy: String::new() }
 }
 
@@ -121,7 +121,7 @@ fn certificates(config: &Config, now_unix_ms: u64) -> Finding {
             }
             days => {
                 let days = counted(days.unwrap_or_default(), "day");
-                well(CHECK, format!("this member's certificate is valid for another {days}"))
+                passed(CHECK, format!("this member's certificate is valid for another {days}"))
             }
         },
     }
@@ -150,7 +150,7 @@ fn nics_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
     const CHECK: &str = "cards";
     let addresses: Vec<String> = super::nics_of(traffic).collect();
     if addresses.is_empty() {
-        return vec![well(
+        return vec![passed(
             CHECK,
             "the ports are virtual devices, so no NIC has to be bound to DPDK",
         )];
@@ -164,7 +164,7 @@ fn nics_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
             finding(CHECK, Verdict::Fault, "the NICs are not set up for DPDK yet", prepare)
         }
         Ok(_) => {
-            well(CHECK, format!("DPDK can use every configured NIC: {}", addresses.join(", ")))
+            passed(CHECK, format!("DPDK can use every configured NIC: {}", addresses.join(", ")))
         }
     }];
     let lacks = |address: &&String| nics::lacks_firmware(root, address);
@@ -202,10 +202,10 @@ fn processors(dpdk: &Dpdk, tuning: &Tuning<'_>, root: &Path, file: &Path) -> Fin
     }
     if dpdk.cpus.is_empty() {
         let what = "dpdk.cpus is empty, so the kernel chooses the CPUs for the workers";
-        return tuning.unpinned().unwrap_or_else(|| well(CHECK, what));
+        return tuning.unpinned().unwrap_or_else(|| passed(CHECK, what));
     }
     if dpdk.cpus.iter().all(|cpu| isolated.contains(cpu)) {
-        return well(CHECK, "the workers' CPUs are isolated from other tasks");
+        return passed(CHECK, "the workers' CPUs are isolated from other tasks");
     }
     let remedy = format!(
         "mkdir -p /etc/default/grub.d && echo \"GRUB_CMDLINE_LINUX=\\\"\\$GRUB_CMDLINE_LINUX \
@@ -233,7 +233,7 @@ fn real_time(root: &Path) -> Option<Finding> {
         if runtime < 0 { 100 } else { runtime.saturating_mul(100).checked_div(period)? };
     let what = format!("real-time threads may use {percent}% of a CPU");
     if percent >= REAL_TIME_PERCENT_MIN {
-        return Some(well(CHECK, what));
+        return Some(passed(CHECK, what));
     }
     let file = "/etc/sysctl.d/99-holdfast-real-time.conf";
     let wanted = period.saturating_mul(95) / 100;
@@ -247,7 +247,7 @@ fn real_time(root: &Path) -> Option<Finding> {
 fn clock(root: &Path) -> Finding {
     const CHECK: &str = "clock";
     if CLOCKS_FOLLOWED.iter().any(|file| root.join(file).exists()) {
-        return well(CHECK, "a time synchronization service keeps the clock correct");
+        return passed(CHECK, "a time synchronization service keeps the clock correct");
     }
     if root.join(CLOCK_SERVICE).exists() {
         let what = "systemd-timesyncd is enabled, but no time server has answered yet";
@@ -262,7 +262,7 @@ fn clock(root: &Path) -> Finding {
 fn start(root: &Path) -> Finding {
     const CHECK: &str = "start";
     if root.join(ENABLED).exists() {
-        return well(CHECK, "holdfastd starts at boot");
+        return passed(CHECK, "holdfastd starts at boot");
     }
     let what = "holdfastd is not enabled, so it does not start at boot";
     finding(CHECK, Verdict::Advice, what, "systemctl enable --now holdfastd")

@@ -26,7 +26,7 @@ const WITHOUT_IOMMU: &str = "sys/module/vfio/parameters/enable_unsafe_noiommu_mo
 
 /// Returns the PCI addresses of the NICs behind a configured device.
 pub(super) fn addresses_of(device: &str) -> Vec<String> {
-    device.parse().map_or_else(|_| Vec::new(), |device: Device| device.cards().collect())
+    device.parse().map_or_else(|_| Vec::new(), |device: Device| device.nics().collect())
 }
 
 /// Returns the steps that make the NICs usable by DPDK. NICs that are already usable need none.

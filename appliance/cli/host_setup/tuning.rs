@@ -1,7 +1,7 @@
 //! The `doctor` checks for throughput: hugepages, rings, holding buffers, and the placement of the
 //! workers.
 
-use super::doctor::{Finding, Verdict, finding, well};
+use super::doctor::{Finding, Verdict, finding, passed};
 use super::in_use::link_name;
 use super::nics::DEVICES;
 use crate::common::topology::{self, core_of, cpus_in, cpus_of_node, l3_cache_of};
@@ -47,19 +47,19 @@ impl<'a> Tuning<'a> {
     pub(super) fn hugepages(&self, prepare: &str) -> Finding {
         const CHECK: &str = "memory";
         let usable_mb = |node| {
-            let taken_mb = topology::taken_by_daemon_mb(self.root, node);
+            let taken_mb = topology::used_by_daemon_mb(self.root, node);
             topology::free_mb(self.root, node).saturating_add(taken_mb)
         };
         let Allocation { memory_mb, pages } = self.demand.allocate(self.root, usable_mb);
         let mut reservations = self.demand.reservations(self.root).into_iter();
         let Some((node, wanted_mb)) = reservations.find(|(node, mb)| usable_mb(*node) < *mb) else {
-            return well(CHECK, format!("packet buffers use {memory_mb} MiB (dpdk.memory_mb)"));
+            return passed(CHECK, format!("packet buffers use {memory_mb} MiB (dpdk.memory_mb)"));
         };
         if self.nics.is_empty() && self.demand.peak_pps().is_none() {
             let what = format!(
                 "packet buffers use {memory_mb} MiB of ordinary memory; virtual ports do not need hugepages"
             );
-            return well(CHECK, what);
+            return passed(CHECK, what);
         }
         let place =
             node.map_or("this machine".to_owned(), |node| format!("the NIC's NUMA node {node}"));
@@ -232,7 +232,7 @@ impl<'a> Tuning<'a> {
             self.traffic.dpdk.commit_time_ms
         );
         if held >= wanted {
-            return Some(well(CHECK, what));
+            return Some(passed(CHECK, what));
         }
         let remedy = if self.demand.exceeds_holding_limit() {
             "add workers or use faster disks, because the holding buffers are at their limit; then lower \

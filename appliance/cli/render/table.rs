@@ -2,7 +2,7 @@
 //! if needed.
 
 use super::Width;
-use super::text::{clean, columns, fit};
+use super::text::{columns, escape, truncate};
 
 const GAP: usize = 2;
 /// The minimum width of a truncated column, which is the length of a Child SA's SPI.
@@ -42,7 +42,7 @@ impl Column {
         match self {
             Self::Number(_) | Self::WideNumber(_) => format!("{text:>width$}"),
             Self::Text(_) | Self::Key(_) | Self::WideText(_) => {
-                format!("{:<width$}", fit(text, width))
+                format!("{:<width$}", truncate(text, width))
             }
         }
     }
@@ -64,7 +64,7 @@ impl Table {
     /// Adds a row, which must have a value for every column, including hidden columns.
     pub(in crate::cli) fn push<const N: usize>(&mut self, row: [String; N]) {
         debug_assert_eq!(row.len(), self.columns.len());
-        self.rows.push(row.iter().map(|value| clean(value)).collect());
+        self.rows.push(row.iter().map(|value| escape(value)).collect());
     }
 
     /// Renders the header and one line per row.

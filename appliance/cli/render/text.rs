@@ -4,7 +4,7 @@ const CUT: &str = "...";
 
 /// Escapes line breaks and other characters that could control a terminal. Peers choose their own
 /// identities, so an identity may contain an escape sequence.
-pub(in crate::cli) fn clean(text: &str) -> String {
+pub(in crate::cli) fn escape(text: &str) -> String {
     let shown = |c: char| matches!(c, ' '..='~') || c.is_alphanumeric();
     let mut cleaned = String::with_capacity(text.len());
     for c in text.chars() {
@@ -22,9 +22,9 @@ pub(in crate::cli) fn shell_word(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// Applies [`clean`] to each line of `text`.
-pub(in crate::cli) fn clean_lines(text: &str) -> String {
-    text.lines().map(clean).collect::<Vec<_>>().join("\n")
+/// Applies [`escape`] to each line of `text`.
+pub(in crate::cli) fn escape_lines(text: &str) -> String {
+    text.lines().map(escape).collect::<Vec<_>>().join("\n")
 }
 
 /// Returns the display width of `text`, counting one column per character.
@@ -33,7 +33,7 @@ pub(in crate::cli) fn columns(text: &str) -> usize {
 }
 
 /// Truncates `text` to at most `width` columns, marking a truncation with `...`.
-pub(in crate::cli) fn fit(text: &str, width: usize) -> String {
+pub(in crate::cli) fn truncate(text: &str, width: usize) -> String {
     if columns(text) <= width {
         return text.to_owned();
     }
@@ -61,12 +61,12 @@ pub(in crate::cli) fn wrap(text: &str, width: usize, lines_max: usize) -> Vec<St
             _ => lines.push(word.to_owned()),
         }
     }
-    lines.iter().map(|line| fit(line, width)).collect()
+    lines.iter().map(|line| truncate(line, width)).collect()
 }
 
 /// Joins as many `names` as fit in `width` columns (at least one), followed by "and N more" if any
 /// are left out.
-pub(in crate::cli) fn some_of(names: &[String], width: usize) -> String {
+pub(in crate::cli) fn abbreviated_list(names: &[String], width: usize) -> String {
     let mut shown = names.join(", ");
     let mut more = String::new();
     // No more than `width` names can fit.
@@ -76,11 +76,11 @@ pub(in crate::cli) fn some_of(names: &[String], width: usize) -> String {
         shown = names.get(..count).unwrap_or_default().join(", ");
         more = format!(" and {} more", names.len().saturating_sub(count));
     }
-    fit(&format!("{shown}{more}"), width)
+    truncate(&format!("{shown}{more}"), width)
 }
 
 /// Formats a byte count with an SI prefix, such as `999`, `1.2k` or `3.4M`.
-pub(in crate::cli) fn volume(bytes: u64) -> String {
+pub(in crate::cli) fn byte_count(bytes: u64) -> String {
     let units = "kMGTPE".chars().zip((1..).map(|power| 1_000_u64.pow(power)));
     match units.take_while(|(_, unit)| bytes >= *unit).last() {
         Some((name, unit)) => format!("{}.{}{name}", bytes / unit, bytes % unit / (unit / 10)),
@@ -94,22 +94,22 @@ mod tests {
 
     #[test]
     fn clean_escapes_control_characters_and_keeps_letters() {
-        assert_eq!(clean("\u{1b}[2Jgone\r\n"), "\\u{1b}[2Jgone\\r\\n");
-        assert_eq!(clean("\u{202e}txt büro-ß"), "\\u{202e}txt büro-ß");
-        assert_eq!(clean_lines("a\u{7}\nb\n"), "a\\u{7}\nb");
+        assert_eq!(escape("\u{1b}[2Jgone\r\n"), "\\u{1b}[2Jgone\\r\\n");
+        assert_eq!(escape("\u{202e}txt büro-ß"), "\\u{202e}txt büro-ß");
+        assert_eq!(escape_lines("a\u{7}\nb\n"), "a\\u{7}\nb");
     }
 
     #[test]
     fn byte_counts_are_formatted_with_one_decimal() {
-        let shown = [0, 999, 1_000, 1_299_999, 12_600_000_000, u64::MAX].map(volume);
+        let shown = [0, 999, 1_000, 1_299_999, 12_600_000_000, u64::MAX].map(byte_count);
         assert_eq!(shown, ["0", "999", "1.0k", "1.2M", "12.6G", "18.4E"]);
     }
 
     #[test]
     fn truncated_text_ends_with_an_ellipsis_and_fits() {
-        assert_eq!(fit("abcdef", 6), "abcdef");
-        assert_eq!(fit("abcdefg", 6), "abc...");
-        assert_eq!(fit("abcdefg", 2), "..");
+        assert_eq!(truncate("abcdef", 6), "abcdef");
+        assert_eq!(truncate("abcdefg", 6), "abc...");
+        assert_eq!(truncate("abcdefg", 2), "..");
     }
 
     #[test]
@@ -122,9 +122,9 @@ mod tests {
     #[test]
     fn a_long_list_ends_with_a_count() {
         let names: Vec<String> = (1..=9).map(|n| format!("web{n}")).collect();
-        assert_eq!(some_of(&names[..3], 20), "web1, web2, web3");
-        assert_eq!(some_of(&names, 22), "web1, web2 and 7 more");
-        assert_eq!(some_of(&names, 80), names.join(", "));
-        assert_eq!(some_of(&[], 80), "");
+        assert_eq!(abbreviated_list(&names[..3], 20), "web1, web2, web3");
+        assert_eq!(abbreviated_list(&names, 22), "web1, web2 and 7 more");
+        assert_eq!(abbreviated_list(&names, 80), names.join(", "));
+        assert_eq!(abbreviated_list(&[], 80), "");
     }
 }

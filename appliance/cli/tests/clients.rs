@@ -4,7 +4,7 @@
 use super::*;
 use crate::config::shared::{Document, text_of};
 use holdfast_api::{Setting, Settings};
-use holdfast_ike::testing::certificates::{AUTHORITY, GATEWAY_RSA};
+use holdfast_ike::testing::certificates::{CA, GATEWAY_RSA};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
@@ -16,7 +16,7 @@ fn configuration() -> String {
     let example = example.replace("psk_file = \"road.psk\"", &format!("psk = \"{SECRET}\""));
     format!(
         "{example}\n[[credential]]\nname = \"gateway\"\ncertificate = '''\n{GATEWAY_RSA}'''\nkey = '''\n{GATEWAY_RSA}'''\n\
-         [[authority]]\nname = \"company\"\ncertificate = '''\n{AUTHORITY}'''\n\
+         [[authority]]\nname = \"company\"\ncertificate = '''\n{CA}'''\n\
          [[pool]]\nname = \"people\"\naddresses = [\"10.9.0.0/24\"]\n\
          [[user]]\nname = \"alice\"\npassword = \"{SECRET}\"\n\
          [[connection]]\nname = \"people\"\nauth = \"eap\"\npool = \"people\"\n"
@@ -58,7 +58,7 @@ fn profile_is_built_from_a_config_file_and_keys_go_only_to_private_files() {
     let beside = place("people-ca.pem");
     assert_eq!(json["files"], serde_json::json!([output, beside]));
     assert_eq!([mode(Path::new(&output)), mode(Path::new(&beside))], [0o644; 2]);
-    assert_eq!(fs::read_to_string(beside).unwrap(), AUTHORITY);
+    assert_eq!(fs::read_to_string(beside).unwrap(), CA);
     for file in fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().path()) {
         let is_profile = !file.ends_with("holdfast.toml") && !file.ends_with("road.conf");
         let text = fs::read_to_string(&file).unwrap();

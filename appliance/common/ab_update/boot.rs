@@ -2,7 +2,7 @@
 
 use super::SystemError;
 use super::entries::{Entry, Slot};
-use super::tools::{run, sync_folder, write_synced};
+use super::tools::{run, sync_dir, write_synced};
 use crate::config::files::{STATE_BYTES_MAX, read_text};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ const SETTINGS: &str = "default holdfast*\ntimeout 3\n";
 /// The boot loader's files, and the A/B system partition (slot) that is running.
 #[derive(Debug)]
 pub(crate) struct Boot {
-    folder: PathBuf,
+    dir: PathBuf,
     pub(crate) running: Slot,
 }
 
@@ -25,7 +25,7 @@ impl Boot {
     /// not.
     pub(crate) fn of_this_machine() -> Result<Self, SystemError> {
         let boot = Self::without_mounting().ok_or(SystemError::NoAppliance)?;
-        if !boot.folder.join(ENTRIES).exists() {
+        if !boot.dir.join(ENTRIES).exists() {
             run("mount", &["PARTLABEL=holdfast-start", "/boot"])?;
         }
         Ok(boot)
@@ -35,16 +35,16 @@ impl Boot {
     /// an appliance.
     pub(super) fn without_mounting() -> Option<Self> {
         let options = fs::read_to_string("/proc/cmdline").ok()?;
-        Some(Self::new(Path::new("/boot"), Slot::of_options(&options)?))
+        Some(Self::new(Path::new("/boot"), Slot::from_kernel_options(&options)?))
     }
 
     pub(crate) fn new(dir: &Path, running: Slot) -> Self {
-        Self { folder: dir.to_owned(), running }
+        Self { dir: dir.to_owned(), running }
     }
 
     /// Returns all Holdfast boot entries.
     pub(crate) fn entries(&self) -> Result<Vec<Entry>, SystemError> {
-        let dir = self.folder.join(ENTRIES);
+        let dir = self.dir.join(ENTRIES);
         let failed = |source| SystemError::file(&dir, source);
         let mut entries = Vec::new();
         for file in fs::read_dir(&dir).map_err(failed)? {
@@ -63,7 +63,7 @@ impl Boot {
     /// Returns the boot entry of the running system.
     pub(crate) fn current(&self) -> Result<Entry, SystemError> {
         let mut entries = self.entries()?.into_iter();
-        let dir = || self.folder.join(ENTRIES);
+        let dir = || self.dir.join(ENTRIES);
         entries.find(|entry| entry.slot == self.running).ok_or_else(|| SystemError::NoEntry(dir()))
     }
 
@@ -97,21 +97,21 @@ impl Boot {
     }
 
     fn path(&self, entry: &Entry) -> PathBuf {
-        self.folder.join(ENTRIES).join(entry.file_name())
+        self.dir.join(ENTRIES).join(entry.file_name())
     }
 
     /// Writes a boot entry atomically.
-    pub(crate) fn put(&self, entry: &Entry) -> Result<(), SystemError> {
+    pub(crate) fn write_entry(&self, entry: &Entry) -> Result<(), SystemError> {
         write_synced(&self.path(entry), entry.text().as_bytes())
     }
 
     /// Removes the boot entries of `slot`, before its partition is overwritten.
-    pub(crate) fn forget(&self, slot: Slot) -> Result<(), SystemError> {
+    pub(crate) fn remove_entries(&self, slot: Slot) -> Result<(), SystemError> {
         for entry in self.entries()?.iter().filter(|entry| entry.slot == slot) {
             let path = self.path(entry);
             fs::remove_file(&path).map_err(|e| SystemError::file(&path, e))?;
         }
-        sync_folder(&self.folder.join(ENTRIES))
+        sync_dir(&self.dir.join(ENTRIES))
     }
 
     /// Sets the boot counters of the running system. `None` marks the system as good.
@@ -120,18 +120,18 @@ impl Boot {
         let path = self.path(&entry);
         let renamed = self.path(&Entry { tries, ..entry });
         fs::rename(&path, &renamed).map_err(|e| SystemError::file(&path, e))?;
-        sync_folder(&self.folder.join(ENTRIES))
+        sync_dir(&self.dir.join(ENTRIES))
     }
 
     /// Returns the directory with the kernel of an A/B system partition (slot).
     pub(crate) fn kernel(&self, slot: Slot) -> PathBuf {
-        self.folder.join(slot.name())
+        self.dir.join(slot.name())
     }
 
     /// Configures the boot loader to choose between both A/B system partitions. Release 0.1
     /// configured only one.
-    pub(crate) fn choose_among_all(&self) -> Result<(), SystemError> {
-        let path = self.folder.join("loader/loader.conf");
+    pub(crate) fn enable_both_slots(&self) -> Result<(), SystemError> {
+        let path = self.dir.join("loader/loader.conf");
         if read_text(&path, STATE_BYTES_MAX).is_ok_and(|text| text == SETTINGS) {
             return Ok(());
         }

@@ -6,13 +6,13 @@
 use std::str;
 
 /// The number of bytes at the end of the file that are searched for the trailer.
-pub(crate) const LABEL_BYTES_MAX: u64 = 256;
+pub(crate) const TRAILER_BYTES_MAX: u64 = 256;
 /// The first two words of a system image's trailer line: the file type and the format version.
 const KIND: [&str; 2] = ["holdfast-system", "1"];
 /// The magic number of a squashfs.
 const MAGIC: &[u8] = b"hsqs";
 /// The offset of the superblock field that holds the file system's length in bytes.
-const LENGTH_AT: usize = 40;
+const LENGTH_OFFSET: usize = 40;
 /// The size of the squashfs superblock.
 pub(crate) const SUPERBLOCK_BYTES: usize = 96;
 
@@ -56,6 +56,6 @@ impl Trailer {
 
 /// Returns the length in a squashfs superblock, or `None` if `start` is not such a superblock.
 pub(crate) fn squashfs_length(start: &[u8]) -> Option<u64> {
-    let field = start.get(LENGTH_AT..LENGTH_AT.checked_add(8)?)?;
+    let field = start.get(LENGTH_OFFSET..LENGTH_OFFSET.checked_add(8)?)?;
     start.starts_with(MAGIC).then(|| field.try_into().ok().map(u64::from_le_bytes)).flatten()
 }

@@ -2,8 +2,8 @@
 //! size.
 
 use super::entries::{Entry, Slot};
-use super::table::{self, Cut};
-use super::tools::{finish, run};
+use super::table::{self, PartitionSplit};
+use super::tools::{run, run_with_input};
 use super::{Boot, Mounted, SystemError, partition, system_bytes};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use std::process::Command;
 
 /// The sfdisk options for a disk in use: the running system's partition stays mounted, and no data
 /// may be wiped.
-const QUIETLY: [&str; 5] =
+const IN_USE_OPTIONS: [&str; 5] =
     ["--quiet", "--no-reread", "--no-tell-kernel", "--wipe=never", "--wipe-partitions=never"];
 
 /// A disk, and the root directory of the system whose sfdisk edits the partition table.
@@ -25,25 +25,25 @@ impl Disk<'_> {
     pub(super) fn sfdisk(&self, arguments: &[&str], input: &[u8]) -> Result<String, SystemError> {
         let mut command = Command::new(self.root.join("usr/sbin/sfdisk"));
         command.env("LD_LIBRARY_PATH", self.root.join("usr/lib/x86_64-linux-gnu"));
-        finish(command.args(arguments).arg(self.path), input)
+        run_with_input(command.args(arguments).arg(self.path), input)
     }
 
     /// Plans the split of the system partition, whose file system takes `system_bytes`.
-    pub(super) fn plan(&self, system_bytes: u64) -> Result<Cut, SystemError> {
+    pub(super) fn plan(&self, system_bytes: u64) -> Result<PartitionSplit, SystemError> {
         let dump = self.sfdisk(&["--dump"], b"")?;
         if dump.contains(&format!("name=\"{}\"", Slot::Second.label())) {
-            return Err(SystemError::Unseen);
+            return Err(SystemError::PartitionNotDetected);
         }
-        table::cut(&dump, system_bytes).map_err(SystemError::Disk)
+        table::split_partition(&dump, system_bytes).map_err(SystemError::Disk)
     }
 
-    pub(super) fn carry_out(&self, cut: &Cut) -> Result<(), SystemError> {
-        self.sfdisk(&QUIETLY, cut.table.as_bytes()).map(drop)
+    pub(super) fn apply(&self, cut: &PartitionSplit) -> Result<(), SystemError> {
+        self.sfdisk(&IN_USE_OPTIONS, cut.table.as_bytes()).map(drop)
     }
 }
 
 /// Splits the system partition of a release 0.1 appliance in two while the system is running.
-pub(super) fn make_room(boot: &Boot, new: &Mounted) -> Result<(), SystemError> {
+pub(super) fn split_system_partition(boot: &Boot, new: &Mounted) -> Result<(), SystemError> {
     let own = partition(Slot::First);
     let path = disk_of(&own)?;
     // The running release may lack sfdisk, so use the new system's sfdisk and libraries.
@@ -53,15 +53,15 @@ pub(super) fn make_room(boot: &Boot, new: &Mounted) -> Result<(), SystemError> {
     // option.
     let entry = boot.current()?;
     if !entry.options.split_whitespace().any(|word| word == "gpt") {
-        boot.put(&Entry { options: format!("{} gpt", entry.options), ..entry })?;
+        boot.write_entry(&Entry { options: format!("{} gpt", entry.options), ..entry })?;
     }
-    disk.carry_out(&cut)?;
+    disk.apply(&cut)?;
     let path = path.display().to_string();
     let ((first, size), (second, start, sectors)) = (cut.first, cut.second);
     run("resizepart", &[&path, &first.to_string(), &size.to_string()])?;
     run("addpart", &[&path, &second.to_string(), &start.to_string(), &sectors.to_string()])?;
     run("udevadm", &["settle", "--timeout=30"])?;
-    if partition(Slot::Second).exists() { Ok(()) } else { Err(SystemError::Unseen) }
+    if partition(Slot::Second).exists() { Ok(()) } else { Err(SystemError::PartitionNotDetected) }
 }
 
 /// Returns the disk device that contains a partition.

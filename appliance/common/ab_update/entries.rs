@@ -43,7 +43,7 @@ impl Slot {
     }
 
     /// Returns the A/B system partition (slot) that a kernel command line names as its root.
-    pub(crate) fn of_options(options: &str) -> Option<Self> {
+    pub(crate) fn from_kernel_options(options: &str) -> Option<Self> {
         let label = options.split_whitespace().find_map(|word| word.strip_prefix(ROOT))?;
         Self::ALL.into_iter().find(|slot| slot.label() == label)
     }
@@ -82,7 +82,7 @@ impl Entry {
             values.filter(|rest| rest.starts_with([' ', '\t'])).map(str::trim).next()
         };
         let options = value("options")?.to_owned();
-        let slot = Slot::of_options(&options).filter(|slot| slot.name() == name)?;
+        let slot = Slot::from_kernel_options(&options).filter(|slot| slot.name() == name)?;
         let release =
             value("title").and_then(|title| title.strip_prefix(TITLE)).unwrap_or_default();
         let version = value("version").and_then(|number| number.parse().ok()).unwrap_or(0);
@@ -109,7 +109,7 @@ impl Entry {
 
     /// Returns whether the entry has no boot attempts left: it was booted without being kept, or
     /// was rolled back.
-    pub(crate) fn is_spent(&self) -> bool {
+    pub(crate) fn has_no_tries_left(&self) -> bool {
         matches!(self.tries, Some((0, _)))
     }
 
@@ -136,5 +136,5 @@ const TITLE: &str = "Holdfast";
 /// Returns the entry that the boot loader starts next. Entries with no attempts left rank last.
 /// Otherwise the highest version wins, and a missing version counts as the lowest.
 pub(crate) fn next(entries: &[Entry]) -> Option<&Entry> {
-    entries.iter().min_by_key(|entry| (entry.is_spent(), std::cmp::Reverse(entry.version)))
+    entries.iter().min_by_key(|entry| (entry.has_no_tries_left(), std::cmp::Reverse(entry.version)))
 }

@@ -7,7 +7,7 @@ const MIB: u64 = 2_048;
 
 /// A new partition table, and the changes that the kernel must be informed of.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Cut {
+pub(crate) struct PartitionSplit {
     /// The new partition table, as input for sfdisk.
     pub(crate) table: String,
     /// The number and the size in sectors of the shrunk partition.
@@ -18,7 +18,7 @@ pub(crate) struct Cut {
 
 /// Splits the running system's partition into two halves. Fails if `system_bytes` do not fit into
 /// one half.
-pub(crate) fn cut(dump: &str, system_bytes: u64) -> Result<Cut, String> {
+pub(crate) fn split_partition(dump: &str, system_bytes: u64) -> Result<PartitionSplit, String> {
     let name = format!("name=\"{}\"", Slot::First.label());
     let lines: Vec<&str> = dump.lines().collect();
     if lines.iter().any(|line| line.contains("sector-size: ") && !line.ends_with(" 512")) {
@@ -48,7 +48,7 @@ pub(crate) fn cut(dump: &str, system_bytes: u64) -> Result<Cut, String> {
     let disk = device.trim().trim_end_matches(|c: char| c.is_ascii_digit());
     let second = (start.saturating_add(half), size.saturating_sub(half));
     let smaller =
-        line.replacen(&format!("size={}", spaced(fields, size)), &format!("size={half}"), 1);
+        line.replacen(&format!("size={}", padded_size(fields, size)), &format!("size={half}"), 1);
     let mut table: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
     if let Some(line) = at.and_then(|at| table.get_mut(at)) {
         *line = smaller;
@@ -60,12 +60,12 @@ pub(crate) fn cut(dump: &str, system_bytes: u64) -> Result<Cut, String> {
         Slot::Second.label()
     ));
     let table = table.join("\n") + "\n";
-    Ok(Cut { table, first: (old, half), second: (new, second.0, second.1) })
+    Ok(PartitionSplit { table, first: (old, half), second: (new, second.0, second.1) })
 }
 
 /// Returns a partition's size as it appears in the output of `sfdisk --dump`, where sfdisk
 /// right-aligns it with spaces.
-fn spaced(fields: &str, size: u64) -> String {
+fn padded_size(fields: &str, size: u64) -> String {
     let after = fields.split_once("size=").map_or("", |(_, after)| after);
     let spaces = after.len().saturating_sub(after.trim_start().len());
     format!("{}{size}", " ".repeat(spaces))

@@ -1,7 +1,7 @@
 use super::bundle::{Trailer, squashfs_length};
 use super::disk::Disk;
 use super::entries::{Entry, Slot, next};
-use super::table::cut;
+use super::table::split_partition;
 use super::trial::{Trial, Verdict};
 use super::{Boot, SystemError, check, install, roll_back};
 use sha2::{Digest, Sha256};
@@ -11,11 +11,11 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The boot entry of a release 0.1 image, which had only one system.
-const EARLIEST: &str = "title Holdfast\nlinux /holdfast/vmlinuz\ninitrd /holdfast/initrd.img\n\
+const RELEASE_0_1_ENTRY: &str = "title Holdfast\nlinux /holdfast/vmlinuz\ninitrd /holdfast/initrd.img\n\
     options root=PARTLABEL=holdfast-system rootfstype=squashfs ro panic=5 systemd.hostname=m1\n";
 
-fn earliest() -> Entry {
-    Entry::parse("holdfast.conf", EARLIEST).unwrap()
+fn release_0_1_entry() -> Entry {
+    Entry::parse("holdfast.conf", RELEASE_0_1_ENTRY).unwrap()
 }
 
 /// Updates the boot counters as systemd-boot does when it boots an entry.
@@ -26,7 +26,7 @@ fn started(entry: &Entry) -> Entry {
 
 #[test]
 fn boot_entries_round_trip_and_foreign_entries_are_ignored() {
-    let new = earliest().successor("0.2.0", &[earliest()]);
+    let new = release_0_1_entry().successor("0.2.0", &[release_0_1_entry()]);
     assert_eq!(
         (new.slot, new.version, new.file_name()),
         (Slot::Second, 1, "holdfast-b+1.conf".into())
@@ -37,13 +37,13 @@ fn boot_entries_round_trip_and_foreign_entries_are_ignored() {
     let tried = started(&new);
     assert_eq!(tried.file_name(), "holdfast-b+0-1.conf");
     assert_eq!(Entry::parse(&tried.file_name(), &new.text()), Some(tried));
-    assert_eq!(Entry::parse("debian.conf", EARLIEST), None);
-    assert_eq!(Entry::parse("holdfast-b.conf", EARLIEST), None, "it starts the other one");
+    assert_eq!(Entry::parse("debian.conf", RELEASE_0_1_ENTRY), None);
+    assert_eq!(Entry::parse("holdfast-b.conf", RELEASE_0_1_ENTRY), None, "it starts the other one");
 }
 
 #[test]
 fn upgraded_system_boots_a_second_time_only_if_marked_as_good() {
-    let old = earliest();
+    let old = release_0_1_entry();
     let new = old.successor("0.2.0", std::slice::from_ref(&old));
     assert_eq!(next(&[old.clone(), new.clone()]), Some(&new));
     let tried = started(&new);
@@ -71,7 +71,7 @@ sector-size: 512
 
 #[test]
 fn splitting_the_system_partition_leaves_the_other_partitions_unchanged() {
-    let cut = cut(DUMP, 130 << 20).unwrap();
+    let cut = split_partition(DUMP, 130 << 20).unwrap();
     assert_eq!((cut.first, cut.second), ((2, 524_288), (4, 788_480, 524_288)));
     let (before, after): (Vec<_>, Vec<_>) = (DUMP.lines().collect(), cut.table.lines().collect());
     assert_eq!((&after[..6], after[7]), (&before[..6], before[7]));
@@ -85,7 +85,7 @@ fn splitting_the_system_partition_leaves_the_other_partitions_unchanged() {
 }
 
 /// The partition table of a release 0.1 appliance, with a smaller persistent partition.
-const EARLIEST_DISK: &str = "label: gpt
+const RELEASE_0_1_DISK: &str = "label: gpt
 start=1MiB, size=128MiB, type=uefi, name=holdfast-start
 start=129MiB, size=512MiB, type=linux, name=holdfast-system
 start=641MiB, size=64MiB, type=4D21B016-B534-45C2-A9FB-5C16E091FD2D, name=holdfast-kept
@@ -98,7 +98,7 @@ fn adding_the_second_system_partition_preserves_the_data_on_the_disk() {
     let file = fs::File::options().create_new(true).read(true).write(true).open(&path).unwrap();
     file.set_len(706 << 20).unwrap();
     let disk = Disk { path: &path, root: Path::new("/") };
-    disk.sfdisk(&["--quiet"], EARLIEST_DISK.as_bytes()).unwrap();
+    disk.sfdisk(&["--quiet"], RELEASE_0_1_DISK.as_bytes()).unwrap();
     // Write markers at both ends of the boot partition, the system's half and the persistent
     // partition.
     let ends = [1, 129, 129 + 256, 641, 641 + 64].map(|mib: u64| mib << 20);
@@ -106,7 +106,7 @@ fn adding_the_second_system_partition_preserves_the_data_on_the_disk() {
     ends.iter().for_each(|at| file.write_all_at(&at.to_le_bytes(), *at).unwrap());
     let before = disk.sfdisk(&["--dump"], b"").unwrap();
 
-    disk.carry_out(&disk.plan(155 << 20).unwrap()).unwrap();
+    disk.apply(&disk.plan(155 << 20).unwrap()).unwrap();
     let after = disk.sfdisk(&["--dump"], b"").unwrap();
     // The existing partitions keep their names, types, IDs and start sectors.
     let half = before.replacen("size=     1048576", "size=      524288", 1);
@@ -122,22 +122,22 @@ fn adding_the_second_system_partition_preserves_the_data_on_the_disk() {
         file.read_exact_at(&mut found, at).unwrap();
         assert_eq!(u64::from_le_bytes(found), at);
     }
-    assert!(matches!(disk.plan(1), Err(SystemError::Unseen)), "it is not cut again");
+    assert!(matches!(disk.plan(1), Err(SystemError::PartitionNotDetected)), "it is not cut again");
 }
 
 #[test]
 fn the_partition_split_handles_nvme_device_names() {
-    let table = cut(&DUMP.replace("/dev/vda", "/dev/nvme0n1p"), 1).unwrap().table;
+    let table = split_partition(&DUMP.replace("/dev/vda", "/dev/nvme0n1p"), 1).unwrap().table;
     assert!(table.contains("\n/dev/nvme0n1p4 : start=788480"), "{table}");
 }
 
 #[test]
 fn the_partition_is_not_split_if_the_system_fills_more_than_half() {
-    let error = cut(DUMP, (256 << 20) + 1).unwrap_err();
+    let error = split_partition(DUMP, (256 << 20) + 1).unwrap_err();
     assert!(error.contains("more than half"), "{error}");
-    assert!(cut(DUMP, 256 << 20).is_ok());
-    assert!(cut(&DUMP.replace("holdfast-system", "root"), 1).is_err());
-    assert!(cut(&DUMP.replace("sector-size: 512", "sector-size: 4096"), 1).is_err());
+    assert!(split_partition(DUMP, 256 << 20).is_ok());
+    assert!(split_partition(&DUMP.replace("holdfast-system", "root"), 1).is_err());
+    assert!(split_partition(&DUMP.replace("sector-size: 512", "sector-size: 4096"), 1).is_err());
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn the_image_trailer_identifies_the_release_and_detects_truncation() {
 
 /// Returns the time and the verdict of a trial boot in which the member is ready during the seconds
 /// `ready`.
-fn judged(ready: std::ops::Range<u64>) -> (u64, Verdict) {
+fn run_trial(ready: std::ops::Range<u64>) -> (u64, Verdict) {
     let mut trial = Trial::new(Duration::from_secs(600));
     (0..)
         .map(|s| (s, trial.observe(Duration::from_secs(s), ready.contains(&s))))
@@ -169,11 +169,11 @@ fn judged(ready: std::ops::Range<u64>) -> (u64, Verdict) {
 
 #[test]
 fn a_trial_boot_passes_only_if_the_member_is_ready_in_time_and_stays_ready() {
-    assert_eq!(judged(90..u64::MAX), (100, Verdict::Keep));
-    assert_eq!(judged(595..u64::MAX), (605, Verdict::Keep), "ready in time");
-    assert_eq!(judged(0..0), (600, Verdict::GoBack));
-    assert_eq!(judged(90..95), (600, Verdict::GoBack), "it did not stay ready");
-    assert_eq!(judged(601..u64::MAX), (600, Verdict::GoBack));
+    assert_eq!(run_trial(90..u64::MAX), (100, Verdict::Keep));
+    assert_eq!(run_trial(595..u64::MAX), (605, Verdict::Keep), "ready in time");
+    assert_eq!(run_trial(0..0), (600, Verdict::RollBack));
+    assert_eq!(run_trial(90..95), (600, Verdict::RollBack), "it did not stay ready");
+    assert_eq!(run_trial(601..u64::MAX), (600, Verdict::RollBack));
 }
 
 /// Creates the boot partition of an appliance that runs its first system.
@@ -181,7 +181,7 @@ fn machine() -> (tempfile::TempDir, Boot) {
     let dir = tempfile::tempdir().unwrap();
     let entries = dir.path().join("loader/entries");
     fs::create_dir_all(&entries).unwrap();
-    fs::write(entries.join("holdfast.conf"), EARLIEST).unwrap();
+    fs::write(entries.join("holdfast.conf"), RELEASE_0_1_ENTRY).unwrap();
     fs::write(entries.join("other.conf"), "title something else\n").unwrap();
     let boot = Boot::new(dir.path(), Slot::First);
     (dir, boot)
@@ -190,24 +190,26 @@ fn machine() -> (tempfile::TempDir, Boot) {
 #[test]
 fn rollback_requires_a_system_that_passed_its_trial() {
     let (dir, boot) = machine();
-    assert!(matches!(roll_back(&boot, None), Err(SystemError::NoOther)));
+    assert!(matches!(roll_back(&boot, None), Err(SystemError::NoOtherSystem)));
     let new = boot.current().unwrap().successor("0.2.0", &boot.entries().unwrap());
-    boot.put(&new).unwrap();
-    assert!(matches!(roll_back(&boot, None), Err(SystemError::Unproven(_))));
+    boot.write_entry(&new).unwrap();
+    assert!(matches!(roll_back(&boot, None), Err(SystemError::TrialNotPassed(_))));
 
     let after = Boot::new(dir.path(), Slot::Second);
     after.set_tries(None).unwrap();
     assert_eq!(after.current().unwrap().tries, None);
-    assert_eq!(roll_back(&after, None).unwrap(), earliest());
-    assert_eq!(next(&after.entries().unwrap()), Some(&earliest()));
-    after.forget(Slot::Second).unwrap();
-    assert_eq!(after.entries().unwrap(), [earliest()]);
+    assert_eq!(roll_back(&after, None).unwrap(), release_0_1_entry());
+    assert_eq!(next(&after.entries().unwrap()), Some(&release_0_1_entry()));
+    after.remove_entries(Slot::Second).unwrap();
+    assert_eq!(after.entries().unwrap(), [release_0_1_entry()]);
 }
 
 /// Returns a machine that runs its second system for the first time.
 fn machine_on_trial() -> (tempfile::TempDir, Boot, Boot) {
     let (dir, before) = machine();
-    before.put(&started(&earliest().successor("0.2.0", &[earliest()]))).unwrap();
+    before
+        .write_entry(&started(&release_0_1_entry().successor("0.2.0", &[release_0_1_entry()])))
+        .unwrap();
     let after = Boot::new(dir.path(), Slot::Second);
     (dir, before, after)
 }
@@ -232,8 +234,8 @@ fn a_rollback_below_the_cluster_level_is_refused() {
     before.record_level(14).unwrap();
     assert!(roll_back(&boot, Some(15)).is_err());
     assert_eq!(boot.current().unwrap().tries, None, "a refusal changes nothing");
-    assert_eq!(boot.level_of(&Entry { version: 7, ..earliest() }), None);
-    assert_eq!(roll_back(&boot, Some(14)).unwrap(), earliest());
+    assert_eq!(boot.level_of(&Entry { version: 7, ..release_0_1_entry() }), None);
+    assert_eq!(roll_back(&boot, Some(14)).unwrap(), release_0_1_entry());
 }
 
 #[test]

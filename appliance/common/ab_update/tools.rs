@@ -16,11 +16,11 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Runs a program to completion, and returns its standard output.
 pub(super) fn run<A: AsRef<OsStr>>(program: &str, arguments: &[A]) -> Result<String, SystemError> {
     let mut command = Command::new(program);
-    finish(command.args(arguments), b"")
+    run_with_input(command.args(arguments), b"")
 }
 
 /// Runs a command with `input` on its standard input, and returns its standard output.
-pub(super) fn finish(command: &mut Command, input: &[u8]) -> Result<String, SystemError> {
+pub(super) fn run_with_input(command: &mut Command, input: &[u8]) -> Result<String, SystemError> {
     let name = command.get_program().to_string_lossy().into_owned();
     let failed = |detail: String| SystemError::Program { name: name.clone(), detail };
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -43,13 +43,13 @@ pub(super) fn write_synced(path: &Path, content: &[u8]) -> Result<(), SystemErro
     written.map_err(|error| SystemError::file(path, error))
 }
 
-pub(super) fn sync_folder(dir: &Path) -> Result<(), SystemError> {
-    durable::sync_folder(dir).map_err(|error| SystemError::file(dir, error))
+pub(super) fn sync_dir(dir: &Path) -> Result<(), SystemError> {
+    durable::sync_dir(dir).map_err(|error| SystemError::file(dir, error))
 }
 
 /// Passes the first `length` bytes of `from` to `take`, and returns their SHA-256 digest in
 /// hexadecimal.
-fn pass(
+fn read_and_hash(
     from: &Path,
     length: u64,
     mut take: impl FnMut(&[u8]) -> io::Result<()>,
@@ -70,13 +70,13 @@ fn pass(
 
 /// Returns the SHA-256 digest of the first `length` bytes of a file or partition.
 pub(super) fn digest(path: &Path, length: u64) -> Result<String, SystemError> {
-    pass(path, length, |_| Ok(())).map_err(|error| SystemError::file(path, error))
+    read_and_hash(path, length, |_| Ok(())).map_err(|error| SystemError::file(path, error))
 }
 
 /// Copies the first `length` bytes of a file to a partition, and returns once they are on the disk.
 pub(super) fn copy(from: &Path, length: u64, to: &Path) -> Result<(), SystemError> {
     let failed = |error| SystemError::file(to, error);
     let mut target = File::options().write(true).open(to).map_err(failed)?;
-    pass(from, length, |chunk| target.write_all(chunk)).map_err(failed)?;
+    read_and_hash(from, length, |chunk| target.write_all(chunk)).map_err(failed)?;
     target.sync_all().map_err(failed)
 }

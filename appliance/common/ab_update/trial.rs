@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The time for which a member must be continuously ready, before an upgraded system is kept, so
 /// that a crash loop leads to a rollback.
-const STEADY: Duration = Duration::from_secs(10);
+const MIN_READY_TIME: Duration = Duration::from_secs(10);
 
 /// The decision whether to keep a newly installed system after its first (trial) boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub(crate) enum Verdict {
     /// Keep the new system.
     Keep,
     /// Roll back to the previous system.
-    GoBack,
+    RollBack,
 }
 
 /// The trial of a system that has booted for the first time.
@@ -36,10 +36,10 @@ impl Trial {
     pub(crate) fn observe(&mut self, at: Duration, is_ready: bool) -> Verdict {
         self.ready_since = if is_ready { self.ready_since.or(Some(at)) } else { None };
         match self.ready_since {
-            Some(since) if at.saturating_sub(since) >= STEADY => Verdict::Keep,
-            // A member that became ready before the limit may still complete its `STEADY` period.
+            Some(since) if at.saturating_sub(since) >= MIN_READY_TIME => Verdict::Keep,
+            // A member that became ready before the limit may still complete its `MIN_READY_TIME` period.
             Some(since) if since < self.limit => Verdict::Wait,
-            _ if at >= self.limit => Verdict::GoBack,
+            _ if at >= self.limit => Verdict::RollBack,
             _ => Verdict::Wait,
         }
     }

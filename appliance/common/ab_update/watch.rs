@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 /// The pause between two reads of the boot entries.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A handle on a thread that polls the boot entries and ends once the upgraded system is no longer
 /// in its trial boot.
@@ -28,7 +28,7 @@ impl TrialWatch {
         let watch = Self(Arc::downgrade(&trial));
         thread::Builder::new().name("trial".to_owned()).spawn(move || {
             while boot.is_on_trial().unwrap_or(true) {
-                thread::sleep(LOOK_AGAIN);
+                thread::sleep(POLL_INTERVAL);
             }
             drop(trial);
         })?;

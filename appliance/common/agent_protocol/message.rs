@@ -62,13 +62,13 @@ pub(crate) fn notice_message(notice: &OwnerAnnouncement) -> ToTarget {
         epoch: notice.owner.epoch.0,
         common: notice.common.to_bits(),
         inside: notice.inside.to_bits(),
-        services: notice.services.iter().map(octets).collect(),
+        services: notice.services.iter().map(address_bytes).collect(),
         inside_mac: notice.inside_mac.0.to_vec(),
         key: notice.key.as_ref().map(|key| key.as_bytes().to_vec()).unwrap_or_default(),
     }
 }
 
-fn octets(address: &IpAddr) -> Vec<u8> {
+fn address_bytes(address: &IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),

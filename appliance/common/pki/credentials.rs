@@ -31,27 +31,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The PEM label of a CA certificate in `ca.pem` that is no longer trusted.
-pub(super) const FORMER: &str = "FORMER CERTIFICATE";
+pub(super) const PREVIOUS_CA_LABEL: &str = "FORMER CERTIFICATE";
 
 /// The length in bytes of the digest that identifies a CA in the TLS handshake.
 const HINT_BYTES: usize = 16;
 
 /// The CAs of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Authorities {
+struct CaSet {
     /// The trusted CAs; at least one.
     trusted: Vec<CertificateDer<'static>>,
     /// The CA certificate from which all members derive their common hash seeds.
     origin: CertificateDer<'static>,
 }
 
-impl Authorities {
+impl CaSet {
     fn read(pem: &[u8]) -> Result<Self, rustls::pki_types::pem::Error> {
         let trusted: Vec<_> = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>()?;
         let text = String::from_utf8_lossy(pem);
-        let previous = text.find(&format!("-----BEGIN {FORMER}-----"));
-        let previous =
-            previous.and_then(|at| text.get(at..)).map(|text| text.replace(FORMER, "CERTIFICATE"));
+        let previous = text.find(&format!("-----BEGIN {PREVIOUS_CA_LABEL}-----"));
+        let previous = previous
+            .and_then(|at| text.get(at..))
+            .map(|text| text.replace(PREVIOUS_CA_LABEL, "CERTIFICATE"));
         let origin = match (previous, trusted.first()) {
             (_, None) => return Err(rustls::pki_types::pem::Error::NoItemsFound),
             (Some(text), _) => CertificateDer::from_pem_slice(text.as_bytes())?,
@@ -86,22 +87,22 @@ fn hint(ca: &CertificateDer<'_>) -> DistinguishedName {
 
 /// A certificate with its key and the digest (hint) that identifies its CA in the TLS handshake.
 #[derive(Debug)]
-struct Proof {
+struct OwnCertificate {
     certificate: CertificateDer<'static>,
-    authority: Option<DistinguishedName>,
+    ca_hint: Option<DistinguishedName>,
     key: Arc<CertifiedKey>,
 }
 
 /// Our certificates with their keys, newest first; at least one.
 #[derive(Debug)]
-struct OwnCertificates(Vec<Proof>);
+struct OwnCertificates(Vec<OwnCertificate>);
 
 impl OwnCertificates {
     /// Pairs each certificate with its key among `keys`, and skips certificates without a key.
     fn new(
         certificates: Vec<CertificateDer<'static>>,
         keys: &[PrivateKeyDer<'static>],
-        cas: &Authorities,
+        cas: &CaSet,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, PkiError> {
         let mut own_certificates = Vec::new();
@@ -120,7 +121,7 @@ impl OwnCertificates {
             }
             let Some(key) = found else { continue };
             let signer = cas.trusted.iter().find(|a| is_signed_by(&certificate, a));
-            own_certificates.push(Proof { certificate, authority: signer.map(hint), key });
+            own_certificates.push(OwnCertificate { certificate, ca_hint: signer.map(hint), key });
         }
         if own_certificates.is_empty() { Err(fault) } else { Ok(Self(own_certificates)) }
     }
@@ -128,8 +129,8 @@ impl OwnCertificates {
     /// Returns the newest certificate whose CA the peer trusts. If no hint matches, as with a
     /// release that sends none, returns the oldest, which the peer has trusted longest.
     fn choose(&self, believed: &[&[u8]]) -> Option<Arc<CertifiedKey>> {
-        let fits = |own: &&Proof| {
-            own.authority.as_ref().is_some_and(|name| believed.contains(&name.as_ref()))
+        let fits = |own: &&OwnCertificate| {
+            own.ca_hint.as_ref().is_some_and(|name| believed.contains(&name.as_ref()))
         };
         let own = self.0.iter().find(fits).or_else(|| self.0.last());
         own.map(|own| Arc::clone(&own.key))
@@ -174,12 +175,12 @@ fn is_signed_by(certificate: &CertificateDer<'_>, ca: &CertificateDer<'static>) 
 
 /// A wrapper around a standard rustls verifier that advertises our CA hints.
 #[derive(Debug)]
-struct Judge<V: ?Sized> {
+struct HintingVerifier<V: ?Sized> {
     hints: Vec<DistinguishedName>,
     verifier: Arc<V>,
 }
 
-impl ServerCertVerifier for Judge<WebPkiServerVerifier> {
+impl ServerCertVerifier for HintingVerifier<WebPkiServerVerifier> {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -218,7 +219,7 @@ impl ServerCertVerifier for Judge<WebPkiServerVerifier> {
     }
 }
 
-impl ClientCertVerifier for Judge<dyn ClientCertVerifier> {
+impl ClientCertVerifier for HintingVerifier<dyn ClientCertVerifier> {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.hints
     }
@@ -268,8 +269,8 @@ pub fn days_left(certificate: &CertificateDer<'_>, now_unix_ms: u64) -> Option<i
 /// The certificates, keys and trusted CAs of a member or a target.
 #[derive(Debug, Clone)]
 pub struct Credentials {
-    authorities: Authorities,
-    proofs: Arc<OwnCertificates>,
+    cas: CaSet,
+    own_certificates: Arc<OwnCertificates>,
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
 }
@@ -294,7 +295,7 @@ impl Credentials {
             path: path.to_owned(),
             what: format!("the file does not contain {what}"),
         };
-        let cas = Authorities::read(ca_pem).map_err(|_| not(ca, "an X.509 certificate"))?;
+        let cas = CaSet::read(ca_pem).map_err(|_| not(ca, "an X.509 certificate"))?;
         let own: Vec<_> = CertificateDer::pem_slice_iter(certificate_pem)
             .collect::<Result<_, _>>()
             .ok()
@@ -309,7 +310,7 @@ impl Credentials {
     }
 
     fn new(
-        cas: Authorities,
+        cas: CaSet,
         own: Vec<CertificateDer<'static>>,
         keys: &[PrivateKeyDer<'static>],
     ) -> Result<Self, PkiError> {
@@ -328,7 +329,7 @@ impl Credentials {
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(versions)
             .map_err(tls)?
-            .with_client_cert_verifier(Arc::new(Judge { hints: cas.hints(), verifier }))
+            .with_client_cert_verifier(Arc::new(HintingVerifier { hints: cas.hints(), verifier }))
             .with_cert_resolver(Arc::clone(&own_certificates) as Arc<dyn ResolvesServerCert>);
         // Resumption would save a millisecond per connection, but skip certificate verification.
         server.session_storage = Arc::new(NoServerSessionStorage {});
@@ -341,17 +342,15 @@ impl Credentials {
                 .with_protocol_versions(versions)
                 .map_err(tls)?
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(Judge { hints: cas.hints(), verifier }))
+                .with_custom_certificate_verifier(Arc::new(HintingVerifier {
+                    hints: cas.hints(),
+                    verifier,
+                }))
                 .with_client_cert_resolver(
                     Arc::clone(&own_certificates) as Arc<dyn ResolvesClientCert>
                 );
         client.resumption = Resumption::disabled();
-        Ok(Self {
-            authorities: cas,
-            proofs: own_certificates,
-            server: Arc::new(server),
-            client: Arc::new(client),
-        })
+        Ok(Self { cas, own_certificates, server: Arc::new(server), client: Arc::new(client) })
     }
 
     /// Returns the TLS configuration for incoming connections.
@@ -371,35 +370,38 @@ impl Credentials {
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         let own = |it: &Self| -> Vec<_> {
-            it.proofs.0.iter().map(|proof| proof.certificate.clone()).collect()
+            it.own_certificates.0.iter().map(|proof| proof.certificate.clone()).collect()
         };
-        self.authorities == other.authorities && own(self) == own(other)
+        self.cas == other.cas && own(self) == own(other)
     }
 
     /// Returns whether `certificate` is from a trusted CA other than that of our newest
     /// certificate. Its holder will be locked out when the rotation is finished.
     #[must_use]
     pub fn is_from_previous_ca(&self, certificate: &CertificateDer<'_>) -> bool {
-        let mut others = self.authorities.trusted.iter().filter(|one| self.is_former(one));
+        let mut others = self.cas.trusted.iter().filter(|one| self.is_previous_ca(one));
         others.any(|ca| is_signed_by(certificate, ca))
     }
 
     /// Returns whether `ca` is not the CA of our newest certificate.
-    pub(super) fn is_former(&self, ca: &CertificateDer<'_>) -> bool {
-        let newest = self.proofs.0.first().and_then(|own| own.authority.as_ref());
+    pub(super) fn is_previous_ca(&self, ca: &CertificateDer<'_>) -> bool {
+        let newest = self.own_certificates.0.first().and_then(|own| own.ca_hint.as_ref());
         newest.is_some_and(|newest| newest.as_ref() != hint(ca).as_ref())
     }
 
     /// Returns the days until our newest certificate expires; see [`days_left`].
     #[must_use]
     pub fn own_days_left(&self, now_unix_ms: u64) -> Option<i64> {
-        self.proofs.0.first().and_then(|newest| days_left(&newest.certificate, now_unix_ms))
+        self.own_certificates
+            .0
+            .first()
+            .and_then(|newest| days_left(&newest.certificate, now_unix_ms))
     }
 
     /// Returns the days until the first of the trusted CAs expires; see [`days_left`].
     #[must_use]
-    pub fn authority_days_left(&self, now_unix_ms: u64) -> Option<i64> {
-        self.authorities.trusted.iter().filter_map(|one| days_left(one, now_unix_ms)).min()
+    pub fn ca_days_left(&self, now_unix_ms: u64) -> Option<i64> {
+        self.cas.trusted.iter().filter_map(|one| days_left(one, now_unix_ms)).min()
     }
 
     /// Returns a number that all members of this cluster derive alike and that peers cannot know:
@@ -408,7 +410,7 @@ impl Credentials {
     #[must_use]
     pub fn cluster_seed(&self, purpose: &str) -> u64 {
         let digest = holdfast_crypto::PrfAlgorithm::HmacSha256
-            .prf(self.authorities.origin.as_ref(), &[purpose.as_bytes()]);
+            .prf(self.cas.origin.as_ref(), &[purpose.as_bytes()]);
         digest.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
     }
 }

@@ -5,13 +5,13 @@ use super::PkiError;
 use crate::config::conversion_remedy;
 use crate::config::encoding::to_utf8;
 use crate::config::files::{self, CERTIFICATE_BYTES_MAX, SECRET_BYTES_MAX};
-use holdfast_pki::{Wanted, plain_pem};
+use holdfast_pki::{ItemKind, plain_pem};
 use std::path::Path;
 use zeroize::Zeroizing;
 
 /// Returns the certificates or the keys of a file as plain PEM.
-pub(crate) fn read(path: &Path, wanted: Wanted) -> Result<Zeroizing<String>, PkiError> {
-    let max_bytes = if wanted == Wanted::Keys { SECRET_BYTES_MAX } else { CERTIFICATE_BYTES_MAX };
+pub(crate) fn read(path: &Path, wanted: ItemKind) -> Result<Zeroizing<String>, PkiError> {
+    let max_bytes = if wanted == ItemKind::Keys { SECRET_BYTES_MAX } else { CERTIFICATE_BYTES_MAX };
     let bytes = files::read(path, max_bytes);
     let bytes = bytes.map_err(|source| PkiError::File { path: path.to_owned(), source })?;
     plain_pem(&to_utf8(&bytes).0, wanted, None).map_err(|error| PkiError::Content {
@@ -24,6 +24,6 @@ pub(crate) fn read(path: &Path, wanted: Wanted) -> Result<Zeroizing<String>, Pki
 pub(super) fn read_all(
     [ca, certificate, key]: [&Path; 3],
 ) -> Result<[Zeroizing<String>; 3], PkiError> {
-    let certificates = |path| read(path, Wanted::Certificates);
-    Ok([certificates(ca)?, certificates(certificate)?, read(key, Wanted::Keys)?])
+    let certificates = |path| read(path, ItemKind::Certificates);
+    Ok([certificates(ca)?, certificates(certificate)?, read(key, ItemKind::Keys)?])
 }

@@ -9,10 +9,10 @@
 //! ```
 
 use super::PkiError;
-use super::credentials::{Credentials, FORMER};
+use super::credentials::{Credentials, PREVIOUS_CA_LABEL};
 use super::files::{read, read_all};
 use crate::common::durable::{self, Survives};
-use holdfast_pki::Wanted;
+use holdfast_pki::ItemKind;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::fs;
@@ -57,7 +57,7 @@ impl CredentialFiles {
     ///
     /// # Errors
     /// Fails if a file cannot be read, used or written. The credentials in use then remain usable.
-    pub fn take(&self, dir: &Path, stem: &str) -> Result<bool, PkiError> {
+    pub fn begin_rotation(&self, dir: &Path, stem: &str) -> Result<bool, PkiError> {
         let new = Self {
             ca: dir.join("ca.pem"),
             certificate: dir.join(format!("{stem}.pem")),
@@ -94,23 +94,23 @@ impl CredentialFiles {
     ///
     /// # Errors
     /// Fails if a file cannot be read, used or written.
-    pub fn conclude(&self) -> Result<bool, PkiError> {
+    pub fn finish_rotation(&self) -> Result<bool, PkiError> {
         let present = self.read()?;
         let credentials = self.check(&present)?;
         let mut cas = Vec::new();
         for section in sections(&present[0]) {
             let previous = label(section) != CERTIFICATE;
             let certificate = CertificateDer::from_pem_slice(section.as_bytes());
-            if previous || certificate.is_ok_and(|one| !credentials.is_former(&one)) {
+            if previous || certificate.is_ok_and(|one| !credentials.is_previous_ca(&one)) {
                 cas.push(section.to_owned());
             }
         }
-        let had_previous = cas.iter().any(|section| label(section) == FORMER);
+        let had_previous = cas.iter().any(|section| label(section) == PREVIOUS_CA_LABEL);
         let first = sections(&present[0]).into_iter().next().unwrap_or_default().to_owned();
         if !had_previous && !cas.contains(&first) {
             // Keep the first CA as an untrusted entry, because the load-balancing hash seeds derive
             // from it.
-            cas.insert(0, first.replace(CERTIFICATE, FORMER));
+            cas.insert(0, first.replace(CERTIFICATE, PREVIOUS_CA_LABEL));
         }
         let newest = |text: &str| joined(sections(text).into_iter().take(1));
         let ca = joined(cas.iter().map(String::as_str));
@@ -129,19 +129,19 @@ impl CredentialFiles {
 
 /// Returns the certificate from which all members derive their common hash seeds, labelled for the
 /// `ca.pem` of a successor CA.
-pub(super) fn origin_of(dir: &Path) -> Result<String, PkiError> {
+pub(super) fn seed_certificate(dir: &Path) -> Result<String, PkiError> {
     let path = dir.join("ca.pem");
-    let text = read(&path, Wanted::Certificates)?;
+    let text = read(&path, ItemKind::Certificates)?;
     let all = sections(&text);
-    let previous = all.iter().find(|section| label(section) == FORMER);
+    let previous = all.iter().find(|section| label(section) == PREVIOUS_CA_LABEL);
     let origin = previous.or_else(|| all.first()).ok_or_else(|| PkiError::Content {
         path,
         what: "the file does not contain an X.509 certificate".to_owned(),
     })?;
-    let origin = if label(origin) == FORMER {
+    let origin = if label(origin) == PREVIOUS_CA_LABEL {
         (*origin).to_owned()
     } else {
-        origin.replace(CERTIFICATE, FORMER)
+        origin.replace(CERTIFICATE, PREVIOUS_CA_LABEL)
     };
     Ok(format!("{origin}\n"))
 }
@@ -200,7 +200,7 @@ fn replace(path: &Path, content: &str) -> Result<(), PkiError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{init, init_after, issue};
+    use super::super::{init, init_successor, issue};
     use super::*;
     use tempfile::TempDir;
 
@@ -229,21 +229,21 @@ mod tests {
         let mut before = ca.path().to_owned();
         let mut last = CertificateDer::from_pem_file(&files.certificate).unwrap();
         for dir in [&new, &third] {
-            init_after(dir.path(), "home", &[1], &before).unwrap();
-            assert!(files.take(dir.path(), "member-1").unwrap());
-            assert!(!files.take(dir.path(), "member-1").unwrap(), "it is taken already");
+            init_successor(dir.path(), "home", &[1], &before).unwrap();
+            assert!(files.begin_rotation(dir.path(), "member-1").unwrap());
+            assert!(!files.begin_rotation(dir.path(), "member-1").unwrap(), "it is taken already");
             let both = load(&files);
             assert_eq!(both.cluster_seed("flow"), seed);
             assert!(both.is_from_previous_ca(&last));
-            assert_eq!(sections(&read(&files.key, Wanted::Keys).unwrap()).len(), 2);
+            assert_eq!(sections(&read(&files.key, ItemKind::Keys).unwrap()).len(), 2);
 
-            assert!(files.conclude().unwrap());
-            assert!(!files.conclude().unwrap());
+            assert!(files.finish_rotation().unwrap());
+            assert!(!files.finish_rotation().unwrap());
             let alone = load(&files);
             assert_eq!(alone.cluster_seed("flow"), seed);
             assert!(!alone.is_same(&both) && !alone.is_from_previous_ca(&last));
             last = CertificateDer::from_pem_file(&files.certificate).unwrap();
-            assert_eq!(sections(&read(&files.key, Wanted::Keys).unwrap()).len(), 1);
+            assert_eq!(sections(&read(&files.key, ItemKind::Keys).unwrap()).len(), 1);
             // A member added later derives the same seed from the new CA's directory.
             issue(dir.path(), 2).unwrap();
             let file = |name: &str| dir.path().join(name);
@@ -262,9 +262,9 @@ mod tests {
         let files = files(&old);
         let before = fs::read(&files.certificate).unwrap();
         fs::copy(new.path().join("member-2.key"), new.path().join("member-1.key")).unwrap();
-        assert!(matches!(files.take(new.path(), "member-1"), Err(PkiError::Tls(_))));
-        assert!(matches!(files.take(new.path(), "member-3"), Err(PkiError::File { .. })));
+        assert!(matches!(files.begin_rotation(new.path(), "member-1"), Err(PkiError::Tls(_))));
+        assert!(matches!(files.begin_rotation(new.path(), "member-3"), Err(PkiError::File { .. })));
         assert_eq!(fs::read(&files.certificate).unwrap(), before);
-        assert!(!files.conclude().unwrap());
+        assert!(!files.finish_rotation().unwrap());
     }
 }

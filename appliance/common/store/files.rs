@@ -11,33 +11,33 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// The suffix of a file that is still being written.
-pub(super) const UNFINISHED: &str = ".new";
+pub(super) const TEMPORARY_SUFFIX: &str = ".new";
 
 /// The data directory and the segment that is being appended to.
 #[derive(Debug)]
 pub(super) struct Files {
-    folder: Folder,
-    current: Option<Current>,
+    data_dir: DataDir,
+    current: Option<OpenSegment>,
 }
 
 /// The data directory.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(super) struct DataDir {
     path: PathBuf,
     directory: File,
 }
 
 #[derive(Debug)]
-struct Current {
+struct OpenSegment {
     name: String,
     file: File,
     /// Whether a requested sync is still pending.
-    owes_sync: bool,
+    sync_pending: bool,
 }
 
 /// The free space on a disk, and the space that a snapshot needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Room {
+pub(super) struct DiskSpace {
     /// The free space in bytes.
     pub(super) free_bytes: u64,
     /// The size of the largest existing snapshot in bytes.
@@ -46,62 +46,62 @@ pub(super) struct Room {
 
 impl Files {
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
-        let dir = Folder { path: dir.to_owned(), directory: File::open(dir)? };
-        Ok(Self { folder: dir, current: None })
+        let dir = DataDir { path: dir.to_owned(), directory: File::open(dir)? };
+        Ok(Self { data_dir: dir, current: None })
     }
 
     /// Returns a handle to the directory for another thread.
-    pub(super) fn folder(&self) -> io::Result<Folder> {
-        let directory = self.folder.directory.try_clone()?;
-        Ok(Folder { path: self.folder.path.clone(), directory })
+    pub(super) fn data_dir(&self) -> io::Result<DataDir> {
+        let directory = self.data_dir.directory.try_clone()?;
+        Ok(DataDir { path: self.data_dir.path.clone(), directory })
     }
 
     /// Returns the free space and the snapshot size.
-    pub(super) fn room(&self) -> io::Result<Room> {
-        let disk = fstatvfs(&self.folder.directory)?;
+    pub(super) fn disk_space(&self) -> io::Result<DiskSpace> {
+        let disk = fstatvfs(&self.data_dir.directory)?;
         let is_snapshot =
             |file: &fs::DirEntry| file.file_name().as_encoded_bytes().starts_with(b"snapshot-");
         // If the directory was deleted, the next write to it reports that.
-        let files = fs::read_dir(&self.folder.path).into_iter().flatten().flatten();
+        let files = fs::read_dir(&self.data_dir.path).into_iter().flatten().flatten();
         let sizes = files.filter(is_snapshot).filter_map(|file| Some(file.metadata().ok()?.len()));
-        Ok(Room {
+        Ok(DiskSpace {
             free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
             snapshot_bytes: sizes.max().unwrap_or(0),
         })
     }
 
     /// Performs the steps in order. Consecutive syncs of one segment are merged (group commit).
-    pub(super) fn carry_out(&mut self, steps: impl IntoIterator<Item = FileOp>) -> io::Result<()> {
+    pub(super) fn execute(&mut self, steps: impl IntoIterator<Item = FileOp>) -> io::Result<()> {
         for step in steps {
             self.step(step)?;
         }
-        self.sync_if_owed()
+        self.sync_if_pending()
     }
 
     fn step(&mut self, step: FileOp) -> io::Result<()> {
         match step {
             FileOp::Append { name, bytes } => self.segment(&name)?.file.write_all(&bytes),
             FileOp::Sync { name } => {
-                self.segment(&name)?.owes_sync = true;
+                self.segment(&name)?.sync_pending = true;
                 Ok(())
             }
             FileOp::Create { name, bytes } => {
-                self.sync_if_owed()?;
+                self.sync_if_pending()?;
                 self.create(name, &bytes)
             }
             FileOp::Replace { name, bytes } => {
-                self.sync_if_owed()?;
-                self.folder.replace(&name, &bytes)
+                self.sync_if_pending()?;
+                self.data_dir.replace(&name, &bytes)
             }
             FileOp::Delete { name } => {
-                self.sync_if_owed()?;
+                self.sync_if_pending()?;
                 self.delete(&name)
             }
         }
     }
 
     /// Returns the segment to append to, which must be the most recently created segment.
-    fn segment(&mut self, name: &str) -> io::Result<&mut Current> {
+    fn segment(&mut self, name: &str) -> io::Result<&mut OpenSegment> {
         self.current.as_mut().filter(|current| current.name == name).ok_or_else(|| {
             io::Error::other(format!(
                 "cannot write to {name}: the file is not the current segment of the replicated log"
@@ -109,9 +109,9 @@ impl Files {
         })
     }
 
-    fn sync_if_owed(&mut self) -> io::Result<()> {
+    fn sync_if_pending(&mut self) -> io::Result<()> {
         if let Some(current) = &mut self.current
-            && std::mem::take(&mut current.owes_sync)
+            && std::mem::take(&mut current.sync_pending)
         {
             current.file.sync_data()?;
         }
@@ -120,27 +120,30 @@ impl Files {
 
     fn create(&mut self, name: String, bytes: &[u8]) -> io::Result<()> {
         let mut options = OpenOptions::new();
-        let mut file =
-            options.append(true).create_new(true).mode(0o600).open(self.folder.path.join(&name))?;
+        let mut file = options
+            .append(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(self.data_dir.path.join(&name))?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        self.folder.directory.sync_all()?;
-        self.current = Some(Current { name, file, owes_sync: false });
+        self.data_dir.directory.sync_all()?;
+        self.current = Some(OpenSegment { name, file, sync_pending: false });
         Ok(())
     }
 
     fn delete(&self, name: &str) -> io::Result<()> {
-        match fs::remove_file(self.folder.path.join(name)) {
+        match fs::remove_file(self.data_dir.path.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
     }
 }
 
-impl Folder {
+impl DataDir {
     /// Replaces a file atomically: a crash leaves either the old or the complete new content.
     pub(super) fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        let written = self.path.join(format!("{name}{UNFINISHED}"));
+        let written = self.path.join(format!("{name}{TEMPORARY_SUFFIX}"));
         let path = self.path.join(name);
         durable::replace_with(&path, &written, 0o600, Survives::PowerFailure, |file| {
             reserve(file, bytes.len())?;
@@ -162,23 +165,23 @@ fn reserve(file: &File, bytes: usize) -> io::Result<()> {
 }
 
 /// The size in bytes of one piece of a throttled write.
-const GENTLE_OCTETS: usize = 256 << 10;
+const THROTTLE_CHUNK_BYTES: usize = 256 << 10;
 
 /// Writes and syncs in pieces, and pauses after each piece for as long as it took.
 ///
 /// The log shares the disk. Writing a 40 MB snapshot at once delays a commit by 70 ms, which is
 /// longer than the rest of a failover. The pauses leave half of the disk's time to the log.
 fn write_throttled(file: &mut File, bytes: &[u8]) -> io::Result<()> {
-    for piece in bytes.chunks(GENTLE_OCTETS) {
+    for piece in bytes.chunks(THROTTLE_CHUNK_BYTES) {
         let started = Instant::now();
         file.write_all(piece)?;
-        if bytes.len() > GENTLE_OCTETS {
+        if bytes.len() > THROTTLE_CHUNK_BYTES {
             file.sync_data()?;
-            std::thread::sleep(started.elapsed().min(GENTLE_PAUSE_MAX));
+            std::thread::sleep(started.elapsed().min(THROTTLE_PAUSE_MAX));
         }
     }
     Ok(())
 }
 
 /// The maximum pause, so that a disk stall does not delay the snapshot twice.
-const GENTLE_PAUSE_MAX: Duration = Duration::from_millis(10);
+const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(10);

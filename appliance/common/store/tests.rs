@@ -8,7 +8,7 @@ use std::time::Duration;
 
 const ONE: &str = "member 1 of cluster 5f";
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn batch(number: u64, text: &'static str) -> WriteBatch {
     WriteBatch {
@@ -37,12 +37,12 @@ fn store(dir: &Path, batches: Vec<WriteBatch>) -> u64 {
     }
     let mut persisted = None;
     while persisted != last {
-        rings.recv_timeout(PATIENCE).unwrap();
+        rings.recv_timeout(TIMEOUT).unwrap();
         while let Some(reports) = thread.poll_report() {
             match reports {
-                Stored::Persisted(number) => persisted = Some(number),
-                Stored::Failed(error) => panic!("{error}"),
-                Stored::Room(_) => {}
+                StorageReport::Persisted(number) => persisted = Some(number),
+                StorageReport::Failed(error) => panic!("{error}"),
+                StorageReport::DiskSpace(_) => {}
             }
         }
     }
@@ -169,7 +169,10 @@ fn a_log_encrypted_with_another_key_is_refused() {
     three_entries(dir.path());
     fs::write(dir.path().join(SEAL_KEY), [7; 32]).unwrap();
     let error = Store::open(dir.path(), ONE).unwrap_err();
-    assert!(matches!(&error, StoreError::Log { source: WalError::Sealed { .. }, .. }), "{error}");
+    assert!(
+        matches!(&error, StoreError::Log { source: WalError::DecryptionFailed { .. }, .. }),
+        "{error}"
+    );
 }
 
 #[test]
@@ -204,13 +207,10 @@ fn a_disk_failure_is_reported_once_and_nothing_is_acknowledged_after_it() {
     let checkpoint = Some(Checkpoint { snapshot, hard_state, entries: Vec::new() });
     thread.write(WriteBatch { checkpoint, ..batch(1, "one") });
     thread.write(batch(2, "two"));
-    rings.recv_timeout(PATIENCE).unwrap();
-    assert!(matches!(thread.poll_report(), Some(Stored::Failed(_))));
+    rings.recv_timeout(TIMEOUT).unwrap();
+    assert!(matches!(thread.poll_report(), Some(StorageReport::Failed(_))));
     thread.write(batch(3, "three"));
-    assert!(
-        rings.recv_timeout(PATIENCE).is_err(),
-        "the thread has ended and sends no more reports"
-    );
+    assert!(rings.recv_timeout(TIMEOUT).is_err(), "the thread has ended and sends no more reports");
     assert!(thread.poll_report().is_none());
 }
 
@@ -224,7 +224,7 @@ fn a_stalled_disk_never_blocks_the_writer_and_is_reported_as_failed() {
     let most = u64::try_from(thread::WAITING_BATCHES_MAX).unwrap();
     (1..=2 * most).for_each(|number| thread.write(batch(number, "one of many")));
     assert!(
-        matches!(thread.poll_report(), Some(Stored::Failed(reason)) if reason.contains("4096"))
+        matches!(thread.poll_report(), Some(StorageReport::Failed(reason)) if reason.contains("4096"))
     );
     thread.write(batch(2 * most + 1, "too late"));
     drop(go_on);
@@ -329,7 +329,7 @@ fn three_entries_and_a_checkpoint() -> Vec<WriteBatch> {
     let mut state = State::new();
     state.apply(1, &Command::Noop);
     state.apply(2, &Command::Noop);
-    let data = SnapshotData::later(state.freeze(), None);
+    let data = SnapshotData::lazy(state.freeze(), None);
     let behind = |number| batch(number, "three").entries;
     let checkpoint = Checkpoint {
         snapshot: SnapshotImage { index: 2, term: 1, data },
@@ -368,30 +368,30 @@ fn a_snapshot_is_postponed_on_a_full_disk_while_appends_continue() {
     let Store { files, writer, lock, .. } = Store::open(dir.path(), ONE).unwrap();
     let (signal, rings) = mpsc::channel();
     let (make_room, space) = mpsc::channel::<()>();
-    let full = move |dir: &files::Folder, task: &SnapshotTask| match space.try_recv() {
+    let full = move |dir: &files::DataDir, task: &SnapshotTask| match space.try_recv() {
         Ok(()) => thread::store_snapshot(dir, task),
         Err(_) => Err(io::ErrorKind::StorageFull.into()),
     };
     let wake = move || signal.send(()).unwrap();
     let thread = StorageThread::start_with(files, writer, lock, wake, full).unwrap();
-    let wait_for = |wanted: fn(&Stored) -> bool| loop {
+    let wait_for = |wanted: fn(&StorageReport) -> bool| loop {
         match thread.poll_report() {
-            Some(Stored::Failed(reason)) => panic!("{reason}"),
+            Some(StorageReport::Failed(reason)) => panic!("{reason}"),
             Some(reports) if wanted(&reports) => break,
             Some(_) => {}
-            None => rings.recv_timeout(PATIENCE).unwrap(),
+            None => rings.recv_timeout(TIMEOUT).unwrap(),
         }
     };
     three_entries_and_a_checkpoint().into_iter().for_each(|batch| thread.write(batch));
     wait_for(
-        |reports| matches!(reports, Stored::Room(Err(why)) if why.contains("cannot write a snapshot")),
+        |reports| matches!(reports, StorageReport::DiskSpace(Err(why)) if why.contains("cannot write a snapshot")),
     );
     thread.write(WriteBatch { number: 5, ..batch(4, "four") });
-    wait_for(|reports| matches!(reports, Stored::Persisted(5)));
+    wait_for(|reports| matches!(reports, StorageReport::Persisted(5)));
     assert!(log_files(dir.path()).unwrap().iter().all(|name| name.starts_with("log-")));
 
     make_room.send(()).unwrap();
-    wait_for(|reports| matches!(reports, Stored::Room(Ok(()))));
+    wait_for(|reports| matches!(reports, StorageReport::DiskSpace(Ok(()))));
     drop(thread);
     let recovered = Store::open(dir.path(), ONE).unwrap().recovered;
     assert_eq!(recovered.snapshot.unwrap().index, 2);
@@ -404,7 +404,7 @@ fn a_snapshot_encoder_panic_is_reported_and_loses_no_acknowledged_entry() {
     let Store { files, writer, lock, .. } = Store::open(dir.path(), ONE).unwrap();
     let (signal, rings) = mpsc::channel();
     let wake = move || signal.send(()).unwrap();
-    let panics = |_: &files::Folder, _: &SnapshotTask| panic!("on purpose, by a test");
+    let panics = |_: &files::DataDir, _: &SnapshotTask| panic!("on purpose, by a test");
     let thread = StorageThread::start_with(files, writer, lock, wake, panics).unwrap();
     three_entries_and_a_checkpoint().into_iter().for_each(|batch| thread.write(batch));
     // These batches may arrive before or after the panic is noticed.
@@ -414,10 +414,10 @@ fn a_snapshot_encoder_panic_is_reported_and_loses_no_acknowledged_entry() {
     let mut persisted = 0;
     let reason = loop {
         match thread.poll_report() {
-            Some(Stored::Persisted(number)) => persisted = number,
-            Some(Stored::Failed(reason)) => break reason,
-            Some(Stored::Room(_)) => {}
-            None => rings.recv_timeout(PATIENCE).unwrap(),
+            Some(StorageReport::Persisted(number)) => persisted = number,
+            Some(StorageReport::Failed(reason)) => break reason,
+            Some(StorageReport::DiskSpace(_)) => {}
+            None => rings.recv_timeout(TIMEOUT).unwrap(),
         }
     };
     assert_eq!(reason, "the thread that writes snapshots has exited unexpectedly");
@@ -457,7 +457,7 @@ fn entries_after_a_received_snapshot_are_acknowledged_only_once_it_is_stored() {
     let Store { files, writer, lock, .. } = Store::open(dir.path(), ONE).unwrap();
     let (signal, rings) = mpsc::channel();
     let (go, gate) = mpsc::channel::<()>();
-    let slow = move |dir: &files::Folder, task: &SnapshotTask| {
+    let slow = move |dir: &files::DataDir, task: &SnapshotTask| {
         gate.recv().unwrap();
         thread::store_snapshot(dir, task)
     };
@@ -466,14 +466,14 @@ fn entries_after_a_received_snapshot_are_acknowledged_only_once_it_is_stored() {
     let batches = one_entry_and_a_received_checkpoint(snapshot_of_entry_nine());
     let data = batches[1].checkpoint.as_ref().unwrap().snapshot.data.clone();
     batches.into_iter().for_each(|batch| thread.write(batch));
-    rings.recv_timeout(PATIENCE).unwrap();
-    assert!(matches!(thread.poll_report(), Some(Stored::Persisted(1))));
+    rings.recv_timeout(TIMEOUT).unwrap();
+    assert!(matches!(thread.poll_report(), Some(StorageReport::Persisted(1))));
     assert!(data.is_unread() && thread.poll_report().is_none(), "the log behind it is not stored");
     go.send(()).unwrap();
     let mut persisted = 1;
     while persisted < 4 {
-        rings.recv_timeout(PATIENCE).unwrap();
-        while let Some(Stored::Persisted(number)) = thread.poll_report() {
+        rings.recv_timeout(TIMEOUT).unwrap();
+        while let Some(StorageReport::Persisted(number)) = thread.poll_report() {
             assert!(number >= 2 && !data.is_unread());
             persisted = number;
         }
@@ -498,10 +498,10 @@ fn an_unreadable_received_snapshot_and_later_entries_are_not_stored() {
     batches.into_iter().for_each(|batch| thread.write(batch));
     let reason = loop {
         match thread.poll_report() {
-            Some(Stored::Persisted(number)) => assert_eq!(number, 1),
-            Some(Stored::Failed(reason)) => break reason,
-            Some(Stored::Room(_)) => {}
-            None => rings.recv_timeout(PATIENCE).unwrap(),
+            Some(StorageReport::Persisted(number)) => assert_eq!(number, 1),
+            Some(StorageReport::Failed(reason)) => break reason,
+            Some(StorageReport::DiskSpace(_)) => {}
+            None => rings.recv_timeout(TIMEOUT).unwrap(),
         }
     };
     assert!(reason.contains("the leader's snapshot") && reason.contains("upgrade"), "{reason}");

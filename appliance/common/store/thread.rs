@@ -16,8 +16,8 @@
 //! members take the same snapshot, so if one exited for lack of space, the others would soon
 //! follow.
 
-use super::files::{Files, Folder, Room};
-use crate::common::os::schedule_first_in_first_out;
+use super::files::{DataDir, DiskSpace, Files};
+use crate::common::os::set_realtime_priority;
 use crossbeam::channel::{
     Receiver, Sender, TryRecvError, TrySendError, bounded, select, tick, unbounded,
 };
@@ -44,29 +44,29 @@ const GROUP_BATCHES_MAX: usize = 256;
 
 /// The maximum number of storage reports that may wait for the controller, which takes all of them
 /// in each iteration of its event loop.
-const WAITING_NEWS_MAX: usize = 1_024;
+const WAITING_REPORTS_MAX: usize = 1_024;
 
 /// The delay before retrying when the queue of reports is full.
-const NEWS_PAUSE: Duration = Duration::from_millis(1);
+const REPORT_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// The storage thread's real-time priority: below the controller, and above normal threads.
 const REAL_TIME_PRIORITY: i32 = 9;
 
 /// The interval between checks of the free disk space, and between retries of a postponed snapshot.
-const ROOM_PAUSE: Duration = Duration::from_secs(2);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The number of snapshots that should fit into the free space. A new snapshot is written before
 /// the old one is deleted, and the log grows meanwhile.
-const ROOM_SNAPSHOTS: u64 = 3;
+const SPACE_FOR_SNAPSHOTS: u64 = 3;
 /// The minimum size assumed for a snapshot, in bytes. While snapshots are small, the log needs more
 /// space than they do.
-const ROOM_EACH_MIN: u64 = 4 << 20;
+const SNAPSHOT_BYTES_MIN: u64 = 4 << 20;
 
 /// A report from the storage thread.
 #[derive(Debug)]
-pub enum Stored {
+pub enum StorageReport {
     /// Whether the disk has enough free space, or a description of the shortage.
-    Room(Result<(), String>),
+    DiskSpace(Result<(), String>),
     /// The batch of log writes with this number and all earlier batches are on the disk.
     Persisted(u64),
     /// The disk failed; nothing more will be stored.
@@ -110,7 +110,7 @@ impl DiskMetrics {
         Some(Nanos(self.idle_sync_since.load(Ordering::Relaxed))).filter(|at| *at != Nanos::ZERO)
     }
 
-    fn note_write(&self, took: Duration) {
+    fn record_write(&self, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.writes.fetch_add(1, Ordering::Relaxed);
         self.writes_us.fetch_add(us, Ordering::Relaxed);
@@ -124,10 +124,10 @@ pub struct StorageThread {
     encode: Sender<Task>,
     /// The reports from the storage thread. They pass through a ring buffer, because a channel's
     /// receiver spins for a sender that it preempted in the middle of sending.
-    news: RingReceiver<Stored>,
+    reports: RingReceiver<StorageReport>,
     overrun: Cell<Overrun>,
     /// The disk metrics.
-    pub figures: Arc<DiskMetrics>,
+    pub metrics: Arc<DiskMetrics>,
     handle: Option<JoinHandle<()>>,
 }
 
@@ -136,8 +136,8 @@ pub struct StorageThread {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Overrun {
     No,
-    Untold,
-    Told,
+    Unreported,
+    Reported,
 }
 
 impl StorageThread {
@@ -157,38 +157,31 @@ impl StorageThread {
         writer: WalWriter,
         lock: File,
         wake: impl Fn() + Send + 'static,
-        store: impl Fn(&Folder, &SnapshotTask) -> io::Result<u64> + Send + 'static,
+        store: impl Fn(&DataDir, &SnapshotTask) -> io::Result<u64> + Send + 'static,
     ) -> io::Result<Self> {
         let (batches, received) = bounded(WAITING_BATCHES_MAX);
-        let (report, reports) = ring(WAITING_NEWS_MAX);
-        let (encode, encoded) = start_encoder(files.folder()?, store)?;
-        let ends = Ends { received, report, encode: encode.clone(), encoded };
+        let (report, reports) = ring(WAITING_REPORTS_MAX);
+        let (encode, encoded) = start_encoder(files.data_dir()?, store)?;
+        let channels = Channels { received, report, encode: encode.clone(), encoded };
         let storage = Storage {
             files,
             writer,
-            ends,
+            channels,
             wake,
             checkpoint: None,
             waiting: None,
-            put_off: None,
-            tries_again: false,
-            room: Ok(()),
-            figures: Arc::default(),
+            postponed: None,
+            is_retrying: false,
+            disk_space: Ok(()),
+            metrics: Arc::default(),
             writes_seen: 0,
             lock,
         };
-        let metrics = Arc::clone(&storage.figures);
+        let metrics = Arc::clone(&storage.metrics);
         let thread = Builder::new().name("holdfast-store".into());
         let handle = thread.spawn(move || storage.run())?;
         let overrun = Cell::new(Overrun::No);
-        Ok(Self {
-            batches: Some(batches),
-            encode,
-            news: reports,
-            overrun,
-            figures: metrics,
-            handle: Some(handle),
-        })
+        Ok(Self { batches: Some(batches), encode, reports, overrun, metrics, handle: Some(handle) })
     }
 
     /// Queues a batch of log writes after all earlier batches. Never blocks: a disk that is too far
@@ -201,7 +194,7 @@ impl StorageThread {
         if let Some(batches) = &self.batches
             && let Err(TrySendError::Full(_)) = batches.try_send(batch)
         {
-            self.overrun.set(Overrun::Untold);
+            self.overrun.set(Overrun::Unreported);
         }
     }
 
@@ -212,15 +205,15 @@ impl StorageThread {
     }
 
     /// Returns the storage thread's next report, if there is one.
-    pub fn poll_report(&self) -> Option<Stored> {
+    pub fn poll_report(&self) -> Option<StorageReport> {
         match self.overrun.get() {
-            Overrun::No => self.news.pop(),
-            Overrun::Told => None,
-            Overrun::Untold => {
-                self.overrun.set(Overrun::Told);
+            Overrun::No => self.reports.pop(),
+            Overrun::Reported => None,
+            Overrun::Unreported => {
+                self.overrun.set(Overrun::Reported);
                 let reason =
                     format!("the disk has stalled: {WAITING_BATCHES_MAX} writes are pending");
-                Some(Stored::Failed(reason))
+                Some(StorageReport::Failed(reason))
             }
         }
     }
@@ -232,8 +225,8 @@ impl Drop for StorageThread {
         if let Some(handle) = self.handle.take() {
             // Keep draining reports, so that the thread does not block on a full queue.
             while !handle.is_finished() {
-                while self.news.pop().is_some() {}
-                std::thread::sleep(NEWS_PAUSE);
+                while self.reports.pop().is_some() {}
+                std::thread::sleep(REPORT_RETRY_DELAY);
             }
             // A thread that panicked has nothing left to finish.
             let _finished = handle.join();
@@ -252,7 +245,7 @@ enum Task {
 /// The result of writing a snapshot.
 struct Encoded {
     /// The log index of the snapshot.
-    of: u64,
+    index: u64,
     /// The snapshot's log index if the snapshot was stored, or else the error.
     outcome: io::Result<u64>,
 }
@@ -261,14 +254,15 @@ struct Encoded {
 /// second, and votes and commits must not wait for it. The thread ends when its senders are
 /// dropped.
 fn start_encoder(
-    dir: Folder,
-    store: impl Fn(&Folder, &SnapshotTask) -> io::Result<u64> + Send + 'static,
+    dir: DataDir,
+    store: impl Fn(&DataDir, &SnapshotTask) -> io::Result<u64> + Send + 'static,
 ) -> io::Result<(Sender<Task>, Receiver<Encoded>)> {
     // The queue stays short: a replica encodes one snapshot at a time, and discards a value for
     // each snapshot it receives.
     let (encode, to_encode) = unbounded::<Task>();
     let (done, encoded) = unbounded();
-    let store = move |task: &SnapshotTask| Encoded { of: task.index(), outcome: store(&dir, task) };
+    let store =
+        move |task: &SnapshotTask| Encoded { index: task.index(), outcome: store(&dir, task) };
     Builder::new().name("holdfast-encode".into()).spawn(move || {
         for task in to_encode {
             match task {
@@ -286,7 +280,7 @@ fn encoder_ended() -> io::Error {
 }
 
 /// Stores the snapshot of a task and returns its log index.
-pub(super) fn store_snapshot(dir: &Folder, task: &SnapshotTask) -> io::Result<u64> {
+pub(super) fn store_snapshot(dir: &DataDir, task: &SnapshotTask) -> io::Result<u64> {
     if let FileOp::Replace { name, bytes } = task.seal().map_err(io::Error::other)? {
         tracing::debug!(name, bytes = bytes.len(), "snapshot encoded");
         dir.replace(&name, &bytes)?;
@@ -294,10 +288,11 @@ pub(super) fn store_snapshot(dir: &Folder, task: &SnapshotTask) -> io::Result<u6
     Ok(task.index())
 }
 
-impl Room {
+impl DiskSpace {
     /// Checks whether there is enough free space, and describes any shortage.
-    fn verdict(&self) -> Result<(), String> {
-        let needed = self.snapshot_bytes.max(ROOM_EACH_MIN).saturating_mul(ROOM_SNAPSHOTS);
+    fn check(&self) -> Result<(), String> {
+        let needed =
+            self.snapshot_bytes.max(SNAPSHOT_BYTES_MIN).saturating_mul(SPACE_FOR_SNAPSHOTS);
         if self.free_bytes >= needed {
             return Ok(());
         }
@@ -309,9 +304,9 @@ impl Room {
 }
 
 /// The storage thread's ends of its channels.
-struct Ends {
+struct Channels {
     received: Receiver<WriteBatch>,
-    report: RingSender<Stored>,
+    report: RingSender<StorageReport>,
     encode: Sender<Task>,
     encoded: Receiver<Encoded>,
 }
@@ -319,7 +314,7 @@ struct Ends {
 struct Storage<W> {
     files: Files,
     writer: WalWriter,
-    ends: Ends,
+    channels: Channels,
     wake: W,
     /// The checkpoint (a new start of the log at a snapshot) that waits for its snapshot to be
     /// stored. Later batches are added to it.
@@ -328,12 +323,12 @@ struct Storage<W> {
     /// log on disk ends before that snapshot.
     waiting: Option<u64>,
     /// The reason why the checkpoint's snapshot was postponed.
-    put_off: Option<String>,
+    postponed: Option<String>,
     /// Whether the postponed snapshot is being retried.
-    tries_again: bool,
+    is_retrying: bool,
     /// The last reported state of the disk space.
-    room: Result<(), String>,
-    figures: Arc<DiskMetrics>,
+    disk_space: Result<(), String>,
+    metrics: Arc<DiskMetrics>,
     /// The number of writes at the last check of the disk.
     writes_seen: u64,
     lock: File,
@@ -342,20 +337,20 @@ struct Storage<W> {
 impl<W: Fn()> Storage<W> {
     fn run(mut self) {
         // Votes and commits wait for this thread, and it does little but wait for the disk.
-        if let Err(error) = schedule_first_in_first_out(REAL_TIME_PRIORITY) {
+        if let Err(error) = set_realtime_priority(REAL_TIME_PRIORITY) {
             tracing::debug!(%error, "cannot enable real-time scheduling for the storage thread");
         }
-        let mut outcome = self.look_for_room();
-        let looks = tick(ROOM_PAUSE);
+        let mut outcome = self.check_disk_space();
+        let looks = tick(SPACE_CHECK_INTERVAL);
         while outcome.is_ok() {
             outcome = select! {
-                recv(self.ends.received) -> batch => match batch {
+                recv(self.channels.received) -> batch => match batch {
                     Ok(first) => self.store_group(first),
                     Err(_) => break,
                 },
-                recv(looks) -> _ => self.try_idle_disk().and_then(|()| self.look_for_room()),
-                recv(self.ends.encoded) -> done => match done {
-                    Ok(done) => self.take_encoded(done),
+                recv(looks) -> _ => self.probe_idle_disk().and_then(|()| self.check_disk_space()),
+                recv(self.channels.encoded) -> done => match done {
+                    Ok(done) => self.handle_encoded(done),
                     // The encoder has panicked. Its closed channel would make this loop spin.
                     Err(_) => Err(encoder_ended()),
                 },
@@ -363,30 +358,30 @@ impl<W: Fn()> Storage<W> {
         }
         // On shutdown, blocking on a pending checkpoint delays nothing else.
         if let Err(error) = outcome.and_then(|()| self.finish()) {
-            self.tell(Stored::Failed(error.to_string()));
+            self.send_report(StorageReport::Failed(error.to_string()));
         }
     }
 
     /// Writes to a disk that has had nothing to do, so that a stall is known before a failover
     /// depends on that disk.
-    fn try_idle_disk(&mut self) -> io::Result<()> {
-        let writes = self.figures.writes();
+    fn probe_idle_disk(&mut self) -> io::Result<()> {
+        let writes = self.metrics.writes();
         if std::mem::replace(&mut self.writes_seen, writes) != writes {
             return Ok(());
         }
-        self.figures.idle_sync_since.store(crate::common::clock::now().0, Ordering::Relaxed);
+        self.metrics.idle_sync_since.store(crate::common::clock::now().0, Ordering::Relaxed);
         let outcome = self.lock.set_modified(SystemTime::now()).and_then(|()| self.lock.sync_all());
-        self.figures.idle_sync_since.store(0, Ordering::Relaxed);
+        self.metrics.idle_sync_since.store(0, Ordering::Relaxed);
         outcome
     }
 
-    fn tell(&self, mut report: Stored) {
-        while let Err(untaken) = self.ends.report.push(report) {
-            if self.ends.report.is_abandoned() {
+    fn send_report(&self, mut report: StorageReport) {
+        while let Err(untaken) = self.channels.report.push(report) {
+            if self.channels.report.is_abandoned() {
                 return;
             }
             report = untaken;
-            std::thread::sleep(NEWS_PAUSE);
+            std::thread::sleep(REPORT_RETRY_DELAY);
         }
         (self.wake)();
     }
@@ -395,7 +390,7 @@ impl<W: Fn()> Storage<W> {
     fn store_group(&mut self, first: WriteBatch) -> io::Result<()> {
         let mut group = vec![first];
         while group.len() < GROUP_BATCHES_MAX {
-            match self.ends.received.try_recv() {
+            match self.channels.received.try_recv() {
                 Ok(batch) => group.push(batch),
                 Err(TryRecvError::Empty | TryRecvError::Disconnected) => break,
             }
@@ -412,10 +407,10 @@ impl<W: Fn()> Storage<W> {
             last = Some(batch.number);
         }
         let started = Instant::now();
-        self.files.carry_out(steps)?;
-        self.figures.note_write(started.elapsed());
+        self.files.execute(steps)?;
+        self.metrics.record_write(started.elapsed());
         if let Some(last) = last {
-            self.tell(Stored::Persisted(last));
+            self.send_report(StorageReport::Persisted(last));
         }
         Ok(())
     }
@@ -433,11 +428,11 @@ impl<W: Fn()> Storage<W> {
                 self.waiting = Some(batch.number);
             }
             let task = self.writer.snapshot_task(&checkpoint.snapshot).map_err(io::Error::other)?;
-            let _taken = self.ends.encode.send(Task::Store(task));
-            (self.checkpoint, self.put_off) = (Some(checkpoint), None);
+            let _taken = self.channels.encode.send(Task::Store(task));
+            (self.checkpoint, self.postponed) = (Some(checkpoint), None);
         } else if batch.checkpoint.is_some() {
             // This checkpoint also supersedes the pending checkpoint.
-            (self.checkpoint, self.waiting, self.put_off) = (None, None, None);
+            (self.checkpoint, self.waiting, self.postponed) = (None, None, None);
         }
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.absorb(batch);
@@ -447,60 +442,60 @@ impl<W: Fn()> Storage<W> {
 
     /// Handles the result of writing a snapshot. A failure is fatal for a snapshot from the leader.
     /// A local snapshot is only postponed, because the log holds its content.
-    fn take_encoded(&mut self, Encoded { of, outcome }: Encoded) -> io::Result<()> {
-        self.tries_again = false;
-        let waits = |checkpoint: &Checkpoint| checkpoint.snapshot.index == of;
+    fn handle_encoded(&mut self, Encoded { index, outcome }: Encoded) -> io::Result<()> {
+        self.is_retrying = false;
+        let waits = |checkpoint: &Checkpoint| checkpoint.snapshot.index == index;
         let is_waited_for = self.checkpoint.as_ref().is_some_and(waits);
         match outcome {
             Ok(index) => {
                 self.store_checkpoint(index)?;
                 // Another checkpoint may still be pending.
                 if self.checkpoint.is_none() {
-                    self.put_off = None;
+                    self.postponed = None;
                 }
             }
             Err(error) if is_waited_for && self.waiting.is_some() => return Err(error),
-            Err(error) if is_waited_for => self.put_off = Some(error.to_string()),
+            Err(error) if is_waited_for => self.postponed = Some(error.to_string()),
             Err(_) => {}
         }
-        self.tell_room();
+        self.report_disk_space();
         Ok(())
     }
 
     /// Checks the free disk space, and retries a postponed snapshot.
-    fn look_for_room(&mut self) -> io::Result<()> {
-        self.tell_room();
-        if self.put_off.is_none() || self.tries_again {
+    fn check_disk_space(&mut self) -> io::Result<()> {
+        self.report_disk_space();
+        if self.postponed.is_none() || self.is_retrying {
             return Ok(());
         }
         match &self.checkpoint {
             Some(checkpoint) => {
                 let task = self.writer.snapshot_task(&checkpoint.snapshot);
                 let task = Task::Store(task.map_err(io::Error::other)?);
-                self.tries_again = self.ends.encode.send(task).is_ok();
+                self.is_retrying = self.channels.encode.send(task).is_ok();
             }
-            None => self.put_off = None,
+            None => self.postponed = None,
         }
         Ok(())
     }
 
     /// Reports the state of the disk space if it has changed.
-    fn tell_room(&mut self) {
-        let found = self.files.room();
+    fn report_disk_space(&mut self) {
+        let found = self.files.disk_space();
         if let Ok(space) = &found {
-            self.figures.free_bytes.store(space.free_bytes, Ordering::Relaxed);
+            self.metrics.free_bytes.store(space.free_bytes, Ordering::Relaxed);
         }
-        let space = match (&self.put_off, found) {
+        let space = match (&self.postponed, found) {
             (Some(reason), _) => {
                 Err(format!("cannot write a snapshot of the replicated log: {reason}"))
             }
-            (None, Ok(space)) => space.verdict(),
+            (None, Ok(space)) => space.check(),
             // The next write will report a more specific error.
             (None, Err(_)) => return,
         };
-        if self.room != space {
-            self.room.clone_from(&space);
-            self.tell(Stored::Room(space));
+        if self.disk_space != space {
+            self.disk_space.clone_from(&space);
+            self.send_report(StorageReport::DiskSpace(space));
         }
     }
 
@@ -513,9 +508,9 @@ impl<W: Fn()> Storage<W> {
                     .writer
                     .write_checkpoint_after_snapshot(&checkpoint)
                     .map_err(io::Error::other)?;
-                self.files.carry_out(steps)?;
+                self.files.execute(steps)?;
                 if let Some(number) = self.waiting.take() {
-                    self.tell(Stored::Persisted(number));
+                    self.send_report(StorageReport::Persisted(number));
                 }
                 Ok(())
             }
@@ -528,9 +523,9 @@ impl<W: Fn()> Storage<W> {
 
     /// Waits for a pending checkpoint on shutdown.
     fn finish(&mut self) -> io::Result<()> {
-        while self.checkpoint.is_some() && (self.put_off.is_none() || self.tries_again) {
-            let encoded = self.ends.encoded.recv().map_err(|_| encoder_ended())?;
-            self.take_encoded(encoded)?;
+        while self.checkpoint.is_some() && (self.postponed.is_none() || self.is_retrying) {
+            let encoded = self.channels.encoded.recv().map_err(|_| encoder_ended())?;
+            self.handle_encoded(encoded)?;
         }
         Ok(())
     }

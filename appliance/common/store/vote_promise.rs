@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// The name of the file that holds the time for which this member promises a leader not to vote for
 /// another member, in nanoseconds.
-const PROMISE: &str = "promise";
+const PROMISE_FILE: &str = "promise";
 
 /// Waits until the previous daemon process's promise not to vote for another leader has expired, if
 /// that promise was longer than ours. Then records the duration of this process's promises.
@@ -26,25 +26,25 @@ pub fn wait_for_previous_promise(
     timing: &Timing,
     incarnation: u64,
 ) -> Result<(), StoreError> {
-    let noted = noted_ns(dir)?;
-    std::thread::sleep(Duration::from_nanos(left_ns(noted, incarnation, timing)));
+    let noted = recorded_ns(dir)?;
+    std::thread::sleep(Duration::from_nanos(remaining_ns(noted, incarnation, timing)));
     if noted == Some(timing.promise_ns()) {
         return Ok(());
     }
-    write_durably(dir, PROMISE, format!("{}\n", timing.promise_ns()).as_bytes())
+    write_durably(dir, PROMISE_FILE, format!("{}\n", timing.promise_ns()).as_bytes())
 }
 
 /// Returns how long to wait for the previous process's promise not to vote. The period without
 /// voting after each start already covers promises that are no longer than those of `timing`.
-fn left_ns(noted: Option<u64>, incarnation: u64, timing: &Timing) -> u64 {
+fn remaining_ns(noted: Option<u64>, incarnation: u64, timing: &Timing) -> u64 {
     // Earlier releases did not record the duration.
     let unknown = if incarnation > 1 { Timing::RELAXED.promise_ns() } else { 0 };
     let earlier = noted.unwrap_or(unknown).min(Timing::RELAXED.promise_ns());
     if earlier > timing.promise_ns() { earlier } else { 0 }
 }
 
-fn noted_ns(dir: &Path) -> Result<Option<u64>, StoreError> {
-    let path = dir.join(PROMISE);
+fn recorded_ns(dir: &Path) -> Result<Option<u64>, StoreError> {
+    let path = dir.join(PROMISE_FILE);
     match read_text(&path, STATE_BYTES_MAX) {
         // If the file is corrupt, assume the longest promise.
         Ok(text) => Ok(Some(text.trim_end().parse().unwrap_or(u64::MAX))),
@@ -59,23 +59,23 @@ mod tests {
 
     #[test]
     fn restart_with_faster_timing_waits_for_the_previous_vote_promise() {
-        let [brisk, usual, relaxed] = [Timing::BRISK, Timing::DEFAULT, Timing::RELAXED];
+        let [brisk, usual, relaxed] = [Timing::FAST, Timing::DEFAULT, Timing::RELAXED];
         let noted = |timing: Timing| Some(timing.promise_ns());
-        assert_eq!(left_ns(noted(relaxed), 9, &usual), 180_000_000);
-        assert_eq!(left_ns(noted(usual), 9, &brisk), 25_000_000);
-        assert_eq!(left_ns(noted(usual), 9, &usual), 0, "the quarantine is as long");
-        assert_eq!(left_ns(noted(usual), 9, &relaxed), 0, "the quarantine is longer");
-        assert_eq!(left_ns(None, 1, &usual), 0, "there was no previous owner");
-        assert_eq!(left_ns(None, 2, &usual), 180_000_000, "it may have been anything");
-        assert_eq!(left_ns(Some(u64::MAX), 2, &usual), 180_000_000);
+        assert_eq!(remaining_ns(noted(relaxed), 9, &usual), 180_000_000);
+        assert_eq!(remaining_ns(noted(usual), 9, &brisk), 25_000_000);
+        assert_eq!(remaining_ns(noted(usual), 9, &usual), 0, "the quarantine is as long");
+        assert_eq!(remaining_ns(noted(usual), 9, &relaxed), 0, "the quarantine is longer");
+        assert_eq!(remaining_ns(None, 1, &usual), 0, "there was no previous owner");
+        assert_eq!(remaining_ns(None, 2, &usual), 180_000_000, "it may have been anything");
+        assert_eq!(remaining_ns(Some(u64::MAX), 2, &usual), 180_000_000);
     }
 
     #[test]
     fn each_start_records_the_duration_of_its_vote_promises() {
         let dir = tempfile::tempdir().unwrap();
-        for (incarnation, timing) in (1..).zip([Timing::RELAXED, Timing::DEFAULT, Timing::BRISK]) {
+        for (incarnation, timing) in (1..).zip([Timing::RELAXED, Timing::DEFAULT, Timing::FAST]) {
             wait_for_previous_promise(dir.path(), &timing, incarnation).unwrap();
-            assert_eq!(noted_ns(dir.path()).unwrap(), Some(timing.promise_ns()));
+            assert_eq!(recorded_ns(dir.path()).unwrap(), Some(timing.promise_ns()));
         }
     }
 }

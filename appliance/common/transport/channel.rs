@@ -1,6 +1,6 @@
 //! One TLS connection over a non-blocking socket, with a bounded send queue.
 
-use super::frame::{Assembler, Frames, TooLong};
+use super::frame::{Assembler, FrameEncoder, TooLong};
 use super::refusal::Refusal;
 use holdfast_replica::MessageBytes;
 use mio::net::TcpStream;
@@ -18,14 +18,14 @@ const WRITE_BUDGET_BYTES: usize = 256 * 1024;
 
 /// The reason why a TLS connection has ended.
 #[derive(Debug)]
-pub(crate) enum End {
+pub(crate) enum CloseReason {
     /// The peer closed the connection, or the network failed.
     Lost(io::Error),
     /// The connection was refused because of a TLS or protocol error.
     Refused(Refusal),
 }
 
-impl From<io::Error> for End {
+impl From<io::Error> for CloseReason {
     fn from(error: io::Error) -> Self {
         Self::Lost(error)
     }
@@ -59,7 +59,7 @@ pub(crate) struct Channel {
     queue: VecDeque<MessageBytes>,
     queued_bytes: usize,
     /// The encoder that splits the first queued message into frames, with its progress.
-    frames: Frames,
+    frames: FrameEncoder,
     limits: QueueLimits,
     dropped: u64,
     completed: u64,
@@ -78,7 +78,7 @@ impl Channel {
             assembler: Assembler::new(message_bytes_max),
             queue: VecDeque::new(),
             queued_bytes: 0,
-            frames: Frames::default(),
+            frames: FrameEncoder::default(),
             limits,
             dropped: 0,
             completed: 0,
@@ -90,8 +90,8 @@ impl Channel {
     }
 
     /// Sets the maximum length of received messages.
-    pub(crate) const fn allow(&mut self, message_bytes_max: usize) {
-        self.assembler.allow(message_bytes_max);
+    pub(crate) const fn set_message_limit(&mut self, message_bytes_max: usize) {
+        self.assembler.set_message_limit(message_bytes_max);
     }
 
     pub(crate) fn handshaking(&self) -> bool {
@@ -118,13 +118,13 @@ impl Channel {
         let message = message.into();
         self.queued_bytes = self.queued_bytes.saturating_add(message.len());
         self.queue.push_back(message);
-        while self.over_full() {
+        while self.is_over_limit() {
             // A partly sent message must be finished, or the receiver would lose the frame
             // boundaries.
-            let oldest = usize::from(self.frames.has_begun());
+            let oldest = usize::from(self.frames.has_started());
             let Some(dropped) = self.queue.remove(oldest) else { break };
             if oldest == 0 {
-                self.frames.begin_anew();
+                self.frames.reset();
             }
             self.queued_bytes = self.queued_bytes.saturating_sub(dropped.len());
             self.dropped = self.dropped.saturating_add(1);
@@ -136,14 +136,14 @@ impl Channel {
         self.queue.is_empty()
     }
 
-    fn over_full(&self) -> bool {
+    fn is_over_limit(&self) -> bool {
         // The newest message is always kept, whatever its length.
         let full = self.queue.len() > self.limits.messages || self.queued_bytes > self.limits.bytes;
-        full && self.queue.len() > 1 + usize::from(self.frames.has_begun())
+        full && self.queue.len() > 1 + usize::from(self.frames.has_started())
     }
 
     /// Writes until the socket would block, the queue is empty, or the write budget is used up.
-    pub(crate) fn flush(&mut self) -> Result<Drained, End> {
+    pub(crate) fn flush(&mut self) -> Result<Drained, CloseReason> {
         let mut budget = WRITE_BUDGET_BYTES;
         while budget > 0 {
             self.feed_tls()?;
@@ -151,7 +151,7 @@ impl Channel {
                 return Ok(Drained::Wholly);
             }
             match self.tls.write_tls(&mut self.stream) {
-                Ok(0) => return Err(End::Lost(ErrorKind::WriteZero.into())),
+                Ok(0) => return Err(CloseReason::Lost(ErrorKind::WriteZero.into())),
                 Ok(written) => budget = budget.saturating_sub(written),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Drained::Wholly),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -162,7 +162,7 @@ impl Channel {
     }
 
     /// Writes until the socket would block or the queue is empty. Use this only for small messages.
-    pub(crate) fn flush_all(&mut self) -> Result<(), End> {
+    pub(crate) fn flush_all(&mut self) -> Result<(), CloseReason> {
         while self.flush()? == Drained::Partly {}
         Ok(())
     }
@@ -179,7 +179,7 @@ impl Channel {
             }
             self.queued_bytes = self.queued_bytes.saturating_sub(first.len());
             self.queue.pop_front();
-            self.frames.begin_anew();
+            self.frames.reset();
             self.completed = self.completed.saturating_add(1);
         }
         Ok(())
@@ -187,15 +187,15 @@ impl Channel {
 
     /// Reads available data for [`Channel::next_message`]. Messages that arrived before an error
     /// remain available.
-    pub(crate) fn read(&mut self) -> Result<Drained, End> {
+    pub(crate) fn read(&mut self) -> Result<Drained, CloseReason> {
         self.read_some(READ_BUDGET_BYTES)
     }
 
     /// Like [`Channel::read`], but stops once `budget` bytes have been read.
-    pub(crate) fn read_some(&mut self, mut budget: usize) -> Result<Drained, End> {
+    pub(crate) fn read_some(&mut self, mut budget: usize) -> Result<Drained, CloseReason> {
         while budget > 0 {
             match self.tls.read_tls(&mut self.stream) {
-                Ok(0) => return Err(End::Lost(ErrorKind::UnexpectedEof.into())),
+                Ok(0) => return Err(CloseReason::Lost(ErrorKind::UnexpectedEof.into())),
                 Ok(read) => budget = budget.saturating_sub(read),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Drained::Wholly),
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
@@ -206,18 +206,18 @@ impl Channel {
                 Err(error) => {
                     // Send the alert if possible, so that the peer can log the reason too.
                     let _sent = self.tls.write_tls(&mut self.stream);
-                    return Err(End::Refused(Refusal::of(&error)));
+                    return Err(CloseReason::Refused(Refusal::of(&error)));
                 }
             };
-            self.take_plaintext(state.plaintext_bytes_to_read())?;
+            self.read_plaintext(state.plaintext_bytes_to_read())?;
             if state.peer_has_closed() {
-                return Err(End::Lost(ErrorKind::UnexpectedEof.into()));
+                return Err(CloseReason::Lost(ErrorKind::UnexpectedEof.into()));
             }
         }
         Ok(Drained::Partly)
     }
 
-    fn take_plaintext(&mut self, length: usize) -> Result<(), End> {
+    fn read_plaintext(&mut self, length: usize) -> Result<(), CloseReason> {
         if length > 0 {
             let mut plaintext = vec![0; length];
             self.tls.reader().read_exact(&mut plaintext)?;
@@ -228,8 +228,10 @@ impl Channel {
 
     /// Returns the next complete message. Messages are parsed one at a time, because the first
     /// determines the length limit of the others.
-    pub(crate) fn next_message(&mut self) -> Result<Option<Vec<u8>>, End> {
-        self.assembler.next_message().map_err(|TooLong| End::Refused(Refusal::MessageTooLong))
+    pub(crate) fn next_message(&mut self) -> Result<Option<Vec<u8>>, CloseReason> {
+        self.assembler
+            .next_message()
+            .map_err(|TooLong| CloseReason::Refused(Refusal::MessageTooLong))
     }
 
     /// Sends a TLS `close_notify`, if that is possible without blocking.

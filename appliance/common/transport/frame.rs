@@ -23,27 +23,27 @@ pub(super) struct TooLong;
 
 /// An encoder that splits a message into frames, and builds only one frame at a time.
 #[derive(Debug, Default)]
-pub(super) struct Frames {
+pub(super) struct FrameEncoder {
     /// The current frame, with its header.
     frame: Vec<u8>,
-    taken_of_frame: usize,
+    consumed: usize,
     /// The number of message bytes framed so far, including the current frame.
     framed: usize,
     ended: bool,
-    begun: bool,
+    started: bool,
 }
 
-impl Frames {
+impl FrameEncoder {
     /// Returns the rest of the current frame of `message`, or the next frame, or `None` at the end
-    /// of the message. `message` must stay the same until [`Frames::begin_anew`].
+    /// of the message. `message` must stay the same until [`FrameEncoder::reset`].
     pub(super) fn rest(&mut self, message: &MessageBytes) -> Option<&[u8]> {
-        if self.taken_of_frame == self.frame.len() {
+        if self.consumed == self.frame.len() {
             if self.ended {
                 return None;
             }
             self.make_next(message);
         }
-        self.frame.get(self.taken_of_frame..)
+        self.frame.get(self.consumed..)
     }
 
     fn make_next(&mut self, message: &MessageBytes) {
@@ -57,22 +57,22 @@ impl Frames {
         self.frame.extend_from_slice(&header.to_be_bytes());
         message.copy_piece(self.framed, length, &mut self.frame);
         self.framed = self.framed.saturating_add(length);
-        self.taken_of_frame = 0;
+        self.consumed = 0;
     }
 
-    /// Marks `taken` bytes of the slice from [`Frames::rest`] as consumed.
+    /// Marks `taken` bytes of the slice from [`FrameEncoder::rest`] as consumed.
     pub(super) fn advance(&mut self, taken: usize) {
-        self.taken_of_frame = self.taken_of_frame.saturating_add(taken).min(self.frame.len());
-        self.begun |= taken > 0;
+        self.consumed = self.consumed.saturating_add(taken).min(self.frame.len());
+        self.started |= taken > 0;
     }
 
     /// Returns whether any part of the message has been consumed.
-    pub(super) fn has_begun(&self) -> bool {
-        self.begun
+    pub(super) fn has_started(&self) -> bool {
+        self.started
     }
 
     /// Resets the encoder for the next message.
-    pub(super) fn begin_anew(&mut self) {
+    pub(super) fn reset(&mut self) {
         *self = Self::default();
     }
 }
@@ -92,7 +92,7 @@ impl Assembler {
     }
 
     /// Sets the maximum message length.
-    pub(super) const fn allow(&mut self, message_bytes_max: usize) {
+    pub(super) const fn set_message_limit(&mut self, message_bytes_max: usize) {
         self.message_bytes_max = message_bytes_max;
     }
 
@@ -128,14 +128,14 @@ mod tests {
 
     fn encoded(message: &[u8]) -> Vec<u8> {
         let message = MessageBytes::from(message.to_vec());
-        let (mut frames, mut bytes) = (Frames::default(), Vec::new());
+        let (mut frames, mut bytes) = (FrameEncoder::default(), Vec::new());
         while let Some(rest) = frames.rest(&message) {
             // Consume a limited amount at a time, as TLS does.
             let taken = &rest[..rest.len().min(65_536)];
             bytes.extend_from_slice(taken);
             let taken = taken.len();
             frames.advance(taken);
-            assert!(frames.has_begun());
+            assert!(frames.has_started());
         }
         bytes
     }

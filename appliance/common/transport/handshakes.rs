@@ -5,10 +5,10 @@
 //! members' addresses first, and all other addresses in rotation within [`OTHERS_PERCENT`] of its
 //! time.
 
-use super::channel::{Channel, Drained, End};
-use super::incoming::ArrivalLimits;
-use super::prepare;
+use super::channel::{Channel, CloseReason, Drained};
+use super::incoming::IncomingLimits;
 use super::refusal::{Refusal, RefusalCounters};
+use super::set_socket_options;
 use crate::common::clock;
 use crate::common::fair_queue::FairQueue;
 use crossbeam::queue::ArrayQueue;
@@ -64,7 +64,7 @@ pub(super) struct Incoming {
 struct Shared {
     listener: TcpListener,
     refusals: RefusalCounters,
-    /// Connections whose handshake is complete, at most [`ArrivalLimits::strangers`].
+    /// Connections whose handshake is complete, at most [`IncomingLimits::unidentified`].
     authenticated: ArrayQueue<Incoming>,
     /// An eventfd in the controller's poll. That poll is edge-triggered, so the counter need not be
     /// read.
@@ -87,7 +87,7 @@ impl Handshakes {
     pub(super) fn start(
         kind: &'static str,
         address: SocketAddr,
-        limits: ArrivalLimits,
+        limits: IncomingLimits,
         tls: Arc<ServerConfig>,
         registry: &Registry,
         token: Token,
@@ -108,7 +108,7 @@ impl Handshakes {
     }
 
     /// Uses `tls` for the connections that are accepted from now on.
-    pub(super) fn renew(&self, tls: Arc<ServerConfig>) {
+    pub(super) fn set_tls_config(&self, tls: Arc<ServerConfig>) {
         self.0.tls.force_push(tls);
     }
 
@@ -133,7 +133,7 @@ impl Drop for Handshakes {
 
 /// Returns the connection to close when the table of handshakes is full: the oldest one of the
 /// address that has the most. `table` lists the connections from the oldest to the newest.
-pub(super) fn victim(
+pub(super) fn eviction_candidate(
     table: impl Iterator<Item = (Token, IpAddr)>,
     members: &BTreeSet<IpAddr>,
 ) -> Option<Token> {
@@ -152,12 +152,12 @@ pub(super) fn victim(
 #[derive(Debug)]
 struct Acceptor {
     kind: &'static str,
-    limits: ArrivalLimits,
+    limits: IncomingLimits,
     shared: Arc<Shared>,
     poll: Poll,
     tls: Arc<ServerConfig>,
     members: BTreeSet<IpAddr>,
-    /// The unfinished handshakes, at most [`ArrivalLimits::strangers`]. Tokens count up, so the
+    /// The unfinished handshakes, at most [`IncomingLimits::unidentified`]. Tokens count up, so the
     /// oldest comes first.
     table: BTreeMap<Token, Incoming>,
     last_token: usize,
@@ -172,7 +172,7 @@ impl Acceptor {
     fn new(
         kind: &'static str,
         address: SocketAddr,
-        limits: ArrivalLimits,
+        limits: IncomingLimits,
         tls: Arc<ServerConfig>,
     ) -> io::Result<Self> {
         let (poll, mut listener) = (Poll::new()?, TcpListener::bind(address)?);
@@ -181,7 +181,7 @@ impl Acceptor {
         let shared = Arc::new(Shared {
             listener,
             refusals: RefusalCounters::default(),
-            authenticated: ArrayQueue::new(limits.strangers),
+            authenticated: ArrayQueue::new(limits.unidentified),
             wake: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
             tls: ArrayQueue::new(1),
             members: ArrayQueue::new(1),
@@ -282,18 +282,18 @@ impl Acceptor {
         }
         self.last_token = self.last_token.saturating_add(1);
         let token = Token(self.last_token);
-        prepare(&stream)?;
+        set_socket_options(&stream)?;
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(&mut stream, token, interest)?;
         let tls = ServerConnection::new(Arc::clone(&self.tls)).map_err(io::Error::other)?;
-        let ArrivalLimits { strangers: unidentified, introduction_ms, queue, message_bytes } =
+        let IncomingLimits { unidentified, greeting_timeout_ms, queue, message_bytes } =
             self.limits;
         let channel = Box::new(Channel::new(stream, tls.into(), queue, message_bytes));
         self.table
-            .insert(token, Incoming { channel, from, deadline: now.plus_ms(introduction_ms) });
+            .insert(token, Incoming { channel, from, deadline: now.plus_ms(greeting_timeout_ms) });
         let sources = self.table.iter().map(|(token, incoming)| (*token, incoming.from.ip()));
         if self.table.len() > unidentified
-            && let Some(victim) = victim(sources, &self.members)
+            && let Some(victim) = eviction_candidate(sources, &self.members)
         {
             self.refuse(victim, Refusal::TooManyStrangers);
         }
@@ -305,10 +305,10 @@ impl Acceptor {
         // The smallest budget allows a single read.
         let outcome = channel.read_some(1).and_then(|read| channel.flush_all().map(|()| read));
         match outcome {
-            Err(End::Refused(refusal)) => self.refuse(token, refusal),
+            Err(CloseReason::Refused(refusal)) => self.refuse(token, refusal),
             // Even a connection that has ended can hold messages, such as a guardian's report.
             _ if !channel.handshaking() => self.hand_over(token),
-            Err(End::Lost(_)) => drop(self.remove(token)),
+            Err(CloseReason::Lost(_)) => drop(self.remove(token)),
             Ok(Drained::Partly) => self.enqueue(token),
             Ok(Drained::Wholly) => {}
         }
@@ -344,8 +344,8 @@ impl Acceptor {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{authority, credentials, stranger};
-    use super::super::{ARRIVALS, GREETING_MS};
+    use super::super::tests::{connect_from_other_address, create_ca, credentials};
+    use super::super::{GREETING_TIMEOUT_MS, INCOMING_LIMITS};
     use super::*;
     use std::cell::Cell;
     use std::io::{Read, Write};
@@ -354,15 +354,17 @@ mod tests {
 
     /// Returns an acceptor without a thread, for which 127.0.1.1 is a member's address.
     fn acceptor() -> Acceptor {
-        let tls = credentials(authority(&[1]).path(), 1).server();
-        let acceptor = Acceptor::new("member", ([127, 0, 0, 1], 0).into(), ARRIVALS, tls).unwrap();
+        let tls = credentials(create_ca(&[1]).path(), 1).server();
+        let acceptor =
+            Acceptor::new("member", ([127, 0, 0, 1], 0).into(), INCOMING_LIMITS, tls).unwrap();
         acceptor.shared.members.force_push([[127, 0, 1, 1].into()].into());
         acceptor
     }
 
     /// Connects from 127.0.1.`host` and has the acceptor take the connection.
     fn arrive(acceptor: &mut Acceptor, host: u8) -> std::net::TcpStream {
-        let client = stranger(host, acceptor.shared.listener.local_addr().unwrap());
+        let client =
+            connect_from_other_address(host, acceptor.shared.listener.local_addr().unwrap());
         let before = acceptor.last_token;
         while acceptor.last_token == before {
             acceptor.accept(START);
@@ -382,7 +384,7 @@ mod tests {
     fn client_that_sends_no_tls_handshake_is_closed_at_its_deadline() {
         let mut acceptor = acceptor();
         let mut silent = arrive(&mut acceptor, 2);
-        let deadline = START.plus_ms(GREETING_MS);
+        let deadline = START.plus_ms(GREETING_TIMEOUT_MS);
         assert_eq!(acceptor.due(), Some(deadline));
         acceptor.turn(|| deadline);
         assert_eq!(acceptor.shared.refusals.count(Refusal::GreetingLate), 1);

@@ -6,8 +6,8 @@
 //!                     +--> late, refused or lost: closed; refusals are counted <----+
 //! ```
 
-use super::channel::{Channel, Drained, End, QueueLimits, READ_BUDGET_BYTES};
-use super::handshakes::{Handshakes, Incoming, victim};
+use super::channel::{Channel, CloseReason, Drained, QueueLimits, READ_BUDGET_BYTES};
+use super::handshakes::{Handshakes, Incoming, eviction_candidate};
 use super::refusal::{Refusal, RefusalCounters};
 use crate::common::pki::Credentials;
 use holdfast_packet::Nanos;
@@ -19,12 +19,12 @@ use std::net::{IpAddr, SocketAddr};
 
 /// The limits for incoming connections.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ArrivalLimits {
+pub(crate) struct IncomingLimits {
     /// The maximum number of unfinished TLS handshakes, and also of authenticated connections
     /// without a first message.
-    pub(crate) strangers: usize,
+    pub(crate) unidentified: usize,
     /// The timeout for the TLS handshake, and separately for the client's first message.
-    pub(crate) introduction_ms: u64,
+    pub(crate) greeting_timeout_ms: u64,
     /// The limits of each connection's send queue.
     pub(crate) queue: QueueLimits,
     /// The maximum message length before a client has identified itself.
@@ -33,11 +33,11 @@ pub(crate) struct ArrivalLimits {
 
 /// An incoming connection.
 #[derive(Debug)]
-pub(crate) struct Arrived<W> {
+pub(crate) struct IncomingConnection<W> {
     pub(crate) channel: Box<Channel>,
     pub(crate) from: SocketAddr,
     /// The client's identity, once it has sent its first message.
-    pub(crate) who: Option<W>,
+    pub(crate) identity: Option<W>,
     deadline: Nanos,
 }
 
@@ -46,18 +46,18 @@ pub(crate) struct Arrived<W> {
 pub(crate) struct IncomingConnections<W> {
     /// The kind of client, for log messages.
     kind: &'static str,
-    limits: ArrivalLimits,
+    limits: IncomingLimits,
     registry: Registry,
     handshakes: Handshakes,
-    tokens_from: usize,
+    first_token: usize,
     next_token: usize,
-    connections: BTreeMap<Token, Arrived<W>>,
+    connections: BTreeMap<Token, IncomingConnection<W>>,
     unread: BTreeSet<Token>,
 }
 
 impl<W: Copy + Eq> IncomingConnections<W> {
     /// Listens on `address` with the poll token `token`. Connections get the tokens from
-    /// `tokens_from` on.
+    /// `first_token` on.
     ///
     /// # Errors
     /// Fails if the address cannot be bound or the handshake thread cannot be started.
@@ -65,8 +65,8 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         kind: &'static str,
         address: SocketAddr,
         token: Token,
-        tokens_from: usize,
-        limits: ArrivalLimits,
+        first_token: usize,
+        limits: IncomingLimits,
         credentials: Credentials,
         registry: Registry,
     ) -> io::Result<Self> {
@@ -77,8 +77,8 @@ impl<W: Copy + Eq> IncomingConnections<W> {
             limits,
             registry,
             handshakes,
-            tokens_from,
-            next_token: tokens_from,
+            first_token,
+            next_token: first_token,
             connections: BTreeMap::new(),
             unread: BTreeSet::new(),
         })
@@ -93,8 +93,8 @@ impl<W: Copy + Eq> IncomingConnections<W> {
     }
 
     /// Uses `credentials` for all new connections.
-    pub(crate) fn renew(&mut self, credentials: Credentials) {
-        self.handshakes.renew(credentials.server());
+    pub(crate) fn set_credentials(&mut self, credentials: Credentials) {
+        self.handshakes.set_tls_config(credentials.server());
     }
 
     /// Sets the members' addresses, whose TLS handshakes are served before those of other clients.
@@ -114,7 +114,7 @@ impl<W: Copy + Eq> IncomingConnections<W> {
             return false;
         };
         let token = Token(self.next_token);
-        self.next_token = self.next_token.checked_add(1).unwrap_or(self.tokens_from);
+        self.next_token = self.next_token.checked_add(1).unwrap_or(self.first_token);
         // The socket is writable, so an event follows even if the channel already holds all that
         // was sent.
         let interest = Interest::READABLE | Interest::WRITABLE;
@@ -125,49 +125,54 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         }
         // The time starts again, because the connection may have waited for a controller that was
         // still starting.
-        let deadline = now.plus_ms(self.limits.introduction_ms);
-        self.connections.insert(token, Arrived { channel, from, who: None, deadline });
-        let sources = self.strangers().map(|(token, connection)| (*token, connection.from.ip()));
-        let is_full = self.strangers().count() > self.limits.strangers;
-        if let Some(victim) = victim(sources, &BTreeSet::new()).filter(|_| is_full) {
-            self.end(victim, &End::Refused(Refusal::TooManyStrangers));
+        let deadline = now.plus_ms(self.limits.greeting_timeout_ms);
+        self.connections
+            .insert(token, IncomingConnection { channel, from, identity: None, deadline });
+        let sources = self.unidentified().map(|(token, connection)| (*token, connection.from.ip()));
+        let is_full = self.unidentified().count() > self.limits.unidentified;
+        if let Some(victim) = eviction_candidate(sources, &BTreeSet::new()).filter(|_| is_full) {
+            self.end(victim, &CloseReason::Refused(Refusal::TooManyStrangers));
         }
         true
     }
 
-    fn strangers(&self) -> impl Iterator<Item = (&Token, &Arrived<W>)> {
-        self.connections.iter().filter(|(_, connection)| connection.who.is_none())
+    fn unidentified(&self) -> impl Iterator<Item = (&Token, &IncomingConnection<W>)> {
+        self.connections.iter().filter(|(_, connection)| connection.identity.is_none())
     }
 
     pub(crate) fn contains(&self, token: Token) -> bool {
         self.connections.contains_key(&token)
     }
 
-    pub(crate) fn get_mut(&mut self, token: Token) -> Option<&mut Arrived<W>> {
+    pub(crate) fn get_mut(&mut self, token: Token) -> Option<&mut IncomingConnection<W>> {
         self.connections.get_mut(&token)
     }
 
     /// Returns each identified client with its certificate.
     pub(crate) fn certificates(&self) -> impl Iterator<Item = (W, &CertificateDer<'static>)> {
         let known = self.connections.values();
-        known.filter_map(|connection| Some((connection.who?, connection.channel.certificate()?)))
+        known.filter_map(|connection| {
+            Some((connection.identity?, connection.channel.certificate()?))
+        })
     }
 
     /// Returns the connection of `identity`, if there is one.
-    pub(crate) fn find_mut(&mut self, identity: W) -> Option<(Token, &mut Arrived<W>)> {
-        let found =
-            self.connections.iter_mut().find(|(_, connection)| connection.who == Some(identity));
+    pub(crate) fn find_mut(&mut self, identity: W) -> Option<(Token, &mut IncomingConnection<W>)> {
+        let found = self
+            .connections
+            .iter_mut()
+            .find(|(_, connection)| connection.identity == Some(identity));
         found.map(|(token, connection)| (*token, connection))
     }
 
     /// Reads and writes pending data. Received messages are then available from
     /// [`Self::next_message`].
-    pub(crate) fn pump(&mut self, token: Token) -> Result<Drained, End> {
+    pub(crate) fn pump(&mut self, token: Token) -> Result<Drained, CloseReason> {
         self.pump_some(token, READ_BUDGET_BYTES)
     }
 
     /// Like [`Self::pump`], but stops reading after `bytes`.
-    pub(crate) fn pump_some(&mut self, token: Token, bytes: usize) -> Result<Drained, End> {
+    pub(crate) fn pump_some(&mut self, token: Token, bytes: usize) -> Result<Drained, CloseReason> {
         let Some(connection) = self.connections.get_mut(&token) else { return Ok(Drained::Wholly) };
         let read = connection.channel.read_some(bytes)?;
         let written = connection.channel.flush()?;
@@ -175,7 +180,7 @@ impl<W: Copy + Eq> IncomingConnections<W> {
     }
 
     /// Returns the next complete message of a connection.
-    pub(crate) fn next_message(&mut self, token: Token) -> Result<Option<Vec<u8>>, End> {
+    pub(crate) fn next_message(&mut self, token: Token) -> Result<Option<Vec<u8>>, CloseReason> {
         let Some(connection) = self.connections.get_mut(&token) else { return Ok(None) };
         connection.channel.next_message()
     }
@@ -196,10 +201,10 @@ impl<W: Copy + Eq> IncomingConnections<W> {
     }
 
     /// Identifies a connection as `identity`, and closes any earlier connection of `identity`.
-    pub(crate) fn introduce(&mut self, token: Token, identity: W) {
+    pub(crate) fn identify(&mut self, token: Token, identity: W) {
         self.retain(|known| known != identity);
         if let Some(connection) = self.connections.get_mut(&token) {
-            connection.who = Some(identity);
+            connection.identity = Some(identity);
         }
     }
 
@@ -207,7 +212,7 @@ impl<W: Copy + Eq> IncomingConnections<W> {
     pub(crate) fn retain(&mut self, keep: impl Fn(W) -> bool) {
         let unread = &mut self.unread;
         self.connections.retain(|token, connection| {
-            let kept = connection.who.is_none_or(&keep);
+            let kept = connection.identity.is_none_or(&keep);
             if !kept {
                 unread.remove(token);
             }
@@ -217,26 +222,26 @@ impl<W: Copy + Eq> IncomingConnections<W> {
 
     /// Returns the earliest deadline of an unidentified connection.
     pub(crate) fn poll_timeout(&self) -> Option<Nanos> {
-        self.strangers().map(|(_, connection)| connection.deadline).min()
+        self.unidentified().map(|(_, connection)| connection.deadline).min()
     }
 
     /// Closes the connections that have not identified themselves in time.
     pub(crate) fn handle_timeout(&mut self, now: Nanos) {
         let late: Vec<Token> = self
-            .strangers()
+            .unidentified()
             .filter(|(_, connection)| connection.deadline <= now)
             .map(|(token, _)| *token)
             .collect();
         for token in late {
-            self.end(token, &End::Refused(Refusal::GreetingLate));
+            self.end(token, &CloseReason::Refused(Refusal::GreetingLate));
         }
     }
 
     /// Closes a connection, counts a refusal, and returns the client's identity if it is known.
-    pub(crate) fn end(&mut self, token: Token, end: &End) -> Option<W> {
+    pub(crate) fn end(&mut self, token: Token, end: &CloseReason) -> Option<W> {
         self.unread.remove(&token);
-        let Arrived { from, who: identity, .. } = self.connections.remove(&token)?;
-        if let End::Refused(refusal) = end {
+        let IncomingConnection { from, identity, .. } = self.connections.remove(&token)?;
+        if let CloseReason::Refused(refusal) = end {
             self.refusals().report(self.kind, from, *refusal);
         }
         identity

@@ -34,22 +34,22 @@ pub struct Addresses {
 
 /// The connections to and from all other members, over one or two redundant networks (links).
 #[derive(Debug)]
-pub struct Ways {
+pub struct RedundantTransport {
     first: Transport,
-    second: Option<Second>,
+    second: Option<SecondLink>,
 }
 
 #[derive(Debug)]
-struct Second {
+struct SecondLink {
     transport: Transport,
     /// The configured second addresses, including those of members that are not currently in the
     /// cluster.
     addresses: BTreeMap<u64, SocketAddr>,
     /// The members that were last logged as connected on this link.
-    reached: BTreeSet<u64>,
+    connected: BTreeSet<u64>,
 }
 
-impl Ways {
+impl RedundantTransport {
     /// Listens and connects like [`Transport::new`], also on the second link if this member has
     /// one.
     ///
@@ -72,7 +72,7 @@ impl Ways {
                 Transport::new(own, address, others.clone(), keys, listeners, SECOND_TOKENS_FROM);
             match created {
                 Ok(transport) => {
-                    Some(Second { transport, addresses: others, reached: BTreeSet::new() })
+                    Some(SecondLink { transport, addresses: others, connected: BTreeSet::new() })
                 }
                 Err(error) => {
                     tracing::error!(event = "second_way", %address, %error, "cannot listen on `second_address`; \
@@ -98,7 +98,7 @@ impl Ways {
     /// Replaces the members to connect to, like [`Transport::set_members`]. `members` holds the
     /// addresses on the first link.
     pub fn set_members(&mut self, members: BTreeMap<u64, SocketAddr>, retired: BTreeSet<u64>) {
-        if let Some(Second { transport, addresses, .. }) = &mut self.second {
+        if let Some(SecondLink { transport, addresses, .. }) = &mut self.second {
             let there = addresses.iter().filter(|(id, _)| members.contains_key(id));
             transport.set_members(there.map(|(id, at)| (*id, *at)).collect(), retired.clone());
         }
@@ -117,7 +117,7 @@ impl Ways {
 
     /// Returns the failed links, numbered from 1, to each member that has two links.
     #[must_use]
-    pub fn missing(&self) -> BTreeMap<u64, Vec<u32>> {
+    pub fn failed_links(&self) -> BTreeMap<u64, Vec<u32>> {
         let mut missing: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
         let with_two = self.second.iter().flat_map(|second| second.transport.members.keys());
         for member in with_two {
@@ -142,8 +142,8 @@ impl Ways {
 
     /// Returns the days until the first of the trusted CAs expires.
     #[must_use]
-    pub fn authority_days(&self, now_unix_ms: u64) -> Option<i64> {
-        self.first.authority_days(now_unix_ms)
+    pub fn ca_days_left(&self, now_unix_ms: u64) -> Option<i64> {
+        self.first.ca_days_left(now_unix_ms)
     }
 
     /// Returns the numbers of refused connections by reason, separately for each link.
@@ -151,9 +151,9 @@ impl Ways {
         self.all().flat_map(|link| link.refusals().iter())
     }
 
-    /// Uses new TLS credentials on both links; see [`Transport::renew`].
-    pub fn renew(&mut self, credentials: &Credentials) {
-        self.all_mut().for_each(|link| link.renew(credentials.clone()));
+    /// Uses new TLS credentials on both links; see [`Transport::set_credentials`].
+    pub fn set_credentials(&mut self, credentials: &Credentials) {
+        self.all_mut().for_each(|link| link.set_credentials(credentials.clone()));
     }
 
     /// Returns this member's credentials.
@@ -163,13 +163,13 @@ impl Ways {
     }
 
     /// Returns the members whose certificate is from the CA that is being replaced.
-    pub fn of_former_authority(&self) -> BTreeSet<u64> {
-        self.all().flat_map(Transport::of_former_authority).collect()
+    pub fn members_with_previous_ca(&self) -> BTreeSet<u64> {
+        self.all().flat_map(Transport::members_with_previous_ca).collect()
     }
 
     /// Sends a message on both links. A snapshot is sent only on the first link that is up.
     pub fn send(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
-        let Some(Second { transport: second, .. }) = &mut self.second else {
+        let Some(SecondLink { transport: second, .. }) = &mut self.second else {
             return self.first.send(now, to, lane, bytes);
         };
         match (self.first.connected(to), second.connected(to)) {
@@ -205,12 +205,14 @@ impl Ways {
             }
             _ => self.first.handle_event(now, token),
         }
-        self.tell_changes();
+        self.log_link_changes();
     }
 
     /// Logs state changes of the second link, whose failure would otherwise go unnoticed.
-    fn tell_changes(&mut self) {
-        let Some(Second { transport, reached, .. }) = &mut self.second else { return };
+    fn log_link_changes(&mut self) {
+        let Some(SecondLink { transport, connected: reached, .. }) = &mut self.second else {
+            return;
+        };
         let now: BTreeSet<u64> = transport.connected_members().collect();
         for member in now.difference(reached) {
             tracing::info!(

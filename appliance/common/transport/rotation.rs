@@ -7,7 +7,7 @@
 //! ```
 
 use super::greeting::Purpose;
-use super::{DialState, Dialled, REPLACED_MS, Transport, TransportEvent};
+use super::{Outgoing, OutgoingState, REPLACED_LINGER_MS, Transport, TransportEvent};
 use crate::common::pki::Credentials;
 use holdfast_packet::Nanos;
 use holdfast_replica::Lane;
@@ -18,8 +18,8 @@ use std::collections::BTreeSet;
 impl Transport {
     /// Uses `credentials` from now on. Each outgoing connection stays in use until its replacement
     /// is established.
-    pub fn renew(&mut self, credentials: Credentials) {
-        self.arrivals.renew(credentials.clone());
+    pub fn set_credentials(&mut self, credentials: Credentials) {
+        self.incoming.set_credentials(credentials.clone());
         self.credentials = credentials;
         for member in self.members.keys().copied().collect::<Vec<_>>() {
             self.replace_lanes(member);
@@ -33,8 +33,8 @@ impl Transport {
     }
 
     /// Returns the members whose certificate is from the CA that is being replaced.
-    pub fn of_former_authority(&self) -> impl Iterator<Item = u64> {
-        let certificates = self.arrivals.certificates();
+    pub fn members_with_previous_ca(&self) -> impl Iterator<Item = u64> {
+        let certificates = self.incoming.certificates();
         // Ignore guardians, which switch to their member's new certificate later.
         let of_lanes = certificates.filter(|((_, purpose), _)| *purpose != Purpose::Guardian);
         let previous = of_lanes.filter(|(_, it)| self.credentials.is_from_previous_ca(it));
@@ -43,46 +43,47 @@ impl Transport {
 
     /// Opens a replacement for each established connection to `member`.
     pub(super) fn replace_lanes(&mut self, member: u64) {
-        let replaced: BTreeSet<Token> = self.dialled.values().filter_map(|d| d.replaces).collect();
-        let standing = self.dialled.iter().filter(|(token, outgoing)| {
+        let replaced: BTreeSet<Token> = self.outgoing.values().filter_map(|d| d.replaces).collect();
+        let standing = self.outgoing.iter().filter(|(token, outgoing)| {
             outgoing.member == member
-                && matches!(outgoing.state, DialState::Up { .. })
+                && matches!(outgoing.state, OutgoingState::Up { .. })
                 && !replaced.contains(token)
         });
         let standing: Vec<(Token, Lane)> = standing.map(|(token, d)| (*token, d.lane)).collect();
         for (previous, lane) in standing {
             let Some(token) = self.free_token() else { return };
-            self.dialled.insert(token, Dialled::new(member, lane, Some(previous)));
+            self.outgoing.insert(token, Outgoing::new(member, lane, Some(previous)));
         }
     }
 
     /// Retires a connection whose replacement is established. Its unsent messages are lost.
     pub(super) fn end_replaced(&mut self, now: Nanos, previous: Token) {
         self.unsent.remove(&previous);
-        let Some(outgoing) = self.dialled.get_mut(&previous) else { return };
+        let Some(outgoing) = self.outgoing.get_mut(&previous) else { return };
         let to = outgoing.member;
         for _ in 0..std::mem::replace(&mut outgoing.snapshots, 0) {
             self.events.push_back(TransportEvent::SnapshotSent { to, delivered: false });
         }
-        let waiting = DialState::Waiting { until: Nanos::MAX };
+        let waiting = OutgoingState::Waiting { until: Nanos::MAX };
         match std::mem::replace(&mut outgoing.state, waiting) {
-            DialState::Up { channel } => {
-                outgoing.state = DialState::Replaced { channel, until: now.plus_ms(REPLACED_MS) };
+            OutgoingState::Up { channel } => {
+                outgoing.state =
+                    OutgoingState::Replaced { channel, until: now.plus_ms(REPLACED_LINGER_MS) };
             }
-            _ => drop(self.dialled.remove(&previous)),
+            _ => drop(self.outgoing.remove(&previous)),
         }
     }
 
     /// Returns whether `member` presented a different certificate on our outgoing connections. If
     /// so, its trusted CAs may have changed too, and those connections must be replaced.
-    pub(super) fn knows_another_certificate(
+    pub(super) fn has_changed_certificate(
         &self,
         member: u64,
         certificate: &CertificateDer<'_>,
     ) -> bool {
-        let of_member = self.dialled.values().filter(|outgoing| outgoing.member == member);
+        let of_member = self.outgoing.values().filter(|outgoing| outgoing.member == member);
         let mut shown = of_member.filter_map(|outgoing| match &outgoing.state {
-            DialState::Up { channel } => channel.certificate(),
+            OutgoingState::Up { channel } => channel.certificate(),
             _ => None,
         });
         shown.any(|shown| shown != certificate)

@@ -8,13 +8,13 @@ use std::path::Path;
 
 const FIRST_TOKEN: usize = 100;
 /// A timeout that only a failing test reaches, even on a busy machine.
-const PATIENCE_MS: u64 = 20_000;
+const TIMEOUT_MS: u64 = 20_000;
 
 /// One member's transport with a poll of its own.
 struct Member {
     poll: Poll,
     transport: Transport,
-    happened: Vec<TransportEvent>,
+    events: Vec<TransportEvent>,
 }
 
 impl Member {
@@ -25,7 +25,7 @@ impl Member {
         let credentials = credentials(dir, own);
         let transport =
             Transport::new(own, address, members, credentials, registry, FIRST_TOKEN).unwrap();
-        Self { poll, transport, happened: Vec::new() }
+        Self { poll, transport, events: Vec::new() }
     }
 
     fn turn(&mut self) {
@@ -37,7 +37,7 @@ impl Member {
         self.transport.handle_unfinished(clock::now());
         self.transport.handle_timeout(clock::now());
         while let Some(event) = self.transport.poll_event() {
-            self.happened.push(event);
+            self.events.push(event);
         }
     }
 
@@ -47,7 +47,7 @@ impl Member {
 
     fn received(&self) -> Vec<&[u8]> {
         let mut received = Vec::new();
-        for event in &self.happened {
+        for event in &self.events {
             if let TransportEvent::Message { bytes, .. } = event {
                 received.push(bytes.as_slice());
             }
@@ -71,7 +71,7 @@ fn free_address() -> SocketAddr {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }
 
-pub(super) fn authority(members: &[u64]) -> tempfile::TempDir {
+pub(super) fn create_ca(members: &[u64]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     pki::init(dir.path(), "test", members).unwrap();
     dir
@@ -89,7 +89,7 @@ fn run_until(ends: &mut [&mut Member], mut done: impl FnMut(&[&mut Member]) -> b
         for end in &mut *ends {
             end.turn();
         }
-        assert!(clock::now().ms_since(start) < PATIENCE_MS, "nothing came of it");
+        assert!(clock::now().ms_since(start) < TIMEOUT_MS, "nothing came of it");
     }
 }
 
@@ -99,10 +99,10 @@ fn connect(a: &mut Member, b: &mut Member) {
 
 #[test]
 fn member_messages_arrive_in_order_with_the_authenticated_sender() {
-    let dir = authority(&[1, 2]);
+    let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
-    assert!(a.happened.contains(&TransportEvent::Up(2)));
+    assert!(a.events.contains(&TransportEvent::Up(2)));
 
     for number in 0..20u8 {
         a.send(2, Lane::Append, &[number; 300]);
@@ -113,12 +113,12 @@ fn member_messages_arrive_in_order_with_the_authenticated_sender() {
     });
     let expected: Vec<Vec<u8>> = (0..20u8).map(|number| vec![number; 300]).collect();
     assert_eq!(b.received(), expected);
-    assert!(a.happened.contains(&TransportEvent::Message { from: 2, bytes: b"alive".into() }));
+    assert!(a.events.contains(&TransportEvent::Message { from: 2, bytes: b"alive".into() }));
 }
 
 #[test]
 fn large_messages_directly_after_the_greeting_are_accepted() {
-    let dir = authority(&[1, 2]);
+    let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
     // With this order, the sender writes as soon as it can, and the receiver reads the greeting and
     // the messages together.
@@ -135,35 +135,35 @@ fn large_messages_directly_after_the_greeting_are_accepted() {
 
 #[test]
 fn a_multi_frame_snapshot_arrives_intact_and_is_reported_as_delivered() {
-    let dir = authority(&[1, 2]);
+    let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
     let snapshot: Vec<u8> = (0..5_000_000u32).map(|i| (i % 251) as u8).collect();
     a.send(2, Lane::Snapshot, &snapshot);
     run_until(&mut [&mut a, &mut b], |ends| !ends[1].received().is_empty());
     assert!(b.received()[0] == snapshot);
-    assert!(a.happened.contains(&TransportEvent::SnapshotSent { to: 2, delivered: true }));
+    assert!(a.events.contains(&TransportEvent::SnapshotSent { to: 2, delivered: true }));
 }
 
 #[test]
 fn a_stopped_member_is_reported_down_and_reconnected_after_its_restart() {
-    let dir = authority(&[1, 2]);
+    let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
     let (address_a, address_b) =
         (a.transport.local_address().unwrap(), b.transport.local_address().unwrap());
     drop(b);
-    run_until(&mut [&mut a], |ends| ends[0].happened.contains(&TransportEvent::Down(2)));
+    run_until(&mut [&mut a], |ends| ends[0].events.contains(&TransportEvent::Down(2)));
     // The lanes close one after the other, and one that is still up would accept the snapshot.
     run_until(&mut [&mut a], |ends| {
-        let mut lanes = ends[0].transport.dialled.values();
-        lanes.all(|lane| !matches!(lane.state, DialState::Up { .. }))
+        let mut lanes = ends[0].transport.outgoing.values();
+        lanes.all(|lane| !matches!(lane.state, OutgoingState::Up { .. }))
     });
 
-    a.happened.clear();
+    a.events.clear();
     a.send(2, Lane::Snapshot, b"into the void");
     a.turn();
-    assert!(a.happened.contains(&TransportEvent::SnapshotSent { to: 2, delivered: false }));
+    assert!(a.events.contains(&TransportEvent::SnapshotSent { to: 2, delivered: false }));
 
     let mut b = Member::new(2, address_b, &[(1, address_a)], dir.path());
     connect(&mut a, &mut b);
@@ -174,7 +174,7 @@ fn a_stopped_member_is_reported_down_and_reconnected_after_its_restart() {
 
 #[test]
 fn a_member_with_a_foreign_certificate_is_refused_and_counted_on_both_sides() {
-    let (ours, theirs) = (authority(&[1, 2]), authority(&[1, 2]));
+    let (ours, theirs) = (create_ca(&[1, 2]), create_ca(&[1, 2]));
     let (a, b) = (free_address(), free_address());
     let mut honest = Member::new(1, a, &[(2, b)], ours.path());
     let mut foreign = Member::new(2, b, &[(1, a)], theirs.path());
@@ -192,7 +192,7 @@ fn a_member_with_a_foreign_certificate_is_refused_and_counted_on_both_sides() {
 
 #[test]
 fn a_member_that_claims_to_be_another_is_refused() {
-    let dir = authority(&[1, 2, 3]);
+    let dir = create_ca(&[1, 2, 3]);
     let (a, b) = (free_address(), free_address());
     let mut one = Member::new(1, a, &[(2, b), (3, free_address())], dir.path());
     // Member 3 listens at the address of member 2.
@@ -205,7 +205,7 @@ fn a_member_that_claims_to_be_another_is_refused() {
 
 #[test]
 fn a_non_tls_client_is_refused_and_members_still_connect() {
-    let dir = authority(&[1, 2]);
+    let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
     let address = a.transport.local_address().unwrap();
     let mut client = StdStream::connect(address).unwrap();
@@ -217,23 +217,23 @@ fn a_non_tls_client_is_refused_and_members_still_connect() {
 
 #[test]
 fn an_authenticated_client_that_sends_no_greeting_is_closed_at_its_deadline() {
-    let dir = authority(&[1, 2]);
+    let dir = create_ca(&[1, 2]);
     let (mut a, _) = pair(dir.path());
-    let mut silent = stranger(1, a.transport.local_address().unwrap());
+    let mut silent = connect_from_other_address(1, a.transport.local_address().unwrap());
     let client = credentials(dir.path(), 2).client();
     let mut tls = ClientConnection::new(client, expected_name(1).unwrap()).unwrap();
     tls.complete_io(&mut silent).unwrap();
-    run_until(&mut [&mut a], |ends| ends[0].transport.arrivals.poll_timeout().is_some());
-    let later = clock::now().plus_ms(GREETING_MS + 1);
+    run_until(&mut [&mut a], |ends| ends[0].transport.incoming.poll_timeout().is_some());
+    let later = clock::now().plus_ms(GREETING_TIMEOUT_MS + 1);
     assert!(a.transport.poll_timeout().unwrap() <= later);
     a.transport.handle_timeout(later);
     assert_eq!(a.transport.refusals().count(Refusal::GreetingLate), 1);
-    assert_eq!(a.transport.arrivals.poll_timeout(), None);
+    assert_eq!(a.transport.incoming.poll_timeout(), None);
 }
 
 #[test]
 fn a_heartbeat_is_duplicated_on_the_append_lane_unless_that_lane_is_busy() {
-    let dir = authority(&[1, 2]);
+    let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
     a.send(2, Lane::Heartbeat, b"first");
@@ -252,7 +252,7 @@ fn a_heartbeat_is_duplicated_on_the_append_lane_unless_that_lane_is_busy() {
 
 #[test]
 fn only_an_immediately_following_duplicate_message_is_dropped() {
-    let dir = authority(&[1, 2]);
+    let dir = create_ca(&[1, 2]);
     let (mut a, _) = pair(dir.path());
     let message = |(from, text): (u64, &str)| TransportEvent::Message { from, bytes: text.into() };
     let came = [(2, "beat"), (2, "beat"), (3, "beat"), (2, "beat"), (2, "other")];
@@ -263,7 +263,7 @@ fn only_an_immediately_following_duplicate_message_is_dropped() {
 
 #[test]
 fn full_send_queue_drops_its_oldest_messages() {
-    let dir = authority(&[1, 2]);
+    let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
     // Send more than the socket buffers and the queue can hold, while nobody reads.
@@ -285,7 +285,7 @@ fn full_send_queue_drops_its_oldest_messages() {
 
 #[test]
 fn an_added_member_is_connected_and_a_removed_member_is_refused_as_retired() {
-    let dir = authority(&[1, 2, 3]);
+    let dir = create_ca(&[1, 2, 3]);
     let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
     let (at_a, at_b) = (a.transport.local_address().unwrap(), b.transport.local_address().unwrap());
@@ -309,11 +309,11 @@ fn an_added_member_is_connected_and_a_removed_member_is_refused_as_retired() {
 
 #[test]
 fn ca_rotation_keeps_all_member_connections_up() {
-    let (old, new) = (authority(&[1, 2]), tempfile::tempdir().unwrap());
-    pki::init_after(new.path(), "test", &[1, 2], old.path()).unwrap();
+    let (old, new) = (create_ca(&[1, 2]), tempfile::tempdir().unwrap());
+    pki::init_successor(new.path(), "test", &[1, 2], old.path()).unwrap();
     let (mut a, mut b) = pair(old.path());
     connect(&mut a, &mut b);
-    (a.happened, b.happened) = (Vec::new(), Vec::new());
+    (a.events, b.events) = (Vec::new(), Vec::new());
     let files = |member: u64| {
         // Each member has files of its own.
         let own = tempfile::tempdir().unwrap();
@@ -329,11 +329,11 @@ fn ca_rotation_keeps_all_member_connections_up() {
     let load =
         |it: &pki::CredentialFiles| Credentials::load(&it.ca, &it.certificate, &it.key).unwrap();
     let ((of_a, _a), (of_b, _b)) = (files(1), files(2));
-    let previous = |end: &Member| end.transport.of_former_authority().count();
-    let settled = |end: &Member| end.transport.dialled.len() == LANES.len();
+    let previous = |end: &Member| end.transport.members_with_previous_ca().count();
+    let settled = |end: &Member| end.transport.outgoing.len() == LANES.len();
 
-    of_a.take(new.path(), "member-1").unwrap();
-    a.transport.renew(load(&of_a));
+    of_a.begin_rotation(new.path(), "member-1").unwrap();
+    a.transport.set_credentials(load(&of_a));
     run_until(&mut [&mut a, &mut b], |ends| settled(ends[0]));
     assert_eq!(
         (previous(&a), previous(&b)),
@@ -341,23 +341,23 @@ fn ca_rotation_keeps_all_member_connections_up() {
         "the other member still has its previous certificate"
     );
 
-    of_b.take(new.path(), "member-2").unwrap();
-    b.transport.renew(load(&of_b));
+    of_b.begin_rotation(new.path(), "member-2").unwrap();
+    b.transport.set_credentials(load(&of_b));
     run_until(&mut [&mut a, &mut b], |ends| {
         ends.iter().all(|end| settled(end) && previous(end) == 0)
     });
 
     // The members stop trusting the old CA, one after the other.
     for (end, files) in [(0, &of_a), (1, &of_b)] {
-        files.conclude().unwrap();
+        files.finish_rotation().unwrap();
         let ends = &mut [&mut a, &mut b];
-        ends[end].transport.renew(load(files));
+        ends[end].transport.set_credentials(load(files));
         run_until(ends, |ends| ends.iter().all(|end| settled(end)));
     }
     a.send(2, Lane::Append, b"after all");
     run_until(&mut [&mut a, &mut b], |ends| ends[1].received() == [b"after all"]);
     for end in [&a, &b] {
-        assert!(!end.happened.iter().any(|event| matches!(event, TransportEvent::Down(_))));
+        assert!(!end.events.iter().any(|event| matches!(event, TransportEvent::Down(_))));
         assert_eq!(end.transport.refusals().iter().count(), 0);
     }
     // A member without a certificate from the new CA is refused.
@@ -369,17 +369,17 @@ fn ca_rotation_keeps_all_member_connections_up() {
 }
 
 /// Connects from the loopback address 127.0.1.`host`, which no member has.
-pub(super) fn stranger(host: u8, to: SocketAddr) -> StdStream {
+pub(super) fn connect_from_other_address(host: u8, to: SocketAddr) -> StdStream {
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::from(([127, 0, 1, host], 0)).into()).unwrap();
     socket.connect(&to.into()).unwrap();
-    socket.set_read_timeout(Some(Duration::from_millis(PATIENCE_MS))).unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(TIMEOUT_MS))).unwrap();
     socket.into()
 }
 
 #[test]
 fn tls_handshakes_complete_without_the_controller_thread() {
-    let dir = authority(&[1, 2]);
+    let dir = create_ca(&[1, 2]);
     let (a, mut b) = pair(dir.path());
     run_until(&mut [&mut b], |ends| ends[0].transport.connected(1));
     drop(a);
@@ -387,10 +387,10 @@ fn tls_handshakes_complete_without_the_controller_thread() {
 
 #[test]
 fn a_member_connects_while_many_addresses_fill_the_table_of_handshakes() {
-    let dir = authority(&[1, 2]);
+    let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
     let address = a.transport.local_address().unwrap();
-    let _silent: Vec<_> = (1..=100).map(|host| stranger(host, address)).collect();
+    let _silent: Vec<_> = (1..=100).map(|host| connect_from_other_address(host, address)).collect();
     connect(&mut a, &mut b);
     // The member did not have to wait until the silent connections timed out.
     assert_eq!(a.transport.refusals().count(Refusal::GreetingLate), 0);

@@ -23,19 +23,19 @@ use std::time::{Duration, Instant};
 const NAME: &str = "web 1";
 const TARGET: TargetId = TargetId(77);
 /// A timeout that only a failing test reaches.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const LINKS_FIRST: usize = 16;
 const LISTENER_FIRST: usize = 1 << 20;
 
 /// A testbed with member 1 and an agent that claims to be the target.
-struct Bench {
+struct Fixture {
     poll: Poll,
     listener: AgentListener,
     links: Links,
-    heard: Vec<(TargetId, TargetEvent)>,
+    events: Vec<(TargetId, TargetEvent)>,
 }
 
-impl Bench {
+impl Fixture {
     /// Creates a testbed whose agent uses the certificate and key files named `stem`.
     fn new(stem: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
@@ -52,7 +52,7 @@ impl Bench {
         let members = [(1, listener.local_address().unwrap())];
         let shown = credentials(dir.path(), stem);
         let links = Links::new(NAME, &members, shown, registry(), LINKS_FIRST);
-        Self { poll, listener, links, heard: Vec::new() }
+        Self { poll, listener, links, events: Vec::new() }
     }
 
     /// Runs both ends until `done`.
@@ -60,7 +60,7 @@ impl Bench {
         let start = Instant::now();
         let mut events = Events::with_capacity(16);
         while !done(self) {
-            assert!(start.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
+            assert!(start.elapsed() < TIMEOUT, "{what}: not within {TIMEOUT:?}");
             let now = clock::now();
             self.links.handle_timeout(now);
             self.listener.handle_timeout(now);
@@ -72,7 +72,7 @@ impl Bench {
                 }
             }
             self.listener.handle_unread();
-            self.heard.extend(std::iter::from_fn(|| self.listener.poll_event()));
+            self.events.extend(std::iter::from_fn(|| self.listener.poll_event()));
         }
     }
 }
@@ -96,8 +96,8 @@ fn notice() -> OwnerAnnouncement {
 
 #[test]
 fn owner_announcement_reaches_the_target_and_its_replies_reach_the_member() {
-    let mut bench = Bench::new("target-web 1");
-    bench.run_until("joined", |bench| bench.heard.contains(&(TARGET, TargetEvent::Joined)));
+    let mut bench = Fixture::new("target-web 1");
+    bench.run_until("joined", |bench| bench.events.contains(&(TARGET, TargetEvent::Joined)));
     bench.listener.send(TARGET, &notice());
     let mut received = None;
     bench.run_until("told", |bench| {
@@ -105,7 +105,7 @@ fn owner_announcement_reaches_the_target_and_its_replies_reach_the_member() {
         received.is_some()
     });
     let (from, message) = received.unwrap();
-    let read = crate::agent::Notice::read(from, &message).unwrap();
+    let read = crate::agent::Notice::parse(from, &message).unwrap();
     assert_eq!(
         (read.owner, read.inside, read.key, read.services),
         (notice().owner, notice().inside, notice().key, notice().services)
@@ -121,8 +121,8 @@ fn owner_announcement_reaches_the_target_and_its_replies_reach_the_member() {
     ] {
         bench.links.send(clock::now(), 1, body);
     }
-    bench.run_until("heard", |bench| bench.heard.len() >= 4);
-    let events: Vec<TargetEvent> = bench.heard.iter().skip(1).map(|(_, event)| *event).collect();
+    bench.run_until("heard", |bench| bench.events.len() >= 4);
+    let events: Vec<TargetEvent> = bench.events.iter().skip(1).map(|(_, event)| *event).collect();
     assert_eq!(
         events,
         [
@@ -136,16 +136,16 @@ fn owner_announcement_reaches_the_target_and_its_replies_reach_the_member() {
 #[test]
 fn an_agent_with_a_members_or_another_targets_certificate_is_refused() {
     for stem in ["member-1", "target-web 2"] {
-        let mut bench = Bench::new(stem);
-        let refused = |bench: &Bench| bench.listener.refusals().count(Refusal::WrongTarget);
+        let mut bench = Fixture::new(stem);
+        let refused = |bench: &Fixture| bench.listener.refusals().count(Refusal::WrongTarget);
         bench.run_until(stem, |bench| refused(bench) > 0);
-        assert_eq!(bench.heard, []);
+        assert_eq!(bench.events, []);
     }
 }
 
-impl Bench {
+impl Fixture {
     /// Connects from another loopback address than the target's.
-    fn stranger(&self) -> TcpStream {
+    fn connect_from_other_address(&self) -> TcpStream {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, 2], 0)).into()).unwrap();
         socket.connect(&self.listener.local_address().unwrap().into()).unwrap();
@@ -155,10 +155,10 @@ impl Bench {
 
 #[test]
 fn unauthenticated_connections_do_not_wake_the_controller() {
-    let mut bench = Bench::new("target-web 1");
+    let mut bench = Fixture::new("target-web 1");
     for _ in 0..100 {
-        let mut client = bench.stranger();
-        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        let mut client = bench.connect_from_other_address();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
         client.write_all(b"this is not TLS").unwrap();
         client.read_to_end(&mut Vec::new()).unwrap();
     }
@@ -170,23 +170,23 @@ fn unauthenticated_connections_do_not_wake_the_controller() {
 
 #[test]
 fn agent_connects_while_another_address_fills_the_handshake_table() {
-    let mut bench = Bench::new("target-web 1");
-    let _silent: Vec<_> = (0..320).map(|_| bench.stranger()).collect();
-    bench.run_until("joined", |bench| bench.heard.contains(&(TARGET, TargetEvent::Joined)));
+    let mut bench = Fixture::new("target-web 1");
+    let _silent: Vec<_> = (0..320).map(|_| bench.connect_from_other_address()).collect();
+    bench.run_until("joined", |bench| bench.events.contains(&(TARGET, TargetEvent::Joined)));
     assert!(bench.listener.refusals().count(Refusal::TooManyStrangers) > 0);
 }
 
 #[test]
 fn message_flood_from_an_agent_is_read_in_bounded_batches_without_loss() {
-    let mut bench = Bench::new("target-web 1");
-    bench.run_until("joined", |bench| bench.heard.contains(&(TARGET, TargetEvent::Joined)));
+    let mut bench = Fixture::new("target-web 1");
+    bench.run_until("joined", |bench| bench.events.contains(&(TARGET, TargetEvent::Joined)));
     for epoch in 0..1_000 {
         bench.links.send(clock::now(), 1, FromTargetBody::Acknowledged(epoch));
     }
     let mut before = 1;
     bench.run_until("heard", |bench| {
-        let new = bench.heard.len() - std::mem::replace(&mut before, bench.heard.len());
+        let new = bench.events.len() - std::mem::replace(&mut before, bench.events.len());
         assert!(new <= TURN_STEPS_MAX * MESSAGES_PER_STEP);
-        bench.heard.len() == 1_001
+        bench.events.len() == 1_001
     });
 }

@@ -103,7 +103,7 @@ impl Connection {
 
     fn next_request(&mut self) -> io::Result<Option<Progress>> {
         let too_long = READER_REQUEST_BYTES_MAX + 1..=FRAME_BYTES_MAX;
-        if self.access == Access::Reading
+        if self.access == Access::ReadOnly
             && self.reader.next_length().is_some_and(|length| too_long.contains(&length))
         {
             self.reader.skip_message();

@@ -35,7 +35,7 @@ pub struct DigestKeys {
     pub own: SecretBytes,
     /// The key of the digests that earlier releases showed. It follows from `ca.pem`, so these
     /// digests are only read.
-    pub former_seed: u64,
+    pub legacy_seed: u64,
 }
 
 impl DigestKeys {
@@ -53,7 +53,7 @@ impl DigestKeys {
                 let secrets = self.cluster.iter().chain([&self.own]);
                 lines.extend(secrets.map(|secret| (hidden_by(secret, name, line), line)));
                 lines.insert(
-                    hidden(line, &self.former_seed.to_be_bytes(), &[line.as_bytes()]),
+                    hidden(line, &self.legacy_seed.to_be_bytes(), &[line.as_bytes()]),
                     line,
                 );
             }
@@ -66,7 +66,7 @@ impl DigestKeys {
 ///
 /// # Errors
 /// Fails if a digest matches no key in the current configuration.
-pub fn settings_wish(
+pub fn settings_request(
     change: api::ChangeSettings,
     settings: &Settings,
     digests: &DigestKeys,
@@ -74,7 +74,7 @@ pub fn settings_wish(
     let mut texts = change.settings.iter().filter_map(|setting| setting.text.as_ref());
     let mut keys = BTreeMap::new();
     if texts.any(|text| text.lines().any(is_hidden)) {
-        keys = digests.lines(settings.in_force());
+        keys = digests.lines(settings.active());
     }
     let mut texts = Vec::with_capacity(change.settings.len());
     for api::Setting { name, rank, text } in change.settings {
@@ -176,7 +176,7 @@ pub fn shown_settings(
 ) -> api::Settings {
     let SettingsReply { settings, used, problem, at_next_start, of_file } = reply;
     let is_own = settings.generation() == 0;
-    let shown = if is_own { &of_file } else { settings.in_force() };
+    let shown = if is_own { &of_file } else { settings.active() };
     let shown = shown.iter().map(|(name, setting)| {
         let text = text_of(setting);
         let text = if with_keys { text.to_owned() } else { without_keys(name, text, digests) };
@@ -185,8 +185,8 @@ pub fn shown_settings(
     let on_trial = settings.first_on_trial().zip(settings.on_trial_s());
     let revisions = settings.revisions().rev().map(|revision| api::Revision {
         revision: revision.generation,
-        unix_s: revision.occasion.unix_s,
-        note: revision.occasion.note.clone(),
+        unix_s: revision.metadata.unix_s,
+        note: revision.metadata.note.clone(),
         changed: revision.undo.iter().map(|edit| edit.name.clone()).collect(),
         confirm_within_s: match on_trial {
             Some((first, within_s)) if revision.generation >= first => within_s,
@@ -225,7 +225,7 @@ mod tests {
         DigestKeys {
             cluster: Some([secret; 32][..].into()),
             own: [0; 32][..].into(),
-            former_seed: 7,
+            legacy_seed: 7,
         }
     }
 

@@ -16,8 +16,8 @@ use holdfast_datapath::CountersView;
 use holdfast_ike::IkeCounters;
 use holdfast_ipsec::DropReason;
 use holdfast_member::{
-    ClusterStatusReply, Delivery, DialReply, DialState, Fitness, MemberReply, MemberStanding,
-    NoticeState, OperatorReply, RefusedPeerReply, StatusReply, TargetReply,
+    ClusterStatusReply, Delivery, DialReply, DialState, Fitness, MemberReply, NoticeState,
+    OperatorReply, RefusedPeerReply, StatusReply, TargetReply, VotingStatus,
 };
 use holdfast_packet::{Nanos, Side};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,11 +43,11 @@ pub struct Context<'a> {
     /// first.
     pub certificate_days: (BTreeMap<u64, i64>, Option<i64>),
     /// The members and targets that still present a certificate from the CA that is being replaced.
-    pub of_former_authority: Vec<String>,
+    pub using_previous_ca: Vec<String>,
     /// The connected members.
     pub connected: BTreeSet<u64>,
     /// The failed links, numbered from 1, to each member that has two links.
-    pub missing_ways: BTreeMap<u64, Vec<u32>>,
+    pub failed_links: BTreeMap<u64, Vec<u32>>,
     /// The other members whose guardian is connected to this member.
     pub guardians: BTreeSet<u64>,
     /// The problems of this member's guardian; `None` when no guardian reports.
@@ -159,7 +159,7 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
         next_action:
             "free space on that disk, or move `member.data_dir` to a larger disk".to_owned(),
     }));
-    reply.problems.extend(ending_certificates(context));
+    reply.problems.extend(expiring_certificates(context));
     reply.problems.extend_from_slice(context.failing_hooks);
     let health = match () {
         () if reply.cluster.leader.is_none() || reply.cluster.owner.is_none() => Health::Failed,
@@ -226,7 +226,7 @@ fn add_unconnected(reply: &mut StatusReply, context: &Context<'_>) {
         let what = "members cannot connect to each other because a certificate has expired or is not yet valid".to_owned();
         reply.problems.insert(0, Problem { what, next_action: next_action.to_owned() });
     }
-    for (id, ways) in context.missing_ways.iter().filter(|(id, _)| !absent.contains(id)) {
+    for (id, ways) in context.failed_links.iter().filter(|(id, _)| !absent.contains(id)) {
         let what = match ways[..] {
             [1] => format!(
                 "the first management link to member {id} has failed; the second link is in use"
@@ -264,7 +264,7 @@ fn most_frequent(drops: impl Iterator<Item = api::DropReason>) -> Vec<api::DropR
 
 /// Returns a problem for each certificate that expires soon. After the expiry, members would refuse
 /// each other.
-fn ending_certificates(context: &Context<'_>) -> impl Iterator<Item = Problem> {
+fn expiring_certificates(context: &Context<'_>) -> impl Iterator<Item = Problem> {
     let (members, authority) = &context.certificate_days;
     let own =
         members.iter().map(|(member, days)| (format!("the certificate of member {member}"), *days));
@@ -313,11 +313,11 @@ fn cluster(reply: ClusterStatusReply, context: &Context<'_>) -> api::ClusterStat
         preference: reply.succession.preference.iter().map(|member| member.0).collect(),
         successors_ready: reply.successors_ready.map(|n| u32::try_from(n).unwrap_or(u32::MAX)),
         authority_days: context.certificate_days.1,
-        of_former_authority: context.of_former_authority.clone(),
+        of_former_authority: context.using_previous_ca.clone(),
         level_held_back: reply.level_held_back,
-        held_back: reply
-            .level_held_back
-            .map_or_else(Vec::new, |to| level::news(reply.level, to).map(str::to_owned).collect()),
+        held_back: reply.level_held_back.map_or_else(Vec::new, |to| {
+            level::new_features(reply.level, to).map(str::to_owned).collect()
+        }),
     }
 }
 
@@ -344,9 +344,9 @@ fn member(
             .or_else(|| address.map(|peer| peer.address.to_string()))
             .unwrap_or_default(),
         standing: match reply.standing {
-            MemberStanding::Voter => "voter",
-            MemberStanding::Learner => "learner",
-            MemberStanding::Leaving => "leaving",
+            VotingStatus::Voter => "voter",
+            VotingStatus::Learner => "learner",
+            VotingStatus::Leaving => "leaving",
         }
         .to_owned(),
         role: role.into(),
@@ -355,18 +355,18 @@ fn member(
         connected,
         witness: reply.witness,
         fitness: reply.fitness.map(|fitness| fitness.to_string()).unwrap_or_default(),
-        release: reply.told.as_ref().map(|(release, _)| release.clone()).unwrap_or_default(),
-        level: reply.told.as_ref().map_or(0, |(_, level)| *level),
+        release: reply.version.as_ref().map(|(release, _)| release.clone()).unwrap_or_default(),
+        level: reply.version.as_ref().map_or(0, |(_, level)| *level),
         round_trip_us: reply.round_trip_ns.map(|ns| ns / 1_000),
         certificate_days: context.certificate_days.0.get(&reply.id.0).copied(),
-        missing_ways: context.missing_ways.get(&reply.id.0).cloned().unwrap_or_default(),
+        missing_ways: context.failed_links.get(&reply.id.0).cloned().unwrap_or_default(),
         unready_sas: Some(reply.unready_sas).filter(|left| *left > 0),
         unverified: reply.fitness.as_ref().map(unverified).unwrap_or_default(),
         guardian_connected: if reply.this {
             Some(context.own_guardian.is_some_and(<[_]>::is_empty))
         } else {
             // Below this level, a guardian connects only to members that its daemon has heard from.
-            let is_expected = reply.told.is_some() || cluster_level >= level::SAFE_OPERATIONS;
+            let is_expected = reply.version.is_some() || cluster_level >= level::SAFE_OPERATIONS;
             let is_connected = context.guardians.contains(&reply.id.0);
             (is_expected || is_connected).then_some(is_connected)
         },

@@ -1,7 +1,7 @@
 use super::connection::READER_REQUEST_BYTES_MAX;
 use super::*;
 use crate::common::fair_queue::TURN_STEPS_MAX;
-use crate::common::socket_access::{ask_name_service, group_id, open_folder};
+use crate::common::socket_access::{allow_group_in_dir, group_id, query_name_service};
 use crate::config::Member;
 use holdfast_api::{
     ChangeSettings, Client as ApiClient, ClientError, Done, FrameReader, Handover, SettingsRequest,
@@ -17,7 +17,7 @@ use std::thread;
 use std::time::Duration;
 
 const FIRST_TOKEN: usize = 10;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Daemon {
     poll: Poll,
@@ -77,7 +77,7 @@ fn consecutive_requests_with_large_responses_are_answered_in_order() {
     let mut daemon = Daemon::new();
     let operations = daemon.serve(
         |path| {
-            let mut client = ApiClient::connect(&path, PATIENCE).unwrap();
+            let mut client = ApiClient::connect(&path, TIMEOUT).unwrap();
             let ask = |to| match client.call(RequestKind::Handover(Handover { to: Some(to) })) {
                 Ok(ResponseKind::Done(done)) => done.operation,
                 other => panic!("{other:?}"),
@@ -95,11 +95,11 @@ fn a_malformed_frame_closes_only_the_senders_connection() {
     let outcome = daemon.serve(
         |path| {
             let mut rude = BlockingStream::connect(&path).unwrap();
-            rude.set_read_timeout(Some(PATIENCE)).unwrap();
+            rude.set_read_timeout(Some(TIMEOUT)).unwrap();
             rude.write_all(&[0xff; 64]).unwrap();
             let mut nothing = Vec::new();
             rude.read_to_end(&mut nothing).ok();
-            let mut polite = ApiClient::connect(&path, PATIENCE).unwrap();
+            let mut polite = ApiClient::connect(&path, TIMEOUT).unwrap();
             (nothing.len(), polite.call(RequestKind::Status(StatusRequest {})).is_ok())
         },
         echo,
@@ -113,7 +113,7 @@ fn an_unknown_request_from_a_newer_cli_gets_an_error_response() {
     let answer = daemon.serve(
         |path| {
             let mut stream = BlockingStream::connect(path).unwrap();
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
             stream.write_all(&encode_frame(&Request { kind: None }).unwrap()).unwrap();
             let mut reader = FrameReader::default();
             loop {
@@ -141,7 +141,7 @@ fn control_socket_has_mode_0600_and_is_removed_on_exit() {
     let folder = daemon.folder;
     drop(daemon.server);
     assert!(!path.exists());
-    let error = ApiClient::connect(&path, PATIENCE).unwrap_err();
+    let error = ApiClient::connect(&path, TIMEOUT).unwrap_err();
     assert!(matches!(error, ClientError::Connect { .. }));
     drop(folder);
 }
@@ -160,7 +160,7 @@ fn a_group_gets_socket_access_only_if_the_directory_has_no_foreign_files() {
     assert_eq!((missing.kind(), mode(&path)), (ErrorKind::NotFound, 0o600));
 
     fs::write(folder.join("secret"), "").unwrap();
-    let closed = open_folder(folder, &path, other).unwrap_err();
+    let closed = allow_group_in_dir(folder, &path, other).unwrap_err();
     assert_eq!((closed.kind(), mode(folder)), (ErrorKind::PermissionDenied, 0o700));
     fs::remove_file(folder.join("secret")).unwrap();
     daemon.server.admit(&own.to_string(), Access::Full).unwrap();
@@ -183,14 +183,15 @@ fn control_socket_inherits_its_group_from_a_setgid_directory() {
     let made = folder.join(format!("group-{own}"));
     assert_eq!(fs::metadata(&made).unwrap().mode() & 0o7777, 0o2700);
 
-    for (access, path) in [(Access::Full, path.clone()), (Access::Reading, readers_socket(&path))] {
+    for (access, path) in [(Access::Full, path.clone()), (Access::ReadOnly, readers_socket(&path))]
+    {
         daemon.server.admit(&own.to_string(), access).unwrap();
         let found = fs::metadata(&path).unwrap();
         assert_eq!((found.gid(), found.mode() & 0o777), (own, 0o660));
     }
     assert!(fs::read_dir(made).unwrap().next().is_none(), "the temporary directory is empty");
     let call = |path: PathBuf| {
-        let mut client = ApiClient::connect(&path, PATIENCE).unwrap();
+        let mut client = ApiClient::connect(&path, TIMEOUT).unwrap();
         client.call(RequestKind::Status(StatusRequest {})).unwrap()
     };
     assert!(matches!(daemon.serve(call, echo), ResponseKind::Done(_)));
@@ -201,10 +202,10 @@ fn read_only_clients_can_query_but_cannot_read_keys_or_make_changes() {
     let mut daemon = Daemon::new();
     let folder = daemon.folder.path().join("run");
     let own = fs::metadata(&folder).unwrap().gid();
-    daemon.server.admit(&own.to_string(), Access::Reading).unwrap();
+    daemon.server.admit(&own.to_string(), Access::ReadOnly).unwrap();
     let answers = daemon.serve(
         |path| {
-            let mut client = ApiClient::connect(&readers_socket(&path), PATIENCE).unwrap();
+            let mut client = ApiClient::connect(&readers_socket(&path), TIMEOUT).unwrap();
             let settings = |with_keys| RequestKind::Settings(SettingsRequest { with_keys });
             let orders = RequestKind::Handover(Handover { to: None });
             let questions = [RequestKind::Status(StatusRequest {}), settings(false)];
@@ -247,12 +248,12 @@ fn a_group_that_only_the_name_service_knows_is_found() {
     // The group has more users than a socket buffers.
     let directory = r#"[ "$*" = "-- group Net Ops" ] || exit 2
         printf 'net ops@example.org:*:70001:%0300000d' 0 2>/dev/null"#;
-    assert_eq!(ask_name_service(getent(directory), "Net Ops", PATIENCE).unwrap(), 70_001);
-    let missing = ask_name_service(getent(directory), "other", PATIENCE).unwrap_err();
+    assert_eq!(query_name_service(getent(directory), "Net Ops", TIMEOUT).unwrap(), 70_001);
+    let missing = query_name_service(getent(directory), "other", TIMEOUT).unwrap_err();
     assert_eq!(missing.kind(), ErrorKind::NotFound);
-    let hung = ask_name_service(getent("exec sleep 600"), "ops", Duration::from_millis(10));
+    let hung = query_name_service(getent("exec sleep 600"), "ops", Duration::from_millis(10));
     assert_eq!(hung.unwrap_err().kind(), ErrorKind::TimedOut);
-    assert_eq!(ask_name_service(Command::new("getent"), "root", PATIENCE).unwrap(), 0);
+    assert_eq!(query_name_service(Command::new("getent"), "root", TIMEOUT).unwrap(), 0);
 }
 
 thread_local! {
@@ -295,7 +296,7 @@ impl Daemon {
     fn in_virtual_time() -> Self {
         let mut daemon = Self::new();
         let group = fs::metadata(daemon.path()).unwrap().gid();
-        daemon.server.admit(&group.to_string(), Access::Reading).unwrap();
+        daemon.server.admit(&group.to_string(), Access::ReadOnly).unwrap();
         daemon.server.clock = virtual_now;
         daemon
     }
@@ -354,14 +355,14 @@ fn pipelined_requests_are_answered_in_order_and_a_turn_takes_only_a_few() {
 #[test]
 fn empty_frames_are_refused_a_few_in_each_turn() {
     let mut daemon = Daemon::in_virtual_time();
-    let mut client = daemon.client(Access::Reading, 1, &vec![0; 100_000]);
+    let mut client = daemon.client(Access::ReadOnly, 1, &vec![0; 100_000]);
     daemon.virtual_turn(working(0));
     assert_eq!(answers(&mut client), vec![not_understood(); TURN_STEPS_MAX]);
 }
 
 #[test]
 fn clients_get_their_share_of_the_controllers_time_and_no_more() {
-    for (access, percent) in [(Access::Reading, READING_PERCENT), (Access::Full, FULL_PERCENT)] {
+    for (access, percent) in [(Access::ReadOnly, READING_PERCENT), (Access::Full, FULL_PERCENT)] {
         let mut daemon = Daemon::in_virtual_time();
         let requests = request(STATUS).repeat(1_000);
         let mut clients: Vec<_> = (0..4).map(|it| daemon.client(access, it, &requests)).collect();
@@ -378,7 +379,7 @@ fn clients_get_their_share_of_the_controllers_time_and_no_more() {
 #[test]
 fn a_late_answer_is_charged_to_its_client() {
     let mut daemon = Daemon::in_virtual_time();
-    let _client = daemon.client(Access::Reading, 1, &request(STATUS).repeat(2));
+    let _client = daemon.client(Access::ReadOnly, 1, &request(STATUS).repeat(2));
     let mut open = 0;
     assert_eq!(daemon.virtual_turn(|_, id, _| open = id), 1);
     let began = virtual_now();
@@ -391,7 +392,7 @@ fn a_late_answer_is_charged_to_its_client() {
 #[test]
 fn a_client_is_not_read_while_its_request_is_open_or_its_answer_is_unsent() {
     let mut daemon = Daemon::in_virtual_time();
-    let mut client = daemon.client(Access::Reading, 1, &request(STATUS));
+    let mut client = daemon.client(Access::ReadOnly, 1, &request(STATUS));
     let mut open = 0;
     assert_eq!(daemon.virtual_turn(|_, id, _| open = id), 1);
     let mut events = Events::with_capacity(8);
@@ -418,7 +419,7 @@ fn a_long_request_of_a_reader_is_refused_and_the_next_one_is_answered() {
     let note = "x".repeat(4 * READER_REQUEST_BYTES_MAX);
     let change = RequestKind::ChangeSettings(ChangeSettings { note, ..ChangeSettings::default() });
     let bytes = [request(change), request(STATUS)].concat();
-    let mut reader = daemon.client(Access::Reading, 1, &bytes[..100]);
+    let mut reader = daemon.client(Access::ReadOnly, 1, &bytes[..100]);
     daemon.virtual_turn(working(0));
     assert_eq!(answers(&mut reader), [only_for_readers()], "before the rest of it is stored");
     reader.write_all(&bytes[100..]).unwrap();
@@ -453,10 +454,10 @@ fn read_only_clients_cannot_block_or_delay_a_full_access_request() {
 fn one_user_cannot_evict_or_starve_another_users_control_clients() {
     let mut daemon = Daemon::in_virtual_time();
     let requests = request(STATUS).repeat(100);
-    let mut exporter = daemon.client(Access::Reading, 1, &request(STATUS).repeat(5));
+    let mut exporter = daemon.client(Access::ReadOnly, 1, &request(STATUS).repeat(5));
     let _agent: Vec<_> =
-        (0..3 * CLIENTS_MAX).map(|_| daemon.client(Access::Reading, 2, &requests)).collect();
-    let mut newcomer = daemon.client(Access::Reading, 3, &request(STATUS).repeat(5));
+        (0..3 * CLIENTS_MAX).map(|_| daemon.client(Access::ReadOnly, 2, &requests)).collect();
+    let mut newcomer = daemon.client(Access::ReadOnly, 3, &request(STATUS).repeat(5));
     for _ in 0..15 {
         daemon.virtual_turn(working(1_000));
     }

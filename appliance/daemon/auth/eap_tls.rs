@@ -17,8 +17,8 @@ mod server_config;
 mod tests;
 
 use holdfast_crypto::SecretBytes;
-use holdfast_eap::radius::{Answer, Conversation, Question, Terms};
-use holdfast_eap::{CertificateFault, Heard, Pieces};
+use holdfast_eap::radius::{Answer, Authorization, Conversation, Question};
+use holdfast_eap::{CertificateFault, Received, TlsFragments};
 use holdfast_ike::{Connection, FairQueue, FairTable, Identity, IkeSpi, RemoteAuth, Source};
 use holdfast_packet::Nanos;
 use holdfast_pki::{Credential, Trust};
@@ -37,18 +37,18 @@ const HANDSHAKES_MAX: usize = 1_000;
 const WAITING_MAX: usize = 2_048;
 /// The idle timeout of a handshake in milliseconds, which equals the time that IKE waits for the
 /// peer.
-const PATIENCE_MS: u64 = 30_000;
+const IDLE_TIMEOUT_MS: u64 = 30_000;
 /// The length of the exported key material in bytes. Its first `MSK_LEN` bytes are the MSK (RFC
 /// 5216 section 2.3).
 const MATERIAL_LEN: usize = 128;
 const MSK_LEN: usize = 64;
 /// The protected success indication that follows a TLS 1.3 handshake (RFC 9190 section 2.5).
-const COMMITMENT: &[u8] = &[0];
+const SUCCESS_INDICATION: &[u8] = &[0];
 
 /// The EAP-TLS server, with all handshakes in progress.
 #[derive(Debug)]
 pub struct TlsServer {
-    terms: Option<(Arc<Trust>, Arc<ServerConfig>)>,
+    config: Option<(Arc<Trust>, Arc<ServerConfig>)>,
     /// The values of `local_id`, by which our certificate is chosen.
     identities: Vec<Identity>,
     handshakes: BTreeMap<IkeSpi, Handshake>,
@@ -56,10 +56,10 @@ pub struct TlsServer {
     /// is in `runnable`.
     sources: FairTable<IkeSpi>,
     /// The first requests of new handshakes, which wait for room in `sources`.
-    waiting: FairQueue<IkeSpi, Asked>,
+    waiting: FairQueue<IkeSpi, PendingRequest>,
     /// The admitted requests that wait only to be processed. Each request has an entry in
     /// `sources`, which bounds the queue.
-    runnable: FairQueue<IkeSpi, Asked>,
+    runnable: FairQueue<IkeSpi, PendingRequest>,
     answers: VecDeque<(IkeSpi, Answer)>,
     /// The current time, as most recently passed in by the caller.
     now: Nanos,
@@ -67,11 +67,11 @@ pub struct TlsServer {
 
 /// A request from IKE that has not been answered yet.
 #[derive(Debug)]
-struct Asked {
+struct PendingRequest {
     peer: SocketAddr,
-    question: Question,
+    request: Question,
     /// The time at which IKE stops waiting for the answer.
-    until: Nanos,
+    deadline: Nanos,
 }
 
 impl TlsServer {
@@ -84,7 +84,7 @@ impl TlsServer {
         identities: Vec<Identity>,
     ) -> Self {
         let mut new = Self {
-            terms: None,
+            config: None,
             identities,
             handshakes: BTreeMap::new(),
             sources: FairTable::new(HANDSHAKES_MAX),
@@ -93,7 +93,7 @@ impl TlsServer {
             answers: VecDeque::new(),
             now: Nanos::ZERO,
         };
-        new.set_parties(connections, credentials);
+        new.configure(connections, credentials);
         new
     }
 
@@ -105,13 +105,13 @@ impl TlsServer {
 
     /// Replaces the trusted CAs and the gateway's certificates. The new CAs also apply to
     /// handshakes in progress.
-    pub fn set_parties(&mut self, connections: &[Connection], credentials: &[Arc<Credential>]) {
+    pub fn configure(&mut self, connections: &[Connection], credentials: &[Arc<Credential>]) {
         // Configuration validation ensures that all EAP-TLS connections trust the same CAs.
         let trust = connections.iter().find_map(|connection| match &connection.remote_auth {
             RemoteAuth::EapTls(trust) => Some(Arc::clone(trust)),
             _ => None,
         });
-        self.terms = trust.and_then(|trust| match server_config::terms(&trust, credentials, &self.identities) {
+        self.config = trust.and_then(|trust| match server_config::build(&trust, credentials, &self.identities) {
             Ok(config) => Some((trust, Arc::new(config))),
             Err(error) => {
                 tracing::error!(event = "eap_tls", %error, "cannot set up TLS, so all EAP-TLS logins will fail");
@@ -121,25 +121,30 @@ impl TlsServer {
     }
 
     /// Queues the next step of a peer's handshake; its answer comes from [`Self::poll_answer`].
-    pub fn ask(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, request: &Question) {
+    pub fn submit(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, request: &Question) {
         self.now = now;
-        let pending = Asked { peer, question: request.clone(), until: now.plus_ms(PATIENCE_MS) };
+        let pending = PendingRequest {
+            peer,
+            request: request.clone(),
+            deadline: now.plus_ms(IDLE_TIMEOUT_MS),
+        };
         if request.conversation.is_none() {
             self.expire(now);
             let dropped = self.waiting.push(ike, Source::verified(peer.ip()), 1, pending);
-            self.answers.extend(dropped.map(|ike| (ike, Answer::Refuse(CertificateFault::Tls))));
+            self.answers
+                .extend(dropped.map(|ike| (ike, Answer::TlsRejected(CertificateFault::Tls))));
         } else if let Some(source) = self.sources.source_of(ike) {
             self.schedule(ike, source, pending);
         } else {
             // The handshake was evicted, or an earlier owner had it.
-            self.answers.push_back((ike, Answer::Refuse(CertificateFault::Interrupted)));
+            self.answers.push_back((ike, Answer::TlsRejected(CertificateFault::Interrupted)));
         }
     }
 
     /// Drops the handshakes whose peers have been silent for too long.
     pub fn expire(&mut self, now: Nanos) {
         self.now = now;
-        let expired = self.handshakes.iter().filter(|(_, handshake)| handshake.until <= now);
+        let expired = self.handshakes.iter().filter(|(_, handshake)| handshake.deadline <= now);
         for ike in expired.map(|(ike, _)| *ike).collect::<Vec<_>>() {
             self.interrupt(ike);
         }
@@ -155,7 +160,7 @@ impl TlsServer {
     /// answer.
     pub fn poll_answer(&mut self) -> Option<(IkeSpi, Answer)> {
         while let Some((ike, source, pending)) = self.waiting.pop_if(|it| self.sources.admits(it)) {
-            if pending.until > self.now {
+            if pending.deadline > self.now {
                 self.schedule(ike, source, pending);
             }
         }
@@ -163,14 +168,14 @@ impl TlsServer {
             return Some(answer);
         }
         let (ike, pending) = self.runnable.pop()?;
-        let answer = self.answer(ike, &pending).unwrap_or_else(Answer::Refuse);
+        let answer = self.answer(ike, &pending).unwrap_or_else(Answer::TlsRejected);
         if !matches!(answer, Answer::Challenge { .. } | Answer::Alert { .. }) {
             self.interrupt(ike);
         }
         Some((ike, answer))
     }
 
-    fn schedule(&mut self, ike: IkeSpi, source: Source, pending: Asked) {
+    fn schedule(&mut self, ike: IkeSpi, source: Source, pending: PendingRequest) {
         if let Some(evicted) = self.sources.insert(ike, source) {
             self.interrupt(evicted);
         }
@@ -182,20 +187,24 @@ impl TlsServer {
         self.handshakes.remove(&ike);
         self.sources.remove(ike);
         if self.runnable.remove(ike).is_some() {
-            self.answers.push_back((ike, Answer::Refuse(CertificateFault::Tls)));
+            self.answers.push_back((ike, Answer::TlsRejected(CertificateFault::Tls)));
         }
     }
 
-    fn answer(&mut self, ike: IkeSpi, pending: &Asked) -> Result<Answer, CertificateFault> {
-        let (trust, config) = self.terms.as_ref().ok_or(CertificateFault::Tls)?;
-        if pending.question.conversation.is_none() {
+    fn answer(
+        &mut self,
+        ike: IkeSpi,
+        pending: &PendingRequest,
+    ) -> Result<Answer, CertificateFault> {
+        let (trust, config) = self.config.as_ref().ok_or(CertificateFault::Tls)?;
+        if pending.request.conversation.is_none() {
             let tls =
                 ServerConnection::new(Arc::clone(config)).map_err(|_| CertificateFault::Tls)?;
             self.handshakes.insert(ike, Handshake::new(tls));
         }
         let handshake = self.handshakes.get_mut(&ike).ok_or(CertificateFault::Interrupted)?;
-        handshake.until = self.now.plus_ms(PATIENCE_MS);
-        handshake.go_on(pending.peer, &pending.question, trust)
+        handshake.deadline = self.now.plus_ms(IDLE_TIMEOUT_MS);
+        handshake.advance(pending.peer, &pending.request, trust)
     }
 }
 
@@ -203,36 +212,36 @@ impl TlsServer {
 #[derive(Debug)]
 struct Handshake {
     tls: ServerConnection,
-    pieces: Pieces,
+    fragments: TlsFragments,
     /// The reason for which the login is refused once the peer has received our alert.
     fault: Option<CertificateFault>,
     has_committed: bool,
-    until: Nanos,
+    deadline: Nanos,
 }
 
 impl Handshake {
     fn new(tls: ServerConnection) -> Self {
-        let pieces = Pieces::default();
-        Self { tls, pieces, fault: None, has_committed: false, until: Nanos::ZERO }
+        let fragments = TlsFragments::default();
+        Self { tls, fragments, fault: None, has_committed: false, deadline: Nanos::ZERO }
     }
 
-    fn go_on(
+    fn advance(
         &mut self,
         peer: SocketAddr,
         request: &Question,
         trust: &Trust,
     ) -> Result<Answer, CertificateFault> {
-        match self.pieces.hear(&request.eap).map_err(|_| CertificateFault::Tls)? {
-            Heard::Nothing if !self.pieces.has_more() => return self.end(request, trust),
-            Heard::Nothing | Heard::Piece => {}
-            Heard::Whole(octets) => {
+        match self.fragments.receive(&request.eap).map_err(|_| CertificateFault::Tls)? {
+            Received::Empty if !self.fragments.has_more() => return self.end(request, trust),
+            Received::Empty | Received::Fragment => {}
+            Received::Complete(octets) => {
                 if let Some(fault) = self.fault {
                     return Err(fault);
                 }
-                self.take(peer, &octets)?;
+                self.process(peer, &octets)?;
             }
         }
-        let eap = self.pieces.request(&request.eap);
+        let eap = self.fragments.request(&request.eap);
         Ok(match self.fault {
             Some(fault) => Answer::Alert { eap, fault },
             None => Answer::Challenge { eap, conversation: Conversation::default() },
@@ -241,7 +250,7 @@ impl Handshake {
 
     /// Processes TLS data from the peer and queues the reply. Returns an error if there is no reply
     /// to send.
-    fn take(&mut self, peer: SocketAddr, bytes: &[u8]) -> Result<(), CertificateFault> {
+    fn process(&mut self, peer: SocketAddr, bytes: &[u8]) -> Result<(), CertificateFault> {
         let outcome = self.feed(bytes);
         if let Err(error) = &outcome {
             tracing::info!(event = "eap_tls", %peer, %error, "an EAP-TLS login failed during the TLS handshake");
@@ -255,7 +264,7 @@ impl Handshake {
         match self.fault {
             Some(fault) if output.is_empty() => Err(fault),
             _ => {
-                self.pieces.say(output);
+                self.fragments.send(output);
                 Ok(())
             }
         }
@@ -270,7 +279,7 @@ impl Handshake {
         let is_newest = self.tls.protocol_version() == Some(ProtocolVersion::TLSv1_3);
         if is_newest && !self.tls.is_handshaking() && !self.has_committed {
             self.has_committed = true;
-            let written = self.tls.writer().write_all(COMMITMENT);
+            let written = self.tls.writer().write_all(SUCCESS_INDICATION);
             written.map_err(|error| Error::General(error.to_string()))?;
         }
         Ok(())
@@ -288,9 +297,11 @@ impl Handshake {
         let certificates: Vec<&[u8]> = certificates.iter().map(|it| it.as_ref()).collect();
         let unix_s = crate::common::clock::unix_ms() / 1_000;
         let user = trust.identify(unix_s, &certificates, &request.user_name);
-        let (user_name, path) = user.map_err(|error| fault_of(&server_config::refusal(error)))?;
+        let (user_name, path) =
+            user.map_err(|error| fault_of(&server_config::to_tls_error(error)))?;
         let msk = Some(self.msk().ok_or(CertificateFault::Tls)?);
-        let config = Terms { certificate_path: path.to_bytes(), ..Terms::default() };
+        let config =
+            Authorization { certificate_path: path.to_bytes(), ..Authorization::default() };
         Ok(Answer::Accept { msk, user_name: Some(user_name), terms: config })
     }
 

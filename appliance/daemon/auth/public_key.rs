@@ -32,8 +32,8 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A message for the TLS thread.
 #[derive(Debug)]
-enum ForTls {
-    Ask(IkeSpi, SocketAddr, Box<Question>),
+enum TlsMessage {
+    Request(IkeSpi, SocketAddr, Box<Question>),
     Configure(Vec<Connection>, Vec<Arc<Credential>>),
 }
 
@@ -41,7 +41,7 @@ enum ForTls {
 #[derive(Debug)]
 pub struct PublicKeyThreads {
     jobs: Sender<Job>,
-    tls: Sender<ForTls>,
+    tls: Sender<TlsMessage>,
     /// The results of both threads. There is at most one result for each job or TLS request that
     /// was sent.
     results: (Sender<Input>, Receiver<Input>),
@@ -79,16 +79,18 @@ impl PublicKeyThreads {
     }
 
     /// Queues the next step of a peer's TLS handshake.
-    pub fn ask_tls(&self, ike: IkeSpi, peer: SocketAddr, request: Box<Question>) {
-        if self.tls.len() >= UNREAD_MAX || self.tls.send(ForTls::Ask(ike, peer, request)).is_err() {
-            let _sent = self.results.0.send(Input::ServerAnswered { ike, answer: Answer::Silent });
+    pub fn submit_tls(&self, ike: IkeSpi, peer: SocketAddr, request: Box<Question>) {
+        if self.tls.len() >= UNREAD_MAX
+            || self.tls.send(TlsMessage::Request(ike, peer, request)).is_err()
+        {
+            let _sent = self.results.0.send(Input::ServerAnswered { ike, answer: Answer::Timeout });
         }
     }
 
     /// Makes TLS use the CAs of these connections, and these certificates, for all later requests.
-    pub fn set_parties(&self, connections: &[Connection], credentials: &[Arc<Credential>]) {
+    pub fn configure_tls(&self, connections: &[Connection], credentials: &[Arc<Credential>]) {
         let for_tls = connections.iter().filter(|it| TlsServer::serves(it)).cloned().collect();
-        let _sent = self.tls.send(ForTls::Configure(for_tls, credentials.to_vec()));
+        let _sent = self.tls.send(TlsMessage::Configure(for_tls, credentials.to_vec()));
     }
 
     /// Returns the next result, if there is one.
@@ -98,13 +100,15 @@ impl PublicKeyThreads {
     }
 }
 
-fn serve_tls(mut server: TlsServer, inbox: &Receiver<ForTls>, report: impl Fn(Input)) {
+fn serve_tls(mut server: TlsServer, inbox: &Receiver<TlsMessage>, report: impl Fn(Input)) {
     let mut first = None;
     loop {
         for message in first.take().into_iter().chain(inbox.try_iter().take(UNREAD_MAX)) {
             match message {
-                ForTls::Ask(ike, peer, question) => server.ask(clock::now(), ike, peer, &question),
-                ForTls::Configure(connections, own) => server.set_parties(&connections, &own),
+                TlsMessage::Request(ike, peer, question) => {
+                    server.submit(clock::now(), ike, peer, &question)
+                }
+                TlsMessage::Configure(connections, own) => server.configure(&connections, &own),
             }
         }
         server.expire(clock::now());

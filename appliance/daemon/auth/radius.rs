@@ -32,7 +32,7 @@ const DATAGRAMS_PER_TURN: usize = 64;
 /// The limit on outstanding Access-Requests, of which one source gets half. It is more than IKE has
 /// half-open SAs, because each of them may wait for a second factor. Accounting uses the other 256
 /// identifiers.
-const ASKING_MAX: usize = 2_048;
+const OUTSTANDING_MAX: usize = 2_048;
 /// The number of requests that may wait for a free RADIUS identifier: more than IKE has half-open
 /// SAs.
 const WAITING_MAX: usize = 2_048;
@@ -41,10 +41,10 @@ const WAITING_MAX: usize = 2_048;
 const WAITING_MS: u64 = 30_000;
 
 /// The maximum number of accounting messages sent at a time.
-const TOLD_PER_TURN: usize = 64;
+const ACCOUNTING_PER_TURN: usize = 64;
 
 /// The number of a client socket, and whether the socket is for IPv6 servers.
-type Key = (u8, bool);
+type SocketKey = (u8, bool);
 
 /// The RADIUS client with its sockets and queues.
 #[derive(Debug)]
@@ -54,15 +54,15 @@ pub struct RadiusSockets {
     name: String,
     servers: Vec<Server>,
     /// The sockets, which are opened on first use because most members never send a request.
-    sockets: BTreeMap<Key, UdpSocket>,
+    sockets: BTreeMap<SocketKey, UdpSocket>,
     registry: Registry,
     first_token: usize,
     unanswerable: VecDeque<u64>,
     /// The source addresses of the logins behind the outstanding Access-Requests.
-    asking: FairTable<IkeSpi>,
+    outstanding: FairTable<IkeSpi>,
     /// Requests that wait for room in `asking`, each with its deadline.
     waiting: FairQueue<IkeSpi, (Nanos, SocketAddr, Question)>,
-    ledger: AccountingQueue,
+    accounting: AccountingQueue,
     unread: bool,
 }
 
@@ -79,9 +79,9 @@ impl RadiusSockets {
             registry,
             first_token,
             unanswerable: VecDeque::new(),
-            asking: FairTable::new(ASKING_MAX),
+            outstanding: FairTable::new(OUTSTANDING_MAX),
             waiting: FairQueue::new(WAITING_MAX),
-            ledger: AccountingQueue::default(),
+            accounting: AccountingQueue::default(),
             unread: false,
         }
     }
@@ -93,43 +93,43 @@ impl RadiusSockets {
             self.unanswerable.extend(self.client.tickets());
             self.client = Client::new(&self.name, servers.clone());
             if servers.iter().all(|server| server.accounting.is_none()) {
-                self.ledger = AccountingQueue::default();
+                self.accounting = AccountingQueue::default();
             }
             self.servers = servers;
         }
     }
 
     /// Sends or queues an Access-Request for a peer that is logging in.
-    pub fn ask(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, request: Question) {
+    pub fn request_access(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, request: Question) {
         // IKE repeats its question after it was reloaded. A second request would cause a second
         // push notification.
-        if self.asking.source_of(ike).is_some() {
+        if self.outstanding.source_of(ike).is_some() {
             return;
         }
         let waiting = (now.plus_ms(WAITING_MS), peer, request);
         let dropped = self.waiting.push(ike, Source::verified(peer.ip()), 1, waiting);
         self.unanswerable.extend(dropped.map(|ike| ike.0));
-        self.ask_waiting(now);
+        self.send_waiting(now);
     }
 
     /// Sends queued Access-Requests while the limits on outstanding requests allow.
-    fn ask_waiting(&mut self, now: Nanos) {
+    fn send_waiting(&mut self, now: Nanos) {
         while let Some((ike, source, (until, peer, request))) =
-            self.waiting.pop_if(|source| self.asking.admits(source))
+            self.waiting.pop_if(|source| self.outstanding.admits(source))
         {
             if now >= until {
                 self.unanswerable.push_back(ike.0);
                 continue;
             }
             // Requests outlive the logins that were abandoned, so the table can fill up.
-            if let Some(evicted) = self.asking.insert(ike, source) {
+            if let Some(evicted) = self.outstanding.insert(ike, source) {
                 self.client.cancel(evicted.0);
             }
-            self.ask_now(now, ike, peer, request);
+            self.send_request(now, ike, peer, request);
         }
     }
 
-    fn ask_now(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, request: Question) {
+    fn send_request(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, request: Question) {
         // The session ID is the SPI of the replicated IKE SA, so it stays the same after a
         // failover.
         let session_id = ike.to_string();
@@ -150,17 +150,17 @@ impl RadiusSockets {
     /// Queues an accounting message, unless no server is configured for accounting.
     pub fn account(&mut self, now: Nanos, accounting: Accounting) {
         if self.servers.iter().any(|server| server.accounting.is_some()) {
-            self.ledger.write(now, accounting);
-            self.tell(now);
+            self.accounting.push(now, accounting);
+            self.send_due_accounting(now);
         }
     }
 
     /// Sends the accounting messages that are due.
-    fn tell(&mut self, now: Nanos) {
-        for _ in 0..TOLD_PER_TURN {
-            let Some((ticket, accounting)) = self.ledger.next_due(now) else { break };
+    fn send_due_accounting(&mut self, now: Nanos) {
+        for _ in 0..ACCOUNTING_PER_TURN {
+            let Some((ticket, accounting)) = self.accounting.next_due(now) else { break };
             if self.client.account(now, ticket, accounting).is_err() {
-                self.ledger.answered(now, ticket, false);
+                self.accounting.answered(now, ticket, false);
             }
         }
         self.send();
@@ -187,7 +187,7 @@ impl RadiusSockets {
         }
     }
 
-    fn read(&mut self, key: Key) {
+    fn read(&mut self, key: SocketKey) {
         let Some(socket) = self.sockets.get(&key) else { return };
         let mut buffer = [0; PACKET_BYTES_MAX];
         for _ in 0..DATAGRAMS_PER_TURN {
@@ -207,26 +207,27 @@ impl RadiusSockets {
     /// Returns the time at which [`Self::handle_timeout`] must be called.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
-        [self.client.poll_timeout(), self.ledger.due()].into_iter().flatten().min()
+        [self.client.poll_timeout(), self.accounting.due()].into_iter().flatten().min()
     }
 
     /// Retransmits or abandons requests that have timed out.
     pub fn handle_timeout(&mut self, now: Nanos) {
         self.client.handle_timeout(now);
-        self.tell(now);
+        self.send_due_accounting(now);
     }
 
     /// Returns the next answer to an Access-Request, if there is one.
     pub fn poll_answer(&mut self, now: Nanos) -> Option<(IkeSpi, Answer)> {
         loop {
-            let unanswerable = self.unanswerable.pop_front().map(|ticket| (ticket, Answer::Silent));
+            let unanswerable =
+                self.unanswerable.pop_front().map(|ticket| (ticket, Answer::Timeout));
             let (ticket, answer) = unanswerable.or_else(|| self.client.poll_answer())?;
-            if !self.ledger.has(ticket) {
-                self.asking.remove(IkeSpi(ticket));
-                self.ask_waiting(now);
+            if !self.accounting.contains(ticket) {
+                self.outstanding.remove(IkeSpi(ticket));
+                self.send_waiting(now);
                 return Some((IkeSpi(ticket), answer));
             }
-            self.ledger.answered(now, ticket, answer == Answer::Noted);
+            self.accounting.answered(now, ticket, answer == Answer::AccountingResponse);
         }
     }
 
@@ -252,7 +253,7 @@ impl RadiusSockets {
         Ok(())
     }
 
-    fn open(&self, (number, is_v6): Key) -> io::Result<UdpSocket> {
+    fn open(&self, (number, is_v6): SocketKey) -> io::Result<UdpSocket> {
         debug_assert!(number < SOCKETS);
         let any = match is_v6 {
             true => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
@@ -272,7 +273,7 @@ mod tests {
     use holdfast_crypto::SecretBytes;
 
     /// Returns the sockets towards a server that never answers, and a first question.
-    fn towards(silent: &std::net::UdpSocket) -> (RadiusSockets, Question) {
+    fn sockets_to_silent_server(silent: &std::net::UdpSocket) -> (RadiusSockets, Question) {
         let (access, secret) = (silent.local_addr().unwrap(), SecretBytes::new(vec![7; 16]));
         let poll = mio::Poll::new().unwrap();
         let registry = poll.registry().try_clone().unwrap();
@@ -285,23 +286,33 @@ mod tests {
     #[test]
     fn slow_radius_logins_of_busy_sources_do_not_block_a_new_source() {
         let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (mut radius, request) = towards(&silent);
+        let (mut radius, request) = sockets_to_silent_server(&silent);
         let mut ask = |ike, host| {
-            radius.ask(Nanos::ZERO, IkeSpi(ike), ([192, 0, 2, host], 500).into(), request.clone());
+            radius.request_access(
+                Nanos::ZERO,
+                IkeSpi(ike),
+                ([192, 0, 2, host], 500).into(),
+                request.clone(),
+            );
         };
         (0..2_048).for_each(|ike| ask(ike, u8::try_from(ike % 128).unwrap()));
         (0..2).for_each(|_| ask(5_000, 200));
         assert_eq!(radius.client.tickets().filter(|ticket| *ticket == 5_000).count(), 1);
-        assert_eq!(radius.poll_answer(Nanos::ZERO), Some((IkeSpi(0), Answer::Silent)));
+        assert_eq!(radius.poll_answer(Nanos::ZERO), Some((IkeSpi(0), Answer::Timeout)));
         assert_eq!(radius.poll_answer(Nanos::ZERO), None);
     }
 
     #[test]
     fn one_source_cannot_use_all_radius_identifiers_and_its_requests_are_queued() {
         let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (mut radius, request) = towards(&silent);
+        let (mut radius, request) = sockets_to_silent_server(&silent);
         for (ike, host) in (0..2_000).map(|ike| (ike, 1)).chain([(5_000, 2)]) {
-            radius.ask(Nanos::ZERO, IkeSpi(ike), ([192, 0, 2, host], 500).into(), request.clone());
+            radius.request_access(
+                Nanos::ZERO,
+                IkeSpi(ike),
+                ([192, 0, 2, host], 500).into(),
+                request.clone(),
+            );
         }
         assert!(radius.client.tickets().any(|ticket| ticket == 5_000));
         assert_eq!(radius.poll_answer(Nanos::ZERO), None, "no question was given up");
@@ -310,6 +321,6 @@ mod tests {
             while radius.poll_answer(now).is_some() {}
         }
         assert_eq!(radius.client.counters().silent, 2_001, "every question was sent in its turn");
-        assert!(radius.asking.is_empty() && radius.waiting.is_empty());
+        assert!(radius.outstanding.is_empty() && radius.waiting.is_empty());
     }
 }

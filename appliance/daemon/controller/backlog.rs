@@ -9,7 +9,7 @@ mod frames;
 #[cfg(test)]
 mod tests;
 
-use frames::{Frames, LANE_MAX, Lane};
+use frames::{FrameQueues, LANE_MAX, Lane};
 use holdfast_datapath::{Tables, WorkerCommand};
 use holdfast_packet::{Nanos, Side};
 use std::collections::{BTreeMap, VecDeque};
@@ -28,7 +28,7 @@ const KERNEL_SENDER: u32 = 0;
 
 /// A pending command for the workers.
 #[derive(Debug)]
-pub(super) enum Order {
+pub(super) enum PendingCommand {
     /// A command for one worker's ring.
     Command(u32, WorkerCommand),
     /// New tables for all workers. The tables refer to SAs, which must have been sent first.
@@ -41,28 +41,28 @@ pub(super) enum Order {
 /// A FIFO queue of pending commands.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    orders: VecDeque<Order>,
+    commands: VecDeque<PendingCommand>,
     /// The number of frames to transmit among the queued commands, by kind of frame.
-    ordered_frames: [usize; 3],
+    queued_frames: [usize; 3],
     /// For each worker, the frames that no longer wait for an earlier command.
-    frames: BTreeMap<u32, Frames>,
+    frames: BTreeMap<u32, FrameQueues>,
     dropped_frames: u64,
 }
 
 impl Backlog {
     /// Appends a command for the workers to the queue.
-    pub(super) fn push(&mut self, order: Order) {
-        if let Order::Command(_, command) = &order
+    pub(super) fn push(&mut self, order: PendingCommand) {
+        if let PendingCommand::Command(_, command) = &order
             && let Some(lane) = lane_of(command)
         {
-            let waiting = &mut self.ordered_frames[lane as usize];
+            let waiting = &mut self.queued_frames[lane as usize];
             if *waiting >= LANE_MAX {
                 self.dropped_frames += 1;
                 return;
             }
             *waiting += 1;
         }
-        self.orders.push_back(order);
+        self.commands.push_back(order);
     }
 
     /// Queues a frame from a kernel port. Such a frame depends on no command.
@@ -75,19 +75,19 @@ impl Backlog {
     /// Queues the start of an ownership lease after all earlier commands, or updates its expiry
     /// time if it is already queued.
     pub(super) fn begin_lease(&mut self, end: Nanos) {
-        let waiting = self.orders.iter_mut().find_map(|command| match command {
-            Order::Lease(end) => Some(end),
-            Order::Command(..) | Order::Tables(_) => None,
+        let waiting = self.commands.iter_mut().find_map(|command| match command {
+            PendingCommand::Lease(end) => Some(end),
+            PendingCommand::Command(..) | PendingCommand::Tables(_) => None,
         });
         match waiting {
             Some(waiting) => *waiting = end,
-            None => self.push(Order::Lease(end)),
+            None => self.push(PendingCommand::Lease(end)),
         }
     }
 
     /// Cancels the start of an ownership lease that is still queued.
     pub(super) fn end_lease(&mut self) {
-        self.orders.retain(|command| !matches!(command, Order::Lease(_)));
+        self.commands.retain(|command| !matches!(command, PendingCommand::Lease(_)));
     }
 
     /// Passes commands to the workers until one is rejected. `untaken` returns the number of
@@ -95,39 +95,39 @@ impl Backlog {
     pub(super) fn flush(
         &mut self,
         untaken: impl Fn(u32) -> usize,
-        mut give: impl FnMut(Order) -> Result<(), Order>,
+        mut give: impl FnMut(PendingCommand) -> Result<(), PendingCommand>,
     ) {
         for (worker, frames) in self.frames.iter_mut().filter(|(_, frames)| !frames.is_empty()) {
-            frames.flush(untaken(*worker), |frame| give_command(&mut give, *worker, frame));
+            frames.flush(untaken(*worker), |frame| send_command(&mut give, *worker, frame));
         }
-        while let Some(order) = self.orders.pop_front() {
+        while let Some(order) = self.commands.pop_front() {
             let outcome = match order {
-                Order::Command(worker, command) => {
+                PendingCommand::Command(worker, command) => {
                     let frames = self.frames.entry(worker).or_default();
                     if let Some(lane) = lane_of(&command) {
-                        self.ordered_frames[lane as usize] -= 1;
+                        self.queued_frames[lane as usize] -= 1;
                         self.dropped_frames += u64::from(frames.push(lane, command));
-                        frames.flush(untaken(worker), |it| give_command(&mut give, worker, it));
+                        frames.flush(untaken(worker), |it| send_command(&mut give, worker, it));
                         continue;
                     }
-                    give(Order::Command(worker, command)).map(|()| frames.note_command())
+                    give(PendingCommand::Command(worker, command)).map(|()| frames.record_command())
                 }
                 order => give(order),
             };
             if let Err(order) = outcome {
-                return self.orders.push_front(order);
+                return self.commands.push_front(order);
             }
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.orders.is_empty() && self.frames.values().all(Frames::is_empty)
+        self.commands.is_empty() && self.frames.values().all(FrameQueues::is_empty)
     }
 
     /// Returns whether IKE frames are made faster than the workers send them.
     pub(super) fn is_ike_congested(&self) -> bool {
         let released: usize = self.frames.values().map(|frames| frames.waiting(Lane::Ike)).sum();
-        released + self.ordered_frames[Lane::Ike as usize] >= IKE_CONGESTED
+        released + self.queued_frames[Lane::Ike as usize] >= IKE_CONGESTED
     }
 
     /// Returns the number of frames that were dropped since the start because too many waited.
@@ -136,8 +136,8 @@ impl Backlog {
     }
 
     /// Returns whether more than [`WAITING_MAX`] commands are waiting.
-    pub(super) fn is_hopeless(&self) -> bool {
-        self.orders.len() - self.ordered_frames.iter().sum::<usize>() > WAITING_MAX
+    pub(super) fn has_overflowed(&self) -> bool {
+        self.commands.len() - self.queued_frames.iter().sum::<usize>() > WAITING_MAX
     }
 }
 
@@ -148,13 +148,13 @@ fn lane_of(command: &WorkerCommand) -> Option<Lane> {
     }
 }
 
-fn give_command(
-    give: &mut impl FnMut(Order) -> Result<(), Order>,
+fn send_command(
+    give: &mut impl FnMut(PendingCommand) -> Result<(), PendingCommand>,
     worker: u32,
     command: WorkerCommand,
 ) -> Result<(), WorkerCommand> {
-    match give(Order::Command(worker, command)) {
-        Err(Order::Command(_, command)) => Err(command),
+    match give(PendingCommand::Command(worker, command)) {
+        Err(PendingCommand::Command(_, command)) => Err(command),
         _ => Ok(()),
     }
 }

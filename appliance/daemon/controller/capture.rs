@@ -1,7 +1,7 @@
 //! Packet capture for an operator: installs taps in the workers and collects the copied packets.
 
 use super::Controller;
-use super::backlog::Order;
+use super::backlog::PendingCommand;
 use crate::common::clock;
 use crate::daemon::api::{CaptureParams, refusal};
 use holdfast_api::{CaptureInterface, CapturePage, CapturedPacket, FailureKind, ResponseKind};
@@ -33,10 +33,10 @@ pub(super) struct Capture {
 
 impl Controller {
     /// Starts a capture in all workers and returns its first page.
-    pub(super) fn begin_capture(&mut self, request: u64, params: CaptureParams) -> ResponseKind {
+    pub(super) fn start_capture(&mut self, request: u64, params: CaptureParams) -> ResponseKind {
         self.end_capture_without_reader();
         let workers = self.parts.workers.count();
-        let Some(client) = self.parts.server.asker(request) else {
+        let Some(client) = self.parts.server.client_of_request(request) else {
             return refusal(
                 FailureKind::Failed,
                 "the client that requested the capture has disconnected",
@@ -66,7 +66,7 @@ impl Controller {
             let (tap, reader) = tap(params.filter, params.snap_len, slots);
             readers.push(reader);
             let command = WorkerCommand::Capture(Some(Box::new(tap)));
-            self.backlog.push(Order::Command(worker, command));
+            self.backlog.push(PendingCommand::Command(worker, command));
         }
         let unix_offset_ns = unix_ns().saturating_sub(clock::now().0);
         let snap_len = params.snap_len;
@@ -77,7 +77,7 @@ impl Controller {
 
     /// Returns the next page of captured packets.
     pub(super) fn next_captured(&mut self, request: u64) -> ResponseKind {
-        let asker = self.parts.server.asker(request);
+        let asker = self.parts.server.client_of_request(request);
         let Some(capture) = self.capture.as_ref().filter(|capture| Some(capture.client) == asker)
         else {
             let message = "this client has no packet capture in progress";
@@ -117,7 +117,7 @@ impl Controller {
             return;
         }
         for worker in 0..self.parts.workers.count() {
-            self.backlog.push(Order::Command(worker, WorkerCommand::Capture(None)));
+            self.backlog.push(PendingCommand::Command(worker, WorkerCommand::Capture(None)));
         }
         tracing::info!("the packet capture has ended");
     }

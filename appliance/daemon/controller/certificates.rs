@@ -9,18 +9,18 @@ use holdfast_api::{Done, FailureKind, ResponseKind};
 use std::thread::Builder;
 
 /// The maximum number of concurrent certificate reloads: enough for a few operators and a signal.
-const READINGS_MAX: usize = 8;
+const RELOADS_MAX: usize = 8;
 
 /// The ID of the request that started a reload, if any, and the result of the reload.
-type News = (Option<u64>, Result<Credentials, PkiError>);
+type ReloadResult = (Option<u64>, Result<Credentials, PkiError>);
 
 /// The state of certificate reloads, which run in separate threads so that a slow disk cannot block
 /// the controller.
 #[derive(Debug)]
 pub(super) struct CertificateReader {
-    report: Sender<News>,
-    news: Receiver<News>,
-    under_way: usize,
+    report: Sender<ReloadResult>,
+    results: Receiver<ReloadResult>,
+    in_progress: usize,
     /// The reason why the certificate files were refused when they were last read.
     pub(super) problem: Option<String>,
 }
@@ -29,15 +29,15 @@ impl Default for CertificateReader {
     fn default() -> Self {
         // The channel holds at most READINGS_MAX results.
         let (report, reports) = unbounded();
-        Self { report, news: reports, under_way: 0, problem: None }
+        Self { report, results: reports, in_progress: 0, problem: None }
     }
 }
 
 impl Controller {
     /// Starts a certificate reload for the request `request_id`, or for SIGHUP if it is `None`.
-    pub(super) fn read_certificates(&mut self, request_id: Option<u64>) {
+    pub(super) fn reload_certificates(&mut self, request_id: Option<u64>) {
         let reader = &mut self.certificates;
-        let (report, wake) = (reader.report.clone(), self.parts.foundation.wake());
+        let (report, wake) = (reader.report.clone(), self.parts.event_loop.wake());
         let cluster = self.parts.config.cluster.clone();
         let read = move || {
             let read = Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key);
@@ -46,10 +46,10 @@ impl Controller {
             wake();
         };
         let thread = Builder::new().name("holdfast-certificates".into());
-        if reader.under_way < READINGS_MAX && thread.spawn(read).is_ok() {
-            reader.under_way = reader.under_way.saturating_add(1);
+        if reader.in_progress < RELOADS_MAX && thread.spawn(read).is_ok() {
+            reader.in_progress = reader.in_progress.saturating_add(1);
         } else {
-            self.tell_of_certificates(
+            self.report_certificates(
                 request_id,
                 Err("too many certificate reloads are in progress, or holdfastd cannot start a thread to read the certificate files"
                     .to_owned()),
@@ -58,16 +58,17 @@ impl Controller {
     }
 
     /// Applies the results of finished certificate reloads.
-    pub(super) fn take_certificates(&mut self) {
-        while let Ok((request_id, read)) = self.certificates.news.try_recv() {
-            self.certificates.under_way = self.certificates.under_way.saturating_sub(1);
-            let outcome = read.map_err(|error| error.to_string()).and_then(|it| self.renew(it));
+    pub(super) fn apply_reloaded_certificates(&mut self) {
+        while let Ok((request_id, read)) = self.certificates.results.try_recv() {
+            self.certificates.in_progress = self.certificates.in_progress.saturating_sub(1);
+            let outcome =
+                read.map_err(|error| error.to_string()).and_then(|it| self.set_credentials(it));
             self.certificates.problem = outcome.as_ref().err().cloned();
-            self.tell_of_certificates(request_id, outcome);
+            self.report_certificates(request_id, outcome);
         }
     }
 
-    fn renew(&mut self, credentials: Credentials) -> Result<&'static str, String> {
+    fn set_credentials(&mut self, credentials: Credentials) -> Result<&'static str, String> {
         let present = self.parts.transport.credentials();
         if credentials.is_same(present) {
             return Ok("this member's certificate files have not changed");
@@ -75,14 +76,14 @@ impl Controller {
         if credentials.cluster_seed("configuration") != self.parts.settings_seed {
             return Err("the CA certificates in `cluster.ca` belong to another cluster".to_owned());
         }
-        if let Some(notices) = &mut self.parts.notices {
-            notices.renew(credentials.clone());
+        if let Some(notices) = &mut self.parts.agents {
+            notices.set_credentials(credentials.clone());
         }
-        self.parts.transport.renew(&credentials);
+        self.parts.transport.set_credentials(&credentials);
         Ok("the new certificates are in use on this member")
     }
 
-    fn tell_of_certificates(&mut self, request_id: Option<u64>, outcome: Result<&str, String>) {
+    fn report_certificates(&mut self, request_id: Option<u64>, outcome: Result<&str, String>) {
         match &outcome {
             Ok(what) => tracing::info!(event = "certificates", "{what}"),
             Err(problem) => tracing::error!(

@@ -14,7 +14,7 @@ pub enum ControllerError {
     /// The member cannot continue, and a restart will not help until an operator has fixed the
     /// cause.
     #[error("this member cannot continue: {0}")]
-    HaltedForGood(String),
+    HaltedPermanently(String),
     /// A NIC was reset or removed.
     #[error(
         "a NIC was reset or removed, for example by the hypervisor; holdfastd must restart to use the NIC again"
@@ -25,7 +25,7 @@ pub enum ControllerError {
         "this virtual machine was rolled back to a snapshot or cloned, including its memory; holdfastd must restart \
          to fetch the current state from the other members"
     )]
-    Rewound,
+    VmRolledBack,
     /// A worker no longer takes its commands.
     #[error(
         "a worker thread no longer processes commands and its queue has overflowed; holdfastd must restart"

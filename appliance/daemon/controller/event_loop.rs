@@ -1,10 +1,10 @@
 //! The controller's poll instance, and constructors for the components that register with it.
 
 use super::{
-    KERNEL_FIRST, KernelPorts, NOTICE_FIRST, RADIUS_FIRST, SERVER_FIRST, TRANSPORT_FIRST, WAKE,
+    AGENTS_FIRST, KERNEL_FIRST, KernelPorts, RADIUS_FIRST, SERVER_FIRST, TRANSPORT_FIRST, WAKE,
 };
 use crate::common::socket_access::group_of;
-use crate::common::transport::{Addresses, Ways};
+use crate::common::transport::{Addresses, RedundantTransport};
 use crate::config::{ClusterMember, Config};
 use crate::daemon::agent_listener::AgentListener;
 use crate::daemon::api::{Access, Server};
@@ -50,7 +50,7 @@ impl EventLoop {
     pub fn server(&self, config: &Config) -> io::Result<Server> {
         let socket = &config.member.socket;
         let mut server = Server::new(socket, self.poll.registry().try_clone()?, SERVER_FIRST)?;
-        for access in [Access::Full, Access::Reading] {
+        for access in [Access::Full, Access::ReadOnly] {
             let (group, is_requested) = group_of(&config.member, access);
             match server.admit(group, access) {
                 // The default groups exist only if a package has created them.
@@ -69,17 +69,17 @@ impl EventLoop {
     ///
     /// # Errors
     /// See [`AgentListener::new`].
-    pub fn notices(
+    pub fn agent_listener(
         &self,
         config: &Config,
         credentials: crate::common::pki::Credentials,
     ) -> io::Result<Option<AgentListener>> {
         let Some(traffic) = &config.traffic else { return Ok(None) };
-        let Some(address) = traffic.notice_address else { return Ok(None) };
+        let Some(address) = traffic.agent_listen_address else { return Ok(None) };
         let own = config.member.id;
         let targets = traffic.targets.iter().map(|t| (t.name.clone(), t.id.0)).collect();
         let registry = self.poll.registry().try_clone()?;
-        AgentListener::new(own, address, targets, credentials, registry, NOTICE_FIRST).map(Some)
+        AgentListener::new(own, address, targets, credentials, registry, AGENTS_FIRST).map(Some)
     }
 
     /// Creates the configured kernel (TAP) interfaces on the outside and inside networks.
@@ -107,12 +107,12 @@ impl EventLoop {
     /// Creates the transport for connections to the other members.
     ///
     /// # Errors
-    /// See [`Ways::new`].
+    /// See [`RedundantTransport::new`].
     pub fn transport(
         &self,
         config: &Config,
         credentials: crate::common::pki::Credentials,
-    ) -> io::Result<Ways> {
+    ) -> io::Result<RedundantTransport> {
         let own = config.member.id;
         let way = |address: fn(&ClusterMember) -> Option<SocketAddr>| {
             let mut others: BTreeMap<u64, SocketAddr> = config
@@ -125,6 +125,6 @@ impl EventLoop {
         };
         let (first, second) = (way(|member| Some(member.address)), way(|it| it.second_address));
         let registry = self.poll.registry().try_clone()?;
-        Ways::new(own, first, second, credentials, registry, TRANSPORT_FIRST)
+        RedundantTransport::new(own, first, second, credentials, registry, TRANSPORT_FIRST)
     }
 }

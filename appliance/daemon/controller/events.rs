@@ -13,7 +13,7 @@ use std::mem::{Discriminant, discriminant};
 
 /// The maximum number of lines per event kind in [`PERIOD_MS`]. The journal accepts 10000 lines per
 /// service in 30 seconds.
-const OF_A_KIND_MAX: u32 = 20;
+const LINES_PER_KIND_MAX: u32 = 20;
 /// The length of one rate-limiting period.
 const PERIOD_MS: u64 = 1_000;
 
@@ -21,16 +21,16 @@ const PERIOD_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct EventLog {
     period_ends: Nanos,
-    kinds: Vec<Kind>,
+    kinds: Vec<KindCounts>,
     pub(super) targets: TargetNames,
 }
 
 /// The counts for one kind of event in the current period.
 #[derive(Debug)]
-struct Kind {
+struct KindCounts {
     of: Discriminant<MemberEvent>,
     written: u32,
-    left_out: u32,
+    omitted: u32,
     last: MemberEvent,
 }
 
@@ -46,19 +46,21 @@ impl EventLog {
     /// Logs an event, or only counts it if its kind has reached the rate limit.
     pub(super) fn write(&mut self, now: Nanos, mut event: MemberEvent) {
         self.targets.fill_in(&mut event);
-        self.let_time_pass(now);
-        if self.has_room_for(&event) {
+        self.handle_timeout(now);
+        if self.is_within_limit(&event) {
             log(&event);
         }
     }
 
     /// Logs a summary of the omitted events once the period has ended.
-    pub(super) fn let_time_pass(&mut self, now: Nanos) {
+    pub(super) fn handle_timeout(&mut self, now: Nanos) {
         if now < self.period_ends {
             return;
         }
         self.period_ends = now.plus_ms(PERIOD_MS);
-        for Kind { left_out, last, .. } in self.kinds.drain(..).filter(|kind| kind.left_out > 0) {
+        for KindCounts { omitted: left_out, last, .. } in
+            self.kinds.drain(..).filter(|kind| kind.omitted > 0)
+        {
             tracing::info!(
                 event = "more_of_a_kind",
                 left_out,
@@ -68,17 +70,17 @@ impl EventLog {
         }
     }
 
-    fn has_room_for(&mut self, event: &MemberEvent) -> bool {
+    fn is_within_limit(&mut self, event: &MemberEvent) -> bool {
         let of = discriminant(event);
         let Some(kind) = self.kinds.iter_mut().find(|kind| kind.of == of) else {
-            self.kinds.push(Kind { of, written: 1, left_out: 0, last: event.clone() });
+            self.kinds.push(KindCounts { of, written: 1, omitted: 0, last: event.clone() });
             return true;
         };
-        let has_room = kind.written < OF_A_KIND_MAX;
+        let has_room = kind.written < LINES_PER_KIND_MAX;
         if has_room {
             kind.written += 1;
         } else {
-            kind.left_out = kind.left_out.saturating_add(1);
+            kind.omitted = kind.omitted.saturating_add(1);
             kind.last = event.clone();
         }
         has_room
@@ -311,9 +313,9 @@ mod tests {
         tracing::subscriber::with_default(tracing_subscriber::registry().with(recorder), || {
             let now = log.period_ends;
             events.into_iter().for_each(|event| log.write(now, event));
-            log.let_time_pass(now.plus_ms(PERIOD_MS));
+            log.handle_timeout(now.plus_ms(PERIOD_MS));
         });
-        history.take(0);
+        history.drain_queue(0);
         history.page(&EventsRequest::default(), 0).events
     }
 
@@ -357,17 +359,17 @@ mod tests {
     fn event_logging_is_rate_limited_separately_for_each_kind() {
         let mut log = EventLog::default();
         let now = Nanos::from_secs(1);
-        log.let_time_pass(now);
+        log.handle_timeout(now);
         let removed = |spi| MemberEvent::SaRemoved { spi: Spi::new(spi).unwrap() };
-        let written = (1_000..6_000).filter(|&spi| log.has_room_for(&removed(spi))).count();
+        let written = (1_000..6_000).filter(|&spi| log.is_within_limit(&removed(spi))).count();
         assert_eq!(written, 20);
-        assert!(log.has_room_for(&MemberEvent::LeaseLost));
-        let omitted: Vec<_> = log.kinds.iter().map(|kind| kind.left_out).collect();
+        assert!(log.is_within_limit(&MemberEvent::LeaseLost));
+        let omitted: Vec<_> = log.kinds.iter().map(|kind| kind.omitted).collect();
         assert_eq!((omitted, &log.kinds[0].last), (vec![4_980, 0], &removed(5_999)));
 
-        log.let_time_pass(now.plus_ms(999));
-        assert!(!log.has_room_for(&removed(999)), "the same second");
-        log.let_time_pass(now.plus_ms(1_000));
-        assert!(log.has_room_for(&removed(999)), "the next one");
+        log.handle_timeout(now.plus_ms(999));
+        assert!(!log.is_within_limit(&removed(999)), "the same second");
+        log.handle_timeout(now.plus_ms(1_000));
+        assert!(log.is_within_limit(&removed(999)), "the next one");
     }
 }

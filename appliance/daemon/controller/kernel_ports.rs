@@ -38,7 +38,7 @@ pub struct KernelPorts {
 struct KernelPort {
     file: Tap,
     own: Ipv4Addr,
-    station: MacAddr,
+    mac: MacAddr,
     /// Whether there may be unread frames that no poll event will signal.
     has_more: bool,
     /// The keeper of the kernel routes for the addresses that move with the ownership.
@@ -60,7 +60,7 @@ impl KernelPorts {
         let Traffic { outside, inside, addresses, .. } = traffic;
         let network = outside.network.unwrap_or(addresses.outside_prefix);
         let is_v4 = |own| if let IpAddr::V4(own) = own { Some(own) } else { None };
-        let commons = addresses.commons().filter_map(is_v4).collect();
+        let commons = addresses.common_addresses().filter_map(is_v4).collect();
         let sides = [
             (Side::Outside, outside, network, commons),
             (Side::Inside, inside, addresses.inside_prefix, vec![addresses.inside]),
@@ -69,7 +69,7 @@ impl KernelPorts {
             let (Some(name), Some(own)) = (&port.kernel, port.address) else { continue };
             let mac = macs.on(side);
             let address =
-                TapAddress { station: mac, address: own, length: network.length(), mtu: port.mtu };
+                TapAddress { mac, address: own, prefix_len: network.length(), mtu: port.mtu };
             let file = open_tap(name, &address).map_err(|error| {
                 io::Error::new(error.kind(), format!("interface {name}: {error}"))
             })?;
@@ -77,7 +77,7 @@ impl KernelPorts {
             registry.register(&mut SourceFd(&file.as_raw_fd()), token, Interest::READABLE)?;
             let route = RouteKeeper::start(moving, name.clone(), (own, network.length()))?;
             if let Some(place) = ports.ports.get_mut(side.index()) {
-                *place = Some(KernelPort { file, own, station: mac, has_more: false, route });
+                *place = Some(KernelPort { file, own, mac, has_more: false, route });
             }
         }
         Ok(ports)
@@ -92,7 +92,7 @@ impl KernelPorts {
     /// Passes a frame from a worker to the kernel if it is IPv4 or ARP for this member's own
     /// address. Returns `true` if the frame is only for the kernel, and `false` if the member must
     /// also process it.
-    pub fn take(&mut self, side: Side, frame: &[u8]) -> bool {
+    pub fn deliver(&mut self, side: Side, frame: &[u8]) -> bool {
         let Some(Some(port)) = self.ports.get_mut(side.index()) else { return false };
         let Ok(link) = ethernet::View::parse(frame) else { return false };
         let (is_wanted, is_alone) = match link.ether_type() {
@@ -136,8 +136,7 @@ impl KernelPorts {
                 match port.file.read(&mut room) {
                     Ok(len) if len > 0 => {
                         let frame = room.get(..len).unwrap_or_default();
-                        if ethernet::View::parse(frame).is_ok_and(|it| it.source() == port.station)
-                        {
+                        if ethernet::View::parse(frame).is_ok_and(|it| it.source() == port.mac) {
                             frames.push((side, Box::from(frame)));
                         }
                     }

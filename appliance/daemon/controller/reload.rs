@@ -18,17 +18,17 @@ use holdfast_packet::Nanos;
 
 /// The request ID with which the daemon submits edits of its configuration file to the cluster. The
 /// control server numbers its requests from 1.
-pub(super) const FILE_EDITS: u64 = u64::MAX;
+pub(super) const FILE_EDITS_REQUEST: u64 = u64::MAX;
 
 /// The initial delay before edits that the cluster could not accept are submitted again. It doubles
 /// with each retry.
-const AGAIN_MS: u64 = 2_000;
+const RETRY_DELAY_MS: u64 = 2_000;
 /// The maximum delay between retries.
-const AGAIN_MS_MAX: u64 = 600_000;
+const RETRY_DELAY_MS_MAX: u64 = 600_000;
 
 /// The time limit for the result of a reload: longer than a change takes, and shorter than the
 /// CLI's timeout.
-const VERDICT_MS: u64 = 20_000;
+const RELOAD_TIMEOUT_MS: u64 = 20_000;
 
 /// The number of faults of the configuration that `status` lists.
 const FAULTS_SHOWN: usize = 5;
@@ -42,7 +42,7 @@ enum Purpose {
     Review,
     /// Apply the configuration file's edits, but remove no further settings. This is used at
     /// startup and after the cluster has refused the edits.
-    Offer,
+    Submit,
     /// Apply all edits of the configuration file, including removed settings.
     Reload,
 }
@@ -54,14 +54,14 @@ enum Stage {
     /// The settings thread is reading the file.
     Reading(Purpose),
     /// The edits in this version of the configuration file have been submitted to the cluster.
-    Offered(Version),
+    Submitted(Version),
 }
 
 /// An operator who waits for the result of a reload.
 #[derive(Debug)]
 struct Waiter {
-    question: u64,
-    until: Nanos,
+    request_id: u64,
+    deadline: Nanos,
     /// Whether the member began to read the file after this request arrived.
     is_served: bool,
 }
@@ -74,14 +74,14 @@ pub(super) struct FileEdits {
     /// has been handled.
     next: Option<Purpose>,
     /// The time at which refused edits are submitted again.
-    look_at: Option<Nanos>,
+    retry_at: Option<Nanos>,
     /// The most recent retry delay.
-    pause_ms: u64,
+    retry_delay_ms: u64,
     /// The settings that the last reload found removed from the file, until the cluster has applied
     /// their removal. `None` if no reload is unfinished.
     reloaded: Option<Names>,
     /// The operators who wait for the result of a reload, at most one per client of the control
-    /// socket. Each operator waits for at most [`VERDICT_MS`].
+    /// socket. Each operator waits for at most [`RELOAD_TIMEOUT_MS`].
     waiters: Vec<Waiter>,
     /// The reason why the file, or its edits, were refused.
     refusal: Option<Problem>,
@@ -113,9 +113,10 @@ impl FileEdits {
         self.faults = shown.chain(others).collect();
     }
 
-    fn look_later(&mut self) {
-        self.pause_ms = self.pause_ms.saturating_mul(2).clamp(AGAIN_MS, AGAIN_MS_MAX);
-        self.look_at = Some(clock::now().plus_ms(self.pause_ms));
+    fn schedule_retry(&mut self) {
+        self.retry_delay_ms =
+            self.retry_delay_ms.saturating_mul(2).clamp(RETRY_DELAY_MS, RETRY_DELAY_MS_MAX);
+        self.retry_at = Some(clock::now().plus_ms(self.retry_delay_ms));
     }
 }
 
@@ -123,18 +124,17 @@ impl Controller {
     /// Rereads the member's file, for the operator's request `request_id` or, if that is `None`,
     /// for SIGHUP.
     pub(super) fn reload_file(&mut self, request_id: Option<u64>) {
-        let until = clock::now().plus_ms(VERDICT_MS);
-        let waiter =
-            request_id.map(|request_id| Waiter { question: request_id, until, is_served: false });
+        let deadline = clock::now().plus_ms(RELOAD_TIMEOUT_MS);
+        let waiter = request_id.map(|request_id| Waiter { request_id, deadline, is_served: false });
         self.file_edits.waiters.extend(waiter);
-        self.file_edits.pause_ms = 0;
+        self.file_edits.retry_delay_ms = 0;
         self.read_file(Some(Purpose::Reload));
     }
 
     /// Applies what was edited in the member's file, except removals that no reload has asked for.
-    pub(super) fn look_at_file(&mut self) {
-        self.file_edits.look_at = None;
-        self.read_file(Some(Purpose::Offer));
+    pub(super) fn apply_file_edits(&mut self) {
+        self.file_edits.retry_at = None;
+        self.read_file(Some(Purpose::Submit));
     }
 
     /// Checks whether a problem with the member's configuration file remains after the cluster-wide
@@ -146,21 +146,21 @@ impl Controller {
         }
     }
 
-    pub(super) fn look_at_file_when_due(&mut self, now: Nanos) {
-        let FileEdits { waiters, refusal: problem, look_at, .. } = &mut self.file_edits;
-        for waiter in waiters.extract_if(.., |waiter| waiter.until <= now) {
+    pub(super) fn retry_file_edits(&mut self, now: Nanos) {
+        let FileEdits { waiters, refusal: problem, retry_at, .. } = &mut self.file_edits;
+        for waiter in waiters.extract_if(.., |waiter| waiter.deadline <= now) {
             let why = problem
                 .as_ref()
                 .map_or("the configuration reload has not finished in time", |it| &it.what);
             let next_action = "this member keeps retrying; check the result with `holdfast status`";
             self.parts.server.answer(
                 now,
-                waiter.question,
+                waiter.request_id,
                 refusal(FailureKind::Failed, why, next_action),
             );
         }
-        if look_at.is_some_and(|due| due <= now) {
-            self.look_at_file();
+        if retry_at.is_some_and(|due| due <= now) {
+            self.apply_file_edits();
         }
     }
 
@@ -178,18 +178,18 @@ impl Controller {
         } else {
             Removals::Only(edits.reloaded.clone().unwrap_or_default())
         };
-        self.parts.settings.give(Task::LookAtFile(removals));
+        self.parts.settings.submit(Task::FindFileEdits(removals));
     }
 
     /// Handles the result of the settings thread's read of the file.
-    pub(super) fn take_findings(
+    pub(super) fn handle_findings(
         &mut self,
         findings: Result<Findings, String>,
     ) -> Result<(), ControllerError> {
         let Stage::Reading(purpose) = self.file_edits.stage else { return Ok(()) };
         self.file_edits.stage = Stage::Idle;
         match findings {
-            Ok(findings) => self.offer(purpose, findings)?,
+            Ok(findings) => self.submit_edits(purpose, findings)?,
             Err(problem) => {
                 let what = format!(
                     "this member's configuration file was rejected, and nothing was changed: {problem}"
@@ -199,14 +199,18 @@ impl Controller {
                 }
                 let next_action = "correct the file, then run `holdfast config reload`".to_owned();
                 self.file_edits.held.clear();
-                self.conclude(Err(Problem { what, next_action }));
+                self.finish_reload(Err(Problem { what, next_action }));
             }
         }
         self.read_file(None);
         Ok(())
     }
 
-    fn offer(&mut self, purpose: Purpose, findings: Findings) -> Result<(), ControllerError> {
+    fn submit_edits(
+        &mut self,
+        purpose: Purpose,
+        findings: Findings,
+    ) -> Result<(), ControllerError> {
         let Findings { edits, removals, version, at_next_start } = findings;
         let file = &mut self.file_edits;
         if !version.held.is_empty() && version.held != file.held {
@@ -220,13 +224,13 @@ impl Controller {
             let operation = self.parts.member.state().settings().generation();
             let text = "the configuration file has no changes to the cluster-wide configuration"
                 .to_owned();
-            self.conclude(Ok(Done { operation, text }));
+            self.finish_reload(Ok(Done { operation, text }));
             return Ok(());
         }
         if purpose == Purpose::Review {
             return Ok(());
         }
-        file.stage = Stage::Offered(version);
+        file.stage = Stage::Submitted(version);
         tracing::info!(
             event = "configuration",
             edits = edits.len(),
@@ -240,25 +244,25 @@ impl Controller {
             is_plan: false,
         };
         let request = OperatorRequest::ChangeSettings(Box::new(params));
-        self.handle(Input::Operator { id: FILE_EDITS, request })
+        self.handle(Input::Operator { id: FILE_EDITS_REQUEST, request })
     }
 
     /// Handles the cluster's response to the submitted edits.
-    pub(super) fn take_file_reply(&mut self, reply: &OperatorReply) {
-        let Stage::Offered(version) = std::mem::take(&mut self.file_edits.stage) else { return };
+    pub(super) fn handle_file_reply(&mut self, reply: &OperatorReply) {
+        let Stage::Submitted(version) = std::mem::take(&mut self.file_edits.stage) else { return };
         match reply {
             OperatorReply::Done(done) => {
                 tracing::info!(event = "configuration", "{}", done.text);
-                self.parts.settings.give(Task::FileTaken(version));
-                self.conclude(Ok(done.clone()));
+                self.parts.settings.submit(Task::FileApplied(version));
+                self.finish_reload(Ok(done.clone()));
             }
-            OperatorReply::Refused(refused) => self.take_refusal(refused),
+            OperatorReply::Refused(refused) => self.handle_file_refusal(refused),
             _ => {}
         }
         self.read_file(None);
     }
 
-    fn take_refusal(&mut self, refused: &Failure) {
+    fn handle_file_refusal(&mut self, refused: &Failure) {
         let what = format!(
             "the changes in this member's configuration file have not been applied: {}",
             refused.message
@@ -266,10 +270,10 @@ impl Controller {
         let problem = Problem { what, next_action: refused.next_action.clone() };
         if refused.kind() == FailureKind::Usage {
             tracing::error!(event = "configuration", "{}; {}", problem.what, problem.next_action);
-            return self.conclude(Err(problem));
+            return self.finish_reload(Err(problem));
         }
         tracing::info!(event = "configuration", "{}", problem.what);
-        self.file_edits.look_later();
+        self.file_edits.schedule_retry();
         // A member that has just started often finds no owner or no revision yet. `status` already
         // reports that.
         let is_early = refused.is_temporary() || refused.kind() == FailureKind::Degraded;
@@ -284,9 +288,9 @@ impl Controller {
 
     /// Records the final result of applying the configuration file, and answers the operators who
     /// wait for it.
-    fn conclude(&mut self, verdict: Result<Done, Problem>) {
+    fn finish_reload(&mut self, verdict: Result<Done, Problem>) {
         let file = &mut self.file_edits;
-        (file.look_at, file.pause_ms, file.reloaded) = (None, 0, None);
+        (file.retry_at, file.retry_delay_ms, file.reloaded) = (None, 0, None);
         file.refusal = verdict.as_ref().err().cloned();
         let answer = match verdict {
             Ok(mut done) => {
@@ -301,7 +305,7 @@ impl Controller {
 
     fn answer_waiters(&mut self, answer: &ResponseKind) {
         for waiter in self.file_edits.waiters.extract_if(.., |waiter| waiter.is_served) {
-            self.parts.server.answer(clock::now(), waiter.question, answer.clone());
+            self.parts.server.answer(clock::now(), waiter.request_id, answer.clone());
         }
     }
 

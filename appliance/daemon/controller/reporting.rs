@@ -11,13 +11,13 @@ use std::net::SocketAddr;
 
 /// The maximum duration of a temporary log level: long enough to catch a fault that occurs once a
 /// day.
-const TALKATIVE_S_MAX: u32 = 24 * 3_600;
+const TEMPORARY_LEVEL_S_MAX: u32 = 24 * 3_600;
 
 impl Controller {
     /// Moves newly queued events into the event log.
-    pub(super) fn take_events(&mut self) {
+    pub(super) fn record_events(&mut self) {
         let owner = self.parts.member.state().owner();
-        self.chronicle.take(owner.map_or(0, |owner| owner.epoch.0));
+        self.history.drain_queue(owner.map_or(0, |owner| owner.epoch.0));
     }
 
     /// Keeps the cluster's feature level from rising while an upgraded appliance may still roll
@@ -25,9 +25,9 @@ impl Controller {
     pub(super) fn follow_level(&mut self) {
         self.parts.member.set_release_on_trial(self.trial.is_on_trial());
         if self.all_accept_guardians()
-            && let Some(others) = self.unguarded.take()
+            && let Some(others) = self.pending_guardian_members.take()
         {
-            self.tell_guardian(&others);
+            self.update_guardian(&others);
         }
     }
 
@@ -40,10 +40,10 @@ impl Controller {
 
     /// Gives the guardian (crash monitor) the members to notify of a crash: all members that
     /// support crash reports.
-    pub(super) fn tell_guardian(&mut self, others: &BTreeMap<u64, SocketAddr>) {
+    pub(super) fn update_guardian(&mut self, others: &BTreeMap<u64, SocketAddr>) {
         let all_accept = self.all_accept_guardians();
-        self.unguarded = (!all_accept).then(|| others.clone());
-        let Some(guardian) = &mut self.parts.ward else { return };
+        self.pending_guardian_members = (!all_accept).then(|| others.clone());
+        let Some(guardian) = &mut self.parts.guardian else { return };
         let member = &self.parts.member;
         let configured = &self.parts.config.cluster.members;
         let ways = |id: u64, first: SocketAddr| {
@@ -55,29 +55,29 @@ impl Controller {
             .iter()
             .filter(|(id, _)| all_accept || member.supports_crash_reports(MemberId(**id)));
         let others = know.map(|(id, first)| (*id, ways(*id, *first))).collect();
-        if let Err(error) = guardian.tell(others) {
+        if let Err(error) = guardian.write_members(others) {
             tracing::warn!(%error, "cannot pass the list of members to the guardian (crash monitor); a crash of this daemon may be detected later");
         }
     }
 
     /// Changes the log level temporarily.
     pub(super) fn set_log_level(&mut self, params: &SetLogLevel) -> ResponseKind {
-        if let Err(error) = self.parts.log.tell(Some(&params.filter)) {
+        if let Err(error) = self.parts.log.set_filter(Some(&params.filter)) {
             let next_action = "specify one of these log levels: error, warn, info, debug or trace";
             let message = format!("cannot set the log level to `{}`: {error}", params.filter);
             return refusal(FailureKind::Usage, &message, next_action);
         }
-        let seconds = params.seconds.min(TALKATIVE_S_MAX);
-        self.talkative_until = Some(clock::now().plus_secs(seconds.into()));
+        let seconds = params.seconds.min(TEMPORARY_LEVEL_S_MAX);
+        self.log_level_expires = Some(clock::now().plus_secs(seconds.into()));
         let text = format!("the log level is {} for the next {seconds} s", params.filter);
         tracing::info!(event = "log_level", filter = params.filter, seconds, "{text}");
         ResponseKind::Done(Done { operation: 0, text })
     }
 
     pub(super) fn restore_log_level(&mut self, now: Nanos) {
-        if self.talkative_until.is_some_and(|until| until <= now) {
-            self.talkative_until = None;
-            if let Err(error) = self.parts.log.tell(None) {
+        if self.log_level_expires.is_some_and(|until| until <= now) {
+            self.log_level_expires = None;
+            if let Err(error) = self.parts.log.set_filter(None) {
                 tracing::warn!(error, "cannot restore the configured log level");
             }
         }

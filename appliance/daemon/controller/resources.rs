@@ -54,7 +54,7 @@ impl Load {
 impl Controller {
     /// Reports overloads and changed resources to the member. The workers' counters must have been
     /// summed up just before.
-    pub(super) fn look_at_resources(&mut self, now: Nanos) -> Result<(), ControllerError> {
+    pub(super) fn check_resources(&mut self, now: Nanos) -> Result<(), ControllerError> {
         let received = [Metric::OutsideRxPackets, Metric::InsideRxPackets];
         for (side, metric) in Side::ALL.into_iter().zip(received) {
             let (view, port) =
@@ -66,12 +66,12 @@ impl Controller {
                 self.handle(Input::Overloaded(side))?;
             }
         }
-        let syncing_since = self.parts.storage.figures.idle_sync_since();
+        let syncing_since = self.parts.storage.metrics.idle_sync_since();
         let resources = Resources {
             queue_stuck: Side::ALL.map(|side| self.parts.workers.queue_fault(side, now).is_some()),
-            has_bgp: self.parts.host_watch.has_bgp(),
+            has_bgp: self.parts.host_monitor.has_bgp(),
             checks_impossible: self.parts.checker.local_fault().is_some(),
-            out_of_descriptors: self.parts.host_watch.is_out_of_descriptors(),
+            out_of_descriptors: self.parts.host_monitor.is_out_of_descriptors(),
             idle_disk_stalled: syncing_since
                 .is_some_and(|since| now.ms_since(since) > IDLE_SYNC_MS),
         };

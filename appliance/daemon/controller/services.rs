@@ -20,7 +20,7 @@ pub(super) struct ServiceReports(BTreeMap<Service, (Nanos, Vec<Problem>)>);
 
 impl ServiceReports {
     /// Stores a helper service's status report, and returns the response for that service.
-    pub(super) fn take(&mut self, now: Nanos, mut report: ServiceReport) -> ResponseKind {
+    pub(super) fn store(&mut self, now: Nanos, mut report: ServiceReport) -> ResponseKind {
         let Ok(service) = Service::try_from(report.service) else {
             let next_action =
                 "restart holdfastd, so that it runs the same release as the helper service";
@@ -50,11 +50,11 @@ mod tests {
     fn a_service_report_is_bounded_and_expires() {
         let (mut reports, now) = (ServiceReports::default(), Nanos::from_secs(1));
         let problems = vec![Problem::default(); 100];
-        reports.take(now, ServiceReport { service: Service::Hooks.into(), problems });
+        reports.store(now, ServiceReport { service: Service::Hooks.into(), problems });
         assert_eq!(reports.problems(now, Service::Hooks).map(<[_]>::len), Some(PROBLEMS_MAX));
         assert_eq!(reports.problems(now, Service::Guardian), None);
         assert_eq!(reports.problems(now.plus_ms(REPORT_VALID_MS), Service::Hooks), None);
-        let unknown = reports.take(now, ServiceReport { service: 99, problems: Vec::new() });
+        let unknown = reports.store(now, ServiceReport { service: 99, problems: Vec::new() });
         assert!(matches!(unknown, ResponseKind::Failure(_)));
     }
 }

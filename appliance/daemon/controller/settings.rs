@@ -3,7 +3,7 @@
 use super::{Controller, ControllerError};
 use crate::common::clock;
 use crate::daemon::api::refusal;
-use crate::daemon::settings::{Job, News, Translated};
+use crate::daemon::settings::{Job, TaskResult, Translated};
 use holdfast_api::{ChangeSettings, FailureKind, ResponseKind};
 use holdfast_member::{Input, OperatorRequest, ReadingPurpose, SettingsReply};
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use std::sync::Arc;
 impl Controller {
     /// Takes one result of the threads that read settings. A result may be large, so each iteration
     /// of the event loop takes only one.
-    pub(super) fn take_settings_news(&mut self) -> Result<(), ControllerError> {
+    pub(super) fn handle_settings_result(&mut self) -> Result<(), ControllerError> {
         if let Some(reports) = self.parts.settings.poll_report() {
-            self.hurry = true;
-            return self.take_reading(reports);
+            self.has_pending_work = true;
+            return self.handle_parsed_settings(reports);
         }
         let Some((id, translated)) = self.parts.settings.translator.poll() else { return Ok(()) };
-        self.hurry = true;
+        self.has_pending_work = true;
         let answer = match translated {
             Translated::Change(Ok(wish)) => {
                 let request = OperatorRequest::ChangeSettings(Box::new(wish));
@@ -34,11 +34,11 @@ impl Controller {
         Ok(())
     }
 
-    fn take_reading(&mut self, result: News) -> Result<(), ControllerError> {
+    fn handle_parsed_settings(&mut self, result: TaskResult) -> Result<(), ControllerError> {
         let (purpose, outcome) = match result {
-            News::Read(purpose, outcome) => (purpose, outcome),
-            News::File(findings) => return self.take_findings(findings),
-            News::Faults(faults) => {
+            TaskResult::Read(purpose, outcome) => (purpose, outcome),
+            TaskResult::File(findings) => return self.handle_findings(findings),
+            TaskResult::Faults(faults) => {
                 self.file_edits.set_faults(faults);
                 return Ok(());
             }
@@ -47,13 +47,13 @@ impl Controller {
             self.review_file();
         }
         if let (ReadingPurpose::InForce(_), Ok(shared)) = (purpose, &outcome) {
-            if let Some(notices) = &mut self.parts.notices {
+            if let Some(notices) = &mut self.parts.agents {
                 let targets = shared.targets.iter().map(|it| (it.name.clone(), it.id.0));
                 notices.set_targets(targets.collect());
             }
             self.parts.radius.set_servers(shared.radius.clone());
             self.parts.checker.set_targets(&shared.targets);
-            self.parts.public_key.set_parties(&shared.connections, &shared.credentials);
+            self.parts.public_key.configure_tls(&shared.connections, &shared.credentials);
         }
         self.handle(Input::SettingsRead { purpose, outcome })
     }
@@ -78,7 +78,7 @@ impl Controller {
     fn translate(&mut self, id: u64, job: Job) {
         let secret = self.parts.member.state().mark_secret();
         let access_of = |request| self.parts.server.access_of_request(request);
-        if !self.parts.settings.translator.give(id, job, secret, access_of) {
+        if !self.parts.settings.translator.submit(id, job, secret, access_of) {
             let why = "too many requests to show or change the configuration are waiting";
             let answer = refusal(FailureKind::Degraded, why, "try again in a moment");
             self.parts.server.answer(clock::now(), id, answer);

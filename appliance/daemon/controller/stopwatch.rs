@@ -10,20 +10,20 @@ use rustix::time::{ClockId, clock_gettime};
 /// The start times of the current iteration.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stopwatch {
-    begun: Nanos,
-    worked: Nanos,
+    started_at: Nanos,
+    cpu_time_at_start: Nanos,
 }
 
 impl Stopwatch {
     pub(super) fn start() -> Self {
-        Self { begun: clock::now(), worked: processor_time() }
+        Self { started_at: clock::now(), cpu_time_at_start: thread_cpu_time() }
     }
 
     /// Logs an event if the iteration took longer than `most_ns`.
     pub(super) fn stop(self, most_ns: u64) {
-        let took_ns = clock::now().since(self.begun);
+        let took_ns = clock::now().since(self.started_at);
         if took_ns > most_ns {
-            let worked_us = processor_time().since(self.worked) / 1_000;
+            let worked_us = thread_cpu_time().since(self.cpu_time_at_start) / 1_000;
             let took_us = took_ns / 1_000;
             tracing::info!(
                 event = "long_turn",
@@ -36,7 +36,7 @@ impl Stopwatch {
 }
 
 /// Returns the CPU time of the calling thread.
-pub(super) fn processor_time() -> Nanos {
+pub(super) fn thread_cpu_time() -> Nanos {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     Nanos(

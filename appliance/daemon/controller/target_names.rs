@@ -36,7 +36,7 @@ impl TargetNames {
     /// has no other source.
     pub(super) fn follow(&mut self, settings: &Settings) {
         if std::mem::replace(&mut self.revision, settings.generation()) != settings.generation() {
-            self.set(settings.in_force().keys().filter_map(|name| name.strip_prefix("target.")));
+            self.set(settings.active().keys().filter_map(|name| name.strip_prefix("target.")));
         }
     }
 

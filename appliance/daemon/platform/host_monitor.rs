@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 /// The interval between two checks. Listing the TCP connections of a large host takes milliseconds.
-const PAUSE: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 const BGP_PORT: u16 = 179;
 
@@ -26,9 +26,9 @@ struct Findings {
 
 /// A handle to the monitoring thread's latest results. The thread ends once this is dropped.
 #[derive(Debug)]
-pub struct HostWatch(Arc<Findings>);
+pub struct HostMonitor(Arc<Findings>);
 
-impl HostWatch {
+impl HostMonitor {
     /// Starts the thread. It looks for BGP sessions from the address `speaker`, if there is one.
     ///
     /// # Errors
@@ -77,7 +77,7 @@ fn watch(findings: &Weak<Findings>, speaker: Option<Ipv4Addr>) {
             sessions_before = sessions;
         }
         drop(findings);
-        thread::park_timeout(PAUSE);
+        thread::park_timeout(CHECK_INTERVAL);
     }
 }
 

@@ -47,7 +47,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(600);
 const REPEATS_MS: [u64; 8] = [500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000];
 
 /// The longest time between two checks that the interface still has its address.
-const ADDRESS_PAUSE: Duration = Duration::from_secs(2);
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Message types and constants of `linux/netlink.h`, `linux/rtnetlink.h` and `linux/if_addr.h`.
 const NEW_ADDRESS: u16 = 20;
@@ -58,18 +58,18 @@ const CREATE_OR_REPLACE: u16 = 0x100 | 0x400;
 const CREATE_IF_MISSING: u16 = 0x200 | 0x400;
 const HEADER_LEN: usize = 16;
 const MAIN_TABLE: u8 = 254;
-const BY_BOOT: u8 = 3;
+const RTPROT_BOOT: u8 = 3;
 const SCOPE_LINK: u8 = 253;
 const UNICAST: u8 = 1;
-const TO: u16 = 1;
-const THROUGH: u16 = 4;
-const METRIC: u16 = 6;
+const RTA_DST: u16 = 1;
+const RTA_OIF: u16 = 4;
+const RTA_PRIORITY: u16 = 6;
 const LOCAL_ADDRESS: u16 = 2;
 
 /// A handle to the threads that keep kernel routes for the addresses that move with the ownership.
 #[derive(Debug)]
 pub(crate) struct RouteKeeper {
-    orders: Sender<Order>,
+    commands: Sender<RouteCommand>,
     /// A guard whose drop ends the thread that maintains the address, and then the thread that
     /// maintains the routes.
     _alive: Sender<()>,
@@ -77,7 +77,7 @@ pub(crate) struct RouteKeeper {
 
 /// A request to the route thread.
 #[derive(Debug, Clone, Copy)]
-enum Order {
+enum RouteCommand {
     /// Install the routes to the cluster VIPs for this ownership epoch, or remove them if there is
     /// no epoch.
     Own(Option<Epoch>),
@@ -101,9 +101,9 @@ impl RouteKeeper {
         let (name, routes) = (interface.clone(), commands.clone());
         thread::Builder::new()
             .name("holdfast-address".into())
-            .spawn(move || keep_address(&name, own, &keeper, &routes))?;
+            .spawn(move || maintain_address(&name, own, &keeper, &routes))?;
         let body = move || {
-            keep(&taken, SETTLING_TIME, |command, metric| {
+            maintain_routes(&taken, SETTLING_TIME, |command, metric| {
                 for to in &moving {
                     if let Err(error) =
                         change(&interface, |index| request(command, *to, index, metric))
@@ -115,28 +115,28 @@ impl RouteKeeper {
             });
         };
         thread::Builder::new().name("holdfast-route".into()).spawn(body)?;
-        Ok(Self { orders: commands, _alive: alive })
+        Ok(Self { commands, _alive: alive })
     }
 
     /// Installs the routes for ownership in `epoch`, or removes them if `epoch` is `None`. Never
     /// blocks.
     pub(crate) fn set(&self, epoch: Option<Epoch>) {
         // The send fails only if the route thread has ended.
-        let _sent = self.orders.send(Order::Own(epoch));
+        let _sent = self.commands.send(RouteCommand::Own(epoch));
     }
 }
 
 /// Restores the interface's address whenever it is missing, and repeats its notification during the
 /// first minute.
-fn keep_address(
+fn maintain_address(
     interface: &str,
     own: (Ipv4Addr, u8),
     keeper: &Receiver<()>,
-    routes: &Sender<Order>,
+    routes: &Sender<RouteCommand>,
 ) {
     let add = |flags| change(interface, |index| address_request(own, index, flags));
     let mut has_failed = false;
-    run_periodically(keeper, ADDRESS_PAUSE, |is_repeat_due| {
+    run_periodically(keeper, ADDRESS_CHECK_INTERVAL, |is_repeat_due| {
         // Binding a socket would not show a missing address on hosts with `ip_nonlocal_bind`.
         let outcome = match add(CREATE_IF_MISSING) {
             Ok(()) => {
@@ -146,7 +146,7 @@ fn keep_address(
                     "another program removed the address of interface {interface}; Holdfast has restored the address"
                 );
                 // Without the route thread there are no routes to restore.
-                let _sent = routes.send(Order::Restore);
+                let _sent = routes.send(RouteCommand::Restore);
                 Ok(())
             }
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
@@ -177,12 +177,16 @@ fn run_periodically(keeper: &Receiver<()>, pause: Duration, mut act: impl FnMut(
 
 /// Installs and removes the kernel routes as this member gains and loses the ownership, until the
 /// controller ends. `apply` adds or deletes the routes with a metric.
-fn keep(commands: &Receiver<Order>, settling_time: Duration, mut apply: impl FnMut(u16, u32)) {
+fn maintain_routes(
+    commands: &Receiver<RouteCommand>,
+    settling_time: Duration,
+    mut apply: impl FnMut(u16, u32),
+) {
     let mut standing = None;
     loop {
         let wanted = match commands.recv_timeout(settling_time) {
-            Ok(Order::Own(epoch)) => epoch.map(metric),
-            Ok(Order::Restore) => standing,
+            Ok(RouteCommand::Own(epoch)) => epoch.map(metric),
+            Ok(RouteCommand::Restore) => standing,
             Err(RecvTimeoutError::Timeout) if standing.is_some_and(|it| it != METRIC_MAX) => {
                 Some(METRIC_MAX)
             }
@@ -212,11 +216,11 @@ fn change(interface: &str, request: impl FnOnce(u32) -> Vec<u8>) -> io::Result<(
     let kernel = socket(AddressFamily::NETLINK, SocketType::RAW, None)?;
     let index = name_to_index(&kernel, interface)?;
     sendto(&kernel, &request(index), SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
-    answer(&kernel)
+    read_ack(&kernel)
 }
 
 /// Reads the kernel's acknowledgement, which contains an errno or 0 for success.
-fn answer(kernel: &OwnedFd) -> io::Result<()> {
+fn read_ack(kernel: &OwnedFd) -> io::Result<()> {
     let mut answer = [0; 4_096];
     let (len, _) = recv(kernel, &mut answer[..], RecvFlags::empty())?;
     let code = answer.get(HEADER_LEN..len).and_then(|rest| rest.first_chunk().copied());
@@ -230,9 +234,12 @@ fn answer(kernel: &OwnedFd) -> io::Result<()> {
 /// Builds an rtnetlink message that adds or deletes a host route.
 fn request(message_type: u16, to: Ipv4Addr, index: u32, metric: u32) -> Vec<u8> {
     let family = AddressFamily::INET.as_raw() as u8;
-    let route = [family, 32, 0, 0, MAIN_TABLE, BY_BOOT, SCOPE_LINK, UNICAST, 0, 0, 0, 0];
-    let attributes =
-        [(TO, to.octets()), (THROUGH, index.to_ne_bytes()), (METRIC, metric.to_ne_bytes())];
+    let route = [family, 32, 0, 0, MAIN_TABLE, RTPROT_BOOT, SCOPE_LINK, UNICAST, 0, 0, 0, 0];
+    let attributes = [
+        (RTA_DST, to.octets()),
+        (RTA_OIF, index.to_ne_bytes()),
+        (RTA_PRIORITY, metric.to_ne_bytes()),
+    ];
     let flags = if message_type == DELETE_ROUTE { 0 } else { CREATE_OR_REPLACE };
     message(message_type, flags, route.to_vec(), &attributes)
 }
@@ -282,9 +289,10 @@ mod tests {
         let wrap = 107 << 24;
         let (commands, taken) = channel();
         let (applied, changes) = channel();
-        commands.send(Order::Own(Some(Epoch(wrap - 6)))).unwrap();
+        commands.send(RouteCommand::Own(Some(Epoch(wrap - 6)))).unwrap();
         let apply = move |command, metric| applied.send((command, metric)).unwrap();
-        let keeper = thread::spawn(move || keep(&taken, Duration::from_millis(1), apply));
+        let keeper =
+            thread::spawn(move || maintain_routes(&taken, Duration::from_millis(1), apply));
         let next = || changes.recv_timeout(Duration::from_secs(20)).unwrap();
         assert_eq!(next(), (NEW_ROUTE, 5), "the metric of earlier releases");
         let (command, settled) = next();
@@ -292,11 +300,11 @@ mod tests {
         for later in [wrap - 5, wrap - 1, wrap, wrap + 1, wrap + 86_400, 2 * wrap] {
             assert!(metric(Epoch(later)) < settled, "{later}");
         }
-        commands.send(Order::Restore).unwrap();
+        commands.send(RouteCommand::Restore).unwrap();
         assert_eq!(next(), (NEW_ROUTE, settled));
-        commands.send(Order::Own(None)).unwrap();
+        commands.send(RouteCommand::Own(None)).unwrap();
         // A standby has no route to restore.
-        commands.send(Order::Restore).unwrap();
+        commands.send(RouteCommand::Restore).unwrap();
         assert_eq!(next(), (DELETE_ROUTE, settled));
         drop(commands);
         keeper.join().unwrap();

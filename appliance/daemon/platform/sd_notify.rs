@@ -17,57 +17,58 @@ const EXTENSION: &str = "EXTEND_TIMEOUT_USEC=60000000";
 pub(crate) struct ServiceManager {
     socket: Option<UnixDatagram>,
     /// The interval between watchdog keep-alives.
-    sign_every_ms: Option<u64>,
-    next_sign: Nanos,
+    keep_alive_interval_ms: Option<u64>,
+    next_keep_alive: Nanos,
     next_extension: Option<Nanos>,
-    was_told_ready: bool,
+    reported_ready: bool,
 }
 
 impl ServiceManager {
     /// Connects to the service manager that `NOTIFY_SOCKET` names.
-    pub(crate) fn of_this_process() -> Self {
+    pub(crate) fn from_environment() -> Self {
         let socket = env::var("NOTIFY_SOCKET").ok().and_then(|name| connect(&name));
         let number = |name| env::var(name).ok()?.parse::<u64>().ok();
         let is_meant = number("WATCHDOG_PID").is_none_or(|id| id == u64::from(std::process::id()));
         let patience_us = number("WATCHDOG_USEC").filter(|_| is_meant);
         // Send three keep-alives per watchdog timeout, so that one may be late.
-        let sign_every_ms = patience_us.map(|patience_us| (patience_us / 3_000).max(1));
-        Self { socket, sign_every_ms, ..Self::default() }
+        let keep_alive_interval_ms = patience_us.map(|patience_us| (patience_us / 3_000).max(1));
+        Self { socket, keep_alive_interval_ms, ..Self::default() }
     }
 
     /// Sends a watchdog keep-alive and a start timeout extension, if they are due.
-    pub(crate) fn sign(&mut self, now: Nanos) {
-        if let Some(every_ms) = self.sign_every_ms.filter(|_| self.next_sign <= now) {
-            self.next_sign = now.plus_ms(every_ms);
-            self.tell("WATCHDOG=1");
+    pub(crate) fn keep_alive(&mut self, now: Nanos) {
+        if let Some(every_ms) = self.keep_alive_interval_ms.filter(|_| self.next_keep_alive <= now)
+        {
+            self.next_keep_alive = now.plus_ms(every_ms);
+            self.notify("WATCHDOG=1");
         }
         // A member may wait for the others for any length of time. Only a daemon that hangs runs
         // into the timeout.
         let next = now.plus_ms(EXTEND_EVERY_MS);
-        if !self.was_told_ready && *self.next_extension.get_or_insert(next) <= now {
+        if !self.reported_ready && *self.next_extension.get_or_insert(next) <= now {
             self.next_extension = Some(next);
-            self.tell(EXTENSION);
+            self.notify(EXTENSION);
         }
     }
 
     /// Reports that the member is ready. Later calls do nothing.
     pub(crate) fn ready(&mut self) {
-        if !self.was_told_ready {
-            self.was_told_ready = true;
-            self.tell("READY=1");
+        if !self.reported_ready {
+            self.reported_ready = true;
+            self.notify("READY=1");
         }
     }
 
-    pub(crate) const fn was_told_ready(&self) -> bool {
-        self.was_told_ready
+    pub(crate) const fn reported_ready(&self) -> bool {
+        self.reported_ready
     }
 
     /// Reports that the member is shutting down.
     pub(crate) fn stopping(&self) {
-        self.tell("STOPPING=1");
+        self.notify("STOPPING=1");
     }
 
-    fn tell(&self, word: &str) {
+    fn notify(&self, word: &str) {
         // The send never blocks. If a keep-alive is dropped, the next one replaces it.
         let _sent = self.socket.as_ref().map(|socket| socket.send(word.as_bytes()));
     }
@@ -94,9 +95,9 @@ mod tests {
         let (socket, systemd) = UnixDatagram::pair().unwrap();
         systemd.set_nonblocking(true).unwrap();
         let mut manager = ServiceManager { socket: Some(socket), ..ServiceManager::default() };
-        (0..=25).for_each(|second| manager.sign(Nanos::from_secs(second)));
+        (0..=25).for_each(|second| manager.keep_alive(Nanos::from_secs(second)));
         manager.ready();
-        manager.sign(Nanos::from_secs(100));
+        manager.keep_alive(Nanos::from_secs(100));
         let received = std::iter::from_fn(|| {
             let mut word = [0; 64];
             let length = systemd.recv(&mut word).ok()?;

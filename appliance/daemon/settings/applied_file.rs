@@ -40,14 +40,14 @@ struct Record {
 
 /// The record of the settings in the member's configuration file, as they were last applied.
 #[derive(Debug)]
-pub(super) struct Taken {
+pub(super) struct AppliedFile {
     path: PathBuf,
     seed: u64,
     /// The record, or `None` if the file has never been applied.
     record: Option<Record>,
 }
 
-impl Taken {
+impl AppliedFile {
     pub(super) fn load(data_dir: &Path, seed: u64) -> Self {
         let path = data_dir.join(FILE);
         let record =
@@ -116,7 +116,7 @@ impl Taken {
     /// Records that the file's edits are now in force, except those of the `held` settings.
     ///
     /// The first call records the whole file, but only those settings in force that match the file.
-    pub(super) fn take(
+    pub(super) fn mark_applied(
         &mut self,
         file: &SettingMap,
         in_force: Option<&SettingMap>,
@@ -211,12 +211,12 @@ mod tests {
     fn file_edits_are_the_differences_from_the_last_applied_version() {
         let dir = tempfile::tempdir().unwrap();
         let first = file(&[("connection.a \"b\"\n", "psk = \"hush\""), ("takeover.idle_s", "1")]);
-        let mut taken = Taken::load(dir.path(), 7);
+        let mut taken = AppliedFile::load(dir.path(), 7);
         assert_eq!(taken.edits_of(&first, None, NONE), Ok(vec![]), "nothing is known yet");
-        taken.take(&first, None, NONE).unwrap();
+        taken.mark_applied(&first, None, NONE).unwrap();
         taken.follow(&first, &first).unwrap();
 
-        let taken = Taken::load(dir.path(), 7);
+        let taken = AppliedFile::load(dir.path(), 7);
         assert_eq!(taken.edits_of(&first, Some(&first), NONE), Ok(vec![]));
         let second = file(&[("takeover.idle_s", "2"), ("target.new", "x")]);
         let edits = taken.edits_of(&second, Some(&first), NONE).unwrap();
@@ -229,9 +229,9 @@ mod tests {
     #[test]
     fn a_stale_file_does_not_undo_cluster_wide_changes() {
         let dir = tempfile::tempdir().unwrap();
-        let mut taken = Taken::load(dir.path(), 7);
+        let mut taken = AppliedFile::load(dir.path(), 7);
         let first = file(&[("connection.a", "old key"), ("target.x", "1")]);
-        taken.take(&first, None, NONE).unwrap();
+        taken.mark_applied(&first, None, NONE).unwrap();
         taken.follow(&first, &first).unwrap();
         // An entry is added to the file and applied by a command. Another command then removes it.
         let written =
@@ -255,7 +255,7 @@ mod tests {
             names(&taken.edits_of(&edited, Some(&replaced), NONE).unwrap()),
             [("target.x", true)]
         );
-        taken.take(&edited, None, NONE).unwrap();
+        taken.mark_applied(&edited, None, NONE).unwrap();
         let edited = file(&[("connection.a", "old key, esn"), ("target.x", "2")]);
         assert!(
             taken.edits_of(&edited, Some(&replaced), NONE).is_err(),
@@ -266,9 +266,9 @@ mod tests {
     #[test]
     fn editing_a_setting_that_was_already_stale_at_first_start_is_a_conflict() {
         let dir = tempfile::tempdir().unwrap();
-        let mut taken = Taken::load(dir.path(), 7);
+        let mut taken = AppliedFile::load(dir.path(), 7);
         let (old, present) = (file(&[("a", "1"), ("b", "1")]), file(&[("a", "2"), ("b", "1")]));
-        taken.take(&old, Some(&present), NONE).unwrap();
+        taken.mark_applied(&old, Some(&present), NONE).unwrap();
         assert!(taken.edits_of(&file(&[("a", "3"), ("b", "1")]), Some(&present), NONE).is_err());
         let edits = taken.edits_of(&file(&[("a", "1"), ("b", "3")]), Some(&present), NONE).unwrap();
         assert_eq!(names(&edits), [("b", true)]);
@@ -277,9 +277,9 @@ mod tests {
     #[test]
     fn removals_in_a_truncated_file_are_held_while_other_edits_are_applied() {
         let dir = tempfile::tempdir().unwrap();
-        let mut taken = Taken::load(dir.path(), 7);
+        let mut taken = AppliedFile::load(dir.path(), 7);
         let whole = file(&[("a", "psk = 1"), ("b", "name = 1\nremote_id = 1"), ("c", "name = 1")]);
-        taken.take(&whole, Some(&whole), NONE).unwrap();
+        taken.mark_applied(&whole, Some(&whole), NONE).unwrap();
         let cut = file(&[("a", "psk_octets = 2"), ("b", "name = 1")]);
         let held = taken.removals(&cut, Some(&whole));
         assert_eq!(held, ["b", "c"].map(str::to_owned).into());
@@ -288,8 +288,8 @@ mod tests {
         let mut in_force = whole;
         in_force.insert("a".to_owned(), cut["a"].clone());
         taken.follow(&cut, &in_force).unwrap();
-        taken.take(&cut, Some(&in_force), &held).unwrap();
-        let taken = Taken::load(dir.path(), 7);
+        taken.mark_applied(&cut, Some(&in_force), &held).unwrap();
+        let taken = AppliedFile::load(dir.path(), 7);
         assert_eq!(taken.removals(&cut, Some(&in_force)), held, "the next start holds them too");
         let reloaded = taken.edits_of(&cut, Some(&in_force), NONE).unwrap();
         assert_eq!(names(&reloaded), [("b", true), ("c", false)]);

@@ -9,7 +9,7 @@
 //! therefore cannot fill the queue that changes use, and delay a change by one job at most.
 
 use crate::config::shared::to_released_spelling;
-use crate::daemon::api::{Access, DigestKeys, settings_wish, shown_settings};
+use crate::daemon::api::{Access, DigestKeys, settings_request, shown_settings};
 use crossbeam::channel::{Receiver, Sender, bounded};
 use holdfast_api as api;
 use holdfast_cluster::Settings;
@@ -59,7 +59,7 @@ type Queued = (u64, Job, Option<SecretBytes>);
 #[derive(Debug)]
 pub struct SecretRedactor {
     full_queue: VecDeque<Queued>,
-    reading_queue: VecDeque<Queued>,
+    read_only_queue: VecDeque<Queued>,
     /// Whether the thread has a job whose result has not been polled yet.
     is_busy: bool,
     jobs: Sender<Queued>,
@@ -67,8 +67,8 @@ pub struct SecretRedactor {
 }
 
 impl SecretRedactor {
-    /// Starts the thread. `former_seed` is the key of the digests that earlier releases showed.
-    pub(super) fn start(former_seed: u64, wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<Self> {
+    /// Starts the thread. `legacy_seed` is the key of the digests that earlier releases showed.
+    pub(super) fn start(legacy_seed: u64, wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<Self> {
         let mut own = vec![0; 32];
         getrandom::fill(&mut own).map_err(io::Error::other)?;
         let own = SecretBytes::new(own);
@@ -76,7 +76,7 @@ impl SecretRedactor {
         let (report, results) = bounded(1);
         let work = move || {
             for (question, job, cluster) in received {
-                let keys = DigestKeys { cluster, own: own.clone(), former_seed };
+                let keys = DigestKeys { cluster, own: own.clone(), legacy_seed };
                 let (result, size) = translate(job, &keys);
                 if report.send((question, result)).is_err() {
                     return;
@@ -86,8 +86,8 @@ impl SecretRedactor {
             }
         };
         std::thread::Builder::new().name("holdfast-digests".into()).spawn(work)?;
-        let (full_queue, reading_queue) = (VecDeque::new(), VecDeque::new());
-        Ok(Self { full_queue, reading_queue, is_busy: false, jobs, results })
+        let (full_queue, read_only_queue) = (VecDeque::new(), VecDeque::new());
+        Ok(Self { full_queue, read_only_queue, is_busy: false, jobs, results })
     }
 
     /// Queues a job with the cluster's secret, if the log has one. Returns false if there is no
@@ -96,7 +96,7 @@ impl SecretRedactor {
     /// `access_of` returns the rights of a request's client, or `None` if the client was closed.
     /// The jobs of closed clients are dropped.
     #[must_use]
-    pub fn give(
+    pub fn submit(
         &mut self,
         question: u64,
         job: Job,
@@ -105,7 +105,7 @@ impl SecretRedactor {
     ) -> bool {
         let queue = match access_of(question) {
             Some(Access::Full) => &mut self.full_queue,
-            Some(Access::Reading) => &mut self.reading_queue,
+            Some(Access::ReadOnly) => &mut self.read_only_queue,
             None => return true,
         };
         queue.retain(|(id, ..)| access_of(*id).is_some());
@@ -128,7 +128,7 @@ impl SecretRedactor {
     }
 
     fn start_next(&mut self) {
-        let next = self.full_queue.pop_front().or_else(|| self.reading_queue.pop_front());
+        let next = self.full_queue.pop_front().or_else(|| self.read_only_queue.pop_front());
         self.is_busy = next.is_some_and(|job| self.jobs.try_send(job).is_ok());
     }
 }
@@ -142,9 +142,9 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
             (Translated::Shown(Box::new(shown)), size)
         }
         Job::Change(mut change, settings) => {
-            let size = change.settings.len().max(settings.in_force().len());
+            let size = change.settings.len().max(settings.active().len());
             let released = to_released_spelling(&mut change.settings);
-            let params = released.and_then(|()| settings_wish(change, &settings, keys));
+            let params = released.and_then(|()| settings_request(change, &settings, keys));
             (Translated::Change(params), size)
         }
     }
@@ -170,9 +170,9 @@ mod tests {
         let wake = move || wake.send(()).unwrap_or_default();
         let mut translator = SecretRedactor::start(0, Arc::new(wake)).unwrap();
         let refused = requests.filter(|&newest| {
-            let access = |id| if id == ROOT { Access::Full } else { Access::Reading };
+            let access = |id| if id == ROOT { Access::Full } else { Access::ReadOnly };
             let job = Job::Change(api::ChangeSettings::default(), Arc::default());
-            !translator.give(newest, job, None, |id| is_open(id, newest).then(|| access(id)))
+            !translator.submit(newest, job, None, |id| is_open(id, newest).then(|| access(id)))
         });
         let refused = refused.collect();
         let results = woken.iter().take(count).map(|()| translator.poll().unwrap().0);

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// The controller's ends of a worker's rings, and the worker's counters.
 #[derive(Debug)]
-pub(super) struct Ends {
+pub(super) struct ControllerRings {
     pub(super) commands: RingSender<WorkerCommand>,
     pub(super) events: EventReceiver,
     pub(super) counters: Arc<Counters>,
@@ -55,7 +55,7 @@ impl WorkerBuilder {
         mut self,
         outside: QueuePair,
         inside: QueuePair,
-    ) -> (Worker<QueuePair>, Ends) {
+    ) -> (Worker<QueuePair>, ControllerRings) {
         let local = self.local.take();
         self.assemble(outside, inside, local, Arc::new(Counters::new()))
     }
@@ -67,7 +67,7 @@ impl WorkerBuilder {
         outside: QueuePair,
         inside: Option<QueuePair>,
         vlans: [Option<VlanId>; 2],
-    ) -> (Worker<TrunkPort<QueuePair>>, Ends) {
+    ) -> (Worker<TrunkPort<QueuePair>>, ControllerRings) {
         let counters = Arc::new(Counters::new());
         let local = self.local.take();
         let local = local.map(|(queue, host)| (TrunkPort::alone(queue, None, &counters), host));
@@ -88,7 +88,7 @@ impl WorkerBuilder {
         inside: P,
         local: Option<(P, MacAddr)>,
         counters: Arc<Counters>,
-    ) -> (Worker<P>, Ends) {
+    ) -> (Worker<P>, ControllerRings) {
         let (command_sender, commands) = ring(COMMAND_RING);
         let (events, event_receiver) = event_rings(EVENT_RING, self.handoff.workers());
         let mut worker = Worker::new(WorkerParts {
@@ -109,6 +109,6 @@ impl WorkerBuilder {
             Some((queue, station)) => worker.with_local(queue, station),
             None => worker,
         };
-        (worker, Ends { commands: command_sender, events: event_receiver, counters })
+        (worker, ControllerRings { commands: command_sender, events: event_receiver, counters })
     }
 }

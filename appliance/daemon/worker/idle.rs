@@ -8,11 +8,11 @@ use std::time::Duration;
 /// longer than the gaps within a burst.
 const EMPTY_POLLS_BEFORE_SLEEP: u32 = 100;
 /// The time without packets after which an active worker that its ports cannot wake counts as idle.
-const OUT_OF_BUSINESS_MS: u64 = 20;
+const IDLE_AFTER_MS: u64 = 20;
 /// The factor by which an active worker that must poll its ports sleeps longer once it counts as
 /// idle. Only the first packet waits that long, and the packets that arrive meanwhile must fit into
 /// the port's queue.
-const OUT_OF_BUSINESS_FACTOR: u64 = 4;
+const IDLE_SLEEP_FACTOR: u64 = 4;
 /// The longest sleep of a worker that is woken when it has work: by its ports, or on a standby by
 /// the controller.
 ///
@@ -56,14 +56,14 @@ pub(super) enum Pause {
 
 /// The ability of a worker's ports to wake it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ports {
+pub(super) enum PortWakeup {
     /// The ports cannot wake a sleeping worker, so the worker must poll them.
-    Mute,
+    Unsupported,
     /// The ports end a sleep when a frame arrives.
-    Waking,
+    Supported,
     /// A port ended the last sleep. If the next poll finds nothing, the port may keep waking the
     /// worker spuriously, as happens when its interface is down.
-    Woke,
+    JustWoke,
 }
 
 /// Tracks how long a worker has been idle.
@@ -83,7 +83,7 @@ impl Idle {
     }
 
     /// Returns the pause to take after a poll at `now`.
-    pub(super) fn after_poll(&mut self, now: Nanos, poll: PollResult, ports: Ports) -> Pause {
+    pub(super) fn after_poll(&mut self, now: Nanos, poll: PollResult, ports: PortWakeup) -> Pause {
         if poll.packets > 0 {
             self.empty_polls = 0;
             if now.ms_since(self.last_packet) >= STRAY_MS {
@@ -97,7 +97,7 @@ impl Idle {
         if self.empty_polls < EMPTY_POLLS_BEFORE_SLEEP {
             return Pause::Relax;
         }
-        if ports == Ports::Waking && self.last_packet < self.strays_until {
+        if ports == PortWakeup::Supported && self.last_packet < self.strays_until {
             // The next frame or command ends the sleep, so shorter ones would only cost wake-ups.
             return Pause::Watch(Duration::from_millis(SLEEP_MS_MAX));
         }
@@ -107,13 +107,13 @@ impl Idle {
         let long_ns = (quiet_ns / 2).min(SLEEP_MS_MAX * 1_000_000).max(short_ns);
         // Short sleeps do not watch the ports, because under load the sender would pay for a
         // wake-up with every frame.
-        if ports == Ports::Waking && long_ns > short_ns {
+        if ports == PortWakeup::Supported && long_ns > short_ns {
             return Pause::Watch(Duration::from_nanos(long_ns));
         }
-        Pause::Sleep(Duration::from_nanos(if !poll.is_on_duty {
+        Pause::Sleep(Duration::from_nanos(if !poll.is_active {
             long_ns
-        } else if quiet_ns >= OUT_OF_BUSINESS_MS * 1_000_000 {
-            short_ns * OUT_OF_BUSINESS_FACTOR
+        } else if quiet_ns >= IDLE_AFTER_MS * 1_000_000 {
+            short_ns * IDLE_SLEEP_FACTOR
         } else {
             short_ns
         }))
@@ -127,7 +127,7 @@ mod tests {
     const ADAPTIVE: IdlePolicy = IdlePolicy::Adaptive { sleep_us: 50 };
 
     const fn found(packets: usize, is_active: bool) -> PollResult {
-        PollResult { packets, events_pushed: false, punts_pushed: false, is_on_duty: is_active }
+        PollResult { packets, events_pushed: false, punts_pushed: false, is_active }
     }
 
     fn sleep_us(pause: Pause) -> Option<u128> {
@@ -142,7 +142,7 @@ mod tests {
         let mut idle = Idle::new(IdlePolicy::BusyPoll, Nanos::ZERO);
         for second in 0..1_000 {
             assert_eq!(
-                idle.after_poll(Nanos::from_secs(second), found(0, true), Ports::Mute),
+                idle.after_poll(Nanos::from_secs(second), found(0, true), PortWakeup::Unsupported),
                 Pause::Relax
             );
         }
@@ -151,34 +151,42 @@ mod tests {
     #[test]
     fn sleep_begins_after_many_empty_polls_and_ends_with_a_packet() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
-        let first_sleep = (1..1_000)
-            .find(|_| sleep_us(idle.after_poll(Nanos(1), found(0, true), Ports::Mute)).is_some());
+        let first_sleep = (1..1_000).find(|_| {
+            sleep_us(idle.after_poll(Nanos(1), found(0, true), PortWakeup::Unsupported)).is_some()
+        });
         assert_eq!(first_sleep, Some(EMPTY_POLLS_BEFORE_SLEEP));
         assert_eq!(
-            sleep_us(idle.after_poll(Nanos(2), found(0, true), Ports::Mute)),
+            sleep_us(idle.after_poll(Nanos(2), found(0, true), PortWakeup::Unsupported)),
             Some(50),
             "and goes on"
         );
-        assert_eq!(idle.after_poll(Nanos(3), found(1, true), Ports::Mute), Pause::None);
-        assert_eq!(idle.after_poll(Nanos(4), found(0, true), Ports::Mute), Pause::Relax);
+        assert_eq!(idle.after_poll(Nanos(3), found(1, true), PortWakeup::Unsupported), Pause::None);
+        assert_eq!(
+            idle.after_poll(Nanos(4), found(0, true), PortWakeup::Unsupported),
+            Pause::Relax
+        );
     }
 
     #[test]
     fn worker_of_an_owner_without_traffic_sleeps_a_little_longer() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
         for _ in 0..EMPTY_POLLS_BEFORE_SLEEP {
-            idle.after_poll(Nanos::ZERO, found(0, true), Ports::Mute);
+            idle.after_poll(Nanos::ZERO, found(0, true), PortWakeup::Unsupported);
         }
         assert_eq!(
-            sleep_us(idle.after_poll(Nanos::from_ms(19), found(0, true), Ports::Mute)),
+            sleep_us(idle.after_poll(Nanos::from_ms(19), found(0, true), PortWakeup::Unsupported)),
             Some(50)
         );
         assert_eq!(
-            sleep_us(idle.after_poll(Nanos::from_ms(20), found(0, true), Ports::Mute)),
+            sleep_us(idle.after_poll(Nanos::from_ms(20), found(0, true), PortWakeup::Unsupported)),
             Some(200)
         );
         assert_eq!(
-            sleep_us(idle.after_poll(Nanos::from_secs(60), found(0, true), Ports::Mute)),
+            sleep_us(idle.after_poll(
+                Nanos::from_secs(60),
+                found(0, true),
+                PortWakeup::Unsupported
+            )),
             Some(200)
         );
     }
@@ -188,13 +196,13 @@ mod tests {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
         let mut pause = |us, ports| idle.after_poll(Nanos::ZERO.plus_us(us), found(0, true), ports);
         for _ in 0..EMPTY_POLLS_BEFORE_SLEEP {
-            pause(0, Ports::Waking);
+            pause(0, PortWakeup::Supported);
         }
         let us = Duration::from_micros;
-        assert_eq!(pause(100, Ports::Waking), Pause::Sleep(us(50)));
-        assert_eq!(pause(1_000, Ports::Waking), Pause::Watch(us(500)));
-        assert_eq!(pause(60_000_000, Ports::Waking), Pause::Watch(us(20_000)));
-        assert_eq!(pause(60_000_000, Ports::Woke), Pause::Sleep(us(200)));
+        assert_eq!(pause(100, PortWakeup::Supported), Pause::Sleep(us(50)));
+        assert_eq!(pause(1_000, PortWakeup::Supported), Pause::Watch(us(500)));
+        assert_eq!(pause(60_000_000, PortWakeup::Supported), Pause::Watch(us(20_000)));
+        assert_eq!(pause(60_000_000, PortWakeup::JustWoke), Pause::Sleep(us(200)));
     }
 
     #[test]
@@ -202,8 +210,8 @@ mod tests {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
         let mut pause_after_frame = |ms| {
             let now = Nanos::from_ms(ms);
-            idle.after_poll(now, found(1, true), Ports::Waking);
-            let empty = |_| idle.after_poll(now, found(0, true), Ports::Waking);
+            idle.after_poll(now, found(1, true), PortWakeup::Supported);
+            let empty = |_| idle.after_poll(now, found(0, true), PortWakeup::Supported);
             (0..EMPTY_POLLS_BEFORE_SLEEP).map(empty).find(|pause| *pause != Pause::Relax)
         };
         for ms in 250..255 {
@@ -221,9 +229,11 @@ mod tests {
             if has_frame {
                 next_frame = next_frame.plus_ms(100);
             }
-            if let Some(us) =
-                sleep_us(idle.after_poll(now, found(usize::from(has_frame), false), Ports::Mute))
-            {
+            if let Some(us) = sleep_us(idle.after_poll(
+                now,
+                found(usize::from(has_frame), false),
+                PortWakeup::Unsupported,
+            )) {
                 sleeps_us.push(us);
                 now = now.plus_us(u64::try_from(us).unwrap());
             }

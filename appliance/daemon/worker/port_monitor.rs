@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// The interval between link state queries. An owner that loses its link hands over, so this
 /// interval adds to the outage.
-const LINK_PAUSE: Duration = Duration::from_millis(10);
+const LINK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The interval between two reads of the port statistics. Drivers take longer for statistics than
 /// for the link state, but only the statistics reveal a dead receive queue.
@@ -29,7 +29,7 @@ const STATISTICS_MS: u64 = 100;
 
 /// The number of snapshots that can wait for a busy controller. If the ring is full, the latest
 /// snapshot is sent later.
-const WAITING_SIGHTS_MAX: usize = 16;
+const WAITING_SNAPSHOTS_MAX: usize = 16;
 
 /// The number of ports: outside, inside, and the port to the target on this host.
 pub(super) const PORTS: usize = 3;
@@ -40,7 +40,7 @@ pub(super) struct PortSnapshot {
     /// Whether each port's link is up.
     pub(super) up: [bool; PORTS],
     /// For each bond, a bit mask of its member links that are up.
-    pub(super) below: [u32; PORTS],
+    pub(super) bond_links: [u32; PORTS],
     /// Whether any port has become unusable for this process.
     pub(super) any_lost: bool,
     /// The counters of each port.
@@ -48,7 +48,7 @@ pub(super) struct PortSnapshot {
 }
 
 /// The queries that a port answers. They may block for a long time.
-pub(super) trait Ask {
+pub(super) trait PortQueries {
     /// Returns whether the port has become unusable for this process. Never blocks.
     fn is_lost(&self) -> bool;
     /// Returns whether the link is up.
@@ -64,7 +64,7 @@ pub(super) trait Ask {
 /// The controller's handle to the monitor thread. Dropping it closes the ports.
 #[derive(Debug)]
 pub(super) struct PortMonitor {
-    sights: RingReceiver<PortSnapshot>,
+    snapshots: RingReceiver<PortSnapshot>,
     last: PortSnapshot,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -73,24 +73,25 @@ pub(super) struct PortMonitor {
 impl PortMonitor {
     /// Queries every port once, then starts a thread that keeps querying them and calls `wake` when
     /// a link changes.
-    pub(super) fn start<P: Ask + Send + 'static>(
+    pub(super) fn start<P: PortQueries + Send + 'static>(
         ports: [Option<P>; PORTS],
         wake: Arc<dyn Fn() + Send + Sync>,
     ) -> io::Result<Self> {
-        let (reports, snapshots) = ring(WAITING_SIGHTS_MAX);
-        let mut watch = Watch { ports, seen: PortSnapshot::default(), statistics_due: Nanos::ZERO };
-        watch.look(clock::now());
-        let last = watch.seen;
+        let (reports, snapshots) = ring(WAITING_SNAPSHOTS_MAX);
+        let mut watch =
+            MonitorState { ports, snapshot: PortSnapshot::default(), statistics_due: Nanos::ZERO };
+        watch.query(clock::now());
+        let last = watch.snapshot;
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = thread::Builder::new().name("holdfast-ports".into());
         let thread = thread.spawn(move || watch.run(&stopped, &reports, &*wake))?;
-        Ok(Self { sights: snapshots, last, stop, thread: Some(thread) })
+        Ok(Self { snapshots, last, stop, thread: Some(thread) })
     }
 
     /// Takes the snapshots that arrived since the last call. Never blocks.
     pub(super) fn update(&mut self) {
-        while let Some(snapshot) = self.sights.pop() {
+        while let Some(snapshot) = self.snapshots.pop() {
             self.last = snapshot;
         }
     }
@@ -113,43 +114,45 @@ impl Drop for PortMonitor {
 }
 
 /// The state of the monitor thread.
-struct Watch<P> {
+struct MonitorState<P> {
     ports: [Option<P>; PORTS],
-    seen: PortSnapshot,
+    snapshot: PortSnapshot,
     statistics_due: Nanos,
 }
 
-impl<P: Ask> Watch<P> {
+impl<P: PortQueries> MonitorState<P> {
     fn run(mut self, stop: &AtomicBool, sender: &RingSender<PortSnapshot>, wake: &dyn Fn()) {
-        let mut reported = self.seen;
+        let mut reported = self.snapshot;
         while !stop.load(Ordering::Relaxed) {
-            thread::park_timeout(LINK_PAUSE);
-            self.look(clock::now());
+            thread::park_timeout(LINK_POLL_INTERVAL);
+            self.query(clock::now());
             // If the ring is full, the push is retried after the next query.
-            if self.seen == reported || sender.push(self.seen).is_err() {
+            if self.snapshot == reported || sender.push(self.snapshot).is_err() {
                 continue;
             }
-            let link_state = |sight: &PortSnapshot| (sight.up, sight.below, sight.any_lost);
-            if link_state(&self.seen) != link_state(&reported) {
+            let link_state = |sight: &PortSnapshot| (sight.up, sight.bond_links, sight.any_lost);
+            if link_state(&self.snapshot) != link_state(&reported) {
                 wake();
             }
-            reported = self.seen;
+            reported = self.snapshot;
         }
     }
 
-    fn look(&mut self, now: Nanos) {
-        let Self { ports, seen, statistics_due } = self;
-        for (port, (up, below)) in ports.iter().zip(seen.up.iter_mut().zip(&mut seen.below)) {
+    fn query(&mut self, now: Nanos) {
+        let Self { ports, snapshot, statistics_due } = self;
+        for (port, (up, below)) in
+            ports.iter().zip(snapshot.up.iter_mut().zip(&mut snapshot.bond_links))
+        {
             *up = port.as_ref().is_some_and(|port| !port.is_lost() && port.link_up());
-            *below = port.as_ref().map_or(0, Ask::bond_links_up);
+            *below = port.as_ref().map_or(0, PortQueries::bond_links_up);
         }
-        seen.any_lost = ports.iter().flatten().any(Ask::is_lost);
+        snapshot.any_lost = ports.iter().flatten().any(PortQueries::is_lost);
         if *statistics_due > now {
             return;
         }
         *statistics_due = now.plus_ms(STATISTICS_MS);
-        for (port, statistics) in ports.iter().zip(&mut seen.statistics) {
-            *statistics = port.as_ref().map(Ask::statistics).unwrap_or_default();
+        for (port, statistics) in ports.iter().zip(&mut snapshot.statistics) {
+            *statistics = port.as_ref().map(PortQueries::statistics).unwrap_or_default();
         }
     }
 }
@@ -163,7 +166,7 @@ mod tests {
     /// A port whose driver blocks until the test supplies an answer.
     struct Slow(Mutex<Receiver<bool>>);
 
-    impl Ask for Slow {
+    impl PortQueries for Slow {
         fn is_lost(&self) -> bool {
             false
         }

@@ -1,8 +1,8 @@
 //! Opens and starts the ports.
 
 use super::pools::Pools;
-use super::port_monitor::Ask;
-use super::{WorkerError, WorkerPlan};
+use super::port_monitor::PortQueries;
+use super::{WorkerError, WorkerOptions};
 use crate::common::os::interface_mtu;
 use crate::config::packet_memory::{Demand, MTU_STANDARD};
 use holdfast_dpdk_wrap::{
@@ -85,7 +85,7 @@ impl OpenPort {
     }
 }
 
-impl Ask for OpenPort {
+impl PortQueries for OpenPort {
     fn is_lost(&self) -> bool {
         self.handle.is_lost() || self.identity.as_ref().is_some_and(InterfaceIdentity::is_replaced)
     }
@@ -131,7 +131,7 @@ fn kernel_link_up(interface: &str) -> bool {
 }
 
 /// Starts DPDK, opens the ports and creates their queues.
-pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
+pub(super) fn open(plan: &WorkerOptions) -> Result<Ports, WorkerError> {
     let workers = plan.outside.queues;
     if workers == 0 || plan.inside.queues != workers {
         return Err(WorkerError::QueuesDiffer { outside: workers, inside: plan.inside.queues });
@@ -152,7 +152,7 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
     let Pools { eal, packets: pool, long, layout, .. } = pools;
     let options_of = |mtu: Option<u16>, device: &Device| {
         let [rx_descriptors, tx_descriptors] = demand.rings_of(device, layout.halvings);
-        let mtu = mtu.or_else(|| narrow_mtu(device));
+        let mtu = mtu.or_else(|| reduced_mtu(device));
         // All ports share one pool, so only a rare frame in a long buffer must be copied for fast
         // free.
         let shared = PortOptions { queues: workers, fast_free: true, ..PortOptions::default() };
@@ -170,7 +170,7 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
     }
     let (mut way, mut local_queues) = (None, Vec::new());
     if let (Some(device), Some(config)) = (&local, &plan.local) {
-        let mac = station_of(&config.interface)?;
+        let mac = interface_mac(&config.interface)?;
         let port = open_port(eal, device)?;
         let (port, queues) = start(port, device, &options_of(None, device), pool)?;
         (way, local_queues) = (Some((port, mac)), queues);
@@ -187,7 +187,7 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
 ///
 /// Drivers on such an interface assume 1500, and the kernel silently drops longer packets. An MTU
 /// above 1500 also needs larger buffers, so it must be set with the `mtu` option.
-fn narrow_mtu(device: &Device) -> Option<u16> {
+fn reduced_mtu(device: &Device) -> Option<u16> {
     let mtu = interface_mtu(device.interface()?).ok()?;
     (mtu < MTU_STANDARD).then_some(mtu)
 }
@@ -195,7 +195,7 @@ fn narrow_mtu(device: &Device) -> Option<u16> {
 /// Parses a device from the configuration. Frames must not wait for a link to come up, because this
 /// member may no longer be the owner when they leave.
 fn device(text: &str) -> Result<Device, DpdkError> {
-    Ok(text.parse::<Device>()?.queued().with_long_rings())
+    Ok(text.parse::<Device>()?.through_qdisc().with_long_rings())
 }
 
 fn open_port(eal: Eal, device: &Device) -> Result<Port<Stopped>, DpdkError> {
@@ -220,7 +220,7 @@ fn start(
     let mac = queues.first().map_or(MacAddr::ZERO, |queue| queue.mac());
     let interface = device.interface().map(str::to_owned);
     let identity = device.interface().and_then(InterfaceIdentity::of);
-    let links: Vec<String> = device.links().collect();
+    let links: Vec<String> = device.bond_members().collect();
     let queues = if links.is_empty() {
         queues
     } else {
@@ -231,7 +231,7 @@ fn start(
 }
 
 /// Returns the MAC address of a kernel interface.
-fn station_of(interface: &str) -> Result<MacAddr, WorkerError> {
+fn interface_mac(interface: &str) -> Result<MacAddr, WorkerError> {
     let fault = |source| WorkerError::LocalInterface { interface: interface.to_owned(), source };
     let text = fs::read_to_string(format!("/sys/class/net/{interface}/address")).map_err(fault)?;
     parse_mac(text.trim()).ok_or_else(|| fault(io::ErrorKind::InvalidData.into()))

@@ -10,7 +10,7 @@ use std::time::Duration;
 const AWAKE: u8 = 0;
 const ASLEEP: u8 = 1;
 /// A wake-up is pending. If the thread is awake, its next sleep ends immediately.
-const CALLED: u8 = 2;
+const WAKE_PENDING: u8 = 2;
 
 /// An interruptible sleep for one thread.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(super) struct Sleep {
     state: AtomicU8,
     /// An eventfd that is written only while the thread sleeps, so that commands do not each cost a
     /// system call.
-    call: OwnedFd,
+    eventfd: OwnedFd,
     /// One descriptor per port that is readable while a frame waits, or none at all.
     ports: Vec<OwnedFd>,
 }
@@ -31,7 +31,7 @@ impl Sleep {
     pub(super) fn new(ports: Vec<OwnedFd>) -> io::Result<Self> {
         let call = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let ports = if ports.len() <= PORTS { ports } else { Vec::new() };
-        Ok(Self { state: AtomicU8::new(AWAKE), call, ports })
+        Ok(Self { state: AtomicU8::new(AWAKE), eventfd: call, ports })
     }
 
     /// Returns whether incoming frames can interrupt the sleep.
@@ -40,31 +40,31 @@ impl Sleep {
     }
 
     /// Ends the current sleep, or else the next one. Never blocks.
-    pub(super) fn end(&self) {
-        if self.state.swap(CALLED, Ordering::AcqRel) == ASLEEP {
+    pub(super) fn interrupt(&self) {
+        if self.state.swap(WAKE_PENDING, Ordering::AcqRel) == ASLEEP {
             // The write fails only if the counter is full, and then the eventfd is readable anyway.
-            let _ = rustix::io::write(&self.call, &1_u64.to_ne_bytes());
+            let _ = rustix::io::write(&self.eventfd, &1_u64.to_ne_bytes());
         }
     }
 
     /// Sleeps for at most `time`. With `watching`, a readable port also ends the sleep. Returns
     /// whether a port did.
-    pub(super) fn last(&self, time: Duration, watching: bool) -> bool {
+    pub(super) fn sleep_for(&self, time: Duration, watching: bool) -> bool {
         let fd = |at: usize| {
             let port = at.checked_sub(1).and_then(|port| self.ports.get(port));
-            PollFd::from_borrowed_fd(port.unwrap_or(&self.call).as_fd(), PollFlags::IN)
+            PollFd::from_borrowed_fd(port.unwrap_or(&self.eventfd).as_fd(), PollFlags::IN)
         };
         let mut all: [PollFd<'_>; 1 + PORTS] = std::array::from_fn(fd);
         let count = 1 + if watching { self.ports.len() } else { 0 };
         let watched = all.get_mut(..count).unwrap_or_default();
-        if self.state.swap(ASLEEP, Ordering::AcqRel) != CALLED {
+        if self.state.swap(ASLEEP, Ordering::AcqRel) != WAKE_PENDING {
             // An interruption only shortens the sleep.
             let _ = poll(watched, Some(&Timespec::try_from(time).unwrap_or_default()));
         }
         self.state.swap(AWAKE, Ordering::AcqRel);
         let mut spoke = watched.iter().map(|fd| !fd.revents().is_empty());
         if spoke.next() == Some(true) {
-            let _ = rustix::io::read(&self.call, &mut [0; 8]);
+            let _ = rustix::io::read(&self.eventfd, &mut [0; 8]);
         }
         spoke.any(|port| port)
     }
@@ -78,24 +78,24 @@ mod tests {
     use std::time::Instant;
 
     /// A sleep so long that the test hangs unless it is interrupted.
-    const FOR_EVER: Duration = Duration::from_secs(86_400);
+    const FOREVER: Duration = Duration::from_secs(86_400);
 
     #[test]
     fn a_wake_up_before_or_during_a_sleep_ends_exactly_one_sleep() {
         let sleep = Sleep::new(Vec::new()).unwrap();
-        sleep.end();
-        assert!(!sleep.last(FOR_EVER, true));
+        sleep.interrupt();
+        assert!(!sleep.sleep_for(FOREVER, true));
         thread::scope(|scope| {
             scope.spawn(|| {
                 while sleep.state.load(Ordering::Acquire) != ASLEEP {
                     thread::yield_now();
                 }
-                sleep.end();
+                sleep.interrupt();
             });
-            assert!(!sleep.last(FOR_EVER, true));
+            assert!(!sleep.sleep_for(FOREVER, true));
         });
         let (started_at, time) = (Instant::now(), Duration::from_millis(2));
-        sleep.last(time, true);
+        sleep.sleep_for(time, true);
         assert!(started_at.elapsed() >= time, "no call is left");
     }
 
@@ -103,9 +103,9 @@ mod tests {
     fn a_frame_on_any_watched_port_ends_the_sleep() {
         let [(_quiet, first), (sender, second)] = [0, 1].map(|_| UnixDatagram::pair().unwrap());
         let sleep = Sleep::new(vec![first.into(), second.into()]).unwrap();
-        assert!(!sleep.last(Duration::ZERO, true));
+        assert!(!sleep.sleep_for(Duration::ZERO, true));
         sender.send(b"frame").unwrap();
-        assert!(!sleep.last(Duration::ZERO, false));
-        assert!(sleep.last(FOR_EVER, true));
+        assert!(!sleep.sleep_for(Duration::ZERO, false));
+        assert!(sleep.sleep_for(FOREVER, true));
     }
 }

@@ -1,6 +1,6 @@
 //! The settings that decide which frames a NIC receives, and on which queue.
 
-use super::WorkerPlan;
+use super::WorkerOptions;
 use crate::config;
 use holdfast_datapath::VirtualRouter;
 use holdfast_dpdk_wrap::{DpdkError, EspRule, MacFilters, Port, Started, Stopped};
@@ -22,7 +22,7 @@ impl MovingAddresses {
     pub fn of(traffic: &config::Traffic) -> Self {
         let addresses = &traffic.addresses;
         let additional =
-            addresses.further.iter().filter_map(|additional| match additional.address {
+            addresses.additional_vips.iter().filter_map(|additional| match additional.address {
                 IpAddr::V4(_) => None,
                 IpAddr::V6(address) => Some(address),
             });
@@ -39,7 +39,7 @@ impl MovingAddresses {
         let mut ipv6: Vec<_> = moving.map(|(_, address)| *address).collect();
         // A virtual function has few filters, so the virtual MAC address for IPv6 is asked for only
         // if it is used.
-        let macs = self.virtual_router.into_iter().flat_map(VirtualRouter::stations);
+        let macs = self.virtual_router.into_iter().flat_map(VirtualRouter::macs);
         let unicast = macs.take(if ipv6.is_empty() { 1 } else { 2 }).collect();
         ipv6.extend(own);
         let mut multicast = Vec::new();
@@ -57,7 +57,7 @@ impl MovingAddresses {
 /// Makes the ports receive the virtual MAC addresses and the solicited-node groups, even if they
 /// may not be promiscuous. Without an `inside` port, `outside` serves both sides.
 pub(super) fn set_filters(
-    plan: &WorkerPlan,
+    plan: &WorkerOptions,
     outside: &mut Port<Stopped>,
     inside: Option<&mut Port<Stopped>>,
 ) -> Result<(), DpdkError> {

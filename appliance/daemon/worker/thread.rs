@@ -1,7 +1,7 @@
 //! A worker thread and its polling loop.
 
 use super::WorkerError;
-use super::idle::{Idle, IdlePolicy, Pause, Ports};
+use super::idle::{Idle, IdlePolicy, Pause, PortWakeup};
 use super::sleep::Sleep;
 use crate::common::clock;
 use crate::common::life_locks::LifeLocks;
@@ -71,12 +71,12 @@ impl Shared {
 
 /// A signal that wakes the controller at most once until it is rearmed.
 ///
-/// The worker pushes events and calls [`Bell::ring`]. The controller finds the ring empty, calls
-/// [`Bell::rearm`] and checks the ring again. Both swap the same flag. If the worker finds the flag
+/// The worker pushes events and calls [`WakeSignal::raise`]. The controller finds the ring empty, calls
+/// [`WakeSignal::rearm`] and checks the ring again. Both swap the same flag. If the worker finds the flag
 /// set, its swap is ordered before the controller's, whose second check then sees the events. So no
 /// wake-up is lost, and a worker makes at most one system call per rearm.
-pub(super) struct Bell {
-    rung: AtomicBool,
+pub(super) struct WakeSignal {
+    raised: AtomicBool,
     wake: Arc<dyn Fn() + Send + Sync>,
 }
 
@@ -84,13 +84,13 @@ pub(super) struct Bell {
 /// own signal, which is not armed while the controller has no time for them.
 #[derive(Debug)]
 pub(super) struct WakeSignals {
-    pub(super) events: Bell,
-    pub(super) punts: Bell,
+    pub(super) events: WakeSignal,
+    pub(super) punts: WakeSignal,
 }
 
 impl WakeSignals {
     pub(super) fn new(wake: &Arc<dyn Fn() + Send + Sync>) -> Self {
-        Self { events: Bell::new(Arc::clone(wake)), punts: Bell::new(Arc::clone(wake)) }
+        Self { events: WakeSignal::new(Arc::clone(wake)), punts: WakeSignal::new(Arc::clone(wake)) }
     }
 }
 
@@ -144,17 +144,17 @@ impl WorkerThread {
     /// Wakes the worker if it is sleeping.
     pub(super) fn wake(&self) {
         self.shared.wakes_at.store(0, Ordering::Relaxed);
-        self.shared.sleep.end();
+        self.shared.sleep.interrupt();
     }
 
     /// Returns whether the worker is in an intended sleep and has not been woken.
-    pub(super) fn is_resting(&self, now: Nanos) -> bool {
+    pub(super) fn is_sleeping(&self, now: Nanos) -> bool {
         now.0 < self.shared.wakes_at.load(Ordering::Relaxed)
     }
 
     /// Returns the thread's scheduler state and CPU time, if available. Reading them from procfs
     /// takes a few microseconds.
-    pub(super) fn sight(&self) -> Option<ThreadState> {
+    pub(super) fn scheduler_state(&self) -> Option<ThreadState> {
         let path = format!("/proc/self/task/{}/stat", self.id.as_raw_nonzero());
         parse_stat(&fs::read_to_string(path).ok()?)
     }
@@ -183,27 +183,27 @@ impl Drop for WorkerThread {
     }
 }
 
-impl Bell {
+impl WakeSignal {
     pub(super) fn new(wake: Arc<dyn Fn() + Send + Sync>) -> Self {
-        Self { rung: AtomicBool::new(false), wake }
+        Self { raised: AtomicBool::new(false), wake }
     }
 
     /// Wakes the controller, unless it was already woken since the last rearm.
-    pub(super) fn ring(&self) {
-        if !self.rung.swap(true, Ordering::AcqRel) {
+    pub(super) fn raise(&self) {
+        if !self.raised.swap(true, Ordering::AcqRel) {
             (self.wake)();
         }
     }
 
-    /// Lets the next [`Bell::ring`] wake the controller.
+    /// Lets the next [`WakeSignal::raise`] wake the controller.
     pub(super) fn rearm(&self) {
-        self.rung.swap(false, Ordering::AcqRel);
+        self.raised.swap(false, Ordering::AcqRel);
     }
 }
 
-impl fmt::Debug for Bell {
+impl fmt::Debug for WakeSignal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Bell").field("rung", &self.rung).finish_non_exhaustive()
+        f.debug_struct("Bell").field("rung", &self.raised).finish_non_exhaustive()
     }
 }
 
@@ -234,17 +234,17 @@ fn run(
     bells: &WakeSignals,
 ) {
     let mut idle = Idle::new(policy, clock::now());
-    let usual = if sleep.has_ports() { Ports::Waking } else { Ports::Mute };
+    let usual = if sleep.has_ports() { PortWakeup::Supported } else { PortWakeup::Unsupported };
     let mut ports = usual;
     let mut recent = None;
     while !stop.load(Ordering::Relaxed) {
         let now = recent.take().unwrap_or_else(clock::now);
         let result = worker.poll(now);
         if result.events_pushed {
-            bells.events.ring();
+            bells.events.raise();
         }
         if result.punts_pushed {
-            bells.punts.ring();
+            bells.punts.raise();
         }
         let (time, watching) = match idle.after_poll(now, result, replace(&mut ports, usual)) {
             Pause::None => {
@@ -260,9 +260,9 @@ fn run(
         };
         let end = now.plus_ns(u64::try_from(time.as_nanos()).unwrap_or(0));
         wakes_at.store(end.0, Ordering::Relaxed);
-        if sleep.last(time, watching) {
+        if sleep.sleep_for(time, watching) {
             wakes_at.store(0, Ordering::Relaxed);
-            ports = Ports::Woke;
+            ports = PortWakeup::JustWoke;
         }
         if watching {
             worker.watched_until(clock::now().min(end));
@@ -291,14 +291,14 @@ mod tests {
     fn the_controller_is_woken_once_until_the_wake_signal_is_rearmed() {
         let wakes = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&wakes);
-        let signal = Bell::new(Arc::new(move || {
+        let signal = WakeSignal::new(Arc::new(move || {
             counted.fetch_add(1, Ordering::Relaxed);
         }));
-        signal.ring();
-        signal.ring();
+        signal.raise();
+        signal.raise();
         assert_eq!(wakes.load(Ordering::Relaxed), 1);
         signal.rearm();
-        signal.ring();
+        signal.raise();
         assert_eq!(wakes.load(Ordering::Relaxed), 2);
     }
 
@@ -330,7 +330,7 @@ mod tests {
                 packets: 0,
                 events_pushed: polls == 7,
                 punts_pushed: polls > 9,
-                is_on_duty: true,
+                is_active: true,
             }
         };
         let before = clock::now();

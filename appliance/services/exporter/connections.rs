@@ -29,14 +29,14 @@ pub(super) enum Stage {
 
 /// Open connections `C` by their number, the oldest first.
 #[derive(Debug)]
-pub(super) struct Places<C> {
+pub(super) struct ConnectionTable<C> {
     next: u64,
-    taken: BTreeMap<u64, (IpAddr, Stage, C)>,
+    open: BTreeMap<u64, (IpAddr, Stage, C)>,
 }
 
-impl<C> Places<C> {
+impl<C> ConnectionTable<C> {
     pub(super) const fn new() -> Self {
-        Self { next: 0, taken: BTreeMap::new() }
+        Self { next: 0, open: BTreeMap::new() }
     }
 
     /// Returns the number of a new connection and the connection that must be closed for it, or
@@ -44,30 +44,30 @@ impl<C> Places<C> {
     pub(super) fn admit(&mut self, from: IpAddr, connection: C) -> Option<(u64, Option<C>)> {
         let source = source_of(from);
         let mut counts = BTreeMap::from([(source, 1_usize)]);
-        self.taken.values().for_each(|(source, ..)| *counts.entry(*source).or_default() += 1);
+        self.open.values().for_each(|(source, ..)| *counts.entry(*source).or_default() += 1);
         let own = counts.get(&source);
         let mut evicted = None;
-        if own > Some(&PER_SOURCE_MAX) || self.taken.len() >= CONNECTIONS_MAX {
-            let candidates = self.taken.iter().filter(|(_, (source, stage, _))| {
+        if own > Some(&PER_SOURCE_MAX) || self.open.len() >= CONNECTIONS_MAX {
+            let candidates = self.open.iter().filter(|(_, (source, stage, _))| {
                 *stage != Stage::Answering && counts.get(source) >= own
             });
             let (&victim, _) = candidates.min_by_key(|(number, (source, stage, _))| {
                 (Reverse(counts.get(source)), *stage, **number)
             })?;
-            evicted = self.taken.remove(&victim).map(|(.., connection)| connection);
+            evicted = self.open.remove(&victim).map(|(.., connection)| connection);
         }
         self.next = self.next.wrapping_add(1);
-        self.taken.insert(self.next, (source, Stage::Reading, connection));
+        self.open.insert(self.next, (source, Stage::Reading, connection));
         Some((self.next, evicted))
     }
 
     /// Records a connection's progress and returns whether the connection is still in the table.
     pub(super) fn advance(&mut self, number: u64, stage: Stage) -> bool {
-        self.taken.get_mut(&number).map(|(_, known, _)| *known = stage).is_some()
+        self.open.get_mut(&number).map(|(_, known, _)| *known = stage).is_some()
     }
 
-    pub(super) fn leave(&mut self, number: u64) {
-        self.taken.remove(&number);
+    pub(super) fn remove(&mut self, number: u64) {
+        self.open.remove(&number);
     }
 }
 
@@ -86,37 +86,37 @@ mod tests {
 
     #[test]
     fn http_client_at_its_connection_limit_evicts_only_its_own_connections() {
-        let mut table = Places::new();
+        let mut table = ConnectionTable::new();
         table.admit("::ffff:192.0.2.1".parse().unwrap(), "scraper").unwrap();
         for host in 0..1_000 {
             let from = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, host);
             let (_, evicted) = table.admit(from.into(), "slow").unwrap();
             assert_eq!(evicted, (usize::from(host) >= PER_SOURCE_MAX).then_some("slow"));
         }
-        assert_eq!(table.taken.len(), PER_SOURCE_MAX + 1);
+        assert_eq!(table.open.len(), PER_SOURCE_MAX + 1);
     }
 
     #[test]
     fn full_connection_table_evicts_from_the_source_with_the_most_connections() {
-        let mut table = Places::new();
+        let mut table = ConnectionTable::new();
         let (scraper, _) = table.admit([192, 0, 2, 200].into(), "scraper").unwrap();
         for turn in 0..1_000_u32 {
             table.admit([192, 0, 2, (turn % 10) as u8].into(), "slow").unwrap();
         }
-        assert_eq!(table.taken.len(), CONNECTIONS_MAX);
+        assert_eq!(table.open.len(), CONNECTIONS_MAX);
         assert_eq!(table.admit([192, 0, 2, 201].into(), "probe").unwrap().1, Some("slow"));
         assert!(table.advance(scraper, Stage::Answering));
     }
 
     #[test]
     fn connections_that_wait_for_the_daemon_are_not_evicted() {
-        let (mut table, from) = (Places::new(), IpAddr::from([192, 0, 2, 1]));
+        let (mut table, from) = (ConnectionTable::new(), IpAddr::from([192, 0, 2, 1]));
         for _ in 0..PER_SOURCE_MAX {
             let (number, _) = table.admit(from, ()).unwrap();
             table.advance(number, Stage::Answering);
         }
         assert_eq!(table.admit(from, ()), None);
-        table.leave(1);
+        table.remove(1);
         assert!(table.admit(from, ()).is_some());
     }
 }

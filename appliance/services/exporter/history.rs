@@ -15,7 +15,7 @@ pub(super) const CURVES_MAX: usize = 4;
 #[derive(Debug, Clone, Default)]
 struct Point {
     unix_ms: u64,
-    octets: BTreeMap<&'static str, u64>,
+    bytes: BTreeMap<&'static str, u64>,
     connections: BTreeMap<String, u64>,
     targets: BTreeMap<String, u64>,
     drops: BTreeMap<String, u64>,
@@ -57,13 +57,13 @@ impl History {
             (name, counters.map(|it| it.value).sum())
         };
         let both =
-            |it: &crate::common::sample::Connection| it.octets_in.saturating_add(it.octets_out);
+            |it: &crate::common::sample::Connection| it.bytes_in.saturating_add(it.bytes_out);
         if self.points.len() >= POINTS_MAX {
             self.points.pop_front();
         }
         self.points.push_back(Point {
             unix_ms: sample.status.now_unix_ms,
-            octets: Side::ALL.into_iter().map(octets_of).collect(),
+            bytes: Side::ALL.into_iter().map(octets_of).collect(),
             connections: sample.connections.iter().map(|(n, it)| (n.clone(), both(it))).collect(),
             targets: sample
                 .status
@@ -78,7 +78,7 @@ impl History {
     /// Returns the rates between consecutive points.
     pub(super) fn curves(&self) -> Curves {
         let sides = |point: &Point| {
-            point.octets.iter().map(|(name, bytes)| ((*name).to_owned(), *bytes)).collect()
+            point.bytes.iter().map(|(name, bytes)| ((*name).to_owned(), *bytes)).collect()
         };
         Curves {
             unix_ms: self.points.iter().skip(1).map(|point| point.unix_ms).collect(),
@@ -155,7 +155,7 @@ mod tests {
 
     fn sample(second: u64, bytes: &[(&str, u64)]) -> Sample {
         let of = |(name, octets_in): &(&str, u64)| {
-            ((*name).to_owned(), Connection { octets_in: *octets_in, ..Connection::default() })
+            ((*name).to_owned(), Connection { bytes_in: *octets_in, ..Connection::default() })
         };
         let mut sample =
             Sample { connections: bytes.iter().map(of).collect(), ..Sample::default() };

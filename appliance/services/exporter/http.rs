@@ -17,7 +17,7 @@ const HEADERS_MAX: usize = 64;
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The paths that load balancers probe. Any client may see their status codes.
-const VERDICTS: [&str; 3] = ["/owner", "/ready", "/live"];
+const PROBE_PATHS: [&str; 3] = ["/owner", "/ready", "/live"];
 
 /// The clients that may see more than the status codes of the probe paths.
 #[derive(Debug)]
@@ -46,23 +46,27 @@ pub(super) struct Request {
 
 /// An HTTP response.
 #[derive(Debug, Clone)]
-pub(super) struct Answer {
+pub(super) struct HttpResponse {
     status: u16,
-    kind: &'static str,
+    content_type: &'static str,
     body: Vec<u8>,
 }
 
-impl Answer {
+impl HttpResponse {
     pub(super) fn metrics(text: String) -> Self {
-        Self { status: 200, kind: OPEN_METRICS, body: text.into_bytes() }
+        Self { status: 200, content_type: OPEN_METRICS, body: text.into_bytes() }
     }
 
     pub(super) fn json(value: &Value) -> Self {
-        Self { status: 200, kind: "application/json", body: format!("{value}\n").into_bytes() }
+        Self {
+            status: 200,
+            content_type: "application/json",
+            body: format!("{value}\n").into_bytes(),
+        }
     }
 
     pub(super) fn page(html: String) -> Self {
-        Self { status: 200, kind: "text/html; charset=utf-8", body: html.into_bytes() }
+        Self { status: 200, content_type: "text/html; charset=utf-8", body: html.into_bytes() }
     }
 
     pub(super) fn not_found() -> Self {
@@ -70,7 +74,7 @@ impl Answer {
     }
 
     fn text(status: u16, text: &str) -> Self {
-        Self { status, kind: "text/plain; charset=utf-8", body: text.as_bytes().to_vec() }
+        Self { status, content_type: "text/plain; charset=utf-8", body: text.as_bytes().to_vec() }
     }
 
     pub(super) fn with_status(self, status: u16) -> Self {
@@ -98,7 +102,7 @@ impl Answer {
              Content-Security-Policy: default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
              connect-src 'self'; frame-ancestors 'self'\r\nX-Content-Type-Options: nosniff\r\nConnection: close\r\n\r\n",
             self.status,
-            self.kind,
+            self.content_type,
             self.body.len()
         )
     }
@@ -113,11 +117,17 @@ fn date_field(now: ASN1Time) -> String {
 impl Policy {
     /// Returns the response to a request's head. `answer` is called only for what the client may
     /// see.
-    pub(super) fn respond(&self, head: &[u8], answer: &impl Fn(&Request) -> Answer) -> Vec<u8> {
+    pub(super) fn respond(
+        &self,
+        head: &[u8],
+        answer: &impl Fn(&Request) -> HttpResponse,
+    ) -> Vec<u8> {
         let (answer, allow) = match parse(head) {
             Some(Ok(request)) => self.decide(&request, answer),
-            Some(Err(what)) => (Answer::text(400, &format!("malformed request: {what}\n")), ""),
-            None => (Answer::text(400, "the request headers are too long\n"), ""),
+            Some(Err(what)) => {
+                (HttpResponse::text(400, &format!("malformed request: {what}\n")), "")
+            }
+            None => (HttpResponse::text(400, "the request headers are too long\n"), ""),
         };
         let body = if head.starts_with(b"HEAD ") { &[][..] } else { &answer.body };
         [answer.head(allow).as_bytes(), body].concat()
@@ -127,18 +137,21 @@ impl Policy {
     fn decide(
         &self,
         request: &Request,
-        answer: &impl Fn(&Request) -> Answer,
-    ) -> (Answer, &'static str) {
-        let is_verdict = VERDICTS.contains(&request.path.as_str());
+        answer: &impl Fn(&Request) -> HttpResponse,
+    ) -> (HttpResponse, &'static str) {
+        let is_verdict = PROBE_PATHS.contains(&request.path.as_str());
         let allow =
             if is_verdict { "Allow: GET, HEAD, OPTIONS\r\n" } else { "Allow: GET, HEAD\r\n" };
-        let status_only = || Answer::text(answer(request).status, "");
+        let status_only = || HttpResponse::text(answer(request).status, "");
         match request.method.as_str() {
             "GET" | "HEAD" => {}
             // HAProxy's `option httpchk` uses this method unless it is given another.
             "OPTIONS" if is_verdict => return (status_only(), allow),
             _ => {
-                return (Answer::text(405, "this method is not allowed; use GET or HEAD\n"), allow);
+                return (
+                    HttpResponse::text(405, "this method is not allowed; use GET or HEAD\n"),
+                    allow,
+                );
             }
         }
         let answer = match self.refusal(request) {
@@ -149,9 +162,9 @@ impl Policy {
         (answer, "")
     }
 
-    fn refusal(&self, request: &Request) -> Option<Answer> {
+    fn refusal(&self, request: &Request) -> Option<HttpResponse> {
         let (status, text) = match self {
-            Self::Token(token) if !request.shows(token) => {
+            Self::Token(token) if !request.has_token(token) => {
                 (401, "a valid token is required; send the header `Authorization: Bearer TOKEN`\n")
             }
             Self::Hosts(names) if !request.is_for(names) => (
@@ -161,7 +174,7 @@ impl Policy {
             Self::ProbesOnly => (404, "this port serves only /owner, /ready and /live\n"),
             Self::Token(_) | Self::Hosts(_) | Self::Anyone => return None,
         };
-        Some(Answer::text(status, text))
+        Some(HttpResponse::text(status, text))
     }
 }
 
@@ -210,9 +223,10 @@ fn parse(head: &[u8]) -> Option<Result<Request, String>> {
 }
 
 impl Request {
-    fn shows(&self, token: &str) -> bool {
+    fn has_token(&self, token: &str) -> bool {
         let (kind, given) = self.authorization.split_once(' ').unwrap_or_default();
-        kind.eq_ignore_ascii_case("bearer") && same(given.trim().as_bytes(), token.as_bytes())
+        kind.eq_ignore_ascii_case("bearer")
+            && constant_time_eq(given.trim().as_bytes(), token.as_bytes())
     }
 
     /// Returns whether the request is for one of `names`, or for a host that no DNS server
@@ -241,7 +255,7 @@ fn host_name(host: &str) -> String {
 
 /// Returns whether two secrets are equal. The function compares digests, so that the timing does
 /// not reveal where they differ.
-fn same(one: &[u8], other: &[u8]) -> bool {
+fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     let digest = |of: &[u8]| PrfAlgorithm::HmacSha256.prf(b"holdfast exporter", &[of]);
     digest(one).as_bytes() == digest(other).as_bytes()
 }
@@ -252,8 +266,9 @@ mod tests {
 
     /// Returns the response of an exporter that answers with the path, and with 503 for `/ready`.
     fn response(policy: &Policy, head: &[u8]) -> String {
-        let echo =
-            |it: &Request| Answer::text(if it.path == "/ready" { 503 } else { 200 }, &it.path);
+        let echo = |it: &Request| {
+            HttpResponse::text(if it.path == "/ready" { 503 } else { 200 }, &it.path)
+        };
         String::from_utf8(policy.respond(head, &echo)).unwrap()
     }
 

@@ -1,7 +1,7 @@
 //! The exporter's listening sockets: TLS, one thread and one deadline for each connection.
 
-use super::connections::{Places, Stage};
-use super::http::{Answer, Policy, Request, read_head};
+use super::connections::{ConnectionTable, Stage};
+use super::http::{HttpResponse, Policy, Request, read_head};
 use crate::common::deadline::DeadlineStream;
 use crate::config::files::{self, CERTIFICATE_BYTES_MAX, SECRET_BYTES_MAX};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -16,9 +16,9 @@ use std::time::Duration;
 
 /// The timeout for a whole HTTP connection, from the TLS handshake to the end of the answer.
 /// Prometheus waits as long by default.
-const CONNECTION_TIME: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for one read or write on an HTTP connection.
-const SILENCE: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after `accept` has failed.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// The maximum number of request bytes that are read and discarded after the HTTP response has been
@@ -33,8 +33,8 @@ pub struct Listener {
     listener: TcpListener,
     tls: Option<Arc<ServerConfig>>,
     policy: Policy,
-    pub(super) connection_time: Duration,
-    places: Mutex<Places<Arc<TcpStream>>>,
+    pub(super) connection_timeout: Duration,
+    connections: Mutex<ConnectionTable<Arc<TcpStream>>>,
 }
 
 /// An error in setting up a listener of the exporter.
@@ -105,8 +105,14 @@ impl Listener {
     ) -> Result<Self, ListenerError> {
         let listener = TcpListener::bind(address);
         let listener = listener.map_err(|source| ListenerError::Listen { address, source })?;
-        let table = Mutex::new(Places::new());
-        Ok(Self { listener, tls, policy, connection_time: CONNECTION_TIME, places: table })
+        let table = Mutex::new(ConnectionTable::new());
+        Ok(Self {
+            listener,
+            tls,
+            policy,
+            connection_timeout: CONNECTION_TIMEOUT,
+            connections: table,
+        })
     }
 
     /// Returns the listening address.
@@ -118,7 +124,7 @@ impl Listener {
     }
 
     /// Answers requests until the process is ended.
-    pub(super) fn serve(&self, answer: &(impl Fn(&Request) -> Answer + Sync)) -> ! {
+    pub(super) fn serve(&self, answer: &(impl Fn(&Request) -> HttpResponse + Sync)) -> ! {
         thread::scope(|scope| {
             loop {
                 // Errors such as a lack of file descriptors are temporary, so `accept` is retried.
@@ -127,11 +133,11 @@ impl Listener {
                     continue;
                 };
                 let stream = Arc::new(stream);
-                let admitted = super::lock(&self.places).admit(from.ip(), Arc::clone(&stream));
+                let admitted = super::lock(&self.connections).admit(from.ip(), Arc::clone(&stream));
                 let Some((number, evicted)) = admitted else { continue };
                 // This ends the read or write in which the evicted connection's thread waits.
                 let _closed = evicted.map(|stream| stream.shutdown(Shutdown::Both));
-                let slot = Place { door: self, number };
+                let slot = ConnectionSlot { listener: self, number };
                 // If no thread can be started, only this connection is lost. A client that
                 // disconnects gets no answer.
                 let _started = thread::Builder::new()
@@ -144,21 +150,26 @@ impl Listener {
 
 /// A connection's entry in the listener's table of open connections. Dropping this value removes
 /// the entry.
-struct Place<'a> {
-    door: &'a Listener,
+struct ConnectionSlot<'a> {
+    listener: &'a Listener,
     number: u64,
 }
 
-impl Place<'_> {
-    fn serve(&self, socket: &TcpStream, answer: &impl Fn(&Request) -> Answer) -> io::Result<()> {
-        let mut stream = DeadlineStream::new(socket, self.door.connection_time, SILENCE);
-        match &self.door.tls {
-            None => self.converse(&mut stream, answer)?,
+impl ConnectionSlot<'_> {
+    fn serve(
+        &self,
+        socket: &TcpStream,
+        answer: &impl Fn(&Request) -> HttpResponse,
+    ) -> io::Result<()> {
+        let mut stream =
+            DeadlineStream::new(socket, self.listener.connection_timeout, IDLE_TIMEOUT);
+        match &self.listener.tls {
+            None => self.handle_request(&mut stream, answer)?,
             Some(config) => {
                 let session =
                     ServerConnection::new(Arc::clone(config)).map_err(io::Error::other)?;
                 let mut tls = StreamOwned::new(session, &mut stream);
-                self.converse(&mut tls, answer)?;
+                self.handle_request(&mut tls, answer)?;
                 tls.conn.send_close_notify();
                 tls.flush()?;
             }
@@ -170,28 +181,28 @@ impl Place<'_> {
         io::copy(&mut stream.take(DISCARDED_BYTES_MAX), &mut io::sink()).map(drop)
     }
 
-    fn converse(
+    fn handle_request(
         &self,
         stream: &mut (impl Read + Write),
-        answer: &impl Fn(&Request) -> Answer,
+        answer: &impl Fn(&Request) -> HttpResponse,
     ) -> io::Result<()> {
         let head = read_head(stream)?;
         self.advance(Stage::Answering)?;
-        let response = self.door.policy.respond(&head, answer);
+        let response = self.listener.policy.respond(&head, answer);
         self.advance(Stage::Writing)?;
         stream.write_all(&response)?;
         stream.flush()
     }
 
     fn advance(&self, stage: Stage) -> io::Result<()> {
-        let has_place = super::lock(&self.door.places).advance(self.number, stage);
+        let has_place = super::lock(&self.listener.connections).advance(self.number, stage);
         has_place.then_some(()).ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for ConnectionSlot<'_> {
     fn drop(&mut self) {
-        super::lock(&self.door.places).leave(self.number);
+        super::lock(&self.listener.connections).remove(self.number);
     }
 }
 

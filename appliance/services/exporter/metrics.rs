@@ -76,7 +76,7 @@ mod tests {
         let mut sample = Sample { status: Status::default(), ..Sample::default() };
         sample.status.role = Role::Owner.into();
         sample.connections.insert("a \"b\"\\\n".into(), Connection::default());
-        let up = Connection { peers: 2, octets_in: 7, ..Connection::default() };
+        let up = Connection { peers: 2, bytes_in: 7, ..Connection::default() };
         sample.connections.insert("road".into(), up);
         sample.drops.push(DropReason {
             name: "replayed".into(),

@@ -120,7 +120,7 @@ fn takeover(event: &Event, earlier: &[Event]) -> Option<(String, Vec<(&'static s
     let failed = since.find(|it| it.event == "owner_failed");
     if let Some(failed) = failed.filter(|it| ms_between(it, event) < ONE_TAKEOVER_MS) {
         let cause = format!("failure ({})", text(failed, "cause"));
-        return Some((cause, parts(failed, earlier, event)));
+        return Some((cause, phases(failed, earlier, event)));
     }
     if earlier.iter().rev().find_map(owner_after) == owner_after(event) {
         return None;
@@ -135,7 +135,7 @@ fn takeover(event: &Event, earlier: &[Event]) -> Option<(String, Vec<(&'static s
 
 /// Returns the phases of a failover in milliseconds: failure detection, leader election and taking
 /// ownership.
-fn parts(failed: &Event, earlier: &[Event], owned: &Event) -> Vec<(&'static str, f64)> {
+fn phases(failed: &Event, earlier: &[Event], owned: &Event) -> Vec<(&'static str, f64)> {
     let noticed = number(failed, "detected_in_ms").map(|ms| ("noticed", ms as f64));
     let elected = earlier.iter().rev().find(|it| {
         it.event == "leader_changed"

@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A mock daemon that answers every request with a status that contains only its role.
 struct Daemon {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     role: Arc<Mutex<Role>>,
     requests: Arc<Mutex<Vec<RequestKind>>>,
 }
@@ -23,7 +23,7 @@ struct Daemon {
 impl Daemon {
     fn start() -> Self {
         let (dir, role) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Role::Owner)));
-        let daemon = Self { folder: dir, role, requests: Arc::default() };
+        let daemon = Self { dir, role, requests: Arc::default() };
         let listener = UnixListener::bind(daemon.socket()).unwrap();
         let (role, requests) = (Arc::clone(&daemon.role), Arc::clone(&daemon.requests));
         thread::spawn(move || {
@@ -44,7 +44,7 @@ impl Daemon {
     }
 
     fn socket(&self) -> PathBuf {
-        self.folder.path().join("holdfast.sock")
+        self.dir.path().join("holdfast.sock")
     }
 
     /// Serves `listener` in a thread, and returns its address and its exporter.
@@ -100,12 +100,12 @@ fn probes_cost_the_daemon_one_status_request_per_interval_and_follow_its_role() 
         assert_eq!(get(address, path).0, if path == "/metrics" { 404 } else { 200 });
     }
     let requests = lock(&daemon.requests).clone();
-    let intervals = started_at.elapsed().div_duration_f64(VERDICT_FRESH) as usize;
+    let intervals = started_at.elapsed().div_duration_f64(PROBE_TTL) as usize;
     assert!(requests.len() <= intervals + 1, "{} in {intervals} intervals", requests.len());
     assert!(requests.iter().all(|request| matches!(request, RequestKind::Status(_))));
 
     *lock(&daemon.role) = Role::Standby;
-    lock(&exporter.status).0.as_mut().unwrap().0 -= VERDICT_FRESH;
+    lock(&exporter.status).0.as_mut().unwrap().0 -= PROBE_TTL;
     assert_eq!(get(address, "/owner").0, 503);
 }
 
@@ -123,10 +123,10 @@ fn slow_clients_do_not_block_a_scrape_even_from_the_same_address() {
 fn a_tls_record_that_arrives_byte_by_byte_is_cut_off_at_the_deadline() {
     let daemon = Daemon::start();
     let created = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let pem = daemon.folder.path().join("both.pem");
+    let pem = daemon.dir.path().join("both.pem");
     fs::write(&pem, created.cert.pem() + &created.signing_key.serialize_pem()).unwrap();
     let mut listener = Listener::new(any_port(), Some((&pem, &pem)), None, &[]).unwrap();
-    listener.connection_time = Duration::from_millis(100);
+    listener.connection_timeout = Duration::from_millis(100);
     let mut stream = connect(daemon.export(listener).0);
     // The header of a handshake record of 16000 bytes, of which at most 400 follow.
     stream.write_all(&[22, 3, 1, 0x3e, 0x80]).unwrap();

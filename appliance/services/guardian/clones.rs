@@ -56,7 +56,7 @@ impl CloneCheck {
     /// be reported, which is not so on a cloned VM.
     pub(super) fn allows_report(&mut self) -> bool {
         let Self::Log(log) = self else { return matches!(self, Self::Unchecked) };
-        match log.has_notice() {
+        match log.reports_rollback() {
             Ok(false) => return true,
             Ok(true) => {
                 *self = Self::Silent(Problem {

@@ -1,8 +1,8 @@
 //! The crash monitor's connection to one member. It is opened in advance, because connecting after
 //! a crash would take too long.
 
-use super::Death;
-use crate::common::guardian_files::Proof;
+use super::ProcessWatch;
+use crate::common::guardian_files::CredentialPaths;
 use crate::common::pki::{Credentials, expected_name};
 use crate::common::transport::guardians_greeting;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -13,21 +13,21 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 /// The timeout for connecting, and for each read or write.
-const CONNECT: Duration = Duration::from_secs(1);
+const IO_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The initial and the maximum delay before reconnecting.
-const REDIAL_MS: (u64, u64) = (50, 2_000);
+const RECONNECT_DELAY_MS: (u64, u64) = (50, 2_000);
 
 /// The interval at which an open connection checks whether it is still needed.
-const LOOK: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+const POLL_INTERVAL: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
 /// The number of polling intervals after which the crash monitor reconnects to a member. Each new
 /// connection rereads the certificates, so this picks up a renewed certificate.
-const LOOKS_MAX: u32 = 3_600;
+const POLLS_BEFORE_RECONNECT: u32 = 3_600;
 
 /// The local member, and a member to notify at one of its addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Way {
+pub(super) struct Recipient {
     pub(super) from: u64,
     pub(super) to: u64,
     pub(super) address: SocketAddr,
@@ -35,12 +35,12 @@ pub(super) struct Way {
 
 /// Keeps a connection to a member until the crash has been reported or the connection is no longer
 /// needed.
-pub(super) fn keep(recipient: Way, credentials: &Proof, watch: &Death) {
-    let mut pause_ms = REDIAL_MS.0;
-    while watch.is_awaited(recipient) {
+pub(super) fn maintain(recipient: Recipient, credentials: &CredentialPaths, watch: &ProcessWatch) {
+    let mut pause_ms = RECONNECT_DELAY_MS.0;
+    while watch.is_recipient(recipient) {
         match connect(recipient, credentials) {
             Ok(mut connection) => {
-                pause_ms = REDIAL_MS.0;
+                pause_ms = RECONNECT_DELAY_MS.0;
                 tracing::info!(
                     event = "connected",
                     member = recipient.to,
@@ -48,13 +48,13 @@ pub(super) fn keep(recipient: Way, credentials: &Proof, watch: &Death) {
                     recipient.to
                 );
                 // A connection that ends for any other reason proves nothing, so reconnect.
-                if let Ok(true) = connection.attend(recipient, watch) {
+                if let Ok(true) = connection.wait_and_report(recipient, watch) {
                     return;
                 }
             }
             Err(error) => {
                 tracing::debug!(member = recipient.to, %error, "cannot connect to the member");
-                pause_ms = pause_ms.saturating_mul(2).min(REDIAL_MS.1);
+                pause_ms = pause_ms.saturating_mul(2).min(RECONNECT_DELAY_MS.1);
             }
         }
         std::thread::sleep(Duration::from_millis(pause_ms));
@@ -66,15 +66,15 @@ struct Connection {
     tls: ClientConnection,
 }
 
-fn connect(recipient: Way, proof: &Proof) -> io::Result<Connection> {
+fn connect(recipient: Recipient, proof: &CredentialPaths) -> io::Result<Connection> {
     let credentials = Credentials::load(&proof.ca, &proof.certificate, &proof.key);
     let credentials = credentials.map_err(io::Error::other)?;
     let name = expected_name(recipient.to).ok_or(ErrorKind::InvalidInput)?;
     let tls = ClientConnection::new(credentials.client(), name).map_err(io::Error::other)?;
-    let stream = TcpStream::connect_timeout(&recipient.address, CONNECT)?;
+    let stream = TcpStream::connect_timeout(&recipient.address, IO_TIMEOUT)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(CONNECT))?;
-    stream.set_write_timeout(Some(CONNECT))?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
+    stream.set_write_timeout(Some(IO_TIMEOUT))?;
     let mut connection = Connection { stream, tls };
     while connection.tls.is_handshaking() {
         connection.tls.complete_io(&mut connection.stream)?;
@@ -94,23 +94,23 @@ impl Connection {
     }
 
     /// Waits for the process to die and reports it. Returns whether a report was sent.
-    fn attend(&mut self, recipient: Way, watch: &Death) -> io::Result<bool> {
-        for _ in 0..LOOKS_MAX {
+    fn wait_and_report(&mut self, recipient: Recipient, watch: &ProcessWatch) -> io::Result<bool> {
+        for _ in 0..POLLS_BEFORE_RECONNECT {
             let (is_dead, has_reports) = {
                 let mut ends = [
                     PollFd::new(watch.signal(), PollFlags::IN),
                     PollFd::from_borrowed_fd(self.stream.as_fd(), PollFlags::IN),
                 ];
-                poll(&mut ends, Some(&LOOK))?;
+                poll(&mut ends, Some(&POLL_INTERVAL))?;
                 (!ends[0].revents().is_empty(), !ends[1].revents().is_empty())
             };
             if is_dead {
-                return self.tell(watch.process()).map(|()| true);
+                return self.send_report(watch.process()).map(|()| true);
             }
             if has_reports {
                 self.read()?;
             }
-            if !watch.is_awaited(recipient) {
+            if !watch.is_recipient(recipient) {
                 return Ok(false);
             }
         }
@@ -119,7 +119,7 @@ impl Connection {
 
     /// Sends the report and waits for the member to close the connection. Closing first could
     /// discard the report.
-    fn tell(&mut self, process: u64) -> io::Result<()> {
+    fn send_report(&mut self, process: u64) -> io::Result<()> {
         self.write(&process.to_be_bytes())?;
         self.tls.send_close_notify();
         self.tls.write_tls(&mut self.stream)?;

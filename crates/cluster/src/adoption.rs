@@ -1,7 +1,7 @@
 //! Adopts SA records after a takeover, marks SAs as inactive, and rejects changes to stale records.
 
 use crate::effect::{Effect, Refusal};
-use crate::records::{Hold, RecordName, Standing};
+use crate::records::{Hold, RecordName, RecordOwnership};
 use crate::state::State;
 use crate::{IkeSpi, Owner, limits};
 use holdfast_ipsec::Spi;
@@ -12,14 +12,14 @@ impl State {
     ///
     /// Records are handled independently. A record that was deleted or rewritten in the meantime is
     /// skipped. Only a record that belongs to a third owner is rejected.
-    pub(crate) fn carry_on(
+    pub(crate) fn adopt_records(
         &mut self,
         owner: Owner,
         from: Owner,
         ike_sas: &[IkeSpi],
         children: &[Spi],
     ) -> Result<Vec<Effect>, Refusal> {
-        if ike_sas.len().saturating_add(children.len()) > limits::CARRIED_MAX {
+        if ike_sas.len().saturating_add(children.len()) > limits::ADOPTED_MAX {
             return Err(Refusal::TooLarge("the list of SA records"));
         }
         let ike = ike_sas.iter().map(|spi| RecordName::Ike(*spi));
@@ -29,13 +29,13 @@ impl State {
             let Some(standing) = self.standing(name) else { continue };
             if standing.owner == from {
                 let hold = standing.hold.clone();
-                self.set_ownership(name, Standing { owner, hold });
+                self.set_ownership(name, RecordOwnership { owner, hold });
                 carried += 1;
             } else if standing.owner != owner {
                 effects.push(Effect::Refused(stale(name, from, standing.owner)));
             }
         }
-        effects.push(Effect::CarriedOn { from, records: carried });
+        effects.push(Effect::RecordsAdopted { from, records: carried });
         Ok(effects)
     }
 
@@ -57,7 +57,7 @@ impl State {
             });
         }
         self.check_record_owner(record, Some(under))?;
-        self.set_ownership(record, Standing { owner, hold: hold.cloned().map(Box::new) });
+        self.set_ownership(record, RecordOwnership { owner, hold: hold.cloned().map(Box::new) });
         Ok(vec![Effect::Held { record, hold: hold.cloned() }])
     }
 

@@ -4,15 +4,17 @@ mod parameters;
 
 use crate::command::{Command, Direction, GrantItem, StateChange};
 use crate::digest::sha256_words;
-use crate::records::{ChildRecord, Hold, HoldKind, IkeRecord, RecordName, Standing, fixed_digest};
+use crate::records::{
+    ChildRecord, Hold, HoldKind, IkeRecord, RecordName, RecordOwnership, fixed_digest,
+};
 use crate::settlement::{SettleItem, Settled, Settlement};
 use crate::state::{Frozen, State};
-use crate::unknown_fields::{Kept, UnknownFields};
+use crate::unknown_fields::{UnknownFields, WithUnknownFields};
 use crate::{
     Epoch, IkeSpi, Incarnation, MemberCommand, MemberId, Membership, Owner, Settings,
     SettingsCommand, TargetId, limits, numbers, wire,
 };
-use holdfast_ipsec::{ChildSaParameters, ReplayEdge, Spi};
+use holdfast_ipsec::{ChildSaParameters, ReplaySnapshot, Spi};
 use parameters::{
     encapsulation_from_wire, encapsulation_to_wire, host_from_wire, host_to_wire,
     mark_secret_from_wire, parameters_from_wire, parameters_to_wire, secret_from_wire,
@@ -212,7 +214,9 @@ fn body_to_wire(command: &Command) -> wire::Body {
             step: Some(command.to_wire()),
         }),
         Command::TakeOwnership { owner } => wire::Body::TakeOwnership(owner_to_wire(*owner)),
-        Command::TakeAnew { owner } => wire::Body::TakeAnew(owner_to_wire(*owner)),
+        Command::TakeOwnershipAndRetireKeys { owner } => {
+            wire::Body::TakeOwnershipAndRetireKeys(owner_to_wire(*owner))
+        }
         Command::Ike { owner, changes } => wire::Body::Ike(wire::Ike {
             owner: Some(owner_to_wire(*owner)),
             changes: changes.iter().map(change_to_wire).collect(),
@@ -226,21 +230,25 @@ fn body_to_wire(command: &Command) -> wire::Body {
             items: items.iter().map(settle_item_to_wire).collect(),
             last: *last,
         }),
-        Command::CarryOn { owner, from, ike_sas, children } => wire::Body::CarryOn(wire::CarryOn {
-            owner: Some(owner_to_wire(*owner)),
-            from: Some(owner_to_wire(*from)),
-            ike_sas: ike_sas.iter().map(|spi| spi.0).collect(),
-            children: children.iter().map(|spi| spi.get()).collect(),
-        }),
-        Command::Hold { owner, record, under, hold } => wire::Body::Hold(wire::SetHold {
-            owner: Some(owner_to_wire(*owner)),
-            under: Some(owner_to_wire(*under)),
-            record: Some(match record {
-                RecordName::Ike(spi) => wire::RecordName::Ike(spi.0),
-                RecordName::Child(spi) => wire::RecordName::Child(spi.get()),
-            }),
-            hold: hold.as_ref().map(hold_to_wire),
-        }),
+        Command::AdoptRecords { owner, from, ike_sas, children } => {
+            wire::Body::AdoptRecords(wire::AdoptRecords {
+                owner: Some(owner_to_wire(*owner)),
+                from: Some(owner_to_wire(*from)),
+                ike_sas: ike_sas.iter().map(|spi| spi.0).collect(),
+                children: children.iter().map(|spi| spi.get()).collect(),
+            })
+        }
+        Command::Hold { owner, record, expected_owner: under, hold } => {
+            wire::Body::Hold(wire::SetHold {
+                owner: Some(owner_to_wire(*owner)),
+                under: Some(owner_to_wire(*under)),
+                record: Some(match record {
+                    RecordName::Ike(spi) => wire::RecordName::Ike(spi.0),
+                    RecordName::Child(spi) => wire::RecordName::Child(spi.get()),
+                }),
+                hold: hold.as_ref().map(hold_to_wire),
+            })
+        }
         Command::SetTarget { target, draining } => {
             wire::Body::SetTarget(wire::SetTarget { target: target.0, draining: *draining })
         }
@@ -269,7 +277,9 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
         wire::Body::TakeOwnership(owner) => {
             Command::TakeOwnership { owner: owner_from_wire(&owner) }
         }
-        wire::Body::TakeAnew(owner) => Command::TakeAnew { owner: owner_from_wire(&owner) },
+        wire::Body::TakeOwnershipAndRetireKeys(owner) => {
+            Command::TakeOwnershipAndRetireKeys { owner: owner_from_wire(&owner) }
+        }
         wire::Body::Ike(ike) => Command::Ike {
             owner: required_owner(ike.owner)?,
             changes: ike.changes.into_iter().map(change_from_wire).collect::<Result<_, _>>()?,
@@ -283,7 +293,7 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
             items: settle.items.into_iter().map(settle_item_from_wire).collect::<Result<_, _>>()?,
             last: settle.last,
         },
-        wire::Body::CarryOn(carry) => adoption_from_wire(carry)?,
+        wire::Body::AdoptRecords(carry) => adoption_from_wire(carry)?,
         wire::Body::Hold(set) => hold_command_from_wire(set)?,
         wire::Body::SetTarget(set) => {
             Command::SetTarget { target: TargetId(set.target), draining: set.draining }
@@ -301,8 +311,8 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
     })
 }
 
-fn adoption_from_wire(carry: wire::CarryOn) -> Result<Command, CodecError> {
-    Ok(Command::CarryOn {
+fn adoption_from_wire(carry: wire::AdoptRecords) -> Result<Command, CodecError> {
+    Ok(Command::AdoptRecords {
         owner: required_owner(carry.owner)?,
         from: required_owner(carry.from)?,
         ike_sas: carry.ike_sas.into_iter().map(IkeSpi).collect(),
@@ -313,7 +323,7 @@ fn adoption_from_wire(carry: wire::CarryOn) -> Result<Command, CodecError> {
 fn hold_command_from_wire(set: wire::SetHold) -> Result<Command, CodecError> {
     Ok(Command::Hold {
         owner: required_owner(set.owner)?,
-        under: required_owner(set.under)?,
+        expected_owner: required_owner(set.under)?,
         record: match set.record.ok_or(CodecError::Invalid("the SA record"))? {
             wire::RecordName::Ike(spi) => RecordName::Ike(IkeSpi(spi)),
             wire::RecordName::Child(spi) => RecordName::Child(spi_from_wire(spi)?),
@@ -332,20 +342,20 @@ fn hold_from_wire(hold: wire::Hold) -> Hold {
     Hold { kind, reason: hold.reason, keep_ms: hold.keep_ms }
 }
 
-fn ownership_to_wire(standing: &Standing) -> wire::Standing {
-    wire::Standing {
+fn ownership_to_wire(standing: &RecordOwnership) -> wire::RecordOwnership {
+    wire::RecordOwnership {
         owner: Some(owner_to_wire(standing.owner)),
         hold: standing.hold.as_deref().map(hold_to_wire),
     }
 }
 
 fn ownership_from_wire(
-    standing: Option<wire::Standing>,
+    standing: Option<wire::RecordOwnership>,
     default_owner: Owner,
-) -> Result<Standing, CodecError> {
-    let Some(standing) = standing else { return Ok(Standing::under(default_owner)) };
+) -> Result<RecordOwnership, CodecError> {
+    let Some(standing) = standing else { return Ok(RecordOwnership::active(default_owner)) };
     let hold = standing.hold.map(hold_from_wire).map(Box::new);
-    Ok(Standing { owner: required_owner(standing.owner)?, hold })
+    Ok(RecordOwnership { owner: required_owner(standing.owner)?, hold })
 }
 
 fn owner_to_wire(owner: Owner) -> wire::Owner {
@@ -366,16 +376,15 @@ fn required_owner(owner: Option<wire::Owner>) -> Result<Owner, CodecError> {
 
 fn change_to_wire(change: &StateChange) -> wire::StateChange {
     let under = match change {
-        StateChange::DeleteIkeSa { under, .. } | StateChange::DeleteChildSa { under, .. } => {
-            under.map(owner_to_wire)
-        }
+        StateChange::DeleteIkeSa { expected_owner: under, .. }
+        | StateChange::DeleteChildSa { expected_owner: under, .. } => under.map(owner_to_wire),
         StateChange::PutIkeSa { .. }
         | StateChange::PutChildSa { .. }
         | StateChange::ReserveNumbers { .. }
         | StateChange::RedirectChildSa { .. } => None,
     };
     let change = match change {
-        StateChange::PutIkeSa { spi, connection, state, login_revision, later } => {
+        StateChange::PutIkeSa { spi, connection, state, login_revision, unknown_fields } => {
             let ike = wire::IkeSa {
                 spi: spi.0,
                 connection: connection.clone(),
@@ -384,16 +393,19 @@ fn change_to_wire(change: &StateChange) -> wire::StateChange {
                 behind: false,
                 login_revision: *login_revision,
             };
-            wire::Change::PutIke(Kept::with(ike, later.record()))
+            wire::Change::PutIke(WithUnknownFields::new(ike, unknown_fields.record()))
         }
         StateChange::DeleteIkeSa { spi, .. } => wire::Change::DeleteIke(spi.0),
-        StateChange::PutChildSa { ike, parameters, replaces, later } => {
+        StateChange::PutChildSa { ike, parameters, replaces, unknown_fields } => {
             let child = wire::PutChildSa {
                 ike: ike.0,
-                parameters: Some(Kept::with(parameters_to_wire(parameters), later.parameters())),
+                parameters: Some(WithUnknownFields::new(
+                    parameters_to_wire(parameters),
+                    unknown_fields.parameters(),
+                )),
                 replaces: replaces.map(Spi::get),
             };
-            wire::Change::PutChild(Kept::with(child, later.record()))
+            wire::Change::PutChild(WithUnknownFields::new(child, unknown_fields.record()))
         }
         &StateChange::ReserveNumbers { inbound_spi, inbound, outbound } => {
             let inbound_spi = inbound_spi.get();
@@ -416,22 +428,26 @@ fn change_to_wire(change: &StateChange) -> wire::StateChange {
 fn change_from_wire(change: wire::StateChange) -> Result<StateChange, CodecError> {
     let under = change.under.as_ref().map(owner_from_wire);
     Ok(match change.change.ok_or(CodecError::Invalid("an SA change"))? {
-        wire::Change::PutIke(Kept { message: ike, later }) => StateChange::PutIkeSa {
-            spi: IkeSpi(ike.spi),
-            connection: ike.connection,
-            state: secret_from_wire(ike.state, "the IKE SA")?,
-            login_revision: ike.login_revision,
-            later: UnknownFields::new(later, wire::Secret::default()),
-        },
-        wire::Change::DeleteIke(spi) => StateChange::DeleteIkeSa { spi: IkeSpi(spi), under },
-        wire::Change::PutChild(Kept { message: put, later }) => {
+        wire::Change::PutIke(WithUnknownFields { message: ike, unknown_fields }) => {
+            StateChange::PutIkeSa {
+                spi: IkeSpi(ike.spi),
+                connection: ike.connection,
+                state: secret_from_wire(ike.state, "the IKE SA")?,
+                login_revision: ike.login_revision,
+                unknown_fields: UnknownFields::new(unknown_fields, wire::Secret::default()),
+            }
+        }
+        wire::Change::DeleteIke(spi) => {
+            StateChange::DeleteIkeSa { spi: IkeSpi(spi), expected_owner: under }
+        }
+        wire::Change::PutChild(WithUnknownFields { message: put, unknown_fields }) => {
             let parameters =
                 put.parameters.ok_or(CodecError::Invalid("the parameter set of a Child SA"))?;
             StateChange::PutChildSa {
                 ike: IkeSpi(put.ike),
                 parameters: Box::new(parameters_from_wire(parameters.message)?),
                 replaces: put.replaces.map(spi_from_wire).transpose()?,
-                later: UnknownFields::new(later, parameters.later),
+                unknown_fields: UnknownFields::new(unknown_fields, parameters.unknown_fields),
             }
         }
         wire::Change::Reserve(reserve) => StateChange::ReserveNumbers {
@@ -445,7 +461,7 @@ fn change_from_wire(change: wire::StateChange) -> Result<StateChange, CodecError
             encapsulation: encapsulation_from_wire(redirect.udp.as_ref())?,
         },
         wire::Change::DeleteChild(spi) => {
-            StateChange::DeleteChildSa { inbound_spi: spi_from_wire(spi)?, under }
+            StateChange::DeleteChildSa { inbound_spi: spi_from_wire(spi)?, expected_owner: under }
         }
     })
 }
@@ -465,27 +481,27 @@ fn grant_from_wire(item: &wire::GrantItem) -> Result<GrantItem, CodecError> {
     Ok(GrantItem { spi: spi_from_wire(item.spi)?, direction, packets, bytes })
 }
 
-fn ike_to_wire(spi: IkeSpi, record: &IkeRecord) -> Kept<wire::IkeSa> {
+fn ike_to_wire(spi: IkeSpi, record: &IkeRecord) -> WithUnknownFields<wire::IkeSa> {
     let ike = wire::IkeSa {
         spi: spi.0,
         connection: (*record.connection).to_owned(),
         state: Some(secret_to_wire(&record.state)),
-        standing: Some(ownership_to_wire(&record.standing)),
-        behind: record.behind,
+        standing: Some(ownership_to_wire(&record.ownership)),
+        behind: record.may_be_stale,
         login_revision: record.login_revision,
     };
-    Kept::with(ike, record.later.record())
+    WithUnknownFields::new(ike, record.unknown_fields.record())
 }
 
 fn ike_from_wire(
-    Kept { message: ike, later }: Kept<wire::IkeSa>,
+    WithUnknownFields { message: ike, unknown_fields }: WithUnknownFields<wire::IkeSa>,
     default_owner: Owner,
 ) -> Result<(IkeSpi, IkeRecord), CodecError> {
     let state = secret_from_wire(ike.state, "the IKE SA")?;
     let standing = ownership_from_wire(ike.standing, default_owner)?;
-    let later = UnknownFields::new(later, wire::Secret::default());
-    let mut record = IkeRecord::new(&ike.connection, state, later, standing);
-    record.behind = ike.behind;
+    let unknown_fields = UnknownFields::new(unknown_fields, wire::Secret::default());
+    let mut record = IkeRecord::new(&ike.connection, state, unknown_fields, standing);
+    record.may_be_stale = ike.behind;
     record.login_revision = ike.login_revision;
     Ok((IkeSpi(ike.spi), record))
 }
@@ -505,7 +521,7 @@ fn settle_item_from_wire(item: wire::SettleItem) -> Result<SettleItem, CodecErro
     Ok(SettleItem { spi: spi_from_wire(item.spi)?, outbound_next, edge })
 }
 
-fn settled_to_wire(outbound_next: u64, edge: &ReplayEdge) -> wire::Settled {
+fn settled_to_wire(outbound_next: u64, edge: &ReplaySnapshot) -> wire::Settled {
     wire::Settled { outbound_next, edge: Some(edge_to_wire(edge)) }
 }
 
@@ -514,14 +530,14 @@ fn settled_from_wire(settled: wire::Settled) -> Result<Settled, CodecError> {
     Ok(Settled { outbound_next: settled.outbound_next, edge: edge_from_wire(&edge)? })
 }
 
-fn edge_to_wire(edge: &ReplayEdge) -> wire::ReplayEdge {
+fn edge_to_wire(edge: &ReplaySnapshot) -> wire::ReplaySnapshot {
     let right_edge = edge.right_edge;
     let run =
         |(first, last): &(u64, u64)| [right_edge.wrapping_sub(*first), last.wrapping_sub(*first)];
-    wire::ReplayEdge { right_edge, unseen: edge.unseen.iter().flat_map(run).collect() }
+    wire::ReplaySnapshot { right_edge, unseen: edge.unseen.iter().flat_map(run).collect() }
 }
 
-fn edge_from_wire(edge: &wire::ReplayEdge) -> Result<ReplayEdge, CodecError> {
+fn edge_from_wire(edge: &wire::ReplaySnapshot) -> Result<ReplaySnapshot, CodecError> {
     let invalid = CodecError::Invalid("the replay window");
     let (pairs, rest) = edge.unseen.as_chunks::<2>();
     let run = |[left, more]: &[u64; 2]| {
@@ -530,7 +546,7 @@ fn edge_from_wire(edge: &wire::ReplayEdge) -> Result<ReplayEdge, CodecError> {
     };
     let unseen: Option<Vec<(u64, u64)>> = pairs.iter().map(run).collect();
     let unseen = unseen.filter(|_| rest.is_empty()).ok_or_else(|| invalid.clone())?;
-    let edge = ReplayEdge { right_edge: edge.right_edge, unseen };
+    let edge = ReplaySnapshot { right_edge: edge.right_edge, unseen };
     if edge.is_well_formed() { Ok(edge) } else { Err(invalid) }
 }
 
@@ -553,42 +569,42 @@ fn settlement_from_wire(settlement: u32) -> Result<Settlement, CodecError> {
     })
 }
 
-fn child_to_wire(record: &ChildRecord) -> Kept<wire::ChildSa> {
+fn child_to_wire(record: &ChildRecord) -> WithUnknownFields<wire::ChildSa> {
     let edge = &record.edge;
     let settled = record.settled.as_deref();
     let parameters = parameters_to_wire(&record.parameters);
     let child = wire::ChildSa {
         ike: record.ike.0,
-        parameters: Some(Kept::with(parameters, record.later.parameters())),
+        parameters: Some(WithUnknownFields::new(parameters, record.unknown_fields.parameters())),
         outbound_start: record.outbound_start,
         outbound_high: record.outbound_high,
         outbound_reserve: record.outbound_reserve,
         floor: record.floor,
         horizon: record.horizon,
-        edge: (*edge != ReplayEdge::at(record.floor)).then(|| edge_to_wire(edge)),
+        edge: (*edge != ReplaySnapshot::at(record.floor)).then(|| edge_to_wire(edge)),
         settled: settled.map(|settled| settled_to_wire(settled.outbound_next, &settled.edge)),
-        standing: Some(ownership_to_wire(&record.standing)),
+        standing: Some(ownership_to_wire(&record.ownership)),
         replaces: record.replaces.map(Spi::get),
         order: record.order,
         inbound_bytes: record.inbound_bytes,
         outbound_bytes: record.outbound_bytes,
     };
-    Kept::with(child, record.later.record())
+    WithUnknownFields::new(child, record.unknown_fields.record())
 }
 
 fn child_from_wire(
-    Kept { message: child, later }: Kept<wire::ChildSa>,
+    WithUnknownFields { message: child, unknown_fields }: WithUnknownFields<wire::ChildSa>,
     default_owner: Owner,
 ) -> Result<ChildRecord, CodecError> {
     let parameters =
         child.parameters.ok_or(CodecError::Invalid("the parameter set of a Child SA"))?;
-    let later = UnknownFields::new(later, parameters.later);
+    let unknown_fields = UnknownFields::new(unknown_fields, parameters.unknown_fields);
     let parameters = parameters_from_wire(parameters.message)?;
     let last = numbers::last_number(parameters.esn);
     let ordered = child.outbound_start <= child.outbound_high && child.floor <= child.horizon;
     let edge = match &child.edge {
         Some(edge) => edge_from_wire(edge)?,
-        None => ReplayEdge::at(child.floor),
+        None => ReplaySnapshot::at(child.floor),
     };
     let ordered = ordered && edge.right_edge <= child.horizon;
     if !ordered || child.horizon > last || child.outbound_high.saturating_sub(1) > last {
@@ -608,9 +624,9 @@ fn child_from_wire(
         settled,
         inbound_bytes: child.inbound_bytes,
         outbound_bytes: child.outbound_bytes,
-        standing: ownership_from_wire(child.standing, default_owner)?,
+        ownership: ownership_from_wire(child.standing, default_owner)?,
         replaces: child.replaces.map(spi_from_wire).transpose()?,
         order: child.order,
-        later,
+        unknown_fields,
     })
 }

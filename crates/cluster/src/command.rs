@@ -26,7 +26,7 @@ pub enum Command {
     /// Sequence numbers beyond every recorded range may have been used, so the keys of all existing
     /// Child SAs are never used again in either direction. The recorded IKE SAs may lag behind
     /// their peers.
-    TakeAnew {
+    TakeOwnershipAndRetireKeys {
         /// The new owner.
         owner: Owner,
     },
@@ -40,13 +40,13 @@ pub enum Command {
     },
     /// Adopts inherited SAs, by reassigning their records from an earlier owner to the current
     /// owner.
-    CarryOn {
+    AdoptRecords {
         /// The owner that now runs the SAs.
         owner: Owner,
         /// The earlier owner to which the records belonged.
         from: Owner,
         /// The local SPIs of the IKE SAs. Together with `children`, there may be at most
-        /// [`crate::limits::CARRIED_MAX`].
+        /// [`crate::limits::ADOPTED_MAX`].
         ike_sas: Vec<IkeSpi>,
         /// The inbound SPIs of the Child SAs.
         children: Vec<Spi>,
@@ -59,7 +59,7 @@ pub enum Command {
         /// The record.
         record: RecordName,
         /// The owner to which the record is expected to belong.
-        under: Owner,
+        expected_owner: Owner,
         /// The reason and the retention time, or `None` if the SA is active.
         hold: Option<Hold>,
     },
@@ -129,7 +129,7 @@ pub enum StateChange {
         /// See [`crate::IkeRecord::login_revision`]. An existing record keeps its revision.
         login_revision: u64,
         /// The fields that a newer release added to the record.
-        later: UnknownFields,
+        unknown_fields: UnknownFields,
     },
     /// Removes an IKE SA together with the Child SAs that still belong to it
     /// (RFC 7296 section 1.4.1).
@@ -138,7 +138,7 @@ pub enum StateChange {
         spi: IkeSpi,
         /// The owner to which the record is expected to belong. The change is rejected if the
         /// record has another owner. It is `None` in logs written by older releases.
-        under: Option<Owner>,
+        expected_owner: Option<Owner>,
     },
     /// Installs a Child SA, or moves one to another IKE SA: after a rekey of the IKE SA the new
     /// one inherits the Child SAs (RFC 7296 section 2.8).
@@ -151,7 +151,7 @@ pub enum StateChange {
         /// rekey and may not have installed the new SA yet (RFC 7296 section 2.8).
         replaces: Option<Spi>,
         /// The fields that a newer release added to the record.
-        later: UnknownFields,
+        unknown_fields: UnknownFields,
     },
     /// Adds sequence numbers to those that a new Child SA starts with, so that it can carry a fast
     /// flow at once. It has no effect unless it directly follows the [`Self::PutChildSa`] that
@@ -179,7 +179,7 @@ pub enum StateChange {
         /// The inbound SPI, which identifies the Child SA.
         inbound_spi: Spi,
         /// The owner to which the record is expected to belong, as in [`Self::DeleteIkeSa`].
-        under: Option<Owner>,
+        expected_owner: Option<Owner>,
     },
 }
 
@@ -245,7 +245,7 @@ impl Command {
             Self::Noop
             | Self::Members(MemberCommand::RaiseLevel(_))
             | Self::TakeOwnership { .. }
-            | Self::CarryOn { .. }
+            | Self::AdoptRecords { .. }
             | Self::Hold { .. }
             | Self::SetMarkSecret { .. }
             | Self::Settle { .. }
@@ -254,11 +254,11 @@ impl Command {
                 crate::level::BYTE_LIFETIMES
             }
             Self::Grant { .. } => crate::level::FIRST,
-            Self::TakeAnew { .. } | Self::Members(MemberCommand::Started(_)) => {
+            Self::TakeOwnershipAndRetireKeys { .. } | Self::Members(MemberCommand::Started(_)) => {
                 crate::level::CONTINUITY
             }
-            Self::Settings { command: SettingsCommand::Propose { occasion, .. }, .. }
-                if occasion.is_tracked =>
+            Self::Settings { command: SettingsCommand::Propose { metadata, .. }, .. }
+                if metadata.is_tracked =>
             {
                 crate::level::SAFE_OPERATIONS
             }
@@ -276,9 +276,9 @@ impl Command {
     pub fn owner(&self) -> Option<Owner> {
         match self {
             Self::TakeOwnership { owner }
-            | Self::TakeAnew { owner }
+            | Self::TakeOwnershipAndRetireKeys { owner }
             | Self::Ike { owner, .. }
-            | Self::CarryOn { owner, .. }
+            | Self::AdoptRecords { owner, .. }
             | Self::Hold { owner, .. }
             | Self::Grant { owner, .. }
             | Self::SetMarkSecret { owner, .. }

@@ -48,7 +48,7 @@ pub enum Effect {
         horizon: u64,
     },
     /// The current owner adopted records from an earlier owner.
-    CarriedOn {
+    RecordsAdopted {
         /// The earlier owner.
         from: Owner,
         /// The number of adopted records.
@@ -80,7 +80,7 @@ pub enum Effect {
     SettingsProposed,
     /// The proposed configuration change was withdrawn.
     SettingsWithdrawn,
-    /// The active configuration changed; see [`crate::Settings::in_force`].
+    /// The active configuration changed; see [`crate::Settings::active`].
     SettingsChanged,
     /// The latest configuration was confirmed and will not be rolled back.
     SettingsConfirmed,

@@ -18,7 +18,7 @@ pub const LEVEL: u32 = LARGE_GRANTS;
 
 /// Returns descriptions, for operators, of the features in the levels above `from` up to and
 /// including `to`.
-pub fn news(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
+pub fn new_features(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
     let levels = [
         (MEMBERSHIP, "adding and removing members"),
         (ALGORITHMS, "more ESP algorithms"),
@@ -28,7 +28,7 @@ pub fn news(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
         (REDIRECTION, "peers that change their address"),
         (CONTINUITY, "safe restore of members from a backup"),
         (SETTINGS, "cluster-wide configuration"),
-        (ACCESS, "address pools"),
+        (ADDRESS_POOLS, "address pools"),
         (CLIENTS, "more key exchange groups, ML-KEM, HMAC-SHA1"),
         (RADIUS_ACCOUNTING, "RADIUS accounting, ML-KEM for Child SAs"),
         (COMMON_ADDRESSES, "several common addresses"),
@@ -71,14 +71,14 @@ pub const BYTE_LIFETIMES: u32 = 6;
 pub const REDIRECTION: u32 = 7;
 
 /// The log registers each member's current process, and a takeover with a possibly incomplete log
-/// retires all Child SA keys; see [`crate::Command::TakeAnew`].
+/// retires all Child SA keys; see [`crate::Command::TakeOwnershipAndRetireKeys`].
 pub const CONTINUITY: u32 = 8;
 
 /// The cluster-wide configuration is stored in the log; see [`crate::Settings`].
 pub const SETTINGS: u32 = 9;
 
 /// Address pools, and IKE SA records with optional fields (record format 7).
-pub const ACCESS: u32 = 10;
+pub const ADDRESS_POOLS: u32 = 10;
 
 /// SAs with algorithms that clients propose by default: more key exchange groups, ML-KEM and
 /// HMAC-SHA1.

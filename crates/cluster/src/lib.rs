@@ -81,12 +81,12 @@ pub use command::{Command, Direction, GrantItem, StateChange};
 pub use configuration::Configuration;
 pub use effect::{Effect, Refusal};
 pub use identity::{Epoch, IkeSpi, Incarnation, MemberId, Owner, TargetId};
-pub use membership::{MemberChange, MemberCommand, MemberRecord, Membership, Start};
+pub use membership::{MemberChange, MemberCommand, MemberRecord, Membership, ProcessIdentity};
 #[cfg(any(test, feature = "testing"))]
 pub use mutation::set_mutation;
 pub use mutation::{Mutation, mutated, small};
-pub use records::{ChildRecord, Hold, HoldKind, IkeRecord, Readiness, RecordName, Standing};
-pub use settings::{Occasion, Setting, SettingEdit, SettingMap, Settings, SettingsCommand};
+pub use records::{ChildRecord, Hold, HoldKind, IkeRecord, Readiness, RecordName, RecordOwnership};
+pub use settings::{ChangeMetadata, Setting, SettingEdit, SettingMap, Settings, SettingsCommand};
 pub use settlement::{SettleItem, Settlement};
 pub use state::{Frozen, State};
 pub use unknown_fields::UnknownFields;

@@ -56,7 +56,7 @@ pub const MARK_SECRET_BYTES: usize = 32;
 
 /// The maximum number of records in one `CarryOn` command: a few tens of kilobytes, which are
 /// applied within a millisecond.
-pub const CARRIED_MAX: usize = 4_096;
+pub const ADOPTED_MAX: usize = 4_096;
 
 /// The maximum number of settings in the replicated configuration: enough for the maximum number of
 /// connections and targets, plus every option of the other sections.
@@ -75,7 +75,7 @@ pub const SETTING_BYTES_MAX: usize = COMMAND_BYTES_MAX - 512;
 
 /// The number of users whose last login revocation is remembered. One change revokes at most half
 /// as many, and the SAs of older revocations were closed within seconds.
-pub const WITHDRAWALS_MAX: usize = SETTINGS_MAX;
+pub const REVOCATIONS_MAX: usize = SETTINGS_MAX;
 
 /// The maximum bytes of the operator's one-line note on a configuration change.
 pub const SETTINGS_NOTE_BYTES_MAX: usize = 255;

@@ -40,7 +40,7 @@ pub struct MemberChange {
 
 /// The identity of one process of a member, as that process advertises it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Start {
+pub struct ProcessIdentity {
     /// The boot counter on the member's disk.
     pub incarnation: Incarnation,
     /// A random number chosen at startup. It distinguishes processes whose boot counters are equal
@@ -58,7 +58,7 @@ pub struct Membership {
     pub(crate) records: BTreeMap<MemberId, MemberRecord>,
     pub(crate) retired: BTreeSet<MemberId>,
     pub(crate) change: Option<MemberChange>,
-    pub(crate) starts: BTreeMap<MemberId, Start>,
+    pub(crate) processes: BTreeMap<MemberId, ProcessIdentity>,
 }
 
 impl Membership {
@@ -105,8 +105,8 @@ impl Membership {
     /// Returns the process of `member` that an owner registered last. Everything that earlier
     /// processes of the member had stored precedes that registration in the log.
     #[must_use]
-    pub fn start(&self, member: MemberId) -> Option<Start> {
-        self.starts.get(&member).copied()
+    pub fn process(&self, member: MemberId) -> Option<ProcessIdentity> {
+        self.processes.get(&member).copied()
     }
 
     /// Returns the membership change in progress.
@@ -217,10 +217,10 @@ impl Membership {
     }
 
     /// Registers the members' current processes, ignoring members that have been removed.
-    fn started(&mut self, starts: &[(MemberId, Start)]) -> Vec<Effect> {
+    fn register_processes(&mut self, starts: &[(MemberId, ProcessIdentity)]) -> Vec<Effect> {
         let known = |id: &MemberId| self.configuration.as_ref().is_none_or(|all| all.contains(*id));
         let present: Vec<_> = starts.iter().copied().filter(|(id, _)| known(id)).collect();
-        self.starts.extend(present);
+        self.processes.extend(present);
         Vec::new()
     }
 
@@ -236,7 +236,7 @@ impl Membership {
         let before = self.configuration.take().unwrap_or_default().members();
         for member in before.into_iter().filter(|member| !configuration.contains(*member)) {
             self.records.remove(&member);
-            self.starts.remove(&member);
+            self.processes.remove(&member);
             self.retired.insert(member);
         }
         self.configuration = Some(configuration);
@@ -251,7 +251,7 @@ impl Membership {
         let others = known.filter(|id| *id != survivor);
         self.retired.extend(others.collect::<Vec<_>>());
         self.records.retain(|id, _| *id == survivor);
-        self.starts.clear();
+        self.processes.clear();
         self.configuration = Some(Configuration::of_voters([survivor]));
         self.change = None;
         self.generation = self.generation.saturating_add(1);
@@ -275,7 +275,7 @@ pub enum MemberCommand {
     /// Cancels the change in progress.
     Cancel,
     /// Registers the member processes from which the owner has heard since they started.
-    Started(Vec<(MemberId, Start)>),
+    Started(Vec<(MemberId, ProcessIdentity)>),
 }
 
 impl State {
@@ -296,7 +296,7 @@ impl State {
             MemberCommand::Record(members) => Ok(membership.record_all(members)),
             MemberCommand::Begin { add, remove } => membership.begin(index, add.as_ref(), *remove),
             MemberCommand::Cancel => membership.cancel(),
-            MemberCommand::Started(starts) => Ok(membership.started(starts)),
+            MemberCommand::Started(starts) => Ok(membership.register_processes(starts)),
         }
     }
 

@@ -19,7 +19,7 @@ use crate::settlement::Settled;
 use crate::unknown_fields::UnknownFields;
 use crate::{IkeSpi, Mutation, Owner, codec, limits, mutated, numbers};
 use holdfast_crypto::SecretBytes;
-use holdfast_ipsec::{ChildSaParameters, ReplayEdge, SequenceRange, Spi};
+use holdfast_ipsec::{ChildSaParameters, ReplaySnapshot, SequenceRange, Spi};
 use std::fmt;
 use std::sync::Arc;
 
@@ -32,12 +32,12 @@ pub struct IkeRecord {
     /// last copy of the record is dropped.
     pub state: Arc<SecretBytes>,
     /// The fields that a newer release wrote and this release does not know.
-    pub later: UnknownFields,
+    pub unknown_fields: UnknownFields,
     /// The record's owner and hold.
-    pub standing: Standing,
+    pub ownership: RecordOwnership,
     /// Whether the record may lag behind the peer, because later log entries may have been lost.
-    /// This is set by [`crate::Command::TakeAnew`], and cleared when the IKE SA is recorded again.
-    pub behind: bool,
+    /// This is set by [`crate::Command::TakeOwnershipAndRetireKeys`], and cleared when the IKE SA is recorded again.
+    pub may_be_stale: bool,
     /// The revision of the shared configuration under which the peer began to log in. It is 0 for a
     /// login before the first revision or before [`crate::level::SAFE_OPERATIONS`].
     pub login_revision: u64,
@@ -49,16 +49,17 @@ impl IkeRecord {
     pub(crate) fn new(
         connection: &str,
         state: SecretBytes,
-        later: UnknownFields,
-        standing: Standing,
+        unknown_fields: UnknownFields,
+        ownership: RecordOwnership,
     ) -> Self {
-        let fixed = sha256_words(&[connection.as_bytes(), state.as_bytes(), later.record()]);
+        let fixed =
+            sha256_words(&[connection.as_bytes(), state.as_bytes(), unknown_fields.record()]);
         Self {
             connection: connection.into(),
             state: Arc::new(state),
-            later,
-            standing,
-            behind: false,
+            unknown_fields,
+            ownership,
+            may_be_stale: false,
             login_revision: 0,
             fixed,
         }
@@ -69,13 +70,13 @@ impl Digest<IkeSpi> for IkeRecord {
     fn digest(&self, name: IkeSpi) -> u64 {
         let mixer = Mixer::new(name.0).word(self.fixed);
         // If the flag is clear, the digest matches that of releases below level `CONTINUITY`.
-        let mixer = if self.behind { mixer.word(1) } else { mixer };
+        let mixer = if self.may_be_stale { mixer.word(1) } else { mixer };
         let mixer = match self.login_revision {
             // Releases below level `SAFE_OPERATIONS` compute this digest.
             0 => mixer,
             revision => mixer.word(2).word(revision),
         };
-        self.standing.mix(mixer).end()
+        self.ownership.mix(mixer).end()
     }
 }
 
@@ -102,7 +103,7 @@ pub struct ChildRecord {
     pub horizon: u64,
     /// The replay window with which the current owner starts. It records exactly the numbers above
     /// the floor that earlier owners accepted.
-    pub edge: ReplayEdge,
+    pub edge: ReplaySnapshot,
     /// The bytes of inner packets received across all owners, as of the last inbound grant. It is 0
     /// if the SA has no byte lifetime.
     pub inbound_bytes: u64,
@@ -119,10 +120,10 @@ pub struct ChildRecord {
     /// digest.
     pub order: u64,
     /// The fields that a newer release wrote and this release does not know.
-    pub later: UnknownFields,
+    pub unknown_fields: UnknownFields,
     /// The record's owner and hold. The sequence numbers do not depend on this field: they belong
     /// to the current owner from its takeover entry on.
-    pub standing: Standing,
+    pub ownership: RecordOwnership,
     /// The digest of the parameters.
     pub(crate) fixed: u64,
 }
@@ -137,7 +138,7 @@ impl Digest<Spi> for ChildRecord {
             .word(self.floor)
             .word(self.horizon)
             .word(self.replaces.map_or(0, |spi| u64::from(spi.get())));
-        let numbers = match &self.later {
+        let numbers = match &self.unknown_fields {
             none if none.is_none() => numbers,
             later => numbers.bytes(later.record()).bytes(later.parameters()),
         };
@@ -156,11 +157,11 @@ impl Digest<Spi> for ChildRecord {
             None => mixer,
             Some(settled) => mix_edge(mixer.word(settled.outbound_next), &settled.edge),
         };
-        self.standing.mix(mixer).end()
+        self.ownership.mix(mixer).end()
     }
 }
 
-fn mix_edge(mixer: Mixer, edge: &ReplayEdge) -> Mixer {
+fn mix_edge(mixer: Mixer, edge: &ReplaySnapshot) -> Mixer {
     let runs =
         edge.unseen.iter().fold(mixer, |mixer, (first, last)| mixer.word(*first).word(*last));
     runs.word(edge.right_edge).word(edge.unseen.len() as u64)
@@ -176,8 +177,8 @@ impl ChildRecord {
         ike: IkeSpi,
         parameters: Arc<ChildSaParameters>,
         replaces: Option<Spi>,
-        later: UnknownFields,
-        standing: Standing,
+        unknown_fields: UnknownFields,
+        ownership: RecordOwnership,
     ) -> Self {
         let esn = parameters.esn;
         let fixed = fixed_digest(&parameters);
@@ -191,21 +192,21 @@ impl ChildRecord {
             outbound_reserve: 0,
             floor: 0,
             horizon: numbers::begin_horizon(0, esn),
-            edge: ReplayEdge::at(0),
+            edge: ReplaySnapshot::at(0),
             inbound_bytes: 0,
             outbound_bytes: 0,
             settled: None,
             replaces,
             order: 0,
-            later,
-            standing,
+            unknown_fields,
+            ownership,
             fixed,
         }
     }
 
     /// Gives a new owner numbers that no earlier owner can have used or accepted.
     pub(crate) fn take_over(&mut self) {
-        if self.is_spent() {
+        if self.has_retired_keys() {
             return;
         }
         let esn = self.parameters.esn;
@@ -223,25 +224,25 @@ impl ChildRecord {
         if mutated(Mutation::FloorOneShort) {
             self.floor = self.floor.saturating_sub(1);
         }
-        self.edge = ReplayEdge::at(self.floor);
+        self.edge = ReplaySnapshot::at(self.floor);
         self.settled = None;
         self.horizon = numbers::begin_horizon(self.horizon, esn);
     }
 
     /// Retires the keys by marking every sequence number as used, in both directions and for all
     /// future owners.
-    pub(crate) fn spend(&mut self) {
+    pub(crate) fn retire_keys(&mut self) {
         let end = numbers::last_number(self.parameters.esn).saturating_add(1);
         (self.outbound_start, self.outbound_high) = (end, end);
         self.floor = self.horizon;
-        self.edge = ReplayEdge::at(self.floor);
+        self.edge = ReplaySnapshot::at(self.floor);
         self.settled = None;
     }
 
-    /// Returns whether a [`crate::Command::TakeAnew`] retired the keys, so that the Child SA
+    /// Returns whether a [`crate::Command::TakeOwnershipAndRetireKeys`] retired the keys, so that the Child SA
     /// carries no traffic and must be replaced.
     #[must_use]
-    pub fn is_spent(&self) -> bool {
+    pub fn has_retired_keys(&self) -> bool {
         let end = numbers::last_number(self.parameters.esn).saturating_add(1);
         // A usable SA always has some inbound numbers above its floor, unless they are exhausted.
         self.outbound_start == end && self.floor == self.horizon
@@ -262,7 +263,7 @@ impl ChildRecord {
         let GrantItem { spi, direction, packets, bytes } = item;
         let esn = self.parameters.esn;
         let exhausted = Refusal::SequenceSpaceExhausted { spi, direction };
-        if self.is_spent() {
+        if self.has_retired_keys() {
             return Err(exhausted);
         }
         match direction {
@@ -300,17 +301,17 @@ impl ChildRecord {
 
 /// The owner of a record, and the reason why its SA is inactive, if any.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct RecordOwnership {
     /// The owner that last wrote or adopted the record.
     pub owner: Owner,
     /// The reason why the SA is inactive, or `None` if it is active.
     pub hold: Option<Box<Hold>>,
 }
 
-impl Standing {
+impl RecordOwnership {
     /// Creates the value for an active SA that belongs to `owner`.
     #[must_use]
-    pub const fn under(owner: Owner) -> Self {
+    pub const fn active(owner: Owner) -> Self {
         Self { owner, hold: None }
     }
 

@@ -87,7 +87,7 @@ impl SettingEdit {
 
 /// The metadata of a configuration change: its note, its time and its confirmation rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Occasion {
+pub struct ChangeMetadata {
     /// The operator's note, such as the author or the purpose.
     pub note: String,
     /// The time in seconds since 1970, on the clock of the member that received the request.
@@ -97,13 +97,13 @@ pub struct Occasion {
     /// rolled back automatically.
     pub confirm_within_s: u32,
     /// Whether users stay connected even if the change revokes their credentials.
-    pub spares_users: bool,
+    pub keep_connected: bool,
     /// Whether the state records what the change does to a running trial and to users' logins. The
     /// owner sets this from [`crate::level::SAFE_OPERATIONS`] on; earlier releases record neither.
     pub is_tracked: bool,
 }
 
-impl Occasion {
+impl ChangeMetadata {
     /// The timeout for a change that stays on trial until an operator confirms it or applies
     /// another change.
     pub const UNTIL_CONFIRMED: u32 = u32::MAX;
@@ -120,7 +120,7 @@ pub struct Proposal {
     /// the same revision. It is `None` until that entry is applied.
     pub number: Option<u64>,
     /// The metadata of the change.
-    pub occasion: Occasion,
+    pub metadata: ChangeMetadata,
 }
 
 /// A configuration change that was activated.
@@ -129,7 +129,7 @@ pub struct Revision {
     /// The revision number, which counts up from 1.
     pub generation: u64,
     /// The metadata of the change.
-    pub occasion: Occasion,
+    pub metadata: ChangeMetadata,
     /// The edits that roll the revision back.
     pub undo: Vec<SettingEdit>,
 }
@@ -138,7 +138,7 @@ pub struct Revision {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     generation: u64,
-    in_force: SettingMap,
+    active: SettingMap,
     proposal: Option<Proposal>,
     /// Whether the latest revision awaits confirmation.
     is_on_trial: bool,
@@ -147,7 +147,7 @@ pub struct Settings {
     earlier_trial: Option<EarlierTrial>,
     /// For each user, the last revision that removed the user or changed the password without
     /// `--keep-connected`.
-    withdrawals: BTreeMap<String, u64>,
+    revocations: BTreeMap<String, u64>,
 }
 
 /// The unconfirmed revisions that precede the latest revision in one trial. They are remembered
@@ -172,7 +172,7 @@ pub enum SettingsCommand {
         /// Whether this is the last part.
         is_last: bool,
         /// The metadata of the change.
-        occasion: Occasion,
+        metadata: ChangeMetadata,
     },
     /// Activates the proposal, after every running member has validated it.
     Activate(u64),
@@ -199,8 +199,8 @@ impl Settings {
 
     /// Returns the active settings.
     #[must_use]
-    pub const fn in_force(&self) -> &SettingMap {
-        &self.in_force
+    pub const fn active(&self) -> &SettingMap {
+        &self.active
     }
 
     /// Returns the proposed change, if any.
@@ -219,7 +219,7 @@ impl Settings {
     /// Returns the settings that would result from applying `edits`.
     #[must_use]
     pub fn after(&self, edits: &[SettingEdit]) -> SettingMap {
-        edited(&self.in_force, edits)
+        edited(&self.active, edits)
     }
 
     /// Returns the confirmation timeout of the latest revision in seconds, if it awaits
@@ -227,7 +227,7 @@ impl Settings {
     #[must_use]
     pub fn on_trial_s(&self) -> Option<u32> {
         let latest = self.revisions.back().filter(|_| self.is_on_trial)?;
-        Some(latest.occasion.confirm_within_s)
+        Some(latest.metadata.confirm_within_s)
     }
 
     /// Returns the first revision that is rolled back if nobody confirms the latest one.
@@ -240,13 +240,13 @@ impl Settings {
     /// Returns whether a login that `user` made under revision `login` has since been revoked.
     #[must_use]
     pub fn is_login_revoked(&self, user: &str, login: u64) -> bool {
-        self.withdrawals.get(user).is_some_and(|withdrawn| login < *withdrawn)
+        self.revocations.get(user).is_some_and(|withdrawn| login < *withdrawn)
     }
 
     /// Returns whether any user's logins were ever revoked.
     #[must_use]
-    pub fn has_withdrawals(&self) -> bool {
-        !self.withdrawals.is_empty()
+    pub fn has_revocations(&self) -> bool {
+        !self.revocations.is_empty()
     }
 
     /// Checks a whole change against the size limits, and orders its edits so that no prefix of
@@ -262,8 +262,8 @@ impl Settings {
         if edits.iter().any(|edit| edit.bytes() > limits::SETTING_BYTES_MAX) {
             return Err(Refusal::TooLarge("an entry of the configuration"));
         }
-        check(&self.in_force, &edits)?;
-        edits.sort_by_cached_key(|edit| match (self.in_force.get(&edit.name), &edit.to) {
+        check(&self.active, &edits)?;
+        edits.sort_by_cached_key(|edit| match (self.active.get(&edit.name), &edit.to) {
             (_, None) => 0,
             (Some(before), Some(after)) if after.text().len() <= before.text().len() => 1,
             _ => 2,
@@ -279,7 +279,7 @@ impl Settings {
     /// Returns the edits that restore revision `generation`, or `None` if it is not an earlier
     /// revision in the history.
     #[must_use]
-    pub fn back_to(&self, generation: u64) -> Option<Vec<SettingEdit>> {
+    pub fn rollback_edits(&self, generation: u64) -> Option<Vec<SettingEdit>> {
         let oldest = self.revisions.front()?.generation;
         if generation >= self.generation || generation.saturating_add(1) < oldest {
             return None;
@@ -296,7 +296,7 @@ impl Settings {
         if *self == Self::default() {
             return 0;
         }
-        let entries = self.in_force.iter().map(|(name, setting)| digest_of(name, Some(setting)));
+        let entries = self.active.iter().map(|(name, setting)| digest_of(name, Some(setting)));
         let proposed = self.proposal.iter().map(|proposal| {
             let number = proposal.number.unwrap_or(0);
             sum(proposal.edits.iter().map(SettingEdit::digest)).wrapping_add(number)
@@ -311,7 +311,7 @@ impl Settings {
             let undo = sum(earlier.undo.iter().map(SettingEdit::digest));
             Mixer::new(earlier.first).word(undo).end()
         });
-        let withdrawals = self.withdrawals.iter();
+        let withdrawals = self.revocations.iter();
         let withdrawals =
             withdrawals.map(|(user, at)| Mixer::new(*at).bytes(user.as_bytes()).end());
         let words = parts.into_iter().chain(trial).chain(withdrawals);
@@ -320,8 +320,8 @@ impl Settings {
 
     fn apply(&mut self, index: u64, command: &SettingsCommand) -> Result<Vec<Effect>, Refusal> {
         match command {
-            SettingsCommand::Propose { generation, edits, is_last, occasion } => {
-                self.propose(*generation, edits, is_last.then_some(index), occasion)
+            SettingsCommand::Propose { generation, edits, is_last, metadata } => {
+                self.propose(*generation, edits, is_last.then_some(index), metadata)
             }
             SettingsCommand::Activate(generation) => self.activate(*generation),
             SettingsCommand::Withdraw(generation) => {
@@ -342,7 +342,7 @@ impl Settings {
         generation: u64,
         edits: &[SettingEdit],
         number: Option<u64>,
-        occasion: &Occasion,
+        occasion: &ChangeMetadata,
     ) -> Result<Vec<Effect>, Refusal> {
         if generation != self.generation.saturating_add(1) {
             return Err(Refusal::SettingsChanged { meant: generation, current: self.generation });
@@ -356,9 +356,9 @@ impl Settings {
             None => Vec::new(),
         };
         all.extend(edits.iter().cloned());
-        check(&self.in_force, &all)?;
+        check(&self.active, &all)?;
         self.proposal =
-            Some(Proposal { generation, edits: all, number, occasion: occasion.clone() });
+            Some(Proposal { generation, edits: all, number, metadata: occasion.clone() });
         Ok(if number.is_some() { vec![Effect::SettingsProposed] } else { Vec::new() })
     }
 
@@ -367,7 +367,7 @@ impl Settings {
             proposal.number.is_some() && proposal.generation == generation
         };
         let proposal = self.proposal.take_if(is_meant).ok_or(Refusal::NoSettingsChange)?;
-        self.apply_edits(&proposal.edits, proposal.occasion);
+        self.apply_edits(&proposal.edits, proposal.metadata);
         Ok(vec![Effect::SettingsChanged])
     }
 
@@ -378,7 +378,7 @@ impl Settings {
 
     fn revert(&mut self, generation: u64, unix_s: u64) -> Result<Vec<Effect>, Refusal> {
         let latest = self.latest_on_trial(generation)?;
-        let (undo, is_tracked) = (self.trial_rollback_edits(latest), latest.occasion.is_tracked);
+        let (undo, is_tracked) = (self.trial_rollback_edits(latest), latest.metadata.is_tracked);
         // The note is part of the replicated state, so every release must write the same text.
         let note = match &self.earlier_trial {
             Some(earlier) => {
@@ -388,7 +388,10 @@ impl Settings {
         };
         // A pending proposal was based on the revision that is rolled back, so discard it.
         self.proposal = None;
-        self.apply_edits(&undo, Occasion { note, unix_s, is_tracked, ..Occasion::default() });
+        self.apply_edits(
+            &undo,
+            ChangeMetadata { note, unix_s, is_tracked, ..ChangeMetadata::default() },
+        );
         Ok(vec![Effect::SettingsChanged])
     }
 
@@ -396,17 +399,17 @@ impl Settings {
     fn trial_rollback_edits(&self, latest: &Revision) -> Vec<SettingEdit> {
         let earlier = self.earlier_trial.iter().flat_map(|earlier| &earlier.undo);
         let edits = merged(latest.undo.iter().chain(earlier));
-        edits.filter(|edit| self.in_force.get(&edit.name) != edit.to.as_ref()).cloned().collect()
+        edits.filter(|edit| self.active.get(&edit.name) != edit.to.as_ref()).cloned().collect()
     }
 
     /// Returns the running trial if a change with this metadata extends it. Any other change
     /// confirms the trial.
-    fn trial_extended_by(&self, occasion: &Occasion) -> Option<EarlierTrial> {
-        let is_timed = |within_s: u32| !matches!(within_s, 0 | Occasion::UNTIL_CONFIRMED);
+    fn trial_extended_by(&self, occasion: &ChangeMetadata) -> Option<EarlierTrial> {
+        let is_timed = |within_s: u32| !matches!(within_s, 0 | ChangeMetadata::UNTIL_CONFIRMED);
         let (first, latest) = self.first_on_trial().zip(self.revisions.back())?;
         let extends = occasion.is_tracked
             && is_timed(occasion.confirm_within_s)
-            && is_timed(latest.occasion.confirm_within_s);
+            && is_timed(latest.metadata.confirm_within_s);
         extends.then(|| EarlierTrial { first, undo: self.trial_rollback_edits(latest) })
     }
 
@@ -414,35 +417,35 @@ impl Settings {
     fn revoke_logins(&mut self, undo: &[SettingEdit]) {
         for SettingEdit { name, to: before } in undo {
             if let Some((user, before)) = name.strip_prefix(USER).zip(before.as_ref())
-                && self.in_force.get(name).map(Setting::text) != Some(before.text())
+                && self.active.get(name).map(Setting::text) != Some(before.text())
             {
-                self.withdrawals.insert(user.to_owned(), self.generation);
+                self.revocations.insert(user.to_owned(), self.generation);
             }
         }
-        if self.withdrawals.len() > limits::WITHDRAWALS_MAX {
-            let mut all: Vec<_> = std::mem::take(&mut self.withdrawals).into_iter().collect();
+        if self.revocations.len() > limits::REVOCATIONS_MAX {
+            let mut all: Vec<_> = std::mem::take(&mut self.revocations).into_iter().collect();
             all.sort_by_key(|(_, withdrawn)| std::cmp::Reverse(*withdrawn));
-            self.withdrawals = all.into_iter().take(limits::WITHDRAWALS_MAX).collect();
+            self.revocations = all.into_iter().take(limits::REVOCATIONS_MAX).collect();
         }
     }
 
-    fn apply_edits(&mut self, edits: &[SettingEdit], occasion: Occasion) {
-        let now = edited(&self.in_force, edits);
+    fn apply_edits(&mut self, edits: &[SettingEdit], metadata: ChangeMetadata) {
+        let now = edited(&self.active, edits);
         let names: BTreeMap<&str, ()> = edits.iter().map(|edit| (edit.name.as_str(), ())).collect();
-        let before = |name: &&str| self.in_force.get(*name) != now.get(*name);
-        let undo = names.into_keys().filter(before).map(|name| SettingEdit {
-            name: name.to_owned(),
-            to: self.in_force.get(name).cloned(),
-        });
+        let before = |name: &&str| self.active.get(*name) != now.get(*name);
+        let undo = names
+            .into_keys()
+            .filter(before)
+            .map(|name| SettingEdit { name: name.to_owned(), to: self.active.get(name).cloned() });
         let undo: Vec<_> = undo.collect();
-        self.earlier_trial = self.trial_extended_by(&occasion);
-        self.in_force = now;
+        self.earlier_trial = self.trial_extended_by(&metadata);
+        self.active = now;
         self.generation = self.generation.saturating_add(1);
-        self.is_on_trial = occasion.confirm_within_s > 0;
-        if occasion.is_tracked && !occasion.spares_users {
+        self.is_on_trial = metadata.confirm_within_s > 0;
+        if metadata.is_tracked && !metadata.keep_connected {
             self.revoke_logins(&undo);
         }
-        self.revisions.push_back(Revision { generation: self.generation, occasion, undo });
+        self.revisions.push_back(Revision { generation: self.generation, metadata, undo });
         self.trim_history();
     }
 

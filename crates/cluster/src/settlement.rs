@@ -37,7 +37,7 @@ use crate::effect::{Effect, Refusal};
 use crate::records::ChildRecord;
 use crate::state::State;
 use crate::{Mutation, Owner, limits, mutated, numbers};
-use holdfast_ipsec::{ReplayEdge, Spi};
+use holdfast_ipsec::{ReplaySnapshot, Spi};
 
 /// The final sequence number state of one Child SA in a switchover. A Child SA that has carried no
 /// packets under this owner needs no item.
@@ -48,14 +48,14 @@ pub struct SettleItem {
     /// The lowest unused outbound sequence number.
     pub outbound_next: u64,
     /// The final inbound replay window.
-    pub edge: ReplayEdge,
+    pub edge: ReplaySnapshot,
 }
 
 /// A Child SA's sequence number state when its owner stopped. It is kept until the next takeover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settled {
     pub(crate) outbound_next: u64,
-    pub(crate) edge: ReplayEdge,
+    pub(crate) edge: ReplaySnapshot,
 }
 
 /// The progress of the current owner in recording its final sequence numbers for a switchover.
@@ -130,8 +130,8 @@ impl ChildRecord {
     ///
     /// Unused numbers are granted again, and topped up to the initial amount. The floor is
     /// unchanged, because it stems from an earlier failover.
-    pub(crate) fn carry_on(&mut self) {
-        if self.is_spent() {
+    pub(crate) fn resume_after_switchover(&mut self) {
+        if self.has_retired_keys() {
             return;
         }
         let esn = self.parameters.esn;

@@ -4,7 +4,7 @@ use crate::command::{Command, GrantItem, StateChange};
 use crate::effect::{Effect, Refusal};
 use crate::record_map::RecordMap;
 use crate::records::{
-    ChildRecord, Hold, HoldKind, IkeRecord, Readiness, RecordName, Standing, fixed_digest,
+    ChildRecord, Hold, HoldKind, IkeRecord, Readiness, RecordName, RecordOwnership, fixed_digest,
 };
 use crate::settlement::Settlement;
 use crate::{
@@ -41,7 +41,7 @@ pub struct State {
     pub(crate) settings: Arc<Settings>,
     /// The number of records that belong to the current owner. All other records are inherited.
     standing: usize,
-    /// The records of inactive SAs, derived from each record's `Standing`.
+    /// The records of inactive SAs, derived from each record's `RecordOwnership`.
     held: BTreeSet<RecordName>,
     /// The number of records in `held` whose SA has failed.
     failed: usize,
@@ -114,16 +114,16 @@ impl State {
             Command::Noop => Ok(Vec::new()),
             Command::Members(command) => self.change_members(index, command),
             Command::TakeOwnership { owner } => self.take_ownership(*owner, false),
-            Command::TakeAnew { owner } => self.take_ownership(*owner, true),
+            Command::TakeOwnershipAndRetireKeys { owner } => self.take_ownership(*owner, true),
             Command::Ike { owner, changes } => {
                 self.check_active_owner(*owner).and_then(|()| self.change_all(*owner, changes))
             }
-            Command::CarryOn { owner, from, ike_sas, children } => {
-                self.owned_by(*owner).and_then(|()| self.carry_on(*owner, *from, ike_sas, children))
-            }
-            Command::Hold { owner, record, under, hold } => self
+            Command::AdoptRecords { owner, from, ike_sas, children } => self
                 .owned_by(*owner)
-                .and_then(|()| self.hold(*owner, *record, *under, hold.as_ref())),
+                .and_then(|()| self.adopt_records(*owner, *from, ike_sas, children)),
+            Command::Hold { owner, record, expected_owner, hold } => self
+                .owned_by(*owner)
+                .and_then(|()| self.hold(*owner, *record, *expected_owner, hold.as_ref())),
             Command::Grant { owner, grants } => {
                 self.check_active_owner(*owner).and_then(|()| self.grant_all(grants))
             }
@@ -188,15 +188,17 @@ impl State {
         // The records keep their old owner, and count as inherited until the new owner adopts them.
         self.standing = 0;
         if anew {
-            self.children.update_all(ChildRecord::spend);
-            self.ike_sas.update_all(|ike| ike.behind = true);
+            self.children.update_all(ChildRecord::retire_keys);
+            self.ike_sas.update_all(|ike| ike.may_be_stale = true);
             return Ok(vec![Effect::OwnerChanged { owner: claimed, previous }]);
         }
         let same = previous.is_some_and(|previous| previous.member == claimed.member);
         if same && mutated(Mutation::IncarnationForgotten) {
             return Ok(vec![Effect::OwnerChanged { owner: claimed, previous }]);
         }
-        self.children.update_all(|child| if exact { child.carry_on() } else { child.take_over() });
+        self.children.update_all(|child| {
+            if exact { child.resume_after_switchover() } else { child.take_over() }
+        });
         Ok(vec![Effect::OwnerChanged { owner: claimed, previous }])
     }
 
@@ -238,21 +240,29 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
         match change {
-            StateChange::PutIkeSa { spi, connection, state, login_revision, later } => {
+            StateChange::PutIkeSa { spi, connection, state, login_revision, unknown_fields } => {
                 self.check_ike(*spi, connection, state)?;
-                let standing = Standing::under(owner);
-                let mut record = IkeRecord::new(connection, state.clone(), later.clone(), standing);
+                let standing = RecordOwnership::active(owner);
+                let mut record =
+                    IkeRecord::new(connection, state.clone(), unknown_fields.clone(), standing);
                 record.login_revision =
                     self.ike_sas.get(*spi).map_or(*login_revision, |known| known.login_revision);
                 undo.push(Undo::Ike(*spi, self.set_ike(*spi, Some(record))));
                 effects.push(Effect::IkeChanged(*spi));
             }
-            StateChange::DeleteIkeSa { spi, under } => {
+            StateChange::DeleteIkeSa { spi, expected_owner: under } => {
                 self.check_record_owner(RecordName::Ike(*spi), *under)?;
                 self.delete_ike(*spi, undo, effects);
             }
-            StateChange::PutChildSa { ike, parameters, replaces, later } => {
-                undo.push(self.put_child(owner, *ike, parameters, *replaces, later, effects)?);
+            StateChange::PutChildSa { ike, parameters, replaces, unknown_fields } => {
+                undo.push(self.put_child(
+                    owner,
+                    *ike,
+                    parameters,
+                    *replaces,
+                    unknown_fields,
+                    effects,
+                )?);
             }
             // Numbers for an SA in use must go through a grant, which gives the worker the exact
             // new range. If a later change is rejected, undoing the installation also undoes this.
@@ -268,7 +278,7 @@ impl State {
                 undo.push(self.redirect_child(owner, *inbound_spi, *remote, *encapsulation)?);
                 effects.push(Effect::ChildRedirected(*inbound_spi));
             }
-            StateChange::DeleteChildSa { inbound_spi, under } => {
+            StateChange::DeleteChildSa { inbound_spi, expected_owner: under } => {
                 self.check_record_owner(RecordName::Child(*inbound_spi), *under)?;
                 self.delete_child(*inbound_spi, undo, effects);
             }
@@ -312,9 +322,10 @@ impl State {
         let (record, effect) = match self.children.get(spi) {
             Some(existing) if *existing.parameters == *parameters => {
                 // Preserve unknown fields when an owner on an older release moves the Child SA.
-                let later = if later.is_none() { &existing.later } else { later }.clone();
-                let standing = Standing::under(owner);
-                let moved = ChildRecord { ike, standing, later, ..existing.clone() };
+                let later = if later.is_none() { &existing.unknown_fields } else { later }.clone();
+                let ownership = RecordOwnership::active(owner);
+                let moved =
+                    ChildRecord { ike, ownership, unknown_fields: later, ..existing.clone() };
                 (moved, Effect::ChildMoved { spi, ike })
             }
             // Different keys with this SA's sequence numbers would mix two nonce spaces.
@@ -328,9 +339,9 @@ impl State {
                 return Err(Refusal::TooLarge("the total number of traffic selectors"));
             }
             None => {
-                let standing = Standing::under(owner);
+                let ownership = RecordOwnership::active(owner);
                 let parameters = Arc::new(parameters.clone());
-                let record = ChildRecord::new(ike, parameters, replaces, later.clone(), standing);
+                let record = ChildRecord::new(ike, parameters, replaces, later.clone(), ownership);
                 let order = self.applied << ORDER_BITS_IN_ENTRY | effects.len() as u64;
                 (ChildRecord { order, ..record }, Effect::ChildInstalled(spi))
             }
@@ -352,7 +363,7 @@ impl State {
         let record = ChildRecord {
             fixed: fixed_digest(&parameters),
             parameters: Arc::new(parameters),
-            standing: Standing::under(owner),
+            ownership: RecordOwnership::active(owner),
             ..existing.clone()
         };
         Ok(Undo::Child(spi, self.set_child(spi, Some(record)).map(Box::new)))
@@ -392,7 +403,7 @@ impl State {
     /// changes must go through this function.
     pub(crate) fn set_ike(&mut self, spi: IkeSpi, record: Option<IkeRecord>) -> Option<IkeRecord> {
         let added = record.as_ref().map_or(0, |record| record.state.as_bytes().len());
-        self.track_ownership(RecordName::Ike(spi), record.as_ref().map(|record| &record.standing));
+        self.track_ownership(RecordName::Ike(spi), record.as_ref().map(|record| &record.ownership));
         let previous = match record {
             Some(record) => self.ike_sas.insert(spi, record),
             None => self.ike_sas.remove(spi),
@@ -414,7 +425,7 @@ impl State {
         let added = record.as_ref().map_or(0, count);
         self.track_ownership(
             RecordName::Child(spi),
-            record.as_ref().map(|record| &record.standing),
+            record.as_ref().map(|record| &record.ownership),
         );
         let previous = match record {
             Some(record) => self.children.insert(spi, record),
@@ -432,18 +443,19 @@ impl State {
     }
 
     /// Returns whether a record belongs to the current owner.
-    pub(crate) fn stands(&self, standing: &Standing) -> bool {
+    pub(crate) fn is_of_current_owner(&self, standing: &RecordOwnership) -> bool {
         self.owner == Some(standing.owner)
     }
 
-    /// Updates the counters and `held`. Must be called before a record's `Standing` becomes
+    /// Updates the counters and `held`. Must be called before a record's `RecordOwnership` becomes
     /// `after`.
-    fn track_ownership(&mut self, name: RecordName, after: Option<&Standing>) {
-        let added = after.is_some_and(|standing| self.stands(standing));
-        let removed = self.standing(name).is_some_and(|standing| self.stands(standing));
+    fn track_ownership(&mut self, name: RecordName, after: Option<&RecordOwnership>) {
+        let added = after.is_some_and(|standing| self.is_of_current_owner(standing));
+        let removed =
+            self.standing(name).is_some_and(|standing| self.is_of_current_owner(standing));
         let more = self.standing.saturating_add(usize::from(added));
         self.standing = more.saturating_sub(usize::from(removed));
-        let failed = |standing: Option<&Standing>| {
+        let failed = |standing: Option<&RecordOwnership>| {
             let hold = standing.and_then(|standing| standing.hold.as_deref());
             usize::from(hold.is_some_and(|hold| hold.kind == HoldKind::Failed))
         };
@@ -457,11 +469,11 @@ impl State {
     }
 
     /// Replaces the owner and hold of an existing record.
-    pub(crate) fn set_ownership(&mut self, name: RecordName, standing: Standing) {
+    pub(crate) fn set_ownership(&mut self, name: RecordName, standing: RecordOwnership) {
         self.track_ownership(name, Some(&standing));
         let _present = match name {
-            RecordName::Ike(spi) => self.ike_sas.update(spi, |ike| ike.standing = standing),
-            RecordName::Child(spi) => self.children.update(spi, |child| child.standing = standing),
+            RecordName::Ike(spi) => self.ike_sas.update(spi, |ike| ike.ownership = standing),
+            RecordName::Child(spi) => self.children.update(spi, |child| child.ownership = standing),
         };
     }
 
@@ -590,19 +602,19 @@ impl State {
 
     /// Returns a record's owner and hold, if the record exists.
     #[must_use]
-    pub fn standing(&self, name: RecordName) -> Option<&Standing> {
+    pub fn standing(&self, name: RecordName) -> Option<&RecordOwnership> {
         match name {
-            RecordName::Ike(spi) => self.ike_sas.get(spi).map(|record| &record.standing),
-            RecordName::Child(spi) => self.children.get(spi).map(|record| &record.standing),
+            RecordName::Ike(spi) => self.ike_sas.get(spi).map(|record| &record.ownership),
+            RecordName::Child(spi) => self.children.get(spi).map(|record| &record.ownership),
         }
     }
 
     /// Returns whether a record is ready, inherited or held, relative to the current owner.
     #[must_use]
-    pub fn readiness<'a>(&self, standing: &'a Standing) -> Readiness<'a> {
+    pub fn readiness<'a>(&self, standing: &'a RecordOwnership) -> Readiness<'a> {
         match &standing.hold {
             Some(hold) => Readiness::Held(hold),
-            None if self.stands(standing) => Readiness::Ready,
+            None if self.is_of_current_owner(standing) => Readiness::Ready,
             None => Readiness::Inherited,
         }
     }

@@ -6,7 +6,7 @@ use crate::*;
 use holdfast_crypto::AeadAlgorithm;
 use holdfast_crypto::SecretBytes;
 use holdfast_ipsec::{
-    AddressRange, ChildSaParameters, Encapsulation, Mode, ReplayEdge, SaKey, Selectors,
+    AddressRange, ChildSaParameters, Encapsulation, Mode, ReplaySnapshot, SaKey, Selectors,
     SequenceRange, Spi, TrafficSelector,
 };
 use proptest::prelude::*;
@@ -61,7 +61,7 @@ fn put_ike(spi: IkeSpi) -> StateChange {
         connection: "branch".to_owned(),
         state,
         login_revision: 0,
-        later: UnknownFields::NONE,
+        unknown_fields: UnknownFields::NONE,
     }
 }
 
@@ -70,16 +70,16 @@ fn put_child(ike: IkeSpi, parameters: ChildSaParameters) -> StateChange {
         ike,
         parameters: Box::new(parameters),
         replaces: None,
-        later: UnknownFields::NONE,
+        unknown_fields: UnknownFields::NONE,
     }
 }
 
 fn delete_ike(spi: IkeSpi, under: Option<Owner>) -> StateChange {
-    StateChange::DeleteIkeSa { spi, under }
+    StateChange::DeleteIkeSa { spi, expected_owner: under }
 }
 
 fn delete_child(inbound: u32, under: Option<Owner>) -> StateChange {
-    StateChange::DeleteChildSa { inbound_spi: spi(inbound), under }
+    StateChange::DeleteChildSa { inbound_spi: spi(inbound), expected_owner: under }
 }
 
 /// Returns a change that moves the peer to a new address, with or without UDP encapsulation.
@@ -452,14 +452,14 @@ fn oversized_sa_changes_are_rejected() {
         connection: long,
         state: SecretBytes::default(),
         login_revision: 0,
-        later: UnknownFields::NONE,
+        unknown_fields: UnknownFields::NONE,
     };
     let big = StateChange::PutIkeSa {
         spi: IKE,
         connection: String::new(),
         state,
         login_revision: 0,
-        later: UnknownFields::NONE,
+        unknown_fields: UnknownFields::NONE,
     };
     let mut many = parameters(0x5000, true);
     many.selectors.remote =
@@ -509,7 +509,7 @@ fn an_oversized_command_is_not_encoded() {
         connection: String::new(),
         state,
         login_revision: 0,
-        later: UnknownFields::NONE,
+        unknown_fields: UnknownFields::NONE,
     };
     let command = Command::Ike { owner: owner(1, 1, 1), changes: vec![put; 5] };
     assert!(matches!(command.encode(), Err(CodecError::TooLarge(_))));
@@ -556,14 +556,14 @@ fn any_command() -> impl Strategy<Value = Command> {
         GrantItem { spi: spi(value), direction, packets, bytes }
     });
     let settled = (any_spi(), 0..9_000u64, 0..300u64).prop_map(|(value, outbound_next, edge)| {
-        SettleItem { spi: spi(value), outbound_next, edge: ReplayEdge::at(edge) }
+        SettleItem { spi: spi(value), outbound_next, edge: ReplaySnapshot::at(edge) }
     });
     prop_oneof![
         1 => Just(Command::Noop),
         2 => (any_owner(), proptest::collection::vec(settled, 0..4), any::<bool>())
             .prop_map(|(owner, items, last)| Command::Settle { owner, items, last }),
         2 => any_owner().prop_map(|owner| Command::TakeOwnership { owner }),
-        1 => any_owner().prop_map(|owner| Command::TakeAnew { owner }),
+        1 => any_owner().prop_map(|owner| Command::TakeOwnershipAndRetireKeys { owner }),
         6 => (any_owner(), proptest::collection::vec(any_change(), 0..6))
             .prop_map(|(owner, changes)| Command::Ike { owner, changes }),
         6 => (any_owner(), proptest::collection::vec(item, 0..6))
@@ -588,21 +588,21 @@ fn by_present_owner(state: &State, command: Command, honest: bool) -> Command {
         Command::Ike { changes, .. } => Command::Ike { owner: present, changes },
         Command::Grant { grants, .. } => Command::Grant { owner: present, grants },
         Command::Settle { items, last, .. } => Command::Settle { owner: present, items, last },
-        Command::CarryOn { ike_sas, children, .. } => {
-            let from = state.children().map(|child| child.standing.owner).min().unwrap_or(present);
-            Command::CarryOn { owner: present, from, ike_sas, children }
+        Command::AdoptRecords { ike_sas, children, .. } => {
+            let from = state.children().map(|child| child.ownership.owner).min().unwrap_or(present);
+            Command::AdoptRecords { owner: present, from, ike_sas, children }
         }
         Command::Hold { record, hold, .. } => {
             let under = state.standing(record).map_or(present, |standing| standing.owner);
-            Command::Hold { owner: present, record, under, hold }
+            Command::Hold { owner: present, record, expected_owner: under, hold }
         }
         Command::TakeOwnership { owner } => {
             let epoch = Epoch(present.epoch.0 + 1);
             Command::TakeOwnership { owner: Owner { epoch, ..owner } }
         }
-        Command::TakeAnew { owner } => {
+        Command::TakeOwnershipAndRetireKeys { owner } => {
             let epoch = Epoch(present.epoch.0 + 1);
-            Command::TakeAnew { owner: Owner { epoch, ..owner } }
+            Command::TakeOwnershipAndRetireKeys { owner: Owner { epoch, ..owner } }
         }
         other => other,
     }
@@ -767,7 +767,7 @@ fn child_sa_rekeyed_by_the_peer_counts_as_known_once_the_old_sa_is_deleted() {
             ike: IKE,
             parameters: rekeyed,
             replaces,
-            later: UnknownFields::NONE,
+            unknown_fields: UnknownFields::NONE,
         }],
     );
     let known = |state: &State| {
@@ -781,7 +781,7 @@ fn child_sa_rekeyed_by_the_peer_counts_as_known_once_the_old_sa_is_deleted() {
     let mut successor = Log(log.0.clone());
     successor.take_ownership(owner(2, 1, 2));
     assert!(!known(&successor.0), "nor does a successor know more");
-    let delete = StateChange::DeleteChildSa { inbound_spi: spi(0x1000), under: None };
+    let delete = StateChange::DeleteChildSa { inbound_spi: spi(0x1000), expected_owner: None };
     log.change(first, vec![delete]);
     assert!(known(&log.0));
 }

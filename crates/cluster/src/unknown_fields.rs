@@ -62,22 +62,22 @@ pub(crate) trait Fields: Message + Default {
 
 /// A protobuf message together with its unknown fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Kept<M> {
+pub(crate) struct WithUnknownFields<M> {
     pub(crate) message: M,
     /// The encoded unknown fields, concatenated.
-    pub(crate) later: Secret,
+    pub(crate) unknown_fields: Secret,
 }
 
-impl<M> Kept<M> {
-    pub(crate) fn with(message: M, later: &[u8]) -> Self {
-        Self { message, later: Secret { bytes: later.to_vec() } }
+impl<M> WithUnknownFields<M> {
+    pub(crate) fn new(message: M, later: &[u8]) -> Self {
+        Self { message, unknown_fields: Secret { bytes: later.to_vec() } }
     }
 }
 
-impl<M: Fields> Message for Kept<M> {
+impl<M: Fields> Message for WithUnknownFields<M> {
     fn encode_raw(&self, buf: &mut impl BufMut) {
         self.message.encode_raw(buf);
-        buf.put_slice(&self.later.bytes);
+        buf.put_slice(&self.unknown_fields.bytes);
     }
 
     fn merge_field(
@@ -92,12 +92,13 @@ impl<M: Fields> Message for Kept<M> {
         }
         let field = one_field(tag, wire_type, buf, ctx)?;
         // Use a new buffer, because growing the old one would leave an unzeroized copy behind.
-        self.later = Secret { bytes: [&*self.later.bytes, &*field.bytes].concat() };
+        self.unknown_fields =
+            Secret { bytes: [&*self.unknown_fields.bytes, &*field.bytes].concat() };
         Ok(())
     }
 
     fn encoded_len(&self) -> usize {
-        self.message.encoded_len().saturating_add(self.later.bytes.len())
+        self.message.encoded_len().saturating_add(self.unknown_fields.bytes.len())
     }
 
     fn clear(&mut self) {

@@ -2,11 +2,11 @@
 //! describes every field, and a test checks that it matches these types.
 //!
 //! Fields are only ever added, and field numbers are never reused. A change that an older member
-//! must not ignore raises [`VERSION_MAJOR`]. Messages wrapped in [`Kept`] preserve the fields of
+//! must not ignore raises [`VERSION_MAJOR`]. Messages wrapped in [`WithUnknownFields`] preserve the fields of
 //! newer releases. [`PutChildSa`] and [`ChildSa`] use the same number for the same field, so that
 //! an unknown field from a command is also valid in a snapshot.
 
-use crate::unknown_fields::Kept;
+use crate::unknown_fields::WithUnknownFields;
 use prost::{Message, Oneof};
 use zeroize::Zeroize;
 
@@ -63,11 +63,11 @@ pub(crate) enum Body {
     #[prost(message, tag = "20")]
     Settle(Settle),
     #[prost(message, tag = "40")]
-    CarryOn(CarryOn),
+    AdoptRecords(AdoptRecords),
     #[prost(message, tag = "41")]
     Hold(SetHold),
     #[prost(message, tag = "80")]
-    TakeAnew(Owner),
+    TakeOwnershipAndRetireKeys(Owner),
     /// Written from level `SETTINGS` on.
     #[prost(message, tag = "90")]
     Settings(ChangeSettings),
@@ -106,11 +106,11 @@ pub(crate) struct StateChange {
 #[derive(Clone, PartialEq, Eq, Oneof)]
 pub(crate) enum Change {
     #[prost(message, tag = "1")]
-    PutIke(Kept<IkeSa>),
+    PutIke(WithUnknownFields<IkeSa>),
     #[prost(fixed64, tag = "2")]
     DeleteIke(u64),
     #[prost(message, tag = "3")]
-    PutChild(Kept<PutChildSa>),
+    PutChild(WithUnknownFields<PutChildSa>),
     #[prost(fixed32, tag = "4")]
     DeleteChild(u32),
     /// Written from level `REDIRECTION` on.
@@ -152,7 +152,7 @@ pub(crate) struct IkeSa {
     pub(crate) state: Option<Secret>,
     /// Present in snapshots only. In a command, the record gets the command's owner.
     #[prost(message, optional, tag = "40")]
-    pub(crate) standing: Option<Standing>,
+    pub(crate) standing: Option<RecordOwnership>,
     /// Written in snapshots only, from level `CONTINUITY` on.
     #[prost(bool, tag = "80")]
     pub(crate) behind: bool,
@@ -166,7 +166,7 @@ pub(crate) struct PutChildSa {
     #[prost(fixed64, tag = "1")]
     pub(crate) ike: u64,
     #[prost(message, optional, tag = "2")]
-    pub(crate) parameters: Option<Kept<ChildParameters>>,
+    pub(crate) parameters: Option<WithUnknownFields<ChildParameters>>,
     #[prost(fixed32, optional, tag = "30")]
     pub(crate) replaces: Option<u32>,
 }
@@ -317,11 +317,11 @@ pub(crate) struct Settled {
     #[prost(uint64, tag = "1")]
     pub(crate) outbound_next: u64,
     #[prost(message, optional, tag = "2")]
-    pub(crate) edge: Option<ReplayEdge>,
+    pub(crate) edge: Option<ReplaySnapshot>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct ReplayEdge {
+pub(crate) struct ReplaySnapshot {
     #[prost(uint64, tag = "1")]
     pub(crate) right_edge: u64,
     /// The ascending ranges of sequence numbers that were not received. Each range is two values:
@@ -340,9 +340,9 @@ pub(crate) struct Snapshot {
     #[prost(message, optional, tag = "3")]
     pub(crate) owner: Option<Owner>,
     #[prost(message, repeated, tag = "4")]
-    pub(crate) ike_sas: Vec<Kept<IkeSa>>,
+    pub(crate) ike_sas: Vec<WithUnknownFields<IkeSa>>,
     #[prost(message, repeated, tag = "5")]
-    pub(crate) children: Vec<Kept<ChildSa>>,
+    pub(crate) children: Vec<WithUnknownFields<ChildSa>>,
     #[prost(uint64, repeated, tag = "6")]
     pub(crate) draining: Vec<u64>,
     /// The deadlines of the drains that have one. Written from level `SAFE_OPERATIONS` on.
@@ -366,7 +366,7 @@ pub(crate) struct ChildSa {
     #[prost(fixed64, tag = "1")]
     pub(crate) ike: u64,
     #[prost(message, optional, tag = "2")]
-    pub(crate) parameters: Option<Kept<ChildParameters>>,
+    pub(crate) parameters: Option<WithUnknownFields<ChildParameters>>,
     #[prost(uint64, tag = "3")]
     pub(crate) outbound_start: u64,
     #[prost(uint64, tag = "4")]
@@ -377,13 +377,13 @@ pub(crate) struct ChildSa {
     pub(crate) horizon: u64,
     /// Absent if the replay window is at the floor.
     #[prost(message, optional, tag = "20")]
-    pub(crate) edge: Option<ReplayEdge>,
+    pub(crate) edge: Option<ReplaySnapshot>,
     #[prost(message, optional, tag = "21")]
     pub(crate) settled: Option<Settled>,
     #[prost(fixed32, optional, tag = "30")]
     pub(crate) replaces: Option<u32>,
     #[prost(message, optional, tag = "40")]
-    pub(crate) standing: Option<Standing>,
+    pub(crate) standing: Option<RecordOwnership>,
     /// This field and `outbound_bytes` are written from level `BYTE_LIFETIMES` on.
     #[prost(uint64, tag = "70")]
     pub(crate) inbound_bytes: u64,
@@ -398,7 +398,7 @@ pub(crate) struct ChildSa {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct CarryOn {
+pub(crate) struct AdoptRecords {
     #[prost(message, optional, tag = "1")]
     pub(crate) owner: Option<Owner>,
     #[prost(message, optional, tag = "2")]
@@ -440,7 +440,7 @@ pub(crate) struct Hold {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Standing {
+pub(crate) struct RecordOwnership {
     #[prost(message, optional, tag = "1")]
     pub(crate) owner: Option<Owner>,
     #[prost(message, optional, tag = "2")]
@@ -464,17 +464,17 @@ pub(crate) enum MembersBody {
     #[prost(message, tag = "4")]
     Cancel(Noop),
     #[prost(message, tag = "5")]
-    Started(Starts),
+    Started(ProcessIdentities),
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Starts {
+pub(crate) struct ProcessIdentities {
     #[prost(message, repeated, tag = "1")]
-    pub(crate) starts: Vec<Start>,
+    pub(crate) starts: Vec<ProcessIdentity>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Start {
+pub(crate) struct ProcessIdentity {
     #[prost(uint64, tag = "1")]
     pub(crate) member: u64,
     #[prost(uint64, tag = "2")]
@@ -523,7 +523,7 @@ pub(crate) struct Membership {
     pub(crate) change: Option<MemberChange>,
     /// Written from level `CONTINUITY` on.
     #[prost(message, repeated, tag = "7")]
-    pub(crate) starts: Vec<Start>,
+    pub(crate) starts: Vec<ProcessIdentity>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -601,7 +601,7 @@ pub(crate) struct SettingsChange {
     #[prost(bool, tag = "3")]
     pub(crate) is_whole: bool,
     #[prost(message, optional, tag = "4")]
-    pub(crate) occasion: Option<Occasion>,
+    pub(crate) occasion: Option<ChangeMetadata>,
     /// For a proposal in a snapshot, the index of its last log entry.
     #[prost(uint64, tag = "5")]
     pub(crate) number: u64,
@@ -619,7 +619,7 @@ pub(crate) struct Setting {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Occasion {
+pub(crate) struct ChangeMetadata {
     #[prost(string, tag = "1")]
     pub(crate) note: String,
     #[prost(uint64, tag = "2")]
@@ -644,7 +644,7 @@ pub(crate) struct EarlierTrial {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Withdrawal {
+pub(crate) struct Revocation {
     #[prost(string, tag = "1")]
     pub(crate) user: String,
     #[prost(uint64, tag = "2")]
@@ -668,5 +668,5 @@ pub(crate) struct Settings {
     pub(crate) earlier_trial: Option<EarlierTrial>,
     /// Written from level `SAFE_OPERATIONS` on.
     #[prost(message, repeated, tag = "131")]
-    pub(crate) withdrawals: Vec<Withdrawal>,
+    pub(crate) withdrawals: Vec<Revocation>,
 }

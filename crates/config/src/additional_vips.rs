@@ -83,7 +83,7 @@ impl Addresses {
 
     /// Returns every outside network that all members share, with the next hop beyond it.
     pub(super) fn outside_networks(&self) -> impl Iterator<Item = (Prefix, Option<IpAddr>)> {
-        let further = self.further.iter().filter_map(|further| {
+        let further = self.additional_vips.iter().filter_map(|further| {
             let resolved = further.resolve(self.primary_network(further.address.is_ipv6())?);
             Some((resolved.prefix, resolved.gateway))
         });
@@ -91,10 +91,10 @@ impl Addresses {
     }
 
     /// Returns all common addresses, at which peers reach the cluster.
-    pub fn commons(&self) -> impl Iterator<Item = IpAddr> {
+    pub fn common_addresses(&self) -> impl Iterator<Item = IpAddr> {
         let first_v6 = self.outside_ipv6.map(|own| own.common.into());
         let first = std::iter::once(self.common.into()).chain(first_v6);
-        first.chain(self.further.iter().map(|further| further.address))
+        first.chain(self.additional_vips.iter().map(|further| further.address))
     }
 }
 
@@ -103,9 +103,9 @@ impl Addresses {
 pub(super) fn check(config: &Traffic, at: usize, connections: &[usize], to: &Problems<'_>) {
     let addresses = &config.addresses;
     let inside = [Some(addresses.inside.into()), addresses.ipv6.map(|own| own.inside.into())];
-    for further in &addresses.further {
+    for further in &addresses.additional_vips {
         let own = further.address;
-        let times = addresses.commons().filter(|other| *other == own).count();
+        let times = addresses.common_addresses().filter(|other| *other == own).count();
         if times > 1 || inside.contains(&Some(own)) {
             to.add(
                 at,
@@ -143,7 +143,7 @@ pub(super) fn check(config: &Traffic, at: usize, connections: &[usize], to: &Pro
     }
     for (connection, offset) in config.connections.iter().zip(connections) {
         if let Some(common) = connection.common
-            && !addresses.commons().any(|own| own == common)
+            && !addresses.common_addresses().any(|own| own == common)
         {
             let what = format!(
                 "connection {:?} is restricted to {common}, which is not a common address",

@@ -37,7 +37,7 @@ pub struct AgentConfig {
     pub network: TargetNetwork,
     /// The options for receiving authenticated GUE packets, or `None` if packets arrive
     /// unencapsulated.
-    pub marks: Option<GueConfig>,
+    pub gue: Option<GueConfig>,
     /// The health checks whose results the agent reports to the owner.
     pub health: HealthChecks,
     /// The member on this host, if there is one.
@@ -179,7 +179,7 @@ fn whole(file: Section<'_, '_>, folder: &Path) -> Option<AgentConfig> {
         key,
         members,
         network,
-        marks: marks.flatten(),
+        gue: marks.flatten(),
         health,
         local,
         log,
@@ -353,7 +353,7 @@ mod tests {
         let config = AgentConfig::parse(EXAMPLE, Path::new("/etc/holdfast")).unwrap();
         assert_eq!((config.name.as_str(), config.members.len()), ("web1", 3));
         assert_eq!(config.certificate, Path::new("/etc/holdfast/target-web1.pem"));
-        assert_eq!(config.marks.unwrap().device, "holdfast0");
+        assert_eq!(config.gue.unwrap().device, "holdfast0");
         assert_eq!(config.health.tcp.len(), 1);
     }
 

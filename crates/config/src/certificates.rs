@@ -250,7 +250,7 @@ fn credential(
             let of_key = matches!(fault, PkiError::NoKey | PkiError::Passphrase);
             let offset = if of_key { key.offset } else { certificate.offset };
             let remedy = match fault {
-                PkiError::OtherKey => "use the private key that belongs to the certificate",
+                PkiError::KeyMismatch => "use the private key that belongs to the certificate",
                 PkiError::Usage => {
                     "use a certificate that allows digital signatures and is not a CA certificate"
                 }
@@ -314,7 +314,7 @@ impl Authority {
     /// known.
     fn check(&self, store: &CaStore, index: usize, now_unix_s: u64, problems: &Problems<'_>) {
         let whose = format!("certificate authority {:?}", self.name);
-        let (end, next_crl) = store.ends(index);
+        let (end, next_crl) = store.expiry_times(index);
         warn_of_expiry(problems, self.certificate, &whose, end, now_unix_s);
         if next_crl.is_some_and(|next| next < now_unix_s) {
             let what = format!("{whose}: its revocation list (CRL) is out of date");

@@ -246,7 +246,7 @@ fn pools(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let own = &config.addresses;
     let inside = [Some(own.inside), own.inside_gateway].into_iter().flatten().map(IpAddr::from);
     let inside_v6 = own.ipv6.map(|own| IpAddr::from(own.inside));
-    let addresses = own.services().chain(inside).chain(inside_v6).chain(own.commons());
+    let addresses = own.services().chain(inside).chain(inside_v6).chain(own.common_addresses());
     let addresses: Vec<IpAddr> = addresses.collect();
     for (connection, offset) in config.connections.iter().zip(&places.connections) {
         let Some(pool) = &connection.pool else { continue };
@@ -288,7 +288,7 @@ fn check_initiator_options(
         return problem(what, "list at most 16 addresses");
     }
     for address in remote_addresses {
-        let is_own = config.addresses.commons().any(|own| own == *address);
+        let is_own = config.addresses.common_addresses().any(|own| own == *address);
         if is_own || address.is_unspecified() || address.is_multicast() {
             problem(
                 format!("has {address} in remote_addresses, which cannot be the address of a peer"),
@@ -478,7 +478,7 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     }
     for (target, offset) in config.targets.iter().zip(at) {
         let marked = target.delivery == Delivery::Marked;
-        if config.notice_address.is_none() && (marked || target.follows_load) {
+        if config.agent_listen_address.is_none() && (marked || target.follows_load) {
             let what = format!(
                 "target {:?} uses GUE delivery or weight_by_load, which need the holdfast-target agent on the \
                  target, but this member does not listen for that agent",
@@ -505,7 +505,7 @@ fn check_targets_listen(
     problems: &Problems<'_>,
 ) {
     let own = config.cluster.members.iter().find(|member| member.id == config.member.id);
-    if let Some((listen, own)) = traffic.notice_address.zip(own) {
+    if let Some((listen, own)) = traffic.agent_listen_address.zip(own) {
         let clashes = |taken: SocketAddr| {
             taken.port() == listen.port() && (taken == listen || listen.ip().is_unspecified())
         };
@@ -515,7 +515,9 @@ fn check_targets_listen(
             problems.fault(places.notice, what, "use another port");
         }
     }
-    if traffic.notice_address.is_some() && traffic.notice_address == config.own_address() {
+    if traffic.agent_listen_address.is_some()
+        && traffic.agent_listen_address == config.own_address()
+    {
         let what =
             "targets.listen is the address and port on which this member listens for other members";
         problems.add(places.notice, what, "use another port");

@@ -1,7 +1,7 @@
 //! Tests that `config check` finds what keeps a member from starting or a connection from working.
 
 use super::*;
-use holdfast_ike::testing::certificates::{AUTHORITY, GATEWAY_RSA};
+use holdfast_ike::testing::certificates::{CA, GATEWAY_RSA};
 
 /// A member's file without connections. It uses null devices, which are available on every machine.
 const MEMBER: &str = include_str!("check_tests/member.toml");
@@ -24,7 +24,7 @@ fn pool(name: &str, addresses: &str, options: &str) -> String {
 fn certificates() -> String {
     format!(
         "[[credential]]\nname = \"gateway\"\ncertificate = '''\n{GATEWAY_RSA}'''\nkey = '''\n{GATEWAY_RSA}'''\n\
-         [[ca]]\nname = \"company\"\ncertificate = '''\n{AUTHORITY}'''\n"
+         [[ca]]\nname = \"company\"\ncertificate = '''\n{CA}'''\n"
     )
 }
 
@@ -225,7 +225,7 @@ fn a_remote_id_that_admits_every_peer_gets_a_warning() {
         let more = site("a", "10.7.0.0/24").replace("id = \"a\"", &format!("id = {id:?}"));
         assert_found(&findings(&more), "warning", "in earlier releases it admitted nobody");
         let config = Config::parse(&format!("{MEMBER}{more}"), Path::new("/")).unwrap();
-        let previous = &config.carrying().connections[0].previous_remote_id;
+        let previous = &config.expect_traffic().connections[0].previous_remote_id;
         assert_eq!(*previous, Some(Identity::Fqdn(id.to_owned())));
     }
 }

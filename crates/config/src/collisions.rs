@@ -52,7 +52,7 @@ impl LocalAddresses {
                 hosts.entry(address).or_insert_with(|| what.to_owned());
             }
         };
-        addresses.commons().for_each(|it| add(Some(it), "a common address"));
+        addresses.common_addresses().for_each(|it| add(Some(it), "a common address"));
         addresses.services().for_each(|it| add(Some(it), "a service address"));
         add(Some(addresses.inside.into()), "the inside address");
         add(addresses.ipv6.map(|it| it.inside.into()), "the inside address");
@@ -76,7 +76,7 @@ impl LocalAddresses {
             add(Some(member.address.ip()), &what);
             add(member.second_address.map(|it| it.ip()), &what);
         }
-        add(traffic.notice_address.map(|it| it.ip()), "the address in targets.listen");
+        add(traffic.agent_listen_address.map(|it| it.ip()), "the address in targets.listen");
         traffic.radius.iter().for_each(|it| add(Some(it.access.ip()), RADIUS_SERVER));
         let mut inside = vec![range_of(addresses.inside_prefix)];
         inside.extend(addresses.inside_prefix_v6.map(range_of_network));

@@ -53,7 +53,7 @@ pub fn replace_with<T>(
     });
     drop(file);
     let filled = renamed.inspect_err(|_| drop(fs::remove_file(unfinished)))?;
-    path.parent().filter(|_| sync).map_or(Ok(()), sync_folder)?;
+    path.parent().filter(|_| sync).map_or(Ok(()), sync_dir)?;
     Ok(filled)
 }
 
@@ -61,6 +61,6 @@ pub fn replace_with<T>(
 ///
 /// # Errors
 /// Fails if the directory cannot be opened or synced.
-pub fn sync_folder(folder: &Path) -> io::Result<()> {
+pub fn sync_dir(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }

@@ -63,7 +63,7 @@ pub use problem::{ConfigError, Problem, Warning};
 use sections::Origin;
 pub use sections::SOCKET_DEFAULT;
 pub use sections::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN};
-pub use users::line_of;
+pub use users::only_line;
 
 use holdfast_datapath::{AddressesV6, MappedPort, OutsideV6, TunnelRules};
 use holdfast_dpdk_types::Device;
@@ -153,7 +153,7 @@ pub struct Traffic {
     pub targets: Vec<TargetConfig>,
     /// The address on which this member listens for `holdfast-target` agents, or `None` if no
     /// target runs the agent.
-    pub notice_address: Option<SocketAddr>,
+    pub agent_listen_address: Option<SocketAddr>,
 }
 
 /// The `[member]` section.
@@ -187,10 +187,10 @@ pub enum Role {
 pub enum Finalize {
     /// The cluster finalizes the upgrade automatically.
     #[default]
-    ByItself,
+    Automatic,
     /// An operator runs `holdfast cluster finalize`. Until then, a rollback to the previous release
     /// is possible.
-    ByHand,
+    Manual,
 }
 
 /// The `[cluster]` section.
@@ -232,7 +232,7 @@ impl Timing {
     #[must_use]
     pub const fn election_timing(self) -> holdfast_replica::Timing {
         match self {
-            Self::Brisk => holdfast_replica::Timing::BRISK,
+            Self::Brisk => holdfast_replica::Timing::FAST,
             Self::Default => holdfast_replica::Timing::DEFAULT,
             Self::Relaxed => holdfast_replica::Timing::RELAXED,
         }
@@ -283,7 +283,7 @@ pub struct Addresses {
     /// The IPv6 inside address and the first IPv6 service address, if tunnels carry IPv6.
     pub ipv6: Option<AddressesV6>,
     /// The IPv6 service addresses after the first.
-    pub more_ipv6: Vec<Ipv6Addr>,
+    pub additional_services_v6: Vec<Ipv6Addr>,
     /// The directly connected outside network.
     pub outside_prefix: Prefix,
     /// The default gateway on the outside network.
@@ -291,7 +291,7 @@ pub struct Addresses {
     /// The IPv6 common address with its network and gateway, if peers can connect over IPv6.
     pub outside_ipv6: Option<OutsideV6>,
     /// The additional common addresses.
-    pub further: Vec<AdditionalVip>,
+    pub additional_vips: Vec<AdditionalVip>,
     /// The service ports that are translated to other ports on the targets.
     pub mapped_ports: Vec<MappedPort>,
     /// The directly connected inside network.
@@ -325,14 +325,18 @@ impl Addresses {
     /// Returns all service addresses, which the targets serve.
     pub fn services(&self) -> impl Iterator<Item = IpAddr> {
         let v4 = self.service.iter().copied().map(IpAddr::from);
-        let v6 = self.ipv6.iter().map(|own| own.service).chain(self.more_ipv6.iter().copied());
+        let v6 = self
+            .ipv6
+            .iter()
+            .map(|own| own.service)
+            .chain(self.additional_services_v6.iter().copied());
         v4.chain(v6.map(IpAddr::from))
     }
 
     /// Returns all service addresses except the first of each IP version.
-    pub fn more_services(&self) -> impl Iterator<Item = IpAddr> {
+    pub fn additional_services(&self) -> impl Iterator<Item = IpAddr> {
         let v4 = self.service.iter().skip(1).copied().map(IpAddr::from);
-        v4.chain(self.more_ipv6.iter().copied().map(IpAddr::from))
+        v4.chain(self.additional_services_v6.iter().copied().map(IpAddr::from))
     }
 
     /// Returns whether any service address differs from the first common address of its IP version.
@@ -386,7 +390,7 @@ impl Port {
     /// Returns whether the device is a bond of several links.
     #[must_use]
     pub fn is_bond(&self) -> bool {
-        self.device.parse::<Device>().is_ok_and(|device| device.links().next().is_some())
+        self.device.parse::<Device>().is_ok_and(|device| device.bond_members().next().is_some())
     }
 
     /// Returns whether both ports use the same device.
@@ -538,7 +542,7 @@ impl Config {
 impl Config {
     /// Returns the traffic sections. Panics for a witness.
     #[allow(clippy::unwrap_used, reason = "only tests call this")]
-    pub fn carrying(&self) -> &Traffic {
+    pub fn expect_traffic(&self) -> &Traffic {
         self.traffic.as_ref().unwrap()
     }
 }

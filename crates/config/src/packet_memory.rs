@@ -158,7 +158,7 @@ impl<'a> Demand<'a> {
 
     /// Returns the PCI addresses of the NICs behind the ports.
     pub fn nics(&self) -> Vec<String> {
-        self.devices.iter().flat_map(Device::cards).collect()
+        self.devices.iter().flat_map(Device::nics).collect()
     }
 
     /// Returns the CPUs that have a worker. `dpdk.cpus` may list more.
@@ -293,7 +293,7 @@ impl<'a> Demand<'a> {
     /// Returns the receive and transmit ring sizes of a device. Its driver may lower them to its
     /// limits.
     pub fn rings_of(&self, device: &Device, halvings: u32) -> [u16; 2] {
-        self.rings(if device.cards().next().is_some() { halvings } else { HALVINGS_MAX })
+        self.rings(if device.nics().next().is_some() { halvings } else { HALVINGS_MAX })
     }
 
     /// Returns the receive and transmit ring sizes of a PCI NIC.
@@ -373,7 +373,8 @@ impl<'a> Demand<'a> {
         let of_device = |device: &Device| {
             let own = device.buffers_per_queue().map_or(0, u64::from);
             // Each link of a bond has its own rings.
-            own.max(count(self.rings_of(device, halvings))) * device.links().count().max(1) as u64
+            own.max(count(self.rings_of(device, halvings)))
+                * device.bond_members().count().max(1) as u64
         };
         self.devices.iter().map(of_device).sum()
     }

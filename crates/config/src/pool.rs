@@ -166,7 +166,7 @@ mod tests {
         let pool = "name = \"p\"\naddresses = [\"10.9.0.0/24\", \"10.9.1.5-10.9.1.9\"]\ndns = [\"10.0.0.53\"]\n\
                     domains = [\"corp.example.\"]\nfixed = { \"ann@example.org\" = \"10.9.2.7\" }";
         let config = Config::parse(&with(pool, "pool = \"p\""), Path::new("/")).unwrap();
-        let connection = &config.carrying().connections[0];
+        let connection = &config.expect_traffic().connections[0];
         let ranges: Vec<_> =
             connection.remote_ts.iter().map(|ts| ts.addresses.to_string()).collect();
         assert_eq!(ranges, ["10.9.0.1-10.9.0.254", "10.9.1.5-10.9.1.9", "10.9.2.7"]);
@@ -179,7 +179,7 @@ mod tests {
     fn a_reserved_prefix_includes_its_first_and_last_address() {
         let pool = "name = \"p\"\naddresses = [\"10.9.0.0/24\"]\nreserved = [\"10.9.0.16/28\"]\ndevices_per_user = 3";
         let config = Config::parse(&with(pool, "pool = \"p\""), Path::new("/")).unwrap();
-        let pool = config.carrying().connections[0].pool.as_ref().unwrap();
+        let pool = config.expect_traffic().connections[0].pool.as_ref().unwrap();
         assert_eq!(pool.reserved[0].ends(), (0x0a09_0010, 0x0a09_001f));
         assert_eq!(pool.devices_per_user, 3);
     }

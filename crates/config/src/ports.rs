@@ -91,7 +91,7 @@ impl Default for Dpdk {
 /// needs more memory.
 pub(super) fn dpdk_defaults(ports: [&Option<Port>; 2]) -> Dpdk {
     let is_card =
-        |port: &Port| port.device.parse::<Device>().is_ok_and(|d| d.cards().next().is_some());
+        |port: &Port| port.device.parse::<Device>().is_ok_and(|d| d.nics().next().is_some());
     if !ports.into_iter().flatten().any(is_card) {
         return Dpdk::default();
     }
@@ -208,7 +208,7 @@ pub(super) fn check_addresses(config: &Traffic, places: &Offsets, problems: &Pro
         .chain(shared.service.iter().copied())
         .map(IpAddr::from)
         .chain(config.targets.iter().map(|target| target.address))
-        .chain(shared.commons())
+        .chain(shared.common_addresses())
         .chain(outside_v6.and_then(|own| own.gateway).map(IpAddr::from))
         .chain(shared.ipv6.into_iter().flat_map(|own| [own.inside, own.service]).map(IpAddr::from))
         .collect();

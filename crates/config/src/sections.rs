@@ -14,7 +14,7 @@ use super::{
 };
 use holdfast_cluster::{MemberId, TargetId};
 use holdfast_crypto::Group;
-use holdfast_datapath::{AddressesV6, DontFragment, FlowLabel, OutsideV6, Spread, TunnelRules};
+use holdfast_datapath::{AddressesV6, Affinity, DontFragment, FlowLabel, OutsideV6, TunnelRules};
 use holdfast_ike::{
     AddressPool, Connection, EsnPolicy, EspProposal, Identity, IkeProposal, LocalAuth, RemoteAuth,
     Start, TakeoverPolicy, Unique,
@@ -249,7 +249,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
         target.behind = addresses.inside_gateway.filter(|_| !addresses.is_inside(target.address));
     }
     // By default, the gateway's identities are the addresses that peers connect to.
-    let others = addresses.commons().skip(1).filter(|_| local_ids.is_empty());
+    let others = addresses.common_addresses().skip(1).filter(|_| local_ids.is_empty());
     let by_address: Vec<_> = others.map(Identity::from).collect();
     let mut local_ids = local_ids.into_iter();
     let local_id = local_ids.next().unwrap_or(Identity::Ipv4(addresses.common));
@@ -271,7 +271,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
         users: users?,
         radius: radius?,
         targets,
-        notice_address,
+        agent_listen_address: notice_address,
     })
 }
 
@@ -336,7 +336,7 @@ fn cluster(s: Section<'_, '_>, folder: &Path, places: &mut Offsets) -> Option<Cl
     const TIMINGS: &[(&str, Timing)] =
         &[("default", Timing::Default), ("relaxed", Timing::Relaxed), ("brisk", Timing::Brisk)];
     const FINALIZES: &[(&str, Finalize)] =
-        &[("by itself", Finalize::ByItself), ("by hand", Finalize::ByHand)];
+        &[("by itself", Finalize::Automatic), ("by hand", Finalize::Manual)];
     let timing = s.or("timing", Timing::Default, word(TIMINGS));
     let join = s.or("join", false, flag).value;
     let level_max =
@@ -411,7 +411,7 @@ fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addresses> {
     let outside_prefix = s.required("outside_prefix", prefix);
     let outside_gateway = s.optional("outside_gateway", parsed::<Ipv4Addr>(ADDRESS));
     let outside_ipv6 = outside_v6(&s);
-    let further = s
+    let additional_vips = s
         .or("further_common", Vec::new(), list(parsed::<AdditionalVip>(ADDITIONAL_VIP_SYNTAX)))
         .value;
     let mapped_ports = s.or("mapped_ports", Vec::new(), list(|it| mapped_port(&text(it)?))).value;
@@ -421,7 +421,7 @@ fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addresses> {
     let inside_hosts = s.or("inside_hosts", inside_gateway.is_some(), flag).value;
     let virtual_router = s.optional("virtual_router_id", number(1, u8::MAX.into()));
     let services = service.as_ref().map_or(0, |at| at.value.len());
-    check::counts([services, further.len(), mapped_ports.len()], s.offset(), s.problems());
+    check::counts([services, additional_vips.len(), mapped_ports.len()], s.offset(), s.problems());
     let (service, service_ipv6) = by_version(service.map(|at| at.value));
     let ipv6 = addresses_v6(&s, inside_ipv6, &service_ipv6);
     s.finish();
@@ -433,11 +433,11 @@ fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addresses> {
         inside: inside?.value,
         service: service.unwrap_or_else(|| vec![common]),
         ipv6,
-        more_ipv6: service_ipv6.into_iter().skip(1).collect(),
+        additional_services_v6: service_ipv6.into_iter().skip(1).collect(),
         outside_prefix: outside_prefix?.value,
         outside_gateway: outside_gateway.map(|at| at.value),
         outside_ipv6,
-        further,
+        additional_vips,
         mapped_ports,
         inside_prefix: inside_prefix?.value,
         inside_prefix_v6: inside_prefix_v6.map(|at| at.value),
@@ -540,8 +540,11 @@ fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
 fn tunnel(s: Section<'_, '_>, default: TunnelRules) -> TunnelRules {
     const LABELS: &[(&str, FlowLabel)] =
         &[("sa", FlowLabel::Sa), ("copy", FlowLabel::Copy), ("zero", FlowLabel::Zero)];
-    const AFFINITIES: &[(&str, Spread)] =
-        &[("flow", Spread::Connection), ("peer", Spread::Peer), ("identity", Spread::Identity)];
+    const AFFINITIES: &[(&str, Affinity)] = &[
+        ("flow", Affinity::Connection),
+        ("peer", Affinity::Peer),
+        ("identity", Affinity::Identity),
+    ];
     const DONT_FRAGMENT_MODES: &[(&str, DontFragment)] =
         &[("copy", DontFragment::Copy), ("set", DontFragment::Set), ("clear", DontFragment::Clear)];
     let dscp = s.or("dscp", default.dscp, code_point).value;

@@ -366,7 +366,7 @@ fn embed_files(entry: &mut Table, folder: &Path) -> Result<(), String> {
         let path = folder.join(file);
         let fault = |what: &dyn std::fmt::Display| format!("{}: {what}", path.display());
         let bytes = read_bounded(&path, SECRET_BYTES_MAX)?;
-        let line = users::line_of(&bytes).map_err(|what| fault(&what))?;
+        let line = users::only_line(&bytes).map_err(|what| fault(&what))?;
         entry.insert(as_text.to_owned(), Value::from(line.as_str()));
     }
     let mut take = |in_file: &str, as_text: &str| {
@@ -432,7 +432,7 @@ mod tests {
             let again = document.config(document.settings()).unwrap();
             let shown = |config: Config| format!("{:?}", Config { warnings: vec![], ..config });
             let keys = |config: &Config| {
-                let connection = &config.carrying().connections[0];
+                let connection = &config.expect_traffic().connections[0];
                 (connection.psk.clone(), connection.other_keys.clone())
             };
             assert_eq!(keys(&again), keys(&whole));

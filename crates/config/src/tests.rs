@@ -1,6 +1,6 @@
 use super::*;
 use holdfast_cluster::MemberId;
-use holdfast_datapath::{DontFragment, FlowLabel, Spread};
+use holdfast_datapath::{Affinity, DontFragment, FlowLabel};
 use holdfast_ike::EspProposal;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -36,16 +36,16 @@ fn the_example_member_configuration_is_valid() {
     assert_eq!(config.member.id, 1);
     assert_eq!(config.cluster.members.len(), 3);
     assert_eq!(config.own_address(), Some("10.99.0.1:7000".parse().unwrap()));
-    assert_eq!(config.carrying().connections[0].psk.as_bytes(), b"swordfish-swordfish");
-    assert_eq!(config.carrying().connections[0].liveness_s, Some(30));
+    assert_eq!(config.expect_traffic().connections[0].psk.as_bytes(), b"swordfish-swordfish");
+    assert_eq!(config.expect_traffic().connections[0].liveness_s, Some(30));
     assert_eq!(
-        config.carrying().connections[0].remote_identity,
+        config.expect_traffic().connections[0].remote_identity,
         Some(Identity::Email("client@example.org".into()))
     );
-    assert_eq!(config.carrying().ike.local_id, Identity::Ipv4([198, 51, 100, 100].into()));
-    assert_eq!(config.carrying().ike.nat_traversal_port, 4500);
-    assert_eq!(config.carrying().targets[1].weight, 1);
-    assert_ne!(config.carrying().targets[0].id, config.carrying().targets[1].id);
+    assert_eq!(config.expect_traffic().ike.local_id, Identity::Ipv4([198, 51, 100, 100].into()));
+    assert_eq!(config.expect_traffic().ike.nat_traversal_port, 4500);
+    assert_eq!(config.expect_traffic().targets[1].weight, 1);
+    assert_ne!(config.expect_traffic().targets[0].id, config.expect_traffic().targets[1].id);
 }
 
 /// A function that returns the problems of a configuration text.
@@ -108,8 +108,8 @@ fn the_example_proposals_parse_and_its_esp_proposals_are_the_defaults() {
     let text = example().replace("# ike_proposals =", "ike_proposals =");
     let text = text.replace("# esp_proposals =", "esp_proposals =");
     let config = Config::parse(&text, Path::new("/")).unwrap();
-    assert_eq!(config.carrying().connections[0].ike_proposals.len(), 2);
-    assert_eq!(config.carrying().connections[0].esp_proposals, EspProposal::defaults());
+    assert_eq!(config.expect_traffic().connections[0].ike_proposals.len(), 2);
+    assert_eq!(config.expect_traffic().connections[0].esp_proposals, EspProposal::defaults());
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn a_takeover_policy_is_read() {
         .replace("preference = 0", "preference = 9");
     let config = Config::parse(&text, Path::new("/etc/holdfast")).unwrap();
     let takeback = Takeback::Idle;
-    assert_eq!(config.carrying().takeover, Takeover { takeback, hold_down_s: 5, idle_s: 10 });
+    assert_eq!(config.expect_traffic().takeover, Takeover { takeback, hold_down_s: 5, idle_s: 10 });
     assert_eq!(config.cluster.members.iter().map(|m| m.preference).collect::<Vec<_>>(), [9, 0, 0]);
 }
 
@@ -176,7 +176,11 @@ fn finish_checksums_defaults_to_true_if_a_port_is_a_kernel_interface() {
             text.replace(device, address)
         });
         let config = Config::parse(&text, Path::new("/etc/holdfast")).unwrap();
-        assert_eq!(config.carrying().tunnel.finish_checksums, finishes, "{cards:?} are cards");
+        assert_eq!(
+            config.expect_traffic().tunnel.finish_checksums,
+            finishes,
+            "{cards:?} are cards"
+        );
     }
 }
 
@@ -200,17 +204,17 @@ fn tunnel_options_are_parsed() {
         flow_label: FlowLabel::Copy,
         clamp_segment_size: false,
         finish_checksums: false,
-        spread: Spread::Peer,
+        spread: Affinity::Peer,
         fail_open: true,
     };
-    assert_eq!(config.carrying().tunnel, expected);
+    assert_eq!(config.expect_traffic().tunnel, expected);
 }
 
 #[test]
 fn transport_mode_needs_targets_that_serve_the_common_address() {
     let text = example().replace("mode = \"tunnel\"", "mode = \"transport\"");
     let config = Config::parse(&text, Path::new("/etc/holdfast")).unwrap();
-    assert!(config.carrying().connections[0].transport);
+    assert!(config.expect_traffic().connections[0].transport);
     let elsewhere = text.replace("service = [\"198.51.100.100\"]", "service = [\"198.51.100.7\"]");
     let problems = Config::parse(&elsewhere, Path::new("/etc/holdfast")).unwrap_err();
     assert!(problems[0].what.contains("no target serves the common address"), "{problems:?}");
@@ -224,15 +228,18 @@ fn omitted_member_options_get_their_defaults() {
         shortened.into_iter().filter(|line| !line.contains("# default")).collect();
     let text = required.join("\n").replace("psk_file = \"road.psk\"", "psk = \"x\"");
     let config = Config::parse(&text, Path::new("/etc/holdfast")).unwrap();
-    assert_eq!(config.carrying().addresses.service, [config.carrying().addresses.common]);
     assert_eq!(
-        config.carrying().connections[0].local_ts,
-        [TrafficSelector::host(config.carrying().addresses.common)]
+        config.expect_traffic().addresses.service,
+        [config.expect_traffic().addresses.common]
     );
-    assert!(!config.carrying().tunnel.fail_open);
+    assert_eq!(
+        config.expect_traffic().connections[0].local_ts,
+        [TrafficSelector::host(config.expect_traffic().addresses.common)]
+    );
+    assert!(!config.expect_traffic().tunnel.fail_open);
     assert_eq!(config.cluster.timing, Timing::Default);
-    assert_eq!(config.carrying().dpdk.idle, Idle::Adaptive);
-    assert_eq!(config.carrying().dpdk.aead, None);
+    assert_eq!(config.expect_traffic().dpdk.idle, Idle::Adaptive);
+    assert_eq!(config.expect_traffic().dpdk.aead, None);
 }
 
 #[test]
@@ -241,7 +248,7 @@ fn memory_and_rings_are_automatic_with_a_nic_and_memory_also_with_a_rate() {
         let text = example().replace("net_af_packet0,iface=out0", device);
         let lines: Vec<&str> = text.lines().filter(|line| !line.contains("# default")).collect();
         let text = lines.join("\n").replace("[dpdk]", &format!("[dpdk]\n{dpdk}"));
-        let dpdk = Config::parse(&text, Path::new("/")).unwrap().carrying().dpdk.clone();
+        let dpdk = Config::parse(&text, Path::new("/")).unwrap().expect_traffic().dpdk.clone();
         (dpdk.memory_mb, dpdk.rx_descriptors, dpdk.tx_descriptors)
     };
     assert_eq!(sizes("net_null0", ""), (Some(64), Some(512), Some(512)));
@@ -271,7 +278,10 @@ fn targets_that_run_the_agent_require_targets_listen() {
     let same = problems_after("listen = \"10.99.0.1:7001\"", "listen = \"10.99.0.1:7000\"");
     assert!(same[0].contains("is the address and port on which this member listens"), "{same:?}");
     let config = Config::parse(&example(), Path::new("/etc/holdfast")).unwrap();
-    assert_eq!(config.carrying().notice_address, Some("10.99.0.1:7001".parse().unwrap()));
+    assert_eq!(
+        config.expect_traffic().agent_listen_address,
+        Some("10.99.0.1:7001".parse().unwrap())
+    );
 }
 
 #[test]
@@ -281,9 +291,10 @@ fn a_target_on_a_members_host_requires_gue_and_a_local_section() {
         let text = example().replacen("delivery = \"clear\"", target, 1);
         let text = text.replacen("[dpdk]", &format!("{local}\n[dpdk]"), 1);
         match Config::parse(&text, Path::new("/etc/holdfast")) {
-            Ok(config) => {
-                Ok((config.carrying().local.clone(), config.carrying().targets[0].member))
-            }
+            Ok(config) => Ok((
+                config.expect_traffic().local.clone(),
+                config.expect_traffic().targets[0].member,
+            )),
             Err(problems) => Err(problems.iter().map(ToString::to_string).collect::<String>()),
         }
     };
@@ -470,7 +481,7 @@ fn a_member_has_up_to_32_workers() {
         let text = example().replace("queues = 1", &format!("queues = {queues}"));
         Config::parse(&text, Path::new("/etc/holdfast"))
     };
-    assert_eq!(with(32).unwrap().carrying().outside.queues, 32);
+    assert_eq!(with(32).unwrap().expect_traffic().outside.queues, 32);
     assert!(with(64).is_err());
 }
 
@@ -485,22 +496,22 @@ fn ipv6_in_tunnels_requires_a_service_address_and_an_inside_address() {
         Config::parse(&text, Path::new("/etc/holdfast"))
     };
     let config = with(&[service, inside, remote, local]).unwrap();
-    let own = config.carrying().addresses.ipv6.unwrap();
+    let own = config.expect_traffic().addresses.ipv6.unwrap();
     assert_eq!(
         (own.service.to_string(), own.inside.to_string()),
         ("2001:db8::100".into(), "fd00::100".into())
     );
     let served = TrafficSelector::any_of(AddressRange::V6(own.service, own.service));
     assert!(
-        config.carrying().connections[0].local_ts.contains(&served),
+        config.expect_traffic().connections[0].local_ts.contains(&served),
         "the default is every service address"
     );
-    assert_eq!(config.carrying().connections[0].remote_ts.len(), 2);
+    assert_eq!(config.expect_traffic().connections[0].remote_ts.len(), 2);
 
     let second = ("service = [", "service = [\"2001:db8::101\", ");
     let two = with(&[service, second, inside, remote, local]).unwrap();
-    assert_eq!(two.carrying().addresses.more_services().count(), 1);
-    assert_eq!(two.carrying().connections[0].local_ts.len(), 3, "all of them");
+    assert_eq!(two.expect_traffic().addresses.additional_services().count(), 1);
+    assert_eq!(two.expect_traffic().connections[0].local_ts.len(), 3, "all of them");
     let prefix = ("inside_prefix", "inside_prefix_ipv6 = \"fd00::/64\"\ninside_prefix");
     let elsewhere = ("address = \"192.0.2.12\"", "address = \"fd20::12\"");
     let router = ("inside_prefix", "inside_gateway = \"192.0.2.1\"\ninside_prefix");
@@ -534,8 +545,8 @@ fn further_common_addresses_and_references_to_them_are_validated() {
     };
     let two = "\"203.0.113.100/24 via 203.0.113.1\", \"198.51.100.101\"";
     let config = with(two, "common = \"203.0.113.100\"").expect("the file is valid");
-    let carrying = config.carrying();
-    assert_eq!(carrying.addresses.commons().count(), 3);
+    let carrying = config.expect_traffic();
+    assert_eq!(carrying.addresses.common_addresses().count(), 3);
     assert_eq!(carrying.ike.other_local_ids.len(), 2, "peers look for them by these names");
     assert_eq!(carrying.connections[0].common, Some([203, 0, 113, 100].into()));
     for (further, common, what) in [
@@ -563,7 +574,7 @@ fn port_mappings_must_be_one_to_one() {
         Config::parse(&example().replacen("inside_prefix", &mapped, 1), Path::new("/etc/holdfast"))
     };
     let two = with("\"443 -> 8443\", \"198.51.100.100:80->8080\"").unwrap();
-    let two = two.carrying().addresses.mapped_ports.clone();
+    let two = two.expect_traffic().addresses.mapped_ports.clone();
     assert_eq!(
         two.iter().map(|it| (it.port, it.served)).collect::<Vec<_>>(),
         [(443, 8443), (80, 8080)]
@@ -593,7 +604,7 @@ fn phones_need_a_service_address_other_than_the_common_address() {
     assert!(!with("service = [\"198.51.100.100\"]").has_separate_service_address());
     let both = with("service = [\"198.51.100.100\", \"203.0.113.8\"]");
     assert!(both.has_separate_service_address());
-    assert_eq!(both.more_services().collect::<Vec<_>>(), [IpAddr::from([203, 0, 113, 8])]);
+    assert_eq!(both.additional_services().collect::<Vec<_>>(), [IpAddr::from([203, 0, 113, 8])]);
 }
 
 #[test]
@@ -606,10 +617,10 @@ fn common_ipv6_requires_a_matching_outside_prefix_ipv6() {
     let network = "outside_prefix_ipv6 = \"2001:db8::/64\"";
     let gateway = |address| format!("outside_gateway_ipv6 = \"{address}\"");
     let config = with(&[common, network, &gateway("fe80::1")].join("\n")).unwrap();
-    let own = config.carrying().addresses.outside_ipv6.unwrap();
+    let own = config.expect_traffic().addresses.outside_ipv6.unwrap();
     assert_eq!(own.prefix.length, 64);
     assert_eq!(own.gateway, Some("fe80::1".parse().unwrap()));
-    assert_eq!(config.carrying().ike.other_local_ids, [], "local_id is given");
+    assert_eq!(config.expect_traffic().ike.other_local_ids, [], "local_id is given");
     let unnamed = example().replace("local_id = ", "# ");
     let unnamed =
         unnamed.replacen("inside_prefix", &format!("{common}\n{network}\ninside_prefix"), 1);
@@ -680,7 +691,7 @@ fn an_ambiguous_psk_file_gets_a_warning_and_every_interpretation_is_accepted() {
     let text = example_in(folder.path());
     fs::write(folder.path().join("road.psk"), "\u{feff}\"swordfish\"\r\n").unwrap();
     let config = Config::parse(&text, folder.path()).unwrap();
-    let connection = &config.carrying().connections[0];
+    let connection = &config.expect_traffic().connections[0];
     assert_eq!(connection.psk.as_bytes(), "\u{feff}\"swordfish\"".as_bytes());
     assert!(connection.other_keys.iter().any(|other| other.psk.as_bytes() == b"swordfish"));
     let said: Vec<String> = config.warnings.iter().map(ToString::to_string).collect();
@@ -701,7 +712,7 @@ fn every_interpretation_of_the_previous_psk_stays_valid() {
     fs::write(&old, "0x6162\n").unwrap();
     fs::set_permissions(&old, fs::Permissions::from_mode(0o600)).unwrap();
     let config = Config::parse(&text, folder.path()).unwrap();
-    let connection = &config.carrying().connections[0];
+    let connection = &config.expect_traffic().connections[0];
     assert_eq!(connection.psk.as_bytes(), b"swordfish-swordfish");
     for key in ["0x6162", "ab"] {
         let other = connection.other_keys.iter().find(|it| it.psk.as_bytes() == key.as_bytes());
@@ -814,7 +825,10 @@ fn the_first_cluster_of_the_manual_is_valid() {
         panic!("the page has exactly one configuration")
     };
     let config = Config::parse(first, folder.path()).unwrap();
-    assert_eq!((config.carrying().connections.len(), config.carrying().targets.len()), (1, 2));
+    assert_eq!(
+        (config.expect_traffic().connections.len(), config.expect_traffic().targets.len()),
+        (1, 2)
+    );
 }
 
 #[test]

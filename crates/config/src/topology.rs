@@ -81,7 +81,7 @@ pub(crate) fn ram_mb(root: &Path) -> Option<u32> {
 
 /// Returns the hugepages that running `holdfastd` processes have on a NUMA node or on the whole
 /// machine, in MiB.
-pub fn taken_by_daemon_mb(root: &Path, node: Option<u16>) -> u32 {
+pub fn used_by_daemon_mb(root: &Path, node: Option<u16>) -> u32 {
     let processes = fs::read_dir(root.join("proc")).into_iter().flatten().flatten();
     let daemons = processes.map(|entry| entry.path()).filter(|process| {
         fs::read_to_string(process.join("comm")).is_ok_and(|name| name.trim() == "holdfastd")

@@ -146,7 +146,7 @@ fn line(
 
 fn of_file(path: &Path) -> Result<Zeroizing<String>, String> {
     let bytes = read_secret(path, SECRET_BYTES_MAX)?;
-    line_of(&bytes).map_err(|what| format!("{}: {what}", path.display()))
+    only_line(&bytes).map_err(|what| format!("{}: {what}", path.display()))
 }
 
 /// Returns the only line of a file, without its line ending.
@@ -154,7 +154,7 @@ fn of_file(path: &Path) -> Result<Zeroizing<String>, String> {
 /// # Errors
 /// Returns a message, meant to follow the file name, if the file is empty, is not UTF-8 or has
 /// several lines.
-pub fn line_of(bytes: &[u8]) -> Result<Zeroizing<String>, &'static str> {
+pub fn only_line(bytes: &[u8]) -> Result<Zeroizing<String>, &'static str> {
     let (bytes, _) = to_utf8(bytes);
     let text = std::str::from_utf8(&bytes).map_err(|_| "the file is not valid UTF-8")?;
     let mut lines = text.lines();
@@ -193,7 +193,7 @@ mod tests {
     fn eap_uses_local_passwords_or_radius_depending_on_the_configuration() {
         let config = parse("eap", ALICE).unwrap();
         assert_eq!(
-            config.carrying().users,
+            config.expect_traffic().users,
             [("alice".to_owned(), PasswordHash::of("hush"))].into()
         );
         let way = |auth, more: &str| {
@@ -230,7 +230,7 @@ mod tests {
     #[test]
     fn two_spellings_of_one_user_name_start_but_are_reported() {
         let config = parse("eap", &(ALICE.to_owned() + &ALICE.replace("alice", "Alice"))).unwrap();
-        assert_eq!(config.carrying().users.len(), 2);
+        assert_eq!(config.expect_traffic().users.len(), 2);
         assert!(config.warnings.iter().any(|it| it.to_string().contains("count as the same name")));
     }
 
@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn a_password_file_has_one_line_whose_spaces_are_kept() {
-        let read = |bytes: &[u8]| line_of(bytes).map(|line| line.to_string());
+        let read = |bytes: &[u8]| only_line(bytes).map(|line| line.to_string());
         assert_eq!(read(b"hush"), Ok("hush".to_owned()));
         assert_eq!(read(b" hush \r\n"), Ok(" hush ".to_owned()));
         let wide = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();

@@ -70,7 +70,7 @@ const REPEATED_MAX: usize = 8;
 
 /// The facts about a configuration that only the operator knows.
 #[derive(Debug, Clone, Default)]
-pub struct Choices {
+pub struct ImportOptions {
     /// Whether the file is a peer's, so that its sides are swapped.
     pub from_peer: bool,
     /// The program that read the `ipsec.conf`, if it should not be concluded from the file.
@@ -199,7 +199,7 @@ impl Import {
 ///
 /// # Errors
 /// Fails if the file cannot be read or parsed, exceeds a limit, or has no connection.
-pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
+pub fn import(path: &Path, choices: &ImportOptions) -> Result<Import, ImportError> {
     let mut files = Files::default();
     let text = files.first(path)?;
     // Certificates are named by their paths, which must not depend on the working directory.
@@ -367,7 +367,11 @@ impl ImportState<'_> {
 
     /// Reads an `ipsec.conf` and the secrets next to it: `ipsec.secrets`, or a `.secrets` file with
     /// the same stem.
-    fn ipsec_conf(&mut self, text: &str, choices: &Choices) -> Result<Vec<Source>, ImportError> {
+    fn ipsec_conf(
+        &mut self,
+        text: &str,
+        choices: &ImportOptions,
+    ) -> Result<Vec<Source>, ImportError> {
         let Self { path, folder, files, resources, all, guessed_dialect } = self;
         let sections = ipsec_syntax::parse(text, path, files)?;
         if sections.count(Kind::Conn) > SOURCES_MAX {

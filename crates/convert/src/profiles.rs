@@ -27,7 +27,7 @@ mod strongswan;
 mod tests;
 mod windows;
 
-pub use access::{Access, Wish};
+pub use access::{ClientSettings, ProfileOptions};
 
 use access::AuthMethod;
 use holdfast_ike::{EsnPolicy, Identity};
@@ -117,7 +117,7 @@ impl Unusable {
 ///
 /// # Errors
 /// Returns [`Unusable`] if the client cannot use the connection.
-pub fn profile(client: Client, access: &Access) -> Result<Profile, Unusable> {
+pub fn profile(client: Client, access: &ClientSettings) -> Result<Profile, Unusable> {
     check(client, access)?;
     let text = match client {
         Client::Apple => apple::profile(access)?,
@@ -134,7 +134,7 @@ pub fn profile(client: Client, access: &Access) -> Result<Profile, Unusable> {
 
 /// Checks for incompatibilities between the connection and the client that are not specific to one
 /// file format.
-fn check(client: Client, access: &Access) -> Result<(), Unusable> {
+fn check(client: Client, access: &ClientSettings) -> Result<(), Unusable> {
     let (name, connection) = (client.name(), &access.connection);
     let unusable = |what: &str, remedy: &str| Err(Unusable::new(format!("{name} {what}"), remedy));
     match access.method {
@@ -183,7 +183,7 @@ fn check(client: Client, access: &Access) -> Result<(), Unusable> {
     }
 }
 
-fn remarks(client: Client, access: &Access) -> Vec<String> {
+fn remarks(client: Client, access: &ClientSettings) -> Vec<String> {
     let mut remarks = Vec::new();
     if access.gateway_uses_certificate() && access.anchors().next().is_none() {
         remarks.push(

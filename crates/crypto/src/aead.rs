@@ -13,7 +13,7 @@ use subtle::ConstantTimeEq;
 use zeroize::Zeroize;
 
 use crate::algorithm::{AeadAlgorithm, DATA_LEN_MAX, NONCE_LEN, TAG_LEN};
-use crate::encrypt_then_mac::ComposedKey;
+use crate::encrypt_then_mac::EtmKey;
 use crate::gmac::Gmac;
 #[cfg(target_arch = "x86_64")]
 use crate::simd;
@@ -36,7 +36,7 @@ enum Cipher {
     Aes256(Box<Aes256Gcm>),
     ChaCha20(Box<ChaCha20Poly1305>),
     Gmac(Box<Gmac>),
-    Composed(Box<ComposedKey>),
+    Composed(Box<EtmKey>),
     /// A placeholder without a key, which rejects every packet.
     Placeholder,
 }
@@ -85,7 +85,7 @@ impl AeadKey {
     /// Returns a placeholder that refuses to encrypt and rejects every packet as not authentic.
     /// Callers that cannot return an error use it in place of a key of the wrong length.
     #[must_use]
-    pub const fn refusing() -> Self {
+    pub const fn placeholder() -> Self {
         Self(Cipher::Placeholder)
     }
 
@@ -94,10 +94,10 @@ impl AeadKey {
     ///
     /// Use this when there are so many keys that they are rarely cached. The dropped GHASH powers
     /// are recomputed for packets of more than 96 bytes.
-    pub fn halve(&mut self) {
+    pub fn compact(&mut self) {
         #[cfg(target_arch = "x86_64")]
         if let Cipher::Vectors(key) = &mut self.0 {
-            key.halve();
+            key.compact();
         }
     }
 
@@ -132,7 +132,7 @@ impl AeadKey {
     /// Returns the cipher and HMAC keys for a [`EtmPacket`](crate::EtmPacket), or `None`
     /// unless this is an encrypt-then-MAC key.
     #[must_use]
-    pub const fn composed(&self) -> Option<&ComposedKey> {
+    pub const fn etm_key(&self) -> Option<&EtmKey> {
         match &self.0 {
             Cipher::Composed(key) => Some(key),
             _ => None,
@@ -145,10 +145,10 @@ impl AeadKey {
     /// Call this between other work: a CPU has a limited number of prefetches in flight, and stalls
     /// on further ones.
     #[inline]
-    pub fn approach(&self) {
+    pub fn prefetch(&self) {
         #[cfg(target_arch = "x86_64")]
         if let Cipher::Vectors(key) = &self.0 {
-            key.approach();
+            key.prefetch();
         }
     }
 
@@ -250,7 +250,7 @@ impl Cipher {
                 Self::Aes256(Box::new(Aes256Gcm::new_from_slice(key).ok()?))
             }
             AeadAlgorithm::Composed(composition) => {
-                Self::Composed(Box::new(ComposedKey::new(level, composition, key)?))
+                Self::Composed(Box::new(EtmKey::new(level, composition, key)?))
             }
             #[cfg(target_arch = "x86_64")]
             AeadAlgorithm::ChaCha20Poly1305

@@ -27,10 +27,10 @@ use crate::{CbcKey, CryptoError, IntegrityAlgorithm, Level, SecretBytes};
 const IV_KEY_LABEL: &[u8] = b"IVs of AES-CBC";
 
 /// An encrypt-then-MAC packet to encrypt or decrypt in place, with its cipher and HMAC keys.
-pub type EtmPacket<'a> = crate::etm_suite::EtmPacket<'a, ComposedKey>;
+pub type EtmPacket<'a> = crate::etm_suite::EtmPacket<'a, EtmKey>;
 
 /// The expanded cipher and HMAC keys for encrypt-then-MAC, wiped when dropped.
-pub struct ComposedKey {
+pub struct EtmKey {
     composition: Composition,
     keys: Keys,
 }
@@ -55,7 +55,7 @@ enum Authenticator {
     Sha1(Hmac<Sha1>),
 }
 
-impl ComposedKey {
+impl EtmKey {
     /// Expands `key`, or returns `None` unless its length is [`Composition::key_len`]. Uses the
     /// portable crates if `level` has no SIMD kernels for the algorithms.
     pub(crate) fn new(level: Level, composition: Composition, key: &[u8]) -> Option<Self> {
@@ -68,7 +68,8 @@ impl ComposedKey {
             let (key, nonce) = cipher_key.split_last_chunk()?;
             Cipher::Ctr(SecretBytes::from(key), *nonce)
         } else {
-            let derived = SecretBytes::new(integrity.whole(integrity_key, &[IV_KEY_LABEL]));
+            let derived =
+                SecretBytes::new(integrity.untruncated_mac(integrity_key, &[IV_KEY_LABEL]));
             let iv_key = derived.as_bytes().get(..16)?;
             #[cfg(target_arch = "x86_64")]
             if level != Level::Portable
@@ -116,7 +117,7 @@ pub(crate) fn open(packets: &mut [EtmPacket<'_>]) {
 /// Encrypts or decrypts one packet with the portable crates. Wipes a packet that has an invalid
 /// length or is not authentic.
 fn run_portable(packet: &mut EtmPacket<'_>, seals: bool) {
-    let (key, number, behind) = (packet.key, packet.number, packet.behind);
+    let (key, number, behind) = (packet.key, packet.number, packet.implicit_trailer);
     let behind = behind.as_ref().map_or(&[][..], |behind| behind);
     let done = match (&key.keys, packet.parts(key.composition)) {
         (Keys::Portable(cipher, mac), Some(parts)) if seals => {
@@ -135,7 +136,7 @@ fn seal_one(
     cipher: &Cipher,
     mac: &Authenticator,
     number: u64,
-    Parts { before, iv, data, icv }: Parts<'_>,
+    Parts { header, iv, data, icv }: Parts<'_>,
     behind: &[u8],
 ) -> Result<(), CryptoError> {
     let mut block = [0; BLOCK_LEN];
@@ -148,7 +149,7 @@ fn seal_one(
     let source = block.get(..iv.len()).ok_or(CryptoError::BlockLength)?;
     iv.copy_from_slice(source);
     cipher.encrypt(iv, data)?;
-    mac.sign(&[before, iv, data, behind], |whole| {
+    mac.sign(&[header, iv, data, behind], |whole| {
         for (byte, value) in icv.iter_mut().zip(whole) {
             *byte = *value;
         }
@@ -159,11 +160,11 @@ fn seal_one(
 fn open_one(
     cipher: &Cipher,
     mac: &Authenticator,
-    Parts { before, iv, data, icv }: Parts<'_>,
+    Parts { header, iv, data, icv }: Parts<'_>,
     behind: &[u8],
 ) -> Result<(), CryptoError> {
     let mut authentic = false;
-    mac.sign(&[before, iv, data, behind], |whole| {
+    mac.sign(&[header, iv, data, behind], |whole| {
         let expected = whole.get(..icv.len()).unwrap_or_default();
         authentic = !expected.is_empty() && expected.ct_eq(icv).into();
     });
@@ -171,7 +172,7 @@ fn open_one(
 }
 
 #[cfg(target_arch = "x86_64")]
-impl simd::Vectors for ComposedKey {
+impl simd::Vectors for EtmKey {
     #[inline(always)]
     fn vectors(&self) -> Option<&simd::CbcHmac> {
         match &self.keys {
@@ -205,7 +206,7 @@ impl Cipher {
     }
 }
 
-impl fmt::Debug for ComposedKey {
+impl fmt::Debug for EtmKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ComposedKey")
             .field("composition", &self.composition)

@@ -108,12 +108,12 @@ pub struct EtmPacket<'a, K> {
     pub number: u64,
     /// The whole packet: the header that is only authenticated, space for the IV, the data, and
     /// space for the ICV.
-    pub octets: &'a mut [u8],
+    pub bytes: &'a mut [u8],
     /// The offset of the IV in `octets`.
-    pub iv_at: usize,
+    pub iv_offset: usize,
     /// Bytes that are authenticated after the data but are not part of the packet: the high half of
     /// an extended sequence number.
-    pub behind: Option<[u8; 4]>,
+    pub implicit_trailer: Option<[u8; 4]>,
     /// Whether the packet was encrypted or, when decrypting, is authentic. Initialize it to
     /// `false`; [`AeadBurst`](crate::AeadBurst) sets it.
     pub ok: bool,
@@ -121,7 +121,7 @@ pub struct EtmPacket<'a, K> {
 
 /// A packet split into header, IV, data and ICV.
 pub(crate) struct Parts<'a> {
-    pub(crate) before: &'a [u8],
+    pub(crate) header: &'a [u8],
     pub(crate) iv: &'a mut [u8],
     pub(crate) data: &'a mut [u8],
     pub(crate) icv: &'a mut [u8],
@@ -132,7 +132,7 @@ impl<K> EtmPacket<'_, K> {
     /// `composition`.
     pub(crate) fn data_len(&self, composition: Composition) -> Option<usize> {
         let around = composition.iv_len() + composition.icv_len();
-        let data = self.octets.len().checked_sub(self.iv_at)?.checked_sub(around)?;
+        let data = self.bytes.len().checked_sub(self.iv_offset)?.checked_sub(around)?;
         data.is_multiple_of(composition.alignment()).then_some(data)
     }
 
@@ -140,15 +140,15 @@ impl<K> EtmPacket<'_, K> {
     /// `composition`.
     pub(crate) fn parts(&mut self, composition: Composition) -> Option<Parts<'_>> {
         let data_len = self.data_len(composition)?;
-        let (before, rest) = self.octets.split_at_mut_checked(self.iv_at)?;
+        let (header, rest) = self.bytes.split_at_mut_checked(self.iv_offset)?;
         let (iv, rest) = rest.split_at_mut_checked(composition.iv_len())?;
         let (data, icv) = rest.split_at_mut_checked(data_len)?;
-        Some(Parts { before, iv, data, icv })
+        Some(Parts { header, iv, data, icv })
     }
 
     /// Marks the packet as rejected and zeroes everything from the IV on.
     pub(crate) fn refuse(&mut self) {
         self.ok = false;
-        self.octets.get_mut(self.iv_at..).unwrap_or_default().fill(0);
+        self.bytes.get_mut(self.iv_offset..).unwrap_or_default().fill(0);
     }
 }

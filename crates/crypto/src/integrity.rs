@@ -58,13 +58,13 @@ impl IntegrityAlgorithm {
     /// Computes the ICV over the concatenation of `parts`.
     #[must_use]
     pub fn sign(self, key: &[u8], parts: &[&[u8]]) -> Vec<u8> {
-        let mut icv = self.whole(key, parts);
+        let mut icv = self.untruncated_mac(key, parts);
         icv.truncate(self.icv_len());
         icv
     }
 
     /// Computes the untruncated HMAC, of which the ICV is a prefix.
-    pub(crate) fn whole(self, key: &[u8], parts: &[&[u8]]) -> Vec<u8> {
+    pub(crate) fn untruncated_mac(self, key: &[u8], parts: &[&[u8]]) -> Vec<u8> {
         match self {
             Self::HmacSha256_128 => hmac::<Hmac<Sha256>>(key, parts),
             Self::HmacSha384_192 => hmac::<Hmac<Sha384>>(key, parts),

@@ -87,7 +87,7 @@ mod simd;
 pub use aead::AeadKey;
 pub use algorithm::{AeadAlgorithm, DATA_LEN_MAX, NONCE_LEN, TAG_LEN};
 pub use cbc::CbcKey;
-pub use encrypt_then_mac::{ComposedKey, EtmPacket};
+pub use encrypt_then_mac::{EtmKey, EtmPacket};
 pub use error::CryptoError;
 pub use etm_suite::{BlockMode, Composition};
 pub use exchange::{Group, PrivateKey, SharedSecret};

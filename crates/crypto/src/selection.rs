@@ -93,14 +93,14 @@ impl AeadKey {
     #[must_use]
     pub fn aes_128(key: &[u8; 16]) -> Self {
         // This cannot fail: the key length is correct, and the level was tested.
-        Self::new(AeadAlgorithm::Aes128Gcm16, key).unwrap_or(Self::refusing())
+        Self::new(AeadAlgorithm::Aes128Gcm16, key).unwrap_or(Self::placeholder())
     }
 
     /// Expands an AES-256-GCM key.
     #[must_use]
     pub fn aes_256(key: &[u8; 32]) -> Self {
         // This cannot fail, as in `aes_128`.
-        Self::new(AeadAlgorithm::Aes256Gcm16, key).unwrap_or(Self::refusing())
+        Self::new(AeadAlgorithm::Aes256Gcm16, key).unwrap_or(Self::placeholder())
     }
 }
 

@@ -37,12 +37,12 @@ pub(crate) fn level_works(level: Level) -> Result<(), CryptoError> {
     for &algorithm in AeadAlgorithm::GCM {
         let key = Key::new(level, algorithm, 0x00)?;
         let mut other = Key::new(level, algorithm, 0xFF)?;
-        other.whole.halve();
+        other.tested.compact();
         for &len in DATA_LENS {
             let plain: Vec<u8> = (0_u8..=u8::MAX).cycle().take(len).collect();
             agrees(&key, &plain)?;
             agrees(&other, &plain)?;
-            refuses_forgery(&key.whole, &plain)?;
+            refuses_forgery(&key.tested, &plain)?;
         }
         for (&len, aad_len) in BURST_LENS.iter().flat_map(|len| AAD_LENS.map(|aad| (len, aad))) {
             burst_agrees([&key, &key], len, aad_len)?;
@@ -56,30 +56,30 @@ pub(crate) fn level_works(level: Level) -> Result<(), CryptoError> {
 /// The same key expanded for the reference implementation (`parts`) and for the implementation
 /// under test (`whole`).
 struct Key {
-    parts: BlockCipher,
-    whole: AeadKey,
+    reference: BlockCipher,
+    tested: AeadKey,
 }
 
 impl Key {
     /// Creates a key whose bytes are 0, 1, 2 and so on, each XOR-ed with `mask`.
     fn new(level: Level, algorithm: AeadAlgorithm, mask: u8) -> Result<Self, CryptoError> {
         let bytes: Vec<u8> = (0..).map(|byte: u8| byte ^ mask).take(algorithm.key_len()).collect();
-        let whole = AeadKey::with_level(level, algorithm, &bytes)?;
-        Ok(Self { parts: block_cipher(&bytes)?, whole })
+        let tested = AeadKey::with_level(level, algorithm, &bytes)?;
+        Ok(Self { reference: block_cipher(&bytes)?, tested })
     }
 
     /// Encrypts in place using only AES and GHASH (SP 800-38D, section 7.1), and returns the tag.
     fn seal_with_reference(&self, nonce: &[u8; 12], aad: &[u8], data: &mut [u8]) -> [u8; 16] {
         for (counter, block) in (2_u32..).zip(data.chunks_mut(16)) {
-            xor(block, &self.parts.counter_block(nonce, counter));
+            xor(block, &self.reference.counter_block(nonce, counter));
         }
-        let mut ghash = GHash::new((&*self.parts.hash_subkey()).into());
+        let mut ghash = GHash::new((&*self.reference.hash_subkey()).into());
         ghash.update_padded(aad);
         ghash.update_padded(data);
         let lengths = (aad.len() as u128 * 8) << 64 | (data.len() as u128 * 8);
         ghash.update(&[lengths.to_be_bytes().into()]);
         let mut tag: [u8; 16] = ghash.finalize().into();
-        xor(&mut tag, &self.parts.counter_block(nonce, 1));
+        xor(&mut tag, &self.reference.counter_block(nonce, 1));
         tag
     }
 }
@@ -106,12 +106,12 @@ impl<'a> Packet<'a> {
 
     fn seal_job(&mut self) -> SealJob<'_> {
         let Self { key, nonce, aad, data, tag } = self;
-        SealJob { key: &key.whole, nonce: *nonce, aad, data, tag }
+        SealJob { key: &key.tested, nonce: *nonce, aad, data, tag }
     }
 
     fn open_job(&mut self) -> OpenJob<'_> {
         let Self { key, nonce, aad, data, tag } = self;
-        OpenJob { key: &key.whole, nonce: *nonce, aad, data, tag, ok: false }
+        OpenJob { key: &key.tested, nonce: *nonce, aad, data, tag, ok: false }
     }
 }
 
@@ -164,10 +164,10 @@ fn agrees(key: &Key, plain: &[u8]) -> Result<(), CryptoError> {
     let mut by_parts = plain.to_vec();
     let tag = key.seal_with_reference(&NONCE, aad, &mut by_parts);
     let mut by_whole = plain.to_vec();
-    let whole_tag = key.whole.seal_one(&NONCE, aad, &mut by_whole)?;
+    let whole_tag = key.tested.seal_one(&NONCE, aad, &mut by_whole)?;
     check(by_parts == by_whole, "AES-GCM encryption matches AES in counter mode")?;
     check(tag == whole_tag, "the AES-GCM tag matches GHASH with the derived subkey")?;
-    key.whole.open_one(&NONCE, aad, &mut by_whole, &whole_tag)?;
+    key.tested.open_one(&NONCE, aad, &mut by_whole, &whole_tag)?;
     check(by_whole == plain, "AES-GCM decryption restores the plaintext")
 }
 

@@ -50,7 +50,7 @@
 //!   sender gets an ICMP error.
 //! * An ICMP error that matches no traffic selector may use an SA that would carry replies to the
 //!   packet it quotes.
-//! * A target whose [`Way`] is [`Way::Marked`] always receives its packets encapsulated in GUE and
+//! * A target whose [`TargetDelivery`] is [`TargetDelivery::Marked`] always receives its packets encapsulated in GUE and
 //!   authenticated with the key of the current epoch ([`Marker`]).
 //!
 //! # Example
@@ -84,7 +84,7 @@ pub use capture::{
     COPIES_PER_BURST, CaptureCount, CaptureFate, CaptureFilter, CaptureProtocol, CaptureReader,
     Captured, Tap, tap,
 };
-pub use control::affinity::{PeerIdentity, Spread};
+pub use control::affinity::{Affinity, PeerIdentity};
 #[cfg(any(test, feature = "testing"))]
 pub use control::aggregation::set_frame_packets;
 pub use control::command::{Refused, Retired, SaInfo, StoppedSa, WorkerCommand, WorkerEvent};
@@ -106,8 +106,8 @@ pub use control::siblings::Siblings;
 pub use control::single_worker::Controls;
 pub use control::tables::{
     AddressesV6, ConnectionCount, DontFragment, FlowLabel, FurtherCommon, Keeps, OutsideV6,
-    PortMacs, Prefix, SaRef, Tables, TablesPublisher, TablesReader, TargetEntry, TargetTable,
-    TunnelRules, VirtualRouter, Way, next_hop,
+    PortMacs, Prefix, SaRef, Tables, TablesPublisher, TablesReader, TargetDelivery, TargetEntry,
+    TargetTable, TunnelRules, VirtualRouter, next_hop,
 };
 pub use holdfast_ipsec::DropReason;
 pub use nodes::source_check::Nested;

@@ -119,7 +119,7 @@ pub struct PollResult {
     pub punts_pushed: bool,
     /// Whether the worker must be ready for traffic, because the lease is valid or a handover is in
     /// progress.
-    pub is_on_duty: bool,
+    pub is_active: bool,
 }
 
 /// A datapath worker, which forwards packets between two ports and decrypts or encrypts ESP on the
@@ -298,13 +298,13 @@ impl<P: Port> Worker<P> {
         nodes.io.flush();
         counters.add(Metric::Polls, 1);
         counters.add(Metric::BusyPolls, u64::from(packets > 0));
-        let is_on_duty = context.lease == LeaseState::Valid
+        let is_active = context.lease == LeaseState::Valid
             || nodes.handover.handover_state != HandoverState::Serving;
-        if !is_on_duty {
+        if !is_active {
             nodes.events.rest();
         }
         let (events_pushed, punts_pushed) = (nodes.events.pushed(), nodes.events.punted());
-        PollResult { packets, events_pushed, punts_pushed, is_on_duty }
+        PollResult { packets, events_pushed, punts_pushed, is_active }
     }
 
     /// Executes commands so that the SAs match the tables, and returns the number of commands.
@@ -526,22 +526,22 @@ impl<P: Port> Nodes<P> {
                 self.events.raise(WorkerEvent::Forwarded { frames }, context.counters);
                 None
             }
-            WorkerCommand::ListFlows { question, from, mut flows } => {
+            WorkerCommand::ListFlows { request_id: question, from, mut flows } => {
                 let next = self.list_flows(from, context.now, &mut flows);
-                self.events.answer(WorkerEvent::Flows { question, flows, next });
+                self.events.answer(WorkerEvent::Flows { request_id: question, flows, next });
                 None
             }
             WorkerCommand::Capture(tap) => self.set_tap(tap).map(Retired::Tap),
-            WorkerCommand::Explain { question, flow, mut explanation } => {
+            WorkerCommand::Explain { request_id: question, flow, mut explanation } => {
                 *explanation = self.explain(context, &flow);
-                self.events.answer(WorkerEvent::Explained { question, explanation });
+                self.events.answer(WorkerEvent::Explained { request_id: question, explanation });
                 None
             }
-            WorkerCommand::CountSas { question, mut sas } => {
+            WorkerCommand::CountSas { request_id: question, mut sas } => {
                 for info in &mut sas {
                     *info = self.sad.info(info.id).unwrap_or(*info);
                 }
-                self.events.answer(WorkerEvent::Counted { question, sas });
+                self.events.answer(WorkerEvent::Counted { request_id: question, sas });
                 None
             }
         };

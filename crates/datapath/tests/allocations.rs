@@ -258,7 +258,7 @@ impl Bench {
         let sas = Box::new([SaInfo::of(spi(SPI))]);
         self.order(WorkerCommand::list_flows(n, 0));
         self.order(WorkerCommand::explain(n, flow));
-        self.order(WorkerCommand::CountSas { question: n, sas });
+        self.order(WorkerCommand::CountSas { request_id: n, sas });
         let frame = self.replies[0].as_slice().into();
         self.order(WorkerCommand::Transmit { side: Side::Inside, frame });
         // Every second SA pair is replaced instead of removed.
@@ -304,12 +304,12 @@ fn spi(spi: u32) -> Spi {
 /// Splits `packet` into fragments of at most 400 bytes.
 fn cut(packet: &[u8]) -> Vec<Vec<u8>> {
     let packet = ipv4::View::parse(packet).expect("a packet");
-    let emit = |piece: fragment::Piece<'_>| {
+    let emit = |piece: fragment::FragmentRef<'_>| {
         let mut bytes = vec![0; piece.buffer_len()];
         piece.emit(&mut bytes).expect("there is room");
         bytes
     };
-    fragment::Pieces::of(&packet, 400).expect("it may be cut").map(emit).collect()
+    fragment::Fragments::of(&packet, 400).expect("it may be cut").map(emit).collect()
 }
 
 fn parameters(inbound_spi: u32) -> ChildSaParameters {

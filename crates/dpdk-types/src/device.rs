@@ -49,7 +49,7 @@ impl Device {
     /// By default, `net_af_packet` bypasses the qdisc. Frames that a link without carrier refuses
     /// then stay in the transmit ring, and are all sent, long out of date, when the link returns.
     #[must_use]
-    pub fn queued(mut self) -> Self {
+    pub fn through_qdisc(mut self) -> Self {
         let says = self.arguments.contains(",qdisc_bypass=");
         if self.name.starts_with("net_af_packet") && !says {
             self.arguments.push_str(",qdisc_bypass=0");
@@ -73,7 +73,7 @@ impl Device {
 
     /// Returns the PCI addresses of the NICs that the device uses: its own address, or the members
     /// of a virtual device such as `net_bonding0,mode=4,slave=0000:41:00.0,slave=0000:41:00.1`.
-    pub fn cards(&self) -> impl Iterator<Item = String> {
+    pub fn nics(&self) -> impl Iterator<Item = String> {
         let own = (!self.is_virtual).then(|| self.name.clone());
         let below = self.arguments.split(',').filter_map(|argument| {
             let (key, value) = argument.split_once('=')?;
@@ -83,7 +83,7 @@ impl Device {
     }
 
     /// Returns the port names of a bond's members. Returns nothing for other devices.
-    pub fn links(&self) -> impl Iterator<Item = String> {
+    pub fn bond_members(&self) -> impl Iterator<Item = String> {
         let below = self.arguments.split(',').filter_map(|argument| {
             let (key, value) = argument.split_once('=')?;
             let is_link = ["slave", "member"].contains(&key);
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn qdisc_bypass_is_turned_off_unless_set_explicitly() {
-        let queued = |text| parsed(text).queued().to_string();
+        let queued = |text| parsed(text).through_qdisc().to_string();
         assert_eq!(queued("net_af_packet0,iface=a"), "net_af_packet0,iface=a,qdisc_bypass=0");
         let around = "net_af_packet0,iface=a,qdisc_bypass=1";
         assert_eq!(queued(around), around);
@@ -185,14 +185,14 @@ mod tests {
 
     #[test]
     fn bond_lists_its_member_nics_and_ports() {
-        let cards = |text| parsed(text).cards().collect::<Vec<_>>();
+        let cards = |text| parsed(text).nics().collect::<Vec<_>>();
         let bond = "net_bonding0,mode=4,slave=41:00.0,member=0000:41:00.1,slave=net_ring0";
         assert_eq!(cards(bond), ["0000:41:00.0", "0000:41:00.1"]);
         assert_eq!(
-            parsed(bond).links().collect::<Vec<_>>(),
+            parsed(bond).bond_members().collect::<Vec<_>>(),
             ["0000:41:00.0", "0000:41:00.1", "net_ring0"]
         );
-        assert_eq!(parsed("net_af_packet0,iface=out0").links().count(), 0);
+        assert_eq!(parsed("net_af_packet0,iface=out0").bond_members().count(), 0);
         assert_eq!(cards("01:00.0,representor=0"), ["0000:01:00.0"]);
         assert_eq!(cards("net_af_packet0,iface=out0"), [""; 0]);
     }

@@ -17,7 +17,7 @@ use subtle::ConstantTimeEq;
 
 use crate::mschapv2::{CHALLENGE, FAILURE, PasswordHash, Response, SUCCESS, challenge_hash};
 use crate::packet::{self, Packet};
-use crate::radius::{Answer, Conversation, Terms};
+use crate::radius::{Answer, Authorization, Conversation};
 use crate::relay::Relay;
 use crate::tls;
 
@@ -105,7 +105,7 @@ pub enum Reply {
         reason: Failure,
     },
     /// Pass the question to a RADIUS server or to the local TLS server, and pass the result to
-    /// [`Authenticator::answered`].
+    /// [`Authenticator::handle_answer`].
     Ask(Question),
     /// The peer has authenticated.
     Success(Box<Success>),
@@ -128,7 +128,7 @@ pub struct Success {
     /// The 64-byte master session key (MSK) that both sides share.
     pub msk: SecretBytes,
     /// The authorization attributes from a RADIUS server; empty for local users with passwords.
-    pub terms: Terms,
+    pub terms: Authorization,
     /// The method by which the peer authenticated.
     pub proof: Proof,
 }
@@ -262,14 +262,14 @@ impl Authenticator {
     /// Adds a fallback offer for a peer that declines the first offer, such as passwords in
     /// addition to certificates or the reverse.
     #[must_use]
-    pub fn or(self, other: Option<Offer>) -> Self {
+    pub fn with_fallback(self, other: Option<Offer>) -> Self {
         Self { other, ..self }
     }
 
     /// Sets the rule that decides whether the gateway or a RADIUS server authenticates the peer.
     /// The default is [`Routing::ByMethod`].
     #[must_use]
-    pub fn routed(self, routing: Routing) -> Self {
+    pub fn with_routing(self, routing: Routing) -> Self {
         Self { routing, ..self }
     }
 
@@ -341,7 +341,7 @@ impl Authenticator {
                     packet: packet::success(self.identifier),
                     identity: user.clone(),
                     msk: msk.clone(),
-                    terms: Terms::default(),
+                    terms: Authorization::default(),
                     proof: Proof::Password,
                 })),
                 // The peer has not accepted our proof that we know the password.
@@ -354,18 +354,18 @@ impl Authenticator {
     }
 
     /// Processes the answer of a RADIUS server, or of the local TLS server, to a [`Reply::Ask`].
-    pub fn answered(&mut self, answer: Answer) -> Reply {
+    pub fn handle_answer(&mut self, answer: Answer) -> Reply {
         match answer {
             // An accounting response cannot answer an Access-Request.
-            Answer::Noted => self.fail(Failure::Unexpected),
-            Answer::Silent | Answer::Lost if matches!(self.stage, Stage::Certificate { .. }) => {
+            Answer::AccountingResponse => self.fail(Failure::Unexpected),
+            Answer::Timeout | Answer::Lost if matches!(self.stage, Stage::Certificate { .. }) => {
                 self.fail(Failure::Certificate(CertificateFault::Tls))
             }
-            Answer::Silent => self.server_failed(Failure::NoAnswer),
+            Answer::Timeout => self.server_failed(Failure::NoAnswer),
             Answer::Lost => self.fail(Failure::NoAnswer),
             Answer::Invalid => self.server_failed(Failure::InvalidAnswer),
             Answer::Reject => self.server_failed(Failure::Rejected),
-            Answer::Refuse(fault) => self.fail(Failure::Certificate(fault)),
+            Answer::TlsRejected(fault) => self.fail(Failure::Certificate(fault)),
             Answer::Alert { eap, fault } => match Packet::parse(&eap) {
                 Ok(packet) if packet.code == packet::REQUEST => {
                     self.identifier = packet.identifier;

@@ -68,9 +68,9 @@ pub use authenticator::{
 };
 pub use mschapv2::PasswordHash;
 pub use name::{UserNames, normal_name};
-pub use rate_limit::Guesses;
+pub use rate_limit::LoginRateLimiter;
 pub use state::SuccessFormat;
-pub use tls::{Heard, Pieces};
+pub use tls::{Received, TlsFragments};
 
 /// An error from the EAP authenticator or the RADIUS client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -56,12 +56,12 @@ pub enum Answer {
         /// The server's name for the peer (User-Name).
         user_name: Option<String>,
         /// The authorization attributes.
-        terms: Terms,
+        terms: Authorization,
     },
     /// The server rejected the peer (Access-Reject).
     Reject,
     /// The local TLS server rejected the peer.
-    Refuse(CertificateFault),
+    TlsRejected(CertificateFault),
     /// The local TLS server rejects the peer after sending it this TLS alert. The peer may then
     /// leave without responding.
     Alert {
@@ -71,9 +71,9 @@ pub enum Answer {
         fault: CertificateFault,
     },
     /// The server acknowledged an accounting request (Accounting-Response).
-    Noted,
+    AccountingResponse,
     /// No server answered in time.
-    Silent,
+    Timeout,
     /// All responses failed verification: the server uses a different secret, or sends no
     /// Message-Authenticator.
     Invalid,
@@ -83,7 +83,7 @@ pub enum Answer {
 
 /// The authorization attributes that a RADIUS server grants to a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Terms {
+pub struct Authorization {
     /// The inner IPv4 address to assign to the peer; `None` lets the gateway choose.
     pub address: Option<Ipv4Addr>,
     /// The inner IPv6 address to assign to the peer; `None` lets the gateway choose.

@@ -142,7 +142,7 @@ impl<K: Copy + Ord, V: Copy> Table<K, V> {
 
 /// A rate limiter for password guessing, which records recent wrong passwords.
 #[derive(Debug, Default)]
-pub struct Guesses {
+pub struct LoginRateLimiter {
     sites: Table<Prefix, Site>,
     names: Table<Name, Backoff>,
     /// The user names that have had wrong passwords, for each site (IPv4 address or IPv6 /48) that
@@ -152,11 +152,11 @@ pub struct Guesses {
     known: Table<(Name, Prefix), Backoff>,
 }
 
-impl Guesses {
+impl LoginRateLimiter {
     /// Records a login attempt for `name` from `address`, and returns the delay of the response in
     /// milliseconds. Returns `None` if the attempt must be refused whether its password is correct
     /// or wrong.
-    pub fn judge(
+    pub fn record_attempt(
         &mut self,
         now: Nanos,
         address: IpAddr,
@@ -289,10 +289,10 @@ mod tests {
 
     /// Returns how many passwords are checked in an hour for a guesser who sends one every second.
     fn checked(of: impl Fn(u64) -> (IpAddr, String)) -> usize {
-        let mut guesses = Guesses::default();
+        let mut guesses = LoginRateLimiter::default();
         let is_checked = |second: &u64| {
             let (address, name) = of(*second);
-            guesses.judge(Nanos::from_secs(*second), address, &name, false).is_some()
+            guesses.record_attempt(Nanos::from_secs(*second), address, &name, false).is_some()
         };
         (0..3_600).filter(is_checked).count()
     }
@@ -319,11 +319,12 @@ mod tests {
 
     #[test]
     fn password_guesser_cannot_reset_its_rate_limit_by_logging_in_to_its_own_account() {
-        let mut guesses = Guesses::default();
+        let mut guesses = LoginRateLimiter::default();
         let is_checked = |number: &u64| {
-            let _ = guesses.judge(Nanos::ZERO, network_of_one_48(*number), "mallory", true);
+            let _ =
+                guesses.record_attempt(Nanos::ZERO, network_of_one_48(*number), "mallory", true);
             let name = format!("user{number}");
-            guesses.judge(Nanos::ZERO, network_of_one_48(0), &name, false).is_some()
+            guesses.record_attempt(Nanos::ZERO, network_of_one_48(0), &name, false).is_some()
         };
         assert_eq!((0..1_000).filter(is_checked).count(), 128);
         assert_eq!(guesses.known.entries.len(), KNOWN_OF_USER_MAX);
@@ -331,8 +332,9 @@ mod tests {
 
     #[test]
     fn delay_after_wrong_passwords_grows_but_never_exceeds_a_minute() {
-        let mut guesses = Guesses::default();
-        let mut judge = |s, right| guesses.judge(Nanos::from_secs(s), host(7), "alice", right);
+        let mut guesses = LoginRateLimiter::default();
+        let mut judge =
+            |s, right| guesses.record_attempt(Nanos::from_secs(s), host(7), "alice", right);
         assert_eq!([judge(1, false), judge(1, false), judge(1, false)], [Some(0); 3]);
         assert_eq!(judge(1, false), Some(2_000));
         assert_eq!(judge(3, true), Some(4_000), "the right password is not answered sooner");
@@ -346,56 +348,60 @@ mod tests {
 
     #[test]
     fn clients_with_old_passwords_do_not_lock_out_other_users_behind_the_same_nat() {
-        let mut guesses = Guesses::default();
+        let mut guesses = LoginRateLimiter::default();
         // The first 100 clients and every third one after them have an old password, which they try
         // five times.
         for number in 0..1_000 {
             let (now, name) = (Nanos::from_ms(number), format!("user{number}"));
             if number < 100 || number % 3 == 0 {
-                (0..5).for_each(|_| _ = guesses.judge(now, host(7), &name, false));
+                (0..5).for_each(|_| _ = guesses.record_attempt(now, host(7), &name, false));
                 continue;
             }
             if number % 10 == 1 {
-                assert_eq!(guesses.judge(now, host(7), &name, false), Some(0), "{name} mistypes");
+                assert_eq!(
+                    guesses.record_attempt(now, host(7), &name, false),
+                    Some(0),
+                    "{name} mistypes"
+                );
             }
-            assert_eq!(guesses.judge(now, host(7), &name, true), Some(0), "{name}");
+            assert_eq!(guesses.record_attempt(now, host(7), &name, true), Some(0), "{name}");
         }
     }
 
     #[test]
     fn password_guessing_does_not_lock_out_known_users_or_users_on_other_networks() {
-        let mut guesses = Guesses::default();
-        let _ = guesses.judge(Nanos::ZERO, host(2), "bob", true);
+        let mut guesses = LoginRateLimiter::default();
+        let _ = guesses.record_attempt(Nanos::ZERO, host(2), "bob", true);
         // One name is tried from everywhere, and every name from bob's network.
         for number in 0..1_000 {
             let now = Nanos::from_ms(number);
-            let _ = guesses.judge(now, host(1_000 + number), "alice", false);
-            let _ = guesses.judge(now, host(2), &format!("user{number}"), false);
+            let _ = guesses.record_attempt(now, host(1_000 + number), "alice", false);
+            let _ = guesses.record_attempt(now, host(2), &format!("user{number}"), false);
         }
         let now = Nanos::from_secs(1);
-        assert_eq!(guesses.judge(now, host(3), "alice", true), Some(4_000));
-        assert_eq!(guesses.judge(now, host(2), "bob", true), Some(0), "he is known there");
-        assert_eq!(guesses.judge(now, host(2), "carol", true), None, "she is not");
-        assert_eq!(guesses.judge(now, host(4), "carol", true), Some(0));
+        assert_eq!(guesses.record_attempt(now, host(3), "alice", true), Some(4_000));
+        assert_eq!(guesses.record_attempt(now, host(2), "bob", true), Some(0), "he is known there");
+        assert_eq!(guesses.record_attempt(now, host(2), "carol", true), None, "she is not");
+        assert_eq!(guesses.record_attempt(now, host(4), "carol", true), Some(0));
     }
 
     #[test]
     fn login_flood_neither_overflows_the_tables_nor_evicts_a_guesser_or_a_known_user() {
-        let (mut guesses, now) = (Guesses::default(), Nanos::from_secs(1));
-        let _ = guesses.judge(now, host(2), "bob", true);
+        let (mut guesses, now) = (LoginRateLimiter::default(), Nanos::from_secs(1));
+        let _ = guesses.record_attempt(now, host(2), "bob", true);
         for number in 0..200 {
-            let _ = guesses.judge(now, host(1), "alice", false);
-            let _ = guesses.judge(now, host(2), &format!("user{number}"), false);
+            let _ = guesses.record_attempt(now, host(1), "alice", false);
+            let _ = guesses.record_attempt(now, host(2), &format!("user{number}"), false);
         }
         let now = now.plus_secs(1);
         for number in 100..10_500 {
-            let _ = guesses.judge(now, host(number), &number.to_string(), false);
+            let _ = guesses.record_attempt(now, host(number), &number.to_string(), false);
         }
-        let Guesses { sites, names, failing, .. } = &guesses;
+        let LoginRateLimiter { sites, names, failing, .. } = &guesses;
         let sizes = [sites.entries.len(), names.entries.len(), failing.by_rank.len()];
         assert_eq!(sizes, [ENTRIES_MAX; 3]);
-        assert_eq!(guesses.judge(now, host(1), "alice", false), None);
-        assert_eq!(guesses.judge(now, host(2), "another name", false), None);
-        assert_eq!(guesses.judge(now, host(2), "bob", true), Some(0));
+        assert_eq!(guesses.record_attempt(now, host(1), "alice", false), None);
+        assert_eq!(guesses.record_attempt(now, host(2), "another name", false), None);
+        assert_eq!(guesses.record_attempt(now, host(2), "bob", true), Some(0));
     }
 }

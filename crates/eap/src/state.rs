@@ -8,7 +8,7 @@ use holdfast_crypto::SecretBytes;
 use crate::EapError;
 use crate::authenticator::{Authenticator, Failure, Offer, Proof, Routing, Stage, Success};
 use crate::codec::{Reader, put};
-use crate::radius::{Conversation, Terms};
+use crate::radius::{Authorization, Conversation};
 use crate::relay::Relay;
 
 /// The version number of the original format of saved conversations and login results.
@@ -48,7 +48,7 @@ pub enum SuccessFormat {
     /// The second format, which adds the authentication method and the other RADIUS authorization
     /// attributes.
     Accounts,
-    /// The third format, which adds [`Terms::is_name_unproven`] and [`Terms::certificate_path`].
+    /// The third format, which adds [`Authorization::is_name_unproven`] and [`Authorization::certificate_path`].
     Evidence,
 }
 
@@ -118,7 +118,7 @@ impl Success {
     #[must_use]
     pub fn save(&self, known: SuccessFormat) -> SecretBytes {
         let mut out = Vec::with_capacity(2 * CAPACITY + self.terms.certificate_path.len());
-        let Terms {
+        let Authorization {
             address,
             address_v6,
             class,
@@ -185,7 +185,8 @@ fn read_success(saved: &[u8]) -> Result<Success, EapError> {
     let address = optional::<4>(&mut reader)?.map(Ipv4Addr::from);
     let address_v6 = optional::<16>(&mut reader)?.map(Ipv6Addr::from);
     let session_timeout_s = optional(&mut reader)?.map(u32::from_be_bytes);
-    let mut terms = Terms { address, address_v6, session_timeout_s, ..Terms::default() };
+    let mut terms =
+        Authorization { address, address_v6, session_timeout_s, ..Authorization::default() };
     let mut proof = Proof::Password;
     if version >= VERSION_2 {
         proof = match reader.u8()? {

@@ -1,7 +1,7 @@
 //! Tests of complete EAP conversations.
 
 use super::*;
-use crate::radius::{Answer, Conversation, Terms};
+use crate::radius::{Answer, Authorization, Conversation};
 use crate::testing::Peer;
 use holdfast_crypto::SecretBytes;
 
@@ -142,7 +142,7 @@ fn peer_that_declines_mschapv2_is_relayed_to_radius_if_configured() {
     let Reply::Ask(question) = ours.handle(&nak(1), users, [0; 16]) else { panic!("not relayed") };
     assert_eq!(question.eap, b"\x02\x01\x00\x0d\x0110.0.0.7", "never an empty name");
     assert_eq!((&question.user_name[..], &question.conversation), ("10.0.0.7", &None));
-    assert!(matches!(ours.answered(challenge(2, b"one")), Reply::Request { wait_ms: 0, .. }));
+    assert!(matches!(ours.handle_answer(challenge(2, b"one")), Reply::Request { wait_ms: 0, .. }));
 
     let mut ours = Authenticator::restore(ours.save().as_bytes()).unwrap();
     let response = [2, 2, 0, 7, 13, 0, 1];
@@ -157,13 +157,13 @@ fn peer_that_declines_mschapv2_is_relayed_to_radius_if_configured() {
     let accept = |msk| Answer::Accept {
         msk,
         user_name: Some("eve@office".into()),
-        terms: Terms { session_timeout_s: Some(60), ..Terms::default() },
+        terms: Authorization { session_timeout_s: Some(60), ..Authorization::default() },
     };
     let mut other = ours.clone();
-    let refused = other.answered(accept(None));
+    let refused = other.handle_answer(accept(None));
     assert!(matches!(refused, Reply::Failure { reason: Failure::NoKey, .. }), "{refused:?}");
-    assert_eq!(ours.answered(Answer::Silent), ours.fail(Failure::NoAnswer));
-    let Reply::Success(success) = ours.answered(accept(Some(msk.clone()))) else {
+    assert_eq!(ours.handle_answer(Answer::Timeout), ours.fail(Failure::NoAnswer));
+    let Reply::Success(success) = ours.handle_answer(accept(Some(msk.clone()))) else {
         panic!("refused")
     };
     assert_eq!((&success.identity[..], success.msk), ("eve@office", msk));
@@ -174,7 +174,7 @@ fn peer_that_declines_mschapv2_is_relayed_to_radius_if_configured() {
 /// next request.
 fn named(offer: Offer, other: Option<Offer>) -> (Authenticator, Vec<u8>) {
     let (ours, request) = Authenticator::begin(offer, "", 0);
-    let mut ours = ours.or(other);
+    let mut ours = ours.with_fallback(other);
     let reply = ours.handle(&Peer::new("eve", &[]).answer(&request), users, [0; 16]);
     let Reply::Request { packet, .. } = reply else { panic!("{reply:?}") };
     let restored = Authenticator::restore(ours.save().as_bytes()).unwrap();
@@ -195,22 +195,22 @@ fn eap_tls_peer_gets_the_identity_from_the_tls_handshake() {
     let accept = || Answer::Accept {
         msk: Some(SecretBytes::new(vec![7; 64])),
         user_name: Some("eve@office".into()),
-        terms: Terms::default(),
+        terms: Authorization::default(),
     };
-    let refused = ours.clone().answered(accept());
+    let refused = ours.clone().handle_answer(accept());
     assert!(matches!(refused, Reply::Failure { reason: Failure::NoKey, .. }), "{refused:?}");
 
-    assert!(matches!(ours.answered(challenge(2, b"")), Reply::Request { wait_ms: 0, .. }));
+    assert!(matches!(ours.handle_answer(challenge(2, b"")), Reply::Request { wait_ms: 0, .. }));
     let mut ours = Authenticator::restore(ours.save().as_bytes()).unwrap();
     let Reply::Ask(question) = ours.handle(&[2, 2, 0, 6, 13, 0], users, [0; 16]) else {
         panic!("expected a RADIUS request")
     };
     assert!(question.is_for_tls && question.conversation.is_some(), "it has begun: {question:?}");
     let fault = CertificateFault::Interrupted;
-    let refused = ours.clone().answered(Answer::Refuse(fault));
+    let refused = ours.clone().handle_answer(Answer::TlsRejected(fault));
     let reason = Failure::Certificate(fault);
     assert_eq!(refused, Reply::Failure { packet: vec![4, 2, 0, 4], reason });
-    let Reply::Success(success) = ours.answered(accept()) else { panic!("refused") };
+    let Reply::Success(success) = ours.handle_answer(accept()) else { panic!("refused") };
     assert!(success.proof == Proof::Certificate && success.identity == "eve@office");
     for known in [SuccessFormat::Basic, SuccessFormat::Accounts, SuccessFormat::Evidence] {
         let saved = success.save(known);
@@ -249,16 +249,24 @@ fn nak_switches_to_the_requested_method_only_if_it_is_offered() {
 
 #[test]
 fn older_login_result_formats_omit_the_newer_fields() {
-    let terms = Terms { idle_timeout_s: Some(60), session_timeout_s: Some(9), ..Terms::default() };
+    let terms = Authorization {
+        idle_timeout_s: Some(60),
+        session_timeout_s: Some(9),
+        ..Authorization::default()
+    };
     let success = Success {
         packet: vec![3, 1, 0, 4],
         identity: "eve".into(),
         msk: SecretBytes::new(vec![7; 64]),
-        terms: Terms { dns: vec![[10, 0, 0, 53].into()], class: vec![b"a".to_vec()], ..terms },
+        terms: Authorization {
+            dns: vec![[10, 0, 0, 53].into()],
+            class: vec![b"a".to_vec()],
+            ..terms
+        },
         proof: Proof::Server,
     };
     // A certificate path can be longer than a 16-bit length allows.
-    let terms = Terms {
+    let terms = Authorization {
         is_name_unproven: true,
         certificate_path: vec![9; 70_000],
         ..success.terms.clone()
@@ -268,7 +276,7 @@ fn older_login_result_formats_omit_the_newer_fields() {
     assert_eq!(restored(SuccessFormat::Evidence), full);
     assert_eq!(full.save(SuccessFormat::Accounts).as_bytes()[0], 2);
     assert_eq!(restored(SuccessFormat::Accounts), success);
-    let terms = Terms { idle_timeout_s: None, dns: Vec::new(), ..success.terms };
+    let terms = Authorization { idle_timeout_s: None, dns: Vec::new(), ..success.terms };
     let known = SuccessFormat::Basic;
     assert_eq!((full.save(known).as_bytes()[0], restored(known).terms), (1, terms));
 }
@@ -279,7 +287,11 @@ fn radius_accept_without_an_eap_method_is_refused() {
     let reply = ours.handle(&Peer::new("eve", &[]).answer(&request), users, [0; 16]);
     assert!(matches!(reply, Reply::Ask(_)), "{reply:?}");
     let msk = Some(SecretBytes::new(vec![7; 64]));
-    let reply = ours.answered(Answer::Accept { msk, user_name: None, terms: Terms::default() });
+    let reply = ours.handle_answer(Answer::Accept {
+        msk,
+        user_name: None,
+        terms: Authorization::default(),
+    });
     assert!(matches!(reply, Reply::Failure { reason: Failure::NoKey, .. }), "{reply:?}");
 }
 
@@ -288,11 +300,11 @@ fn relayed_conversation_fails_at_the_round_limit() {
     let (mut ours, request) = Authenticator::begin(Offer::Relay, "", 0);
     let _ = ours.handle(&Peer::new("eve", &[]).answer(&request), users, [0; 16]);
     for round in 2..64 {
-        let _ = ours.answered(challenge(round, b""));
+        let _ = ours.handle_answer(challenge(round, b""));
         let reply = ours.handle(&[2, round, 0, 6, 13, 0], users, [0; 16]);
         assert!(matches!(reply, Reply::Ask(_)), "{round}: {reply:?}");
     }
-    let _ = ours.answered(challenge(64, b""));
+    let _ = ours.handle_answer(challenge(64, b""));
     let reply = ours.handle(&[2, 64, 0, 6, 13, 0], users, [0; 16]);
     assert!(matches!(reply, Reply::Failure { reason: Failure::Rounds, .. }), "{reply:?}");
 }
@@ -326,7 +338,7 @@ fn log_in(
     (mut ours, mut request): (Authenticator, Vec<u8>),
     mut peer: Peer,
     user_name: Option<&str>,
-    terms: &Terms,
+    terms: &Authorization,
 ) -> Result<Box<Success>, Failure> {
     let mut server = None;
     let accept =
@@ -349,7 +361,7 @@ fn log_in(
                     }
                 }
             };
-            reply = ours.answered(answer);
+            reply = ours.handle_answer(answer);
         }
         match reply {
             Reply::Request { packet, .. } => request = packet,
@@ -394,9 +406,9 @@ fn every_offered_eap_method_succeeds_and_is_reported_as_the_method_used() {
         let user = Peer::new("User", &["clientPass"]);
         for (peer, wanted) in [(user, by_password), (with_certificate("eve"), by_certificate)] {
             let (ours, request) = Authenticator::begin(offer, "", 0);
-            let ours = ours.or(other);
+            let ours = ours.with_fallback(other);
             assert_eq!(ours.save().as_bytes()[0], 1, "older members can read it");
-            let outcome = log_in((ours, request), peer, None, &Terms::default());
+            let outcome = log_in((ours, request), peer, None, &Authorization::default());
             assert_eq!(outcome.map(|success| success.proof), wanted, "{offer:?}, {other:?}");
         }
     }
@@ -420,11 +432,11 @@ fn user_name_counts_as_proven_only_if_the_radius_accept_is_tied_to_it() {
     ] {
         let identity = user_name.unwrap_or(&peer.identity).to_owned();
         let (ours, request) = Authenticator::begin(Offer::Relay, "", 0);
-        let terms = Terms { trusts_user_name, ..Terms::default() };
+        let terms = Authorization { trusts_user_name, ..Authorization::default() };
         let case = format!("{} accepted as {user_name:?}", peer.identity);
-        let begun = (ours.routed(Routing::LocalFirst), request);
+        let begun = (ours.with_routing(Routing::LocalFirst), request);
         let success = log_in(begun, peer, user_name, &terms).unwrap();
-        let terms = Terms { is_name_unproven: is_unproven, ..Terms::default() };
+        let terms = Authorization { is_name_unproven: is_unproven, ..Authorization::default() };
         assert_eq!((success.identity, success.terms), (identity, terms), "{case}");
     }
 }

@@ -20,18 +20,18 @@ const MESSAGE_LEN_MAX: usize = 64 << 10;
 
 /// The content of an EAP-TLS response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum Received {
     /// A fragment. The peer sends the next fragment once this one is acknowledged.
-    Piece,
+    Fragment,
     /// A complete, reassembled TLS flight.
-    Whole(Vec<u8>),
+    Complete(Vec<u8>),
     /// No data: the peer acknowledges a fragment, or has nothing more to send.
-    Nothing,
+    Empty,
 }
 
 /// The EAP-TLS fragmentation and reassembly buffers for one peer.
 #[derive(Debug, Default)]
-pub struct Pieces {
+pub struct TlsFragments {
     /// The outgoing TLS flight, of which the first `sent` bytes have been sent.
     outgoing: Vec<u8>,
     sent: usize,
@@ -40,12 +40,12 @@ pub struct Pieces {
     announced: Option<usize>,
 }
 
-impl Pieces {
+impl TlsFragments {
     /// Processes an EAP-TLS response from the peer.
     ///
     /// # Errors
     /// [`EapError::Malformed`]
-    pub fn hear(&mut self, response: &[u8]) -> Result<Heard, EapError> {
+    pub fn receive(&mut self, response: &[u8]) -> Result<Received, EapError> {
         let response = Packet::parse(response)?;
         if response.kind != packet::TLS {
             return Err(EapError::Malformed);
@@ -68,19 +68,19 @@ impl Pieces {
         }
         if flags & MORE != 0 {
             // Empty fragments would let the peer continue forever.
-            return if data.is_empty() { Err(EapError::Malformed) } else { Ok(Heard::Piece) };
+            return if data.is_empty() { Err(EapError::Malformed) } else { Ok(Received::Fragment) };
         }
         if len == 0 {
-            return Ok(Heard::Nothing);
+            return Ok(Received::Empty);
         }
         if self.announced.is_some_and(|announced| announced != len) {
             return Err(EapError::Malformed);
         }
-        Ok(Heard::Whole(std::mem::take(&mut self.incoming)))
+        Ok(Received::Complete(std::mem::take(&mut self.incoming)))
     }
 
     /// Sets the TLS data to send in the following requests.
-    pub fn say(&mut self, bytes: Vec<u8>) {
+    pub fn send(&mut self, bytes: Vec<u8>) {
         (self.outgoing, self.sent) = (bytes, 0);
     }
 
@@ -112,17 +112,17 @@ impl Pieces {
 }
 
 #[cfg(any(test, feature = "testing"))]
-impl Pieces {
+impl TlsFragments {
     /// Processes an EAP-TLS request as the peer, in the same way as `hear` processes a response.
     ///
     /// # Errors
     /// [`EapError::Malformed`]
-    pub fn receive_request(&mut self, request: &[u8]) -> Result<Heard, EapError> {
+    pub fn receive_request(&mut self, request: &[u8]) -> Result<Received, EapError> {
         let mut turned = request.to_vec();
         if let Some(code) = turned.first_mut() {
             *code = packet::RESPONSE;
         }
-        self.hear(&turned)
+        self.receive(&turned)
     }
 
     /// Returns the peer's response to an EAP-TLS request.
@@ -143,19 +143,19 @@ mod tests {
     /// Sends `bytes` from one side to the other, and returns the received data and the number of
     /// messages.
     fn across(bytes: &[u8]) -> (Vec<u8>, usize) {
-        let (mut ours, mut theirs) = (Pieces::default(), Pieces::default());
-        ours.say(bytes.to_vec());
+        let (mut ours, mut theirs) = (TlsFragments::default(), TlsFragments::default());
+        ours.send(bytes.to_vec());
         let mut response = vec![packet::RESPONSE, 255, 0, 6, packet::TLS, 0];
         for count in 1.. {
             let request = ours.request(&response);
             assert_eq!(request[1], response[1].wrapping_add(1));
             assert!(request.len() <= 1_020, "{}", request.len());
             match theirs.receive_request(&request).unwrap() {
-                Heard::Whole(heard) => return (heard, count),
-                Heard::Piece => response = theirs.response(&request),
-                Heard::Nothing => panic!("nothing came"),
+                Received::Complete(heard) => return (heard, count),
+                Received::Fragment => response = theirs.response(&request),
+                Received::Empty => panic!("nothing came"),
             }
-            assert_eq!(ours.hear(&response), Ok(Heard::Nothing), "an acknowledgement");
+            assert_eq!(ours.receive(&response), Ok(Received::Empty), "an acknowledgement");
         }
         unreachable!("it comes to an end")
     }
@@ -172,11 +172,11 @@ mod tests {
     fn eap_tls_length_field_is_optional_but_must_be_correct() {
         let hear = |data: &[u8]| {
             let packet = Packet { code: packet::RESPONSE, identifier: 1, kind: packet::TLS, data };
-            Pieces::default().hear(&packet.emit())
+            TlsFragments::default().receive(&packet.emit())
         };
-        assert_eq!(hear(&[0, 7, 8]), Ok(Heard::Whole(vec![7, 8])));
-        assert_eq!(hear(&[LENGTH, 0, 0, 0, 2, 7, 8]), Ok(Heard::Whole(vec![7, 8])));
-        assert_eq!(hear(&[0]), Ok(Heard::Nothing));
+        assert_eq!(hear(&[0, 7, 8]), Ok(Received::Complete(vec![7, 8])));
+        assert_eq!(hear(&[LENGTH, 0, 0, 0, 2, 7, 8]), Ok(Received::Complete(vec![7, 8])));
+        assert_eq!(hear(&[0]), Ok(Received::Empty));
         for bad in [
             &[][..],
             &[LENGTH, 0, 0, 0],
@@ -191,11 +191,12 @@ mod tests {
 
     #[test]
     fn eap_tls_reassembly_is_limited_to_64_kib() {
-        let mut fragments = Pieces::default();
+        let mut fragments = TlsFragments::default();
         let data = [&[MORE][..], &[0; 1_000]].concat();
         let packet =
             Packet { code: packet::RESPONSE, identifier: 1, kind: packet::TLS, data: &data };
-        let taken = (0..1_000).take_while(|_| fragments.hear(&packet.emit()) == Ok(Heard::Piece));
+        let taken =
+            (0..1_000).take_while(|_| fragments.receive(&packet.emit()) == Ok(Received::Fragment));
         assert_eq!(taken.count(), 65);
     }
 }

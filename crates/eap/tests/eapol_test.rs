@@ -118,8 +118,9 @@ fn serve(
         let response = eap_message(request);
         // The program has sent the Identity request to itself, with an identifier of its own
         // choice.
-        let ours = authenticator
-            .get_or_insert_with(|| Authenticator::begin(offer, "", response[1]).0.or(other));
+        let ours = authenticator.get_or_insert_with(|| {
+            Authenticator::begin(offer, "", response[1]).0.with_fallback(other)
+        });
         let send = |code, eap: &[u8]| {
             socket.send_to(&radius_answer(request, code, eap), peer).expect("the answer is sent");
         };

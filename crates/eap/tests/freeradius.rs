@@ -82,7 +82,7 @@ fn relayed(server: &Server, peer: &mut Peer) -> Result<Box<Success>, Failure> {
     let socket = socket(server.access);
     let mut client = Client::new("gateway", vec![server.clone()]);
     let (ours, mut request) = Authenticator::begin(Offer::Relay, "10.0.0.7", 0);
-    let mut ours = ours.routed(Routing::LocalFirst);
+    let mut ours = ours.with_routing(Routing::LocalFirst);
     for round in 1.. {
         let mut reply = ours.handle(&peer.answer(&request), |_| None, [0; 16]);
         if let Reply::Ask(question) = reply {
@@ -92,7 +92,7 @@ fn relayed(server: &Server, peer: &mut Peer) -> Result<Box<Success>, Failure> {
                 .expect("the request is queued");
             exchange(&mut client, &socket);
             let answer = client.poll_answer().map(|(_, answer)| answer);
-            reply = ours.answered(answer.unwrap_or_else(|| panic!("{:?}", client.counters())));
+            reply = ours.handle_answer(answer.unwrap_or_else(|| panic!("{:?}", client.counters())));
         }
         match reply {
             Reply::Request { packet, .. } => request = packet,
@@ -156,5 +156,5 @@ fn freeradius_acknowledges_accounting_requests() {
         exchange(&mut client, &socket);
     }
     assert_eq!((client.counters().answered, client.counters().forged), (3, 0));
-    assert_eq!(client.poll_answer(), Some((1, Answer::Noted)));
+    assert_eq!(client.poll_answer(), Some((1, Answer::AccountingResponse)));
 }

@@ -1,5 +1,5 @@
 use crate::input::Input;
-use holdfast_ike::testing::certificates::{AUTHORITY, CLIENT, UNIX_S};
+use holdfast_ike::testing::certificates::{CA, CLIENT, UNIX_S};
 use holdfast_pki::{Credential, DistinguishedName, Hashes, Name, Presented, Trust};
 
 const SIGNED_BYTES: &[u8] = b"what an AUTH payload covers";
@@ -11,7 +11,7 @@ pub fn certificates(octets: &[u8]) {
     let mut input = Input::new(octets);
     let [flags, method] = input.array();
     let credential = Credential::from_pem(CLIENT.as_bytes(), CLIENT.as_bytes()).expect("ours");
-    let trust = Trust::new(&[AUTHORITY.as_bytes()], &[]).expect("ours");
+    let trust = Trust::new(&[CA.as_bytes()], &[]).expect("ours");
     let good = credential.sign(Hashes::OURS, SIGNED_BYTES).expect("an announced hash");
     let own = credential.chain().first().expect("a certificate");
 
@@ -22,8 +22,13 @@ pub fn certificates(octets: &[u8]) {
     let mut certificates = vec![certificate.as_slice()];
     certificates.extend(others.iter().filter(|piece| !piece.is_empty()));
     let name = &Name::Email("client@example.org".to_owned());
-    let presented =
-        Presented { certificates: &certificates, name, method, data: &data, octets: SIGNED_BYTES };
+    let presented = Presented {
+        certificates: &certificates,
+        name,
+        method,
+        data: &data,
+        signed_bytes: SIGNED_BYTES,
+    };
     let outcome = trust.verify_peer(UNIX_S, &presented);
     let is_honest = is_own && is_signed && method == good.method;
     assert_eq!(outcome.is_ok(), is_honest, "{outcome:?}");

@@ -2,7 +2,8 @@ use crate::input::Input;
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::radius::{Answer, Client, Conversation, Datagram, Origin, Server};
 use holdfast_eap::{
-    Authenticator, CertificateFault, Offer, PasswordHash, Pieces, Question, Reply, Routing, User,
+    Authenticator, CertificateFault, Offer, PasswordHash, Question, Reply, Routing, TlsFragments,
+    User,
 };
 use holdfast_packet::Nanos;
 
@@ -26,7 +27,8 @@ pub fn eap(bytes: &[u8]) {
     // `ServerFirst` routing needs a local method to fall back to.
     let routing = if offer == Offer::Relay { routing.min(Routing::LocalFirst) } else { routing };
     let (ours, mut request) = Authenticator::begin(offer, "peer", input.byte());
-    let (mut ours, mut pieces) = (ours.or(other).routed(routing), Pieces::default());
+    let (mut ours, mut pieces) =
+        (ours.with_fallback(other).with_routing(routing), TlsFragments::default());
     let secret = SecretBytes::new(b"a key of the fuzzer".to_vec());
     let (access, accounting) = (([192, 0, 2, 1], 1812).into(), ([192, 0, 2, 1], 1813).into());
     let mut client = Client::new(
@@ -53,18 +55,18 @@ pub fn eap(bytes: &[u8]) {
         let mut reply = ours.handle(&response, known, random);
         if let Reply::Ask(Question { is_for_tls: true, eap, .. }) = &reply {
             // Acknowledge the TLS data without running a handshake.
-            let answer = match pieces.hear(eap) {
+            let answer = match pieces.receive(eap) {
                 Ok(_) => {
                     let (eap, conversation) = (pieces.request(eap), Conversation::default());
                     Answer::Challenge { eap, conversation }
                 }
-                Err(_) => Answer::Refuse(CertificateFault::Tls),
+                Err(_) => Answer::TlsRejected(CertificateFault::Tls),
             };
-            reply = ours.answered(answer);
+            reply = ours.handle_answer(answer);
         } else if let Reply::Ask(question) = reply {
             let origin = Origin { calling_station: String::new(), session_id: String::new() };
             let _too_long = client.ask(Nanos::ZERO, 0, question, origin, random);
-            reply = ours.answered(Answer::Reject);
+            reply = ours.handle_answer(Answer::Reject);
         }
         match reply {
             Reply::Request { packet, .. } => request = packet,

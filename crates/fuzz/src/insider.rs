@@ -283,7 +283,7 @@ impl Session {
             }
         }
         assert_eq!(self.committed.children.len(), children, "a child is committed that is gone");
-        let known = self.gateway.sas().count() + self.gateway.begun();
+        let known = self.gateway.sas().count() + self.gateway.initiations();
         assert!(self.committed.ike_sas.len() <= known, "an IKE SA is committed that is gone");
     }
 }

@@ -83,6 +83,6 @@ pub(crate) struct Outbox {
 impl Outbox {
     /// Queues messages, which are sent once the changes of the current step are committed.
     pub(crate) fn send(&mut self, path: Path, messages: &[Vec<u8>]) {
-        self.step.datagrams.extend(path.carry(messages));
+        self.step.datagrams.extend(path.datagrams(messages));
     }
 }

@@ -332,7 +332,7 @@ impl Ike {
             } else if let Some(begun) = self.initiator.by_spi.get(&spi)
                 && let Some(state) = record::encode_initiation(begun)
             {
-                let connection = begun.dial.connection.clone();
+                let connection = begun.params.connection.clone();
                 changes.push(Change::PutIkeSa { spi, connection, state });
             } else if let Some(half_open) = self.responder.half_open.get(spi)
                 && let common = self.settings.config.address_towards(half_open.remote.ip())
@@ -353,7 +353,7 @@ impl Ike {
         }
         let removed = step.removed.into_iter();
         changes.extend(removed.map(|inbound_spi| Change::DeleteChildSa { inbound_spi }));
-        changes.extend(step.gone.into_iter().map(|spi| Change::DeleteIkeSa { spi }));
+        changes.extend(step.deleted.into_iter().map(|spi| Change::DeleteIkeSa { spi }));
         if changes.is_empty() && step.datagrams.is_empty() {
             return;
         }

@@ -72,7 +72,7 @@
 //! * An IKE SA can be created only from an `Authenticated` proof, which only a verified AUTH
 //!   payload yields.
 //! * The peer's address and port are taken from its latest authenticated, non-replayed message, or
-//!   from its ESP packets as reported to [`Ike::follow`]. Responses go to the source of the request
+//!   from its ESP packets as reported to [`Ike::update_peer_address`]. Responses go to the source of the request
 //!   (section 2.11).
 
 #![forbid(unsafe_code)]
@@ -103,7 +103,7 @@ pub use diagnostics::counters::{IkeCounters, Refusal};
 pub use diagnostics::refused::{RefusedPeer, Remark};
 pub use endpoint::{Ike, IkeSaSummary};
 pub use error::{IkeError, ProposalError};
-pub use exchanges::initiate::Dial;
+pub use exchanges::initiate::InitiateParams;
 pub use failover::counter_sync::SyncSupport;
 pub use overload::fairness::{FairQueue, FairTable, Source};
 pub use overload::job::{Job, JobResult};

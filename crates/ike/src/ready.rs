@@ -115,11 +115,11 @@ pub enum Outcome {
     Session(Box<SessionEvent>),
     /// No IKE message has arrived from this peer recently, and a liveness check (DPD) is about to
     /// be sent. If its Child SAs have received new packets, report that with
-    /// [`Ike::alive`](crate::Ike::alive).
+    /// [`Ike::report_alive`](crate::Ike::report_alive).
     Silent(IkeSpi),
     /// A peer authenticated with one of several possible interpretations of the connection's
     /// pre-shared key. Reported once.
-    KeyRead {
+    PskInterpretationUsed {
         /// The name of the connection.
         connection: String,
         /// The interpretation that matched, as named by [`crate::OtherKey::reading`].
@@ -137,8 +137,8 @@ pub enum Outcome {
     NoCommonGroup(IkeSpi),
     /// The peer answers neither at the recorded Message ID of this IKE SA nor at slightly higher
     /// IDs, so the IKE SA should be replaced. See
-    /// [`Ike::restore_behind`](crate::Ike::restore_behind).
-    OutOfStep(IkeSpi),
+    /// [`Ike::restore_stale`](crate::Ike::restore_stale).
+    MessageIdsLost(IkeSpi),
     /// The peer answered an RFC 6311 synchronization request.
     Synchronised {
         /// The IKE SA.
@@ -149,7 +149,7 @@ pub enum Outcome {
     },
     /// The peer is a cluster and asks us to advance the outbound sequence number of a Child SA (RFC
     /// 6311 section 5.2).
-    CountOn {
+    AdvanceSequence {
         /// The inbound SPI of the Child SA.
         spi: Spi,
         /// The number of sequence numbers to skip.
@@ -162,23 +162,23 @@ pub enum Outcome {
         /// The new IKE SA.
         new: IkeSpi,
     },
-    /// An IKE SA that we initiated with [`Ike::dial`](crate::Ike::dial) is established.
-    Dialled {
+    /// An IKE SA that we initiated with [`Ike::initiate_connection`](crate::Ike::initiate_connection) is established.
+    Initiated {
         /// The name of the connection.
         connection: String,
         /// The IKE SA.
         ike: IkeSpi,
     },
     /// An attempt to initiate an IKE SA has failed.
-    NotDialled {
+    InitiationFailed {
         /// The name of the connection.
         connection: String,
         /// The reason for the failure.
         reason: Refusal,
     },
     /// The peer refused an additional Child SA that was requested by
-    /// [`Ike::complete`](crate::Ike::complete).
-    NotOpened {
+    /// [`Ike::create_missing_children`](crate::Ike::create_missing_children).
+    ChildRefused {
         /// The name of the connection.
         connection: String,
         /// The requested traffic selectors.
@@ -200,7 +200,7 @@ pub enum Outcome {
 pub(crate) struct Step {
     /// The IKE SAs to serialize once the input has been processed.
     pub(crate) dirty: BTreeSet<IkeSpi>,
-    pub(crate) gone: BTreeSet<IkeSpi>,
+    pub(crate) deleted: BTreeSet<IkeSpi>,
     pub(crate) installed: Vec<(IkeSpi, ChildSaParameters, Option<Spi>)>,
     /// The Child SAs whose peer has changed its address or port.
     pub(crate) redirected: BTreeMap<Spi, (IpAddr, Encapsulation)>,

@@ -19,7 +19,7 @@ use holdfast_packet::Nanos;
 use crate::addressing::nat::Nat;
 use crate::codec::{ExchangeType, Header};
 use crate::exchanges::auth::Authenticated;
-use crate::exchanges::follow_up::{Awaited, FollowUp};
+use crate::exchanges::follow_up::{AwaitedFollowUp, FollowUp};
 use crate::exchanges::follow_up_child::ChildFollowUp;
 use crate::exchanges::rekey_child::{ChildRekey, RekeyFailures};
 use crate::exchanges::rekey_ike::IkeRekey;
@@ -27,9 +27,9 @@ use crate::failover::counter_sync::{MessageIdSync, SyncSupport};
 use crate::failover::stale_records::Recovery;
 use crate::policy::algorithm::IkeSuite;
 use crate::policy::config::{Connection, Identity};
-use crate::policy::subnet_pairs::Opening;
+use crate::policy::subnet_pairs::AdditionalChild;
 use crate::ready::KEEPALIVE;
-use crate::sa::accounting::Account;
+use crate::sa::accounting::AccountingSession;
 use crate::sa::encryption::DirectionKeys;
 use crate::sa::keys::IkeKeys;
 use crate::sa::liveness::Liveness;
@@ -65,7 +65,7 @@ impl Path {
     }
 
     /// Wraps `messages` in datagrams for this path.
-    pub(crate) fn carry(self, messages: &[Vec<u8>]) -> impl Iterator<Item = Datagram> + '_ {
+    pub(crate) fn datagrams(self, messages: &[Vec<u8>]) -> impl Iterator<Item = Datagram> + '_ {
         messages.iter().map(move |payload| Datagram {
             local: self.local,
             local_port: self.local_port,
@@ -139,7 +139,7 @@ pub(crate) struct Child {
     /// it. Not replicated: see [`Ike::note_replacement`](crate::Ike::note_replacement).
     pub(crate) replaces: Option<Spi>,
     /// The number of retries with another group during the current rekey. Not replicated.
-    pub(crate) detours: u8,
+    pub(crate) group_retries: u8,
     /// Whether the peer answered CHILD_SA_NOT_FOUND, so that we request a new SA instead of a
     /// rekey. Not replicated, because a new owner gets the same answer.
     pub(crate) unknown_to_peer: bool,
@@ -166,7 +166,7 @@ impl Child {
             additional,
             phase: ChildPhase::Installed,
             replaces: None,
-            detours: 0,
+            group_retries: 0,
             unknown_to_peer: false,
             life_ends_at: None,
             rekey_at,
@@ -184,9 +184,9 @@ pub(crate) enum Task {
     CloseChild(Spi),
     RekeyChild(Spi),
     RekeyIke,
-    /// An additional Child SA, identified by its index in [`Connection::coverages`].
+    /// An additional Child SA, identified by its index in [`Connection::child_selectors`].
     OpenChild(u16),
-    Disown(StaleSpi),
+    ReportStaleSpi(StaleSpi),
     Liveness,
 }
 
@@ -261,7 +261,7 @@ pub(crate) struct IkeSa {
     pub(crate) suite: IkeSuite,
     pub(crate) keys: IkeKeys,
     /// The IV counter for AES-GCM, incremented for each encrypted message.
-    pub(crate) sealed: u64,
+    pub(crate) iv_counter: u64,
     pub(crate) window: Window,
     pub(crate) request_fragments: Option<Box<Reassembly>>,
     pub(crate) response_fragments: Option<Box<Reassembly>>,
@@ -271,7 +271,7 @@ pub(crate) struct IkeSa {
     /// The request that awaits a response. Boxed, because most IKE SAs have none most of the time.
     pub(crate) outstanding: Option<Box<Outstanding>>,
     /// A rekey by the peer that waits for its additional key exchange. Not replicated.
-    pub(crate) awaited: Option<Box<Awaited>>,
+    pub(crate) awaited_follow_up: Option<Box<AwaitedFollowUp>>,
     pub(crate) tasks: BTreeSet<Task>,
     /// The Child SAs by inbound SPI. Boxed, because a `BTreeMap` allocates room for several values
     /// at once.
@@ -281,7 +281,7 @@ pub(crate) struct IkeSa {
     /// The peer's addresses from a pool.
     pub(crate) lease: Vec<IpAddr>,
     /// The session of a RADIUS-authenticated user.
-    pub(crate) account: Option<Box<Account>>,
+    pub(crate) account: Option<Box<AccountingSession>>,
     pub(crate) phase: Phase,
     /// The RFC 6311 synchronization that both ends support.
     pub(crate) sync: SyncSupport,
@@ -293,21 +293,21 @@ pub(crate) struct IkeSa {
     pub(crate) expire_at: Option<Nanos>,
     /// The pending request for an additional Child SA. Not replicated: a new owner works out which
     /// Child SAs are missing.
-    pub(crate) opening: Option<Opening>,
+    pub(crate) additional_child: Option<AdditionalChild>,
     /// The time of the next NAT keepalive. Only set if we are behind a NAT.
     pub(crate) keepalive_at: Option<Nanos>,
     /// The time of the peer's last address change, and its previous path. Boxed, because few peers
     /// move.
-    pub(crate) left: Option<Box<(Nanos, Path)>>,
+    pub(crate) previous_path: Option<Box<(Nanos, Path)>>,
     /// The Message ID of a request that waits for probes of the peers that hold its addresses, and
     /// the time at which it began to wait.
-    pub(crate) contested: Option<(u32, Nanos)>,
+    pub(crate) address_conflict: Option<(u32, Nanos)>,
     pub(crate) index_keys: IndexKeys,
 }
 
 /// The initial values of a new IKE SA. All other fields start empty or at zero.
 #[derive(Debug)]
-pub(crate) struct Seed {
+pub(crate) struct IkeSaParams {
     pub(crate) local_spi: IkeSpi,
     pub(crate) remote_spi: u64,
     pub(crate) original_initiator: bool,
@@ -320,7 +320,7 @@ pub(crate) struct Seed {
 
 impl IkeSa {
     /// Creates an established IKE SA, which requires an [`Authenticated`] proof.
-    pub(crate) fn establish(authenticated: Authenticated, seed: Seed) -> Self {
+    pub(crate) fn establish(authenticated: Authenticated, seed: IkeSaParams) -> Self {
         Self {
             local_spi: seed.local_spi,
             remote_spi: seed.remote_spi,
@@ -331,7 +331,7 @@ impl IkeSa {
             fragmentation: seed.fragmentation,
             suite: seed.suite,
             keys: seed.keys,
-            sealed: 0,
+            iv_counter: 0,
             window: Window::default(),
             request_fragments: None,
             response_fragments: None,
@@ -339,7 +339,7 @@ impl IkeSa {
             liveness: Liveness::default(),
             rekey_failures: RekeyFailures::default(),
             outstanding: None,
-            awaited: None,
+            awaited_follow_up: None,
             tasks: BTreeSet::new(),
             children: BTreeMap::new(),
             mobike: false,
@@ -350,10 +350,10 @@ impl IkeSa {
             sync_seen: None,
             rekey_at: None,
             expire_at: None,
-            opening: None,
+            additional_child: None,
             keepalive_at: None,
-            left: None,
-            contested: None,
+            previous_path: None,
+            address_conflict: None,
             index_keys: IndexKeys::default(),
         }
     }

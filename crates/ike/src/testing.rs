@@ -9,6 +9,6 @@ mod client;
 mod forge;
 mod pair;
 
-pub use client::{AbortMethod, Client, ClientConfig, Stubborn};
+pub use client::{AbortMethod, Client, ClientConfig, RekeyRefusal};
 pub use forge::Inside;
 pub use pair::{Committed, Network, Pair};

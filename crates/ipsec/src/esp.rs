@@ -124,7 +124,7 @@ pub(crate) fn nonce(salt: [u8; SALT_LEN], iv: [u8; 8]) -> [u8; NONCE_LEN] {
 /// has 64 bits with ESN. This is the only per-packet state kept while the AEAD runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Aad {
-    octets: [u8; 12],
+    bytes: [u8; 12],
     width: Width,
 }
 
@@ -132,25 +132,25 @@ impl Aad {
     #[inline]
     pub(crate) fn new(spi: Spi, sequence: u64, width: Width) -> Self {
         let number = if width == Width::Esn { sequence } else { sequence << 32 };
-        let mut octets = [0; 12];
-        if let Some((front, rest)) = octets.split_first_chunk_mut() {
+        let mut bytes = [0; 12];
+        if let Some((front, rest)) = bytes.split_first_chunk_mut() {
             *front = spi.get().to_be_bytes();
             rest.copy_from_slice(&number.to_be_bytes());
         }
-        Self { octets, width }
+        Self { bytes, width }
     }
 
     /// Returns the AAD bytes.
     #[inline]
-    pub(crate) fn octets(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         let len = if self.width == Width::Esn { 12 } else { 8 };
-        self.octets.get(..len).unwrap_or_default()
+        self.bytes.get(..len).unwrap_or_default()
     }
 
     /// Returns the sequence number.
     #[inline]
     pub(crate) fn sequence(&self) -> u64 {
-        let number = self.octets.last_chunk().map_or(0, |number| u64::from_be_bytes(*number));
+        let number = self.bytes.last_chunk().map_or(0, |number| u64::from_be_bytes(*number));
         if self.width == Width::Esn { number } else { number >> 32 }
     }
 }

@@ -19,7 +19,7 @@ use crate::parameters::SALT_LEN;
 use crate::processing_path::ProcessingPath;
 use crate::selector::{PairOfPrefixes, PairOfSelectors};
 use crate::{
-    ChildSaParameters, DropReason, Encapsulation, Limiter, Limits, Mode, Replay, ReplayEdge,
+    ChildSaParameters, DropReason, Encapsulation, Limiter, Limits, Mode, Replay, ReplaySnapshot,
     ReplayWindow, Selectors, Spi, Width,
 };
 pub use fast_path::{
@@ -96,7 +96,7 @@ impl InboundSa {
     /// SA). `horizon` is the highest sequence number that the cluster has committed as acceptable.
     #[must_use]
     pub fn new(parameters: &ChildSaParameters, floor: u64, horizon: u64) -> Self {
-        Self::resume(parameters, floor, &ReplayEdge::at(floor), horizon)
+        Self::resume(parameters, floor, &ReplaySnapshot::at(floor), horizon)
     }
 
     /// Creates an inbound SA that continues with the previous owner's final replay window, `edge`.
@@ -105,7 +105,7 @@ impl InboundSa {
     pub fn resume(
         parameters: &ChildSaParameters,
         floor: u64,
-        edge: &ReplayEdge,
+        edge: &ReplaySnapshot,
         horizon: u64,
     ) -> Self {
         let (key, salt) = parameters.inbound_key.expand();
@@ -145,9 +145,9 @@ impl InboundSa {
     }
 
     /// Halves the memory used by the expanded key. Intended for use with more than
-    /// [`WHOLE_KEY_PAIRS`](crate::WHOLE_KEY_PAIRS) SA pairs. See [`AeadKey::halve`].
-    pub fn halve_key(&mut self) {
-        self.key.halve();
+    /// [`FULL_SIZE_KEY_PAIRS_MAX`](crate::FULL_SIZE_KEY_PAIRS_MAX) SA pairs. See [`AeadKey::compact`].
+    pub fn compact_key(&mut self) {
+        self.key.compact();
     }
 
     /// Returns whether the SA qualifies for the standard fast path: it uses an AEAD in tunnel mode
@@ -195,7 +195,7 @@ impl InboundSa {
 
     /// Resets the SA to a new replay window and new bounds (`floor` and `horizon`) for acceptable
     /// sequence numbers. Clears the counters and keeps the key.
-    pub fn restart(&mut self, floor: u64, edge: &ReplayEdge, horizon: u64) {
+    pub fn restart(&mut self, floor: u64, edge: &ReplaySnapshot, horizon: u64) {
         (self.floor, self.initial_edge) = (floor, floor.max(edge.right_edge));
         self.horizon = horizon.max(floor).max(edge.right_edge);
         self.window.restart(edge);
@@ -315,7 +315,7 @@ impl InboundSa {
     fn open_first(&self, esp: &mut [u8]) -> Result<(Opening, bool), DropReason> {
         if self.has_separate_integrity() {
             let opening = self.prepare_separate(EtmLayout::of(self), esp)?;
-            let mut one = [opening.composed(self, esp).ok_or(DropReason::EspMalformed)?];
+            let mut one = [opening.etm_job(self, esp).ok_or(DropReason::EspMalformed)?];
             Engine.open_etm(&mut one);
             let authentic = one.iter().all(|packet| packet.ok);
             return Ok((opening, authentic));
@@ -347,7 +347,7 @@ impl InboundSa {
 
     /// Exports the replay window, so that the next owner can continue with it.
     #[must_use]
-    pub fn replay_edge(&self) -> ReplayEdge {
+    pub fn replay_edge(&self) -> ReplaySnapshot {
         self.window.export()
     }
 
@@ -391,10 +391,10 @@ impl InboundSa {
         self.window.prefetch();
     }
 
-    /// Prefetches the part of the key that a short packet needs. See [`AeadKey::approach`].
+    /// Prefetches the part of the key that a short packet needs. See [`AeadKey::prefetch`].
     #[inline]
     pub fn prefetch_key(&self) {
-        self.key.approach();
+        self.key.prefetch();
     }
 
     /// Returns the SPI, which was chosen locally.
@@ -585,7 +585,7 @@ impl Opening {
         Some(OpenJob {
             key: &sa.key,
             nonce: esp::nonce(sa.salt, *iv),
-            aad: self.0.octets(),
+            aad: self.0.bytes(),
             data,
             tag,
             ok: false,

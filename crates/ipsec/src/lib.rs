@@ -83,9 +83,9 @@ pub use inbound::{
 };
 pub use limit::{Limiter, Limits};
 pub use outbound::{EtmEncapsulator, OutboundSa, Sealing};
-pub use parameters::{ChildSaParameters, Encapsulation, Mode, SaKey, WHOLE_KEY_PAIRS};
+pub use parameters::{ChildSaParameters, Encapsulation, FULL_SIZE_KEY_PAIRS_MAX, Mode, SaKey};
 pub use replay::{
-    Replay, ReplayEdge, ReplayWindow, UNSEEN_RUNS_MAX, WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN,
+    Replay, ReplaySnapshot, ReplayWindow, UNSEEN_RUNS_MAX, WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN,
 };
 pub use selector::{AddressRange, NARROWED_MAX, Selectors, TrafficSelector, narrow};
 pub use sequence::{SequenceRange, Width};

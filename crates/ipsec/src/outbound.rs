@@ -25,7 +25,7 @@ pub use separate_integrity::EtmEncapsulator;
 /// and run [`AeadBurst::seal`] on all jobs. For consecutive
 /// packets of one SA, it is cheaper to call
 /// [`reserve_sequence_numbers`](Self::reserve_sequence_numbers) once and then
-/// [`enclose`](Self::enclose) for each packet.
+/// [`encapsulate`](Self::encapsulate) for each packet.
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub struct OutboundSa {
@@ -85,9 +85,9 @@ impl OutboundSa {
     }
 
     /// Halves the memory used by the expanded key. Intended for use with more than
-    /// [`WHOLE_KEY_PAIRS`](crate::WHOLE_KEY_PAIRS) SA pairs. See [`AeadKey::halve`].
-    pub fn halve_key(&mut self) {
-        self.key.halve();
+    /// [`FULL_SIZE_KEY_PAIRS_MAX`](crate::FULL_SIZE_KEY_PAIRS_MAX) SA pairs. See [`AeadKey::compact`].
+    pub fn compact_key(&mut self) {
+        self.key.compact();
     }
 
     /// Returns whether the SA qualifies for the standard fast path: it uses an AEAD in tunnel mode
@@ -172,7 +172,7 @@ impl OutboundSa {
         let esp = grow(buf, ESP_HEADER_LEN, padding_len(inner_len) + TRAILER_LEN + ICV_LEN)?;
         let number = self.reserve_sequence_numbers(1, inner_len as u64);
         let mut number = number.ok_or(DropReason::RangeExhausted)?;
-        self.enclose::<FlowKey>(&mut number, esp, inner_len).ok_or(DropReason::NoRoom)
+        self.encapsulate::<FlowKey>(&mut number, esp, inner_len).ok_or(DropReason::NoRoom)
     }
 
     /// Returns the length of the ESP packet for an inner packet of `inner_len` bytes.
@@ -182,7 +182,7 @@ impl OutboundSa {
         ESP_HEADER_LEN + inner_len + padding_len(inner_len) + TRAILER_LEN + ICV_LEN
     }
 
-    /// Reserves sequence numbers for `packets` packets, for use with [`enclose`](Self::enclose).
+    /// Reserves sequence numbers for `packets` packets, for use with [`encapsulate`](Self::encapsulate).
     /// `bytes` is the total length of the inner packets. Returns `None` and changes nothing if too
     /// few numbers remain.
     #[inline]
@@ -214,7 +214,7 @@ impl OutboundSa {
     ///
     /// Returns `None` if `numbers` is empty or `esp` has the wrong length.
     #[inline]
-    pub fn enclose<F: IpFlow>(
+    pub fn encapsulate<F: IpFlow>(
         &self,
         numbers: &mut SequenceRange,
         esp: &mut [u8],
@@ -232,7 +232,7 @@ impl OutboundSa {
     }
 
     /// Writes the ESP header and trailer around a payload of protocol `next_header`, without
-    /// encrypting it. This is the transport mode counterpart of [`enclose`](Self::enclose).
+    /// encrypting it. This is the transport mode counterpart of [`encapsulate`](Self::encapsulate).
     #[inline]
     pub fn encapsulate_payload(
         &self,
@@ -241,13 +241,13 @@ impl OutboundSa {
         payload_len: usize,
         next_header: u8,
     ) -> Option<Sealing> {
-        let sealing = self.enclose::<FlowKey>(numbers, esp, payload_len)?;
+        let sealing = self.encapsulate::<FlowKey>(numbers, esp, payload_len)?;
         set_next_header(esp, next_header);
         Some(sealing)
     }
 
     /// Assigns a sequence number and frames the IP packet in `buf` as an unencrypted ESP packet,
-    /// for any mode and algorithm. Seal the packet with [`Sealing::composed`] if the SA [has a
+    /// for any mode and algorithm. Seal the packet with [`Sealing::etm_job`] if the SA [has a
     /// separate integrity algorithm](Self::has_separate_integrity), and with [`Sealing::job`]
     /// otherwise.
     ///
@@ -314,7 +314,7 @@ impl OutboundSa {
     /// Encrypts a packet that has already been framed. Returns its sequence number.
     fn seal_begun<B: PacketBuf>(&self, sealing: &Sealing, buf: &mut B) -> Result<u64, DropReason> {
         if self.has_separate_integrity() {
-            let packet = sealing.composed(self, buf.bytes_mut()).ok_or(DropReason::NoRoom)?;
+            let packet = sealing.etm_job(self, buf.bytes_mut()).ok_or(DropReason::NoRoom)?;
             let mut one = [packet];
             Engine.seal_etm(&mut one);
             if one.iter().any(|packet| !packet.ok) {
@@ -471,7 +471,7 @@ impl Sealing {
     pub fn job<'a>(&'a self, sa: &'a OutboundSa, esp: &'a mut [u8]) -> Option<SealJob<'a>> {
         let (iv, data, tag) = esp::split_mut(esp)?;
         let nonce = esp::nonce(sa.salt, *iv);
-        Some(SealJob { key: &sa.key, nonce, aad: self.0.octets(), data, tag })
+        Some(SealJob { key: &sa.key, nonce, aad: self.0.bytes(), data, tag })
     }
 }
 

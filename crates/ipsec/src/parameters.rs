@@ -87,7 +87,7 @@ impl Mode {
 pub struct SaKey {
     algorithm: AeadAlgorithm,
     /// The key material, with the length that the algorithm requires.
-    octets: KeyBytes,
+    bytes: KeyBytes,
 }
 
 /// Storage for key material. Short keys are stored inline to avoid a heap allocation, because there
@@ -138,7 +138,7 @@ impl SaKey {
         if got != wanted {
             return Err(IpsecError::KeyLength { wanted, got });
         }
-        Ok(Self { algorithm, octets: KeyBytes::new(key_and_salt) })
+        Ok(Self { algorithm, bytes: KeyBytes::new(key_and_salt) })
     }
 
     /// Returns the key's algorithm.
@@ -150,17 +150,17 @@ impl SaKey {
     /// Returns the key and salt in the form that [`new`](Self::new) takes, for replication.
     #[must_use]
     pub fn key_and_salt(&self) -> SecretBytes {
-        SecretBytes::from(self.octets.as_slice())
+        SecretBytes::from(self.bytes.as_slice())
     }
 
     /// Returns the expanded key and the salt.
     pub(crate) fn expand(&self) -> (AeadKey, [u8; SALT_LEN]) {
-        let bytes = self.octets.as_slice();
+        let bytes = self.bytes.as_slice();
         let (key, salt) = match self.algorithm {
             AeadAlgorithm::Composed(_) => (bytes, &[0; SALT_LEN]),
             _ => bytes.split_last_chunk().unwrap_or((&[], &[0; SALT_LEN])),
         };
-        (AeadKey::new(self.algorithm, key).unwrap_or_else(|_| AeadKey::refusing()), *salt)
+        (AeadKey::new(self.algorithm, key).unwrap_or_else(|_| AeadKey::placeholder()), *salt)
     }
 }
 
@@ -178,7 +178,7 @@ impl fmt::Debug for SaKey {
 /// consecutive packets of one SA. With 100,000 SAs that is within 5% of fetching the whole key.
 /// With 1,000 SAs, which fit the cache, it costs up to 33% more at 256 bytes and 10% more at 1420
 /// bytes.
-pub const WHOLE_KEY_PAIRS: usize = 16_384;
+pub const FULL_SIZE_KEY_PAIRS_MAX: usize = 16_384;
 
 /// The parameters that the inbound and outbound SAs of a Child SA need to process packets. Sequence
 /// numbers are not included, because they change and are granted by the cluster.

@@ -20,7 +20,7 @@ pub(crate) enum ProcessingPath {
 
 impl ProcessingPath {
     pub(crate) const fn of(key: &AeadKey, mode: Mode, is_limited: bool) -> Self {
-        match (key.composed().is_some(), mode.is_transport(), is_limited) {
+        match (key.etm_key().is_some(), mode.is_transport(), is_limited) {
             (false, false, false) => Self::AeadTunnel,
             (true, false, false) => Self::Composed,
             (false, true, false) => Self::Transport,

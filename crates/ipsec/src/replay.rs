@@ -6,7 +6,7 @@
 
 mod edge;
 
-pub use edge::{ReplayEdge, UNSEEN_RUNS_MAX};
+pub use edge::{ReplaySnapshot, UNSEEN_RUNS_MAX};
 
 /// The minimum window size, in packets. RFC 4303 section 3.4.3 requires 32 and recommends 64.
 pub const WINDOW_PACKETS_MIN: u32 = 64;

@@ -78,7 +78,7 @@ impl Tunnel {
         let mut data = plaintext.to_vec();
         let numbers = (u64::from(spi.get()) << 32 | sequence & 0xffff_ffff).to_be_bytes();
         let aad = Aad::new(spi, sequence, width);
-        let tag = key.seal_one(&nonce(salt, iv), aad.octets(), &mut data);
+        let tag = key.seal_one(&nonce(salt, iv), aad.bytes(), &mut data);
         [&numbers[..], &iv, &data, &tag.expect("not 64 GiB")].concat()
     }
 

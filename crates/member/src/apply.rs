@@ -49,7 +49,7 @@ impl Member {
                 self.cx.ownership.publish_lease(&mut self.cx.out, valid.unwrap_or(Nanos::ZERO));
             }
             ReplicaOutput::LeaseUntil(_) => {}
-            ReplicaOutput::Others { others, retired } => {
+            ReplicaOutput::MembersChanged { others, retired } => {
                 self.cx.out.push(Output::Others { others, retired });
             }
             ReplicaOutput::Discard(superseded) => {
@@ -121,7 +121,7 @@ impl Member {
                 self.initiator.review_soon(now);
             }
             Effect::ChildMoved { spi, .. } => sas.note_record(now, RecordName::Child(spi), None),
-            Effect::CarriedOn { from, records } => {
+            Effect::RecordsAdopted { from, records } => {
                 cx.out.event(MemberEvent::RecordsCarriedOn { from, records });
             }
             Effect::Held { record, hold } => {
@@ -148,7 +148,7 @@ impl Member {
             }
             Effect::Settled(_) => {}
             Effect::TargetChanged { target, draining } => {
-                tables.touch();
+                tables.mark_changed();
                 let name = cx.config.target_name(target);
                 cx.out.event(MemberEvent::TargetDraining { target, name, draining });
             }
@@ -156,7 +156,7 @@ impl Member {
             Effect::SettingsProposed
             | Effect::SettingsWithdrawn
             | Effect::SettingsChanged
-            | Effect::SettingsConfirmed => self.settings.look_now(now),
+            | Effect::SettingsConfirmed => self.settings.review_now(now),
             Effect::MembersChanged => on_members_changed(cx),
             Effect::Refused(refusal) => {
                 if let Refusal::SequenceSpaceExhausted { spi, direction } = &refusal {

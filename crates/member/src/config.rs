@@ -3,8 +3,8 @@
 use crate::sas::volume::VolumeLifetime;
 use holdfast_cluster::{Incarnation, MemberId, SettingMap, TargetId};
 use holdfast_datapath::{
-    AddressesV6, FurtherCommon, MappedPort, MarkEnds, MemberAddresses, OutsideV6, PortMacs, Prefix,
-    Spread, TunnelRules, VirtualRouter, next_hop,
+    AddressesV6, Affinity, FurtherCommon, MappedPort, MarkEnds, MemberAddresses, OutsideV6,
+    PortMacs, Prefix, TunnelRules, VirtualRouter, next_hop,
 };
 use holdfast_eap::PasswordHash;
 use holdfast_eap::radius::Server;
@@ -68,7 +68,7 @@ pub struct Traffic {
     /// The cluster's addresses and networks.
     pub addresses: Addresses,
     /// The MAC addresses of this member's ports.
-    pub stations: PortMacs,
+    pub port_macs: PortMacs,
     /// This member's own addresses, which it answers for and sends queries from regardless of who
     /// the owner is.
     pub own: MemberAddresses,
@@ -89,8 +89,8 @@ impl Traffic {
     /// Returns the MAC addresses used for the floating IPv4 and IPv6 addresses on `side` while this
     /// member is the owner.
     #[must_use]
-    pub fn voice(&self, side: Side) -> [MacAddr; 2] {
-        self.virtual_router.map_or([self.stations.on(side); 2], VirtualRouter::stations)
+    pub fn floating_macs(&self, side: Side) -> [MacAddr; 2] {
+        self.virtual_router.map_or([self.port_macs.on(side); 2], VirtualRouter::macs)
     }
 }
 
@@ -150,20 +150,20 @@ impl MemberConfig {
 
     /// Returns the MAC address of this member's port on `side`, or all zeros on a witness.
     pub(crate) fn mac(&self, side: Side) -> MacAddr {
-        let stations = self.traffic.as_ref().map(|traffic| traffic.stations);
+        let stations = self.traffic.as_ref().map(|traffic| traffic.port_macs);
         stations.map_or(MacAddr::ZERO, |stations| stations.on(side))
     }
 
     /// Returns the MAC addresses used for the floating IPv4 and IPv6 addresses on `side` while this
     /// member is the owner.
-    pub(crate) fn voice(&self, side: Side) -> [MacAddr; 2] {
-        self.traffic.as_ref().map_or([MacAddr::ZERO; 2], |traffic| traffic.voice(side))
+    pub(crate) fn floating_macs(&self, side: Side) -> [MacAddr; 2] {
+        self.traffic.as_ref().map_or([MacAddr::ZERO; 2], |traffic| traffic.floating_macs(side))
     }
 
     /// Returns whether `station` is this member's port MAC address or a MAC address that it uses as
     /// the owner.
-    pub(crate) fn is_own_station(&self, side: Side, station: MacAddr) -> bool {
-        station == self.mac(side) || self.voice(side).contains(&station)
+    pub(crate) fn is_own_mac(&self, side: Side, station: MacAddr) -> bool {
+        station == self.mac(side) || self.floating_macs(side).contains(&station)
     }
 
     /// Returns the primary floating address on `side`, or 0.0.0.0 on a witness.
@@ -178,8 +178,8 @@ impl MemberConfig {
 
     /// Returns `own` unless it is the primary common address of its IP version, which IKE
     /// represents as `None`.
-    pub(crate) fn further_common(&self, own: IpAddr) -> Option<IpAddr> {
-        Some(own).filter(|own| self.addresses().is_some_and(|all| all.is_further(*own)))
+    pub(crate) fn additional_common(&self, own: IpAddr) -> Option<IpAddr> {
+        Some(own).filter(|own| self.addresses().is_some_and(|all| all.is_additional(*own)))
     }
 
     /// Returns whether `address` is an inside host that peers may reach, or the inside gateway.
@@ -188,7 +188,7 @@ impl MemberConfig {
     }
 
     /// Returns the affinity setting by which new flows are balanced across the targets.
-    pub(crate) fn spread(&self) -> Spread {
+    pub(crate) fn affinity(&self) -> Affinity {
         self.traffic.as_ref().map(|traffic| traffic.tunnel.spread).unwrap_or_default()
     }
 
@@ -242,7 +242,7 @@ impl MemberConfig {
     }
 
     /// Returns a connection's volume lifetime for each direction of a Child SA.
-    pub(crate) fn volume(&self, connection: &str) -> VolumeLifetime {
+    pub(crate) fn volume_lifetime(&self, connection: &str) -> VolumeLifetime {
         self.connection(connection).map_or(VolumeLifetime { packets: 0, bytes: 0 }, |known| {
             VolumeLifetime {
                 packets: known.child_lifetime_packets,
@@ -253,7 +253,7 @@ impl MemberConfig {
 
     /// Returns a connection's takeover policy, or the default if the connection is no longer
     /// configured.
-    pub(crate) fn policy(&self, connection: &str) -> TakeoverPolicy {
+    pub(crate) fn takeover_policy(&self, connection: &str) -> TakeoverPolicy {
         self.connection(connection).map_or(TakeoverPolicy::default(), |known| known.policy)
     }
 
@@ -316,7 +316,7 @@ impl Addresses {
     /// Returns whether `own` is an additional common address, rather than the primary address of
     /// its IP version.
     #[must_use]
-    pub fn is_further(&self, own: IpAddr) -> bool {
+    pub fn is_additional(&self, own: IpAddr) -> bool {
         self.further_commons.iter().any(|further| further.address == own)
     }
 
@@ -345,7 +345,7 @@ impl Addresses {
     }
 
     /// Returns the floating addresses on `side`.
-    pub(crate) fn moving(&self, side: Side) -> impl Iterator<Item = IpAddr> {
+    pub(crate) fn floating(&self, side: Side) -> impl Iterator<Item = IpAddr> {
         let inside = [Some(self.inside.into()), self.v6.map(|own| own.inside.into())];
         let is_on = |wanted| move |_: &IpAddr| side == wanted;
         let inside = inside.into_iter().flatten().filter(is_on(Side::Inside));

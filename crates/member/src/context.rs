@@ -37,7 +37,7 @@ impl Context {
     }
 
     /// Returns whether this member is the owner and holds a valid lease at `now`.
-    pub(crate) fn speaks(&self, now: Nanos) -> bool {
+    pub(crate) fn is_active_owner(&self, now: Nanos) -> bool {
         self.is_owner() && self.replica.lease_until(now).is_some()
     }
 
@@ -45,7 +45,7 @@ impl Context {
     /// feature level. New SAs wait during that time.
     pub(crate) fn level_may_rise(&self, now: Nanos) -> bool {
         let owner_since = self.ownership.since().unwrap_or(now);
-        let is_early = now.ms_since(owner_since) < limits::LEVEL_PATIENCE_MS;
+        let is_early = now.ms_since(owner_since) < limits::LEVEL_TIMEOUT_MS;
         let level = self.level();
         is_early && self.replica.pending_level().is_none_or(|to_come| level < to_come)
     }

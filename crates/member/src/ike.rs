@@ -9,7 +9,7 @@ pub(crate) mod refused_peers;
 
 use crate::context::Context;
 use crate::event::MemberEvent;
-use crate::ike::compat::{readable, record_format};
+use crate::ike::compat::{record_format, restrict_to_level};
 use crate::ike::outbox::Outbox;
 use crate::ike::refused_peers::{RefusedPeerReply, RefusedPeers};
 use crate::io::{Discarded, Output};
@@ -105,11 +105,14 @@ impl Member {
     /// sent on it.
     pub(crate) fn release_datagrams(&mut self, now: Nanos) {
         for datagram in self.exchanges.outbox.take_init_responses() {
-            if self.cx.speaks(now) {
+            if self.cx.is_active_owner(now) {
                 send_datagram(&mut self.cx, &mut self.networks, now, &datagram);
             }
         }
-        if self.sas.are_removed() && self.tables.published_all_active_sas() && self.cx.speaks(now) {
+        if self.sas.are_removed()
+            && self.tables.published_all_active_sas()
+            && self.cx.is_active_owner(now)
+        {
             for datagram in self.exchanges.outbox.release() {
                 send_datagram(&mut self.cx, &mut self.networks, now, &datagram);
             }
@@ -118,8 +121,12 @@ impl Member {
 
     /// Passes a datagram that came from the MAC address `station` to IKE, if IKE may handle it now.
     pub(crate) fn on_ike(&mut self, now: Nanos, datagram: &Datagram, station: MacAddr) {
-        let known = self.ike_is_complete() || self.exchanges.ike_runs() && self.ike.knows(datagram);
-        if !self.cx.speaks(now) || !known || waits_for_members(&self.cx, &self.ike, now, datagram) {
+        let known =
+            self.ike_is_complete() || self.exchanges.ike_runs() && self.ike.knows_sa_of(datagram);
+        if !self.cx.is_active_owner(now)
+            || !known
+            || waits_for_members(&self.cx, &self.ike, now, datagram)
+        {
             return;
         }
         let source = self.ike.source_of(datagram);
@@ -144,7 +151,7 @@ impl Member {
     /// Passes the result of a job to IKE, unless this member may not answer now. The peer then
     /// retransmits its request.
     pub(crate) fn on_job_done(&mut self, now: Nanos, result: JobResult) {
-        if self.cx.speaks(now) && self.ike_serves() && self.ike_is_complete() {
+        if self.cx.is_active_owner(now) && self.ike_serves() && self.ike_is_complete() {
             self.ike.set_partial(false);
             self.ike.job_done(now, result);
         } else {
@@ -160,7 +167,7 @@ impl Member {
         ike: holdfast_ike::IkeSpi,
         answer: Answer,
     ) {
-        if self.cx.speaks(now) && self.exchanges.ike_runs() {
+        if self.cx.is_active_owner(now) && self.exchanges.ike_runs() {
             self.ike.server_answered(now, ike, answer);
         }
     }
@@ -168,7 +175,7 @@ impl Member {
     /// Follows a Child SA's peer to a new source address or port. If that is not possible now, the
     /// worker reports the move again.
     pub(crate) fn on_moved(&mut self, now: Nanos, spi: Spi, source: SocketAddr) {
-        if self.may_begin_exchange(now) && self.ike.follow(now, spi, source) {
+        if self.may_begin_exchange(now) && self.ike.update_peer_address(now, spi, source) {
             self.cx.out.event(MemberEvent::PeerMoved { spi, peer: source });
         }
     }
@@ -178,11 +185,14 @@ impl Member {
     pub(crate) fn run_ike(&mut self) {
         if self.exchanges.level != self.cx.level() {
             self.exchanges.level = self.cx.level();
-            self.ike.set_connections(readable(self.cx.config.connections(), self.exchanges.level));
+            self.ike.set_connections(restrict_to_level(
+                self.cx.config.connections(),
+                self.exchanges.level,
+            ));
             self.ike.set_record_format(record_format(self.exchanges.level));
             // The rules of a higher level may end SAs, and that must not wait for the next
             // takeover.
-            self.settings.look_for_forbidden();
+            self.settings.begin_sweep();
         }
         if !self.cx.is_owner() {
             return;
@@ -191,7 +201,7 @@ impl Member {
             self.exchanges.outbox.clear();
             let forgotten = Discarded::new("IKE SAs", self.ike.clear());
             self.cx.out.push(Output::Discard(forgotten));
-            self.sas.load_ike_anew(self.cx.replica.state());
+            self.sas.reload_ike_sas(self.cx.replica.state());
             self.cx.out.event(MemberEvent::IkeReloaded);
         }
         // A login that waits for the last SAs to be loaded goes on without another datagram.
@@ -243,7 +253,7 @@ impl Member {
     /// Returns whether IKE may start an exchange: this member holds the lease, no switchover is in
     /// progress, and the outbox has room.
     pub(crate) fn may_begin_exchange(&self, now: Nanos) -> bool {
-        self.cx.speaks(now) && self.ike_serves() && !self.exchanges.outbox.is_full()
+        self.cx.is_active_owner(now) && self.ike_serves() && !self.exchanges.outbox.is_full()
     }
 }
 
@@ -254,7 +264,7 @@ fn send_datagram(cx: &mut Context, networks: &mut Networks, now: Nanos, datagram
     let peer = datagram.remote.ip();
     let Some(common) = addresses.own_end(datagram) else { return };
     let Some(hop) = addresses.next_hop(common, peer) else { return };
-    let [own, own_v6] = traffic.voice(Side::Outside);
+    let [own, own_v6] = traffic.floating_macs(Side::Outside);
     let own = if hop.is_ipv6() { own_v6 } else { own };
     let station = networks.next_hop(hop);
     let destination = station.unwrap_or(MacAddr::ZERO);
@@ -273,7 +283,7 @@ fn send_datagram(cx: &mut Context, networks: &mut Networks, now: Nanos, datagram
 /// Returns whether to drop a datagram until the cluster's feature level has risen. A member
 /// that cannot read the new SA's record would lose the SA, and the peer will retransmit.
 fn waits_for_members(cx: &Context, engine: &Ike, now: Nanos, datagram: &Datagram) -> bool {
-    (cx.level_may_rise(now) && !engine.knows(datagram))
+    (cx.level_may_rise(now) && !engine.knows_sa_of(datagram))
         || (cx.level() < level::IPV6_OUTSIDE && datagram.remote.is_ipv6())
         || (cx.level() < level::COMMON_ADDRESSES && datagram.local.is_some())
 }

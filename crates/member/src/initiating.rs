@@ -90,7 +90,7 @@ impl Initiator {
     /// Schedules a review after an IKE SA was added or removed. Reviews are rate-limited, because
     /// thousands of SAs may change at once.
     pub(crate) fn review_soon(&mut self, now: Nanos) {
-        self.due = self.due.min(self.reviewed.plus_ms(limits::DIAL_PAUSE_MS).max(now));
+        self.due = self.due.min(self.reviewed.plus_ms(limits::INITIATE_PAUSE_MS).max(now));
     }
 
     /// Returns the status of the connections that can be initiated. The list is empty except on the
@@ -131,15 +131,15 @@ impl Initiator {
         is_ike_ready: bool,
     ) {
         self.reviewed = now;
-        self.due = now.plus_ms(limits::DIAL_PAUSE_MS);
+        self.due = now.plus_ms(limits::INITIATE_PAUSE_MS);
         if !is_ike_ready || cx.level_may_rise(now) {
             return;
         }
-        let (mut begun, mut due) = (0, now.plus_ms(limits::DIAL_LOOK_MS));
+        let (mut begun, mut due) = (0, now.plus_ms(limits::INITIATE_CHECK_MS));
         for (name, entry) in &mut self.connections {
             let seen = ike.connection_state(name);
             let wanted = entry.review(now, seen);
-            if wanted && begun < limits::DIALS_PER_ROUND {
+            if wanted && begun < limits::INITIATIONS_PER_ROUND {
                 begun += 1;
                 entry.duplicates.note_initiation();
                 initiate(&mut cx.out, ike, now, name, entry);
@@ -148,14 +148,14 @@ impl Initiator {
             if let Some(spi) = seen.ike {
                 if entry.should_request_children(now, seen) {
                     // If the IKE SA is being rekeyed, the next review finds its replacement.
-                    drop(ike.complete(now, spi));
+                    drop(ike.create_missing_children(now, spi));
                 }
                 if entry.should_close_childless(now, seen) {
                     // Only a new IKE SA can repeat the full offer to the peer.
                     drop(ike.delete_ike(now, spi));
                 }
             }
-            let next = entry.due().map(|due| due.max(now.plus_ms(limits::DIAL_PAUSE_MS)));
+            let next = entry.due().map(|due| due.max(now.plus_ms(limits::INITIATE_PAUSE_MS)));
             due = due.min(next.unwrap_or(due));
         }
         self.due = due;
@@ -263,7 +263,7 @@ impl Initiator {
             return Err(self.start_refusal(cx, &name));
         };
         entry.request_start(now);
-        let until = now.plus_ms(limits::DIAL_PATIENCE_MS);
+        let until = now.plus_ms(limits::INITIATE_TIMEOUT_MS);
         self.waiting.push(StartRequest { operator, connection: name, until });
         self.due = now;
         Ok(())
@@ -336,7 +336,7 @@ fn initiate(
     entry: &mut ConnectionInitiator,
 ) {
     let Some(address) = entry.address() else { return };
-    match ike.dial(now, name, address) {
+    match ike.initiate_connection(now, name, address) {
         Ok(()) => entry.begun(now),
         Err(error) => {
             if entry.failed(now, Refusal::SaLimit) {
@@ -351,7 +351,7 @@ fn initiate(
 /// SA, once the peer has shown that it has that SA.
 fn resolve_duplicates(ike: &mut Ike, now: Nanos, name: &str, entry: &mut ConnectionInitiator) {
     let has_answered = |spi, since| ike.has_heard_since(spi, since);
-    match entry.duplicates.review(now, ike.double(name), has_answered) {
+    match entry.duplicates.review(now, ike.find_duplicate(name), has_answered) {
         Some(Action::CheckLiveness(both)) => {
             for spi in both {
                 // An IKE SA that is busy already has a request outstanding.

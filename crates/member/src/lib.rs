@@ -148,7 +148,7 @@ pub use initiating::{DialReply, DialState};
 pub use io::{Discarded, Input, Output};
 pub use member::Member;
 pub use networks::conflicts::AddressConflict;
-pub use operator::status::{ClusterStatusReply, MemberReply, MemberStanding, StatusReply};
+pub use operator::status::{ClusterStatusReply, MemberReply, StatusReply, VotingStatus};
 pub use operator::targets::TargetReply;
 pub use operator::{OperatorReply, OperatorRequest};
 pub use ownership::watch::{ThreadState, WorkerWatchdog};

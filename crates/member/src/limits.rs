@@ -39,7 +39,7 @@ pub const TARGET_CHECK_STANDBY_MS: u64 = 3_000;
 
 /// The number of peers' next hops that the owner sends in each status message, in addition to all
 /// targets. A full neighbour cache takes four seconds.
-pub const NEXT_HOPS_TOLD: usize = 1_024;
+pub const NEXT_HOPS_PER_MESSAGE: usize = 1_024;
 
 /// The time for which a new owner trusts the previous owner's view of the targets. It is longer
 /// than [`UNANSWERED_MAX`] unanswered probes take.
@@ -175,7 +175,7 @@ pub const RENEWALS_PLANNED_MAX: usize = 48;
 /// The time after which an unfinished renewal stops counting against the limits, although IKE keeps
 /// trying. It covers a round trip with one or two retransmissions, and is short enough for
 /// thousands of dead peers.
-pub const RENEWAL_PATIENCE_MS: u64 = 2_000;
+pub const RENEWAL_TIMEOUT_MS: u64 = 2_000;
 
 /// The base of the backoff for failed renewals. Retries wait twice this long, then four times, and
 /// so on, plus up to 100% jitter.
@@ -211,7 +211,7 @@ pub const SYNC_GRACE_MS: (u64, u64) = (1_000, 2_000);
 
 /// The maximum number of outbound sequence numbers skipped at a peer's request. If the peer asks
 /// for more, the SA is rekeyed.
-pub const COUNT_ON_PACKETS_MAX: u64 = 1 << 24;
+pub const SKIPPED_PACKETS_MAX: u64 = 1 << 24;
 
 /// The window after a takeover in which IKE SAs are re-established.
 pub const REESTABLISH_MS: (u64, u64) = (0, 1_000);
@@ -289,7 +289,7 @@ pub const PUBLISH_POLICIES: u64 = 16_384;
 pub const PUBLISH_PAUSE_MS: u64 = 2;
 
 /// The timeout for the election in a handover.
-pub const HANDOVER_PATIENCE_MS: u64 = 2_000;
+pub const HANDOVER_TIMEOUT_MS: u64 = 2_000;
 
 /// The time allowed for IKE exchanges in progress to commit before a handover is abandoned. It can
 /// be generous because traffic is still flowing.
@@ -316,17 +316,17 @@ pub const HANDOVER_PUNTS_MAX: usize = 256;
 
 /// The time for which a previous owner forwards frames to the new one. It is longer than an
 /// announcement takes to reach a busy neighbour, and matches the MOVING state of z/OS.
-pub const MOVING_MS: u64 = 10_000;
+pub const RELAY_MS: u64 = 10_000;
 
 /// The interval between a member's status messages when nothing changes.
-pub const BULLETIN_MS: u64 = 250;
+pub const STATUS_MESSAGE_MS: u64 = 250;
 
 /// The interval at which a member that is preparing SAs checks and reports its readiness, so that
 /// others need not wait for the next regular status message.
 pub const WARMING_CHECK_MS: u64 = 25;
 
 /// The age at which a member's status message is stale: four lost messages.
-pub const BULLETIN_STALE_MS: u64 = 1_100;
+pub const STATUS_MESSAGE_STALE_MS: u64 = 1_100;
 
 /// The minimum interval at which this member sends its list entries to a member whose lists differ.
 pub const ENTRIES_PAUSE_MS: u64 = 5_000;
@@ -349,7 +349,7 @@ pub const DISK_FAILURE_HANDOVER_MS: u64 = 1_000;
 pub const UNFIT_RETRY_MS: u64 = 1_000;
 
 /// The timeout for a worker to list a page of flows or report SA counters.
-pub const FLOW_LIST_PATIENCE_MS: u64 = 250;
+pub const WORKER_QUERY_TIMEOUT_MS: u64 = 250;
 
 /// The maximum number of concurrent flow listings. Each holds memory for its response.
 pub const FLOW_LISTS_MAX: usize = 8;
@@ -370,10 +370,10 @@ pub const FLOW_SCAN_DELAY_MS: u64 = 20;
 pub const FIRST_FLOW_SCAN_MS: u64 = 2_000;
 
 /// The interval between flow scans when nothing changes, which removes flows that have ended.
-pub const LOOK_MS: u64 = 60_000;
+pub const FLOW_SCAN_MS: u64 = 60_000;
 
 /// The timeout after which a missing part of the placement list is requested again.
-pub const LIST_PATIENCE_MS: u64 = 200;
+pub const PLACEMENT_PART_TIMEOUT_MS: u64 = 200;
 
 /// The maximum number of Child SAs in a status response.
 pub const STATUS_CHILDREN_MAX: usize = 256;
@@ -403,11 +403,11 @@ pub const SETTING_FRAME_BYTES: usize = 32;
 
 /// The timeout for a running member to report whether it can use a configuration. It parses 1000
 /// connections in milliseconds, but may be starved of CPU.
-pub const SETTINGS_PATIENCE_MS: u64 = 10_000;
+pub const SETTINGS_TIMEOUT_MS: u64 = 10_000;
 
 /// The interval at which the owner checks the progress of a configuration change, in addition to
 /// checking on each message about it.
-pub const SETTINGS_LOOK_MS: u64 = 50;
+pub const SETTINGS_CHECK_MS: u64 = 50;
 
 /// Steps of [`SWEEP_STEPS`] that decoding one record counts as in a plan.
 pub const DECODING_STEPS: usize = 1;
@@ -421,12 +421,12 @@ pub const SETTINGS_PARTS_MAX: usize =
     2 * holdfast_cluster::limits::SETTINGS_BYTES_MAX / SETTINGS_PART_BYTES;
 
 /// The timeout for the owner's response to a forwarded configuration request. It is longer than
-/// [`SETTINGS_PATIENCE_MS`].
-pub const SETTINGS_ORDER_MS: u64 = 15_000;
+/// [`SETTINGS_TIMEOUT_MS`].
+pub const SETTINGS_REQUEST_TIMEOUT_MS: u64 = 15_000;
 
 /// The interval between attempts to import the members' files as the first shared configuration,
 /// after a member could not use it.
-pub const FILES_AGAIN_MS: u64 = 60_000;
+pub const FILE_IMPORT_RETRY_MS: u64 = 60_000;
 
 /// Steps in one slice of the search for SAs that a configuration forbids. Looking at one record is
 /// one step.
@@ -440,7 +440,7 @@ pub const CLOSING_STEPS: usize = SWEEP_STEPS / CLOSED_PER_ROUND;
 pub const SWEEP_PAUSE_MS: u64 = 5;
 
 /// The maximum number of concurrent commands to close or rekey SAs. Each keeps a list of its SAs.
-pub const SA_ORDERS_MAX: usize = 4;
+pub const SA_COMMANDS_MAX: usize = 4;
 
 /// The number of exchanges that close SAs started every [`SWEEP_PAUSE_MS`], which takes 1 to 2 ms.
 pub const CLOSED_PER_ROUND: usize = 64;
@@ -456,16 +456,16 @@ pub const ALTERNATIVES_MAX: usize = 8;
 pub const OPERATOR_PENDING_MAX: usize = 64;
 
 /// The timeout for committing an operator's change.
-pub const OPERATOR_PATIENCE_MS: u64 = 2_000;
+pub const OPERATOR_TIMEOUT_MS: u64 = 2_000;
 
 /// The first and the longest delay before an owner announcement is resent to a target. An
 /// announcement is acknowledged within a round trip, and the transport retransmits lost packets.
-pub const NOTICE_RETRY_MS: (u64, u64) = (50, 1_000);
+pub const ANNOUNCEMENT_RETRY_MS: (u64, u64) = (50, 1_000);
 
 /// The time after which a target that has not acknowledged the owner is reported as a problem. If
 /// it accepts only GUE-encapsulated packets, it also gets no new flows. This is much longer than a
 /// takeover, so announcements in transit do not move flows.
-pub const NOTICE_PATIENCE_MS: u64 = 3_000;
+pub const ANNOUNCEMENT_TIMEOUT_MS: u64 = 3_000;
 
 /// The time for which a target's report stays valid: a few reporting intervals.
 pub const REPORT_LIFETIME_MS: u64 = 5_000;
@@ -484,7 +484,7 @@ pub const OUTPUTS_MAX: usize = 65_536;
 
 /// The maximum number of propose-and-apply rounds per call. In a single-member cluster, each round
 /// applies what the previous one proposed.
-pub const SETTLE_ROUNDS_MAX: usize = 1_024;
+pub const ROUNDS_PER_CALL_MAX: usize = 1_024;
 
 /// The maximum number of remembered path MTUs below the outside port's MTU. Each is copied into
 /// every generation of the tables.
@@ -499,50 +499,50 @@ pub const PATH_MEMORY_MS: u64 = 600_000;
 
 /// SPIs of deleted Child SAs that are remembered: a peer that sends to one is told to delete its
 /// half.
-pub const GONE_SPIS_MAX: usize = 4_096;
+pub const DELETED_SPIS_MAX: usize = 4_096;
 
 /// The time after the deletion of a Child SA during which its last packets may still arrive.
-pub const STRAGGLERS_MS: u64 = 2_000;
+pub const LATE_PACKETS_MS: u64 = 2_000;
 
 /// The minimum interval between unknown-SPI notifications to one peer. The packets that trigger
 /// them are unauthenticated.
-pub const STRAY_PAUSE_MS: u64 = 10_000;
+pub const UNKNOWN_SPI_PAUSE_MS: u64 = 10_000;
 
-/// The maximum number of peers notified within [`STRAY_PAUSE_MS`]. Each costs one commit and one
+/// The maximum number of peers notified within [`UNKNOWN_SPI_PAUSE_MS`]. Each costs one commit and one
 /// exchange.
-pub const STRAY_PEERS_MAX: usize = 256;
+pub const UNKNOWN_SPI_PEERS_MAX: usize = 256;
 
 /// The longest time for which a new owner ignores handshakes until all members have reported their
 /// feature level.
 ///
 /// After bootstrap or the last member's upgrade this takes only moments, and peers retransmit.
 /// After this time, the owner uses the level that all members are known to support.
-pub const LEVEL_PATIENCE_MS: u64 = 3_000;
+pub const LEVEL_TIMEOUT_MS: u64 = 3_000;
 
 /// An IKE certificate that expires within this many days is reported as a problem, which leaves
 /// time to replace it.
-pub const CERTIFICATE_ENDING_DAYS: u64 = 30;
+pub const CERTIFICATE_WARNING_DAYS: u64 = 30;
 
 /// The interval between checks for connections to initiate, when no event triggers a check. It is
 /// too short for a person to notice.
-pub const DIAL_LOOK_MS: u64 = 1_000;
+pub const INITIATE_CHECK_MS: u64 = 1_000;
 
 /// The number of connections initiated per round, and the pause between rounds. Each costs a key
 /// exchange of a fraction of a millisecond, so heartbeats are not delayed.
-pub const DIALS_PER_ROUND: usize = 4;
-/// See [`DIALS_PER_ROUND`].
-pub const DIAL_PAUSE_MS: u64 = 10;
+pub const INITIATIONS_PER_ROUND: usize = 4;
+/// See [`INITIATIONS_PER_ROUND`].
+pub const INITIATE_PAUSE_MS: u64 = 10;
 
 /// The longest delay before initiating again after the first failure. It doubles with each further
 /// failure.
-pub const REDIAL_MS: u64 = 1_000;
+pub const INITIATE_RETRY_MS: u64 = 1_000;
 
-/// The cap on the backoff of [`REDIAL_MS`], so that a peer that comes back has its tunnel within a
+/// The cap on the backoff of [`INITIATE_RETRY_MS`], so that a peer that comes back has its tunnel within a
 /// minute.
-pub const REDIAL_MS_MAX: u64 = 60_000;
+pub const INITIATE_RETRY_MS_MAX: u64 = 60_000;
 
 /// A connection that ends sooner than this is assumed to have a persistent fault.
-pub const DIAL_STEADY_MS: u64 = 10_000;
+pub const CONNECTION_STABLE_MS: u64 = 10_000;
 
 /// The time for which two IKE SAs with one peer may coexist. A peer that reauthenticates closes the
 /// old one itself.
@@ -550,19 +550,19 @@ pub const DUPLICATE_IKE_SA_MS: u64 = 5_000;
 
 /// The number of times that a peer may replace a duplicate IKE SA that was closed here, before both
 /// IKE SAs are kept.
-pub const DOUBLE_ROUNDS_MAX: u32 = 2;
+pub const DUPLICATE_ROUNDS_MAX: u32 = 2;
 
 /// The time without duplicate IKE SAs after which these rounds are forgotten. Some peers wait
 /// minutes to initiate again.
-pub const DOUBLE_MEMORY_MS: u64 = 600_000;
+pub const DUPLICATE_MEMORY_MS: u64 = 600_000;
 
 /// The longest time for which an operator waits for the result of starting a connection. The
 /// attempt may continue afterwards.
-pub const DIAL_PATIENCE_MS: u64 = 20_000;
+pub const INITIATE_TIMEOUT_MS: u64 = 20_000;
 
 /// The delay before an additional Child SA that the peer refused is requested again. The peer's
 /// operator may have added the subnet.
-pub const COMPLETE_MS: u64 = 60_000;
+pub const EXTRA_CHILD_RETRY_MS: u64 = 60_000;
 
 /// The maximum number of user sessions waiting for traffic counters. Workers answer within a
 /// millisecond or not at all.
@@ -627,7 +627,7 @@ pub const HEALTH_UNANSWERED_HOST_MS: u64 = 2_000;
 /// 100 ms.
 pub const HEALTH_OVERLOAD_MS: u64 = 300;
 
-/// Health reviews, [`BULLETIN_MS`] apart, that must find a write unfinished before a disk is
+/// Health reviews, [`STATUS_MESSAGE_MS`] apart, that must find a write unfinished before a disk is
 /// unhealthy.
 pub const HEALTH_SLOW_REVIEWS: u32 = 4;
 

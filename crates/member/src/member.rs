@@ -80,7 +80,7 @@ impl Member {
         replica_config.addresses.clone_from(&config.member_addresses);
         replica_config.join = config.join;
         replica_config.level_max = config.level_max;
-        replica_config.level_by_hand = config.level_by_hand;
+        replica_config.manual_level_raise = config.level_by_hand;
         replica_config.process = Self::process_of(&seed);
         replica_config.term_floor = config.epoch_floor;
         let replica = Replica::new(replica_config, recovered, now)?;
@@ -117,7 +117,7 @@ impl Member {
         member.tables.reload_rest(member.cx.replica.state(), member.cx.config.spi_mask());
         // Replayed entries are not recent activity.
         member.sas.forget_activity();
-        member.settle(now);
+        member.run_until_idle(now);
         Ok(member)
     }
 
@@ -175,8 +175,8 @@ impl Member {
                 self.succession.on_resources(&mut self.cx, now, resources)
             }
             Input::Overloaded(side) => self.succession.note_overload(now, side),
-            Input::Stopping => self.succession.say_leaving(&mut self.cx),
-            Input::LinksMoved if self.cx.speaks(now) => {
+            Input::Stopping => self.succession.announce_shutdown(&mut self.cx),
+            Input::LinksMoved if self.cx.is_active_owner(now) => {
                 self.networks.begin_announcing(&mut self.cx, now)
             }
             Input::LinksMoved => {}
@@ -191,7 +191,7 @@ impl Member {
             Input::JobDone(result) => self.on_job_done(now, result),
             Input::Operator { id, request } => self.on_operator(now, id, request),
         }
-        self.settle(now);
+        self.run_until_idle(now);
     }
 
     /// Runs the timers that are due. Pass in any inputs that arrived earlier first.
@@ -199,7 +199,7 @@ impl Member {
         let now = self.advance_to(now);
         self.cx.replica.handle_timeout(now);
         self.drain_replica(now);
-        if self.cx.speaks(now) {
+        if self.cx.is_active_owner(now) {
             if self.ike_serves() && self.ike.poll_timeout().is_some_and(|due| due <= now) {
                 self.ike.handle_timeout(now);
             }
@@ -209,7 +209,7 @@ impl Member {
         self.sas.warm_some(now, self.cx.replica.state());
         self.tables.reload_some(now, self.cx.replica.state(), self.cx.config.spi_mask());
         self.operations.expire(&mut self.cx, now);
-        self.settle(now);
+        self.run_until_idle(now);
     }
 
     /// Returns the time from which [`Self::handle_timeout`] has work to do. A time in the past
@@ -234,7 +234,7 @@ impl Member {
             self.targets.due(),
             self.settings.due(),
             self.operations.due(),
-            self.succession.succession_due(&self.cx),
+            self.succession.due(&self.cx),
             self.sas.warming_due(),
             self.tables.reload_due(),
         ];
@@ -254,7 +254,7 @@ impl Member {
         let [outside, inside] = self.networks.held();
         [
             ("outputs", self.cx.out.len(), limits::OUTPUTS_MAX),
-            ("outbox", self.exchanges.steps(), crate::ike::outbox::bound()),
+            ("outbox", self.exchanges.steps(), crate::ike::outbox::capacity()),
             ("frames held outside", outside, held),
             ("frames held inside", inside, held),
         ]
@@ -289,7 +289,7 @@ impl Member {
     /// Returns whether `member` has reported that it supports [`Input::MemberDied`].
     #[must_use]
     pub fn supports_crash_reports(&self, member: MemberId) -> bool {
-        self.cx.replica.hears_deaths(member)
+        self.cx.replica.supports_crash_reports(member)
     }
 
     /// Keeps the cluster at its current level while this member's machine may still return to its
@@ -308,7 +308,7 @@ impl Member {
     /// could take over immediately. The next member can then be restarted, even during a rolling
     /// change of `[addresses]`.
     #[must_use]
-    pub fn has_taken_its_place(&self) -> bool {
+    pub fn has_joined(&self) -> bool {
         let mut fitness = self.own_fitness();
         // The routing daemon may be started after this member, and wait for it.
         fitness.faults.set(Fault::Bgp, false);
@@ -317,15 +317,15 @@ impl Member {
 
     /// Returns whether this member is the owner and holds a valid lease at `now`.
     #[must_use]
-    pub fn speaks(&self, now: Nanos) -> bool {
-        self.cx.speaks(now)
+    pub fn is_active_owner(&self, now: Nanos) -> bool {
+        self.cx.is_active_owner(now)
     }
 
     /// Advances all components until they have no more work, up to a limited number of rounds.
-    pub(crate) fn settle(&mut self, now: Nanos) {
+    pub(crate) fn run_until_idle(&mut self, now: Nanos) {
         self.sas.load(&mut self.cx, &mut self.ike, &self.tables, now);
         self.succession.review_health(&mut self.cx, &mut self.networks, &self.targets, now);
-        for round in 0..limits::SETTLE_ROUNDS_MAX {
+        for round in 0..limits::ROUNDS_PER_CALL_MAX {
             let had_output = self.drain_replica(now);
             if round > 0 && !had_output {
                 break;
@@ -338,9 +338,9 @@ impl Member {
                 self.initiator.advance(&mut self.cx, &mut self.ike, now, is_ike_ready);
             }
             self.advance_settings(now);
-            self.advance_sa_orders(now);
+            self.advance_sa_changes(now);
             self.run_ike();
-            self.exchanges.hear_remarks(&mut self.ike, &mut self.cx.out, now);
+            self.exchanges.log_peer_reports(&mut self.ike, &mut self.cx.out, now);
             self.conclude_renewals(now);
             self.propose_waiting(now);
             self.release_datagrams(now);
@@ -351,7 +351,7 @@ impl Member {
         self.publish(now, false);
         self.targets.scan_flows(&mut self.cx, &self.tables, &mut self.ike, now);
         self.release_datagrams(now);
-        self.send_bulletins(now);
+        self.send_status(now);
         let fitness = self.own_fitness();
         let is_fit = fitness.is_fit() && !self.succession.is_less_verified(&self.cx, now, &fitness);
         self.cx.replica.set_healthy(is_fit);

@@ -135,13 +135,13 @@ impl Networks {
     }
 
     /// Returns whether every needed neighbour has been resolved or found unresponsive.
-    pub(crate) fn are_warm(&self) -> bool {
-        self.outside.is_warm() && self.inside.is_warm()
+    pub(crate) fn are_resolved(&self) -> bool {
+        self.outside.is_resolved() && self.inside.is_resolved()
     }
 
     /// Restarts the announcement schedule, because another member may have announced itself in the
     /// meantime.
-    pub(crate) fn announce_anew(&mut self, now: Nanos) {
+    pub(crate) fn restart_announcements(&mut self, now: Nanos) {
         self.announcer = Some(Announcer::new(now));
     }
 

@@ -24,13 +24,13 @@ use crate::member::Member;
 use crate::settings::SettingsReply;
 use crate::settings::request::SettingsRequest;
 use changes::Change;
-use explain::Explaining;
+use explain::PendingExplanation;
 use flow_list::FlowPage;
 use holdfast_api::{Done, Failure, FailureKind, RequestKind, ResponseKind, StoreList};
 use holdfast_cluster::MemberId;
 use holdfast_packet::Nanos;
 use sa_change::SaChangeRequest;
-use sa_list::Counting;
+use sa_list::PendingCounters;
 use status::{ClusterStatusReply, StatusReply};
 use std::collections::BTreeMap;
 use targets::TargetReply;
@@ -128,7 +128,8 @@ impl Member {
                 return Ok(());
             }
             RequestKind::ChangeSas(request) => {
-                let is_ready = self.cx.speaks(now) && self.ike_serves() && self.ike_is_complete();
+                let is_ready =
+                    self.cx.is_active_owner(now) && self.ike_serves() && self.ike_is_complete();
                 return self.operations.change_sas(&self.cx, now, id, request, is_ready);
             }
             RequestKind::FlowList(request) => return operations.list_flows(cx, now, id, &request),
@@ -176,8 +177,8 @@ impl Member {
 pub(crate) struct Operations {
     changes: Vec<Change>,
     flow_pages: Vec<FlowPage>,
-    explaining: Vec<Explaining>,
-    counting: Vec<Counting>,
+    explaining: Vec<PendingExplanation>,
+    counting: Vec<PendingCounters>,
     sa_changes: Vec<SaChangeRequest>,
     /// Refused commands by reason.
     refusals: BTreeMap<&'static str, u64>,

@@ -158,7 +158,7 @@ impl Member {
             OwnershipState::Owning { owner, lapsed } => {
                 if lapsed && lease.is_some() {
                     self.cx.out.event(MemberEvent::LeaseRegained);
-                    self.networks.announce_anew(now);
+                    self.networks.restart_announcements(now);
                 } else if !lapsed && lease.is_none() {
                     self.cx.out.event(MemberEvent::LeaseLost);
                 }
@@ -175,9 +175,9 @@ impl Member {
     /// A term has at most one ownership, so each granted range goes to a worker only once.
     fn take_ownership(&mut self, now: Nanos, owner: Owner, previous: Option<Owner>, until: Nanos) {
         self.cx.ownership.stance = OwnershipState::Owning { owner, lapsed: false };
-        self.succession.keep_frames();
+        self.succession.stop_relaying();
         let seed = mix(self.cx.ownership.jitter_seed, owner.epoch.0);
-        self.sas.take_sas_over(&mut self.cx, &mut self.ike, &self.tables, now, seed);
+        self.sas.begin_takeover(&mut self.cx, &mut self.ike, &self.tables, now, seed);
         self.tables.reload_rest(self.cx.replica.state(), self.cx.config.spi_mask());
         let (weights, inherited) = self.targets.inherit_connections(now);
         self.tables.begin_ownership(
@@ -197,7 +197,7 @@ impl Member {
         self.targets.begin_ownership(now, owner.epoch);
         let state = self.cx.replica.state();
         let child_sas = state.children().len();
-        self.settings.look_for_forbidden();
+        self.settings.begin_sweep();
         self.cx.out.event(MemberEvent::OwnershipTaken { owner, previous, child_sas });
         if std::mem::take(&mut self.cx.ownership.claim_retires_keys) && child_sas > 0 {
             self.cx.out.event(MemberEvent::KeysSpent { child_sas });
@@ -215,7 +215,7 @@ impl Member {
         let OwnershipState::Owning { owner, .. } = before else { return };
         self.exchanges.abandon();
         self.initiator.end_ownership(&mut self.cx.out);
-        self.sas.give_sas_up(&mut self.cx, &mut self.ike);
+        self.sas.end_ownership(&mut self.cx, &mut self.ike);
         self.networks.stop_announcing();
         self.targets.end_ownership();
         self.cx.out.event(MemberEvent::OwnershipLost { owner, cause });
@@ -229,21 +229,21 @@ fn propose_claim(cx: &mut Context, now: Nanos, owner: Owner) {
         return;
     }
     let continuity = cx.replica.continuity(now);
-    let begins = continuity == Continuity::Broken || cx.replica.state().owner().is_none();
+    let begins = continuity == Continuity::MaybeIncomplete || cx.replica.state().owner().is_none();
     if begins && cx.replica.skip_terms(now, cx.config.epoch_floor) {
         return;
     }
     let claim = match continuity {
-        Continuity::Unbroken => Command::TakeOwnership { owner },
-        Continuity::Broken => Command::TakeAnew { owner },
-        Continuity::Open => {
+        Continuity::Complete => Command::TakeOwnership { owner },
+        Continuity::MaybeIncomplete => Command::TakeOwnershipAndRetireKeys { owner },
+        Continuity::Undecided => {
             cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS);
             return;
         }
     };
     match cx.replica.propose(now, &claim) {
         Ok(_) => {
-            cx.ownership.claim_retires_keys = continuity == Continuity::Broken;
+            cx.ownership.claim_retires_keys = continuity == Continuity::MaybeIncomplete;
             cx.ownership.stance = OwnershipState::Claiming { owner, proposed: true, applied: None };
         }
         Err(_) => cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS),

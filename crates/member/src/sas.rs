@@ -43,7 +43,7 @@ use crate::sas::loading::Loading;
 use crate::sas::renewals::{Continuity, RenewalCounts, Renewals};
 use crate::sas::steps::{Step, horizon_packets, saturating_u32, top_up_packets};
 use crate::sas::unknown_spi::UnknownSpis;
-use crate::sas::volume::{Volumes, Wear, grant_item, numbers_worn};
+use crate::sas::volume::{LifetimeState, Volumes, grant_item, sequence_number_state};
 use crate::sas::warming::Warming;
 use holdfast_cluster::{
     Command, Direction, GrantItem, Hold, Mutation, Owner, RecordName, State, StateChange, mutated,
@@ -168,7 +168,7 @@ impl Sas {
     }
 
     /// Schedules all IKE SAs to be reloaded from the records after the IKE engine lost them.
-    pub(crate) fn load_ike_anew(&mut self, state: &State) {
+    pub(crate) fn reload_ike_sas(&mut self, state: &State) {
         self.loading.reload_ike_sas(state);
     }
 
@@ -204,8 +204,8 @@ impl Sas {
     }
 
     /// Returns the number of Child SAs in each renewal state.
-    pub(crate) fn census(&self) -> RenewalCounts {
-        self.renewals.census()
+    pub(crate) fn renewal_counts(&self) -> RenewalCounts {
+        self.renewals.counts()
     }
 
     /// Handles a committed grant of outbound sequence numbers by passing it to the owner's worker.
@@ -278,17 +278,18 @@ impl Sas {
         next: u64,
         bytes: u64,
         rate_pps: u64,
-    ) -> Wear {
-        let Some(child) = cx.replica.state().child(spi).filter(|child| !child.is_spent()) else {
-            return Wear::Fresh;
+    ) -> LifetimeState {
+        let Some(child) = cx.replica.state().child(spi).filter(|child| !child.has_retired_keys())
+        else {
+            return LifetimeState::Valid;
         };
         let esn = child.parameters.esn;
-        let life = cx.config.volume(&child.parameters.connection);
+        let life = cx.config.volume_lifetime(&child.parameters.connection);
         // Sequence numbers start at 1, and the end of a range is exclusive.
         let granted = child.outbound_high.saturating_sub(1);
         let used = next.saturating_sub(1);
-        let carried = self.volumes.carried(child, Direction::Outbound, used, bytes);
-        let wear = life.wear(&carried, spi).max(numbers_worn(granted, esn));
+        let carried = self.volumes.usage(child, Direction::Outbound, used, bytes);
+        let wear = life.state(&carried, spi).max(sequence_number_state(granted, esn));
         let step =
             Step { rate_pps, doublings: self.grants.demand.doublings(now), level: cx.level() };
         let left = granted.saturating_sub(used);
@@ -311,21 +312,21 @@ impl Sas {
         now: Nanos,
         spi: Spi,
         received: Received,
-    ) -> Wear {
+    ) -> LifetimeState {
         let Received { right_edge, horizon, waiting, rate_pps, bytes } = received;
-        let Some(child) = cx.replica.state().child(spi) else { return Wear::Fresh };
-        if child.is_spent() {
+        let Some(child) = cx.replica.state().child(spi) else { return LifetimeState::Valid };
+        if child.has_retired_keys() {
             self.renewals.ambiguous(spi, right_edge);
-            return Wear::Fresh;
+            return LifetimeState::Valid;
         }
-        let life = cx.config.volume(&child.parameters.connection);
-        let carried =
-            self.volumes.carried(child, Direction::Inbound, right_edge.min(horizon), bytes);
+        let life = cx.config.volume_lifetime(&child.parameters.connection);
+        let carried = self.volumes.usage(child, Direction::Inbound, right_edge.min(horizon), bytes);
         let carried = carried.with_ahead(right_edge, waiting.into());
         let usual_ms = self.horizon_ahead_ms(cx);
         let stretched =
             (self.grants.demand.doublings(now), usual_ms.max(self.grants.step_for_commits_ms()));
-        let is_strict = || cx.config.policy(&child.parameters.connection) == TakeoverPolicy::Strict;
+        let is_strict =
+            || cx.config.takeover_policy(&child.parameters.connection) == TakeoverPolicy::Strict;
         let (doublings, ahead_ms) =
             if stretched != (0, usual_ms) && is_strict() { (0, usual_ms) } else { stretched };
         let step = Step { rate_pps, doublings, level: cx.level() };
@@ -349,7 +350,7 @@ impl Sas {
                 self.grants.hurry();
             }
         }
-        life.wear(&carried, spi)
+        life.state(&carried, spi)
     }
 
     /// Returns the time of traffic by which a horizon moves. No successor is elected in less time.

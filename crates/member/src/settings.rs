@@ -35,7 +35,7 @@ use crate::succession::messages::MemberMessage;
 use apply::Sweep;
 use holdfast_api::{Done, Failure, FailureKind};
 use holdfast_cluster::{
-    Command, MemberId, Mutation, Occasion, Refusal, SettingEdit, SettingMap, Settings,
+    ChangeMetadata, Command, MemberId, Mutation, Refusal, SettingEdit, SettingMap, Settings,
     SettingsCommand, level, mutated,
 };
 use holdfast_packet::Nanos;
@@ -158,7 +158,7 @@ impl Keeper {
     }
 
     /// Records the verdict from another member's status message.
-    pub(crate) fn heard(&mut self, now: Nanos, from: MemberId, verdict: Verdict) {
+    pub(crate) fn record_verdict(&mut self, now: Nanos, from: MemberId, verdict: Verdict) {
         let before = self.verdicts.insert(from, verdict);
         if before.as_ref() != self.verdicts.get(&from) {
             self.due = now;
@@ -166,7 +166,7 @@ impl Keeper {
     }
 
     /// Schedules an immediate review, because the replicated configuration changed.
-    pub(crate) const fn look_now(&mut self, now: Nanos) {
+    pub(crate) const fn review_now(&mut self, now: Nanos) {
         self.due = now;
     }
 
@@ -216,7 +216,7 @@ impl Member {
         if self.settings.due > now {
             return;
         }
-        self.settings.due = now.plus_ms(limits::SETTINGS_LOOK_MS);
+        self.settings.due = now.plus_ms(limits::SETTINGS_CHECK_MS);
         let steps = [
             self.settings.end_of_proposal(&self.cx, &self.succession, now),
             self.settings.end_of_trial(&self.cx, now),
@@ -250,7 +250,7 @@ impl Member {
                 let problem = outcome.err().unwrap_or_default();
                 self.settings.verdict = Verdict { proposal, problem };
                 self.settings.due = now;
-                self.succession.tell_now(now);
+                self.succession.send_status_now(now);
             }
             ReadingPurpose::InForce(generation) if generation == self.settings.asked.0 => {
                 match outcome {
@@ -278,7 +278,7 @@ impl Keeper {
         if generation != self.asked.0 {
             self.asked.0 = generation;
             let purpose = ReadingPurpose::InForce(generation);
-            let settings = settings.in_force().clone();
+            let settings = settings.active().clone();
             cx.out.push(Output::ReadSettings { purpose, settings });
         }
         if settings.proposal().is_some() || settings.on_trial_s().is_some() {
@@ -373,7 +373,7 @@ impl Keeper {
                 Some(_) => {}
             }
         }
-        let is_late = now.ms_since(since) > limits::SETTINGS_PATIENCE_MS;
+        let is_late = now.ms_since(since) > limits::SETTINGS_TIMEOUT_MS;
         match is_waiting {
             Some(id) if is_late => Some(Err(format!(
                 "member {id} did not report in time whether it can use the new configuration"
@@ -388,7 +388,7 @@ impl Keeper {
     fn end_of_trial(&mut self, cx: &Context, now: Nanos) -> Option<SettingsCommand> {
         let settings = cx.replica.state().settings();
         let generation = settings.generation();
-        let within_s = settings.on_trial_s().filter(|it| *it != Occasion::UNTIL_CONFIRMED);
+        let within_s = settings.on_trial_s().filter(|it| *it != ChangeMetadata::UNTIL_CONFIRMED);
         let Some(within_s) = within_s else {
             self.trial = None;
             return None;
@@ -400,7 +400,7 @@ impl Keeper {
             return None;
         }
         // Retry later in case the command is not committed.
-        self.trial = Some((generation, now.plus_ms(limits::SETTINGS_PATIENCE_MS)));
+        self.trial = Some((generation, now.plus_ms(limits::SETTINGS_TIMEOUT_MS)));
         Some(SettingsCommand::Revert { generation, unix_s: self.unix_s(cx, now) })
     }
 
@@ -419,8 +419,8 @@ impl Keeper {
     /// files lack are imported too, because their peers would otherwise lose service at the next
     /// failover. An operator must then confirm the revision.
     fn import_local_files(&mut self, cx: &mut Context, now: Nanos, lacking: &[String]) {
-        let edits = cx.replica.state().settings().towards(&cx.config.file_settings);
-        self.files_due = now.plus_ms(limits::FILES_AGAIN_MS);
+        let edits = cx.replica.state().settings().diff_to(&cx.config.file_settings);
+        self.files_due = now.plus_ms(limits::FILE_IMPORT_RETRY_MS);
         let (note, confirm_within_s) = if lacking.is_empty() {
             ("imported from the members' local files".to_owned(), 0)
         } else {
@@ -429,13 +429,13 @@ impl Keeper {
                 cx.config.id,
                 lacking.join(", ")
             );
-            (shortened(note), Occasion::UNTIL_CONFIRMED)
+            (shortened(note), ChangeMetadata::UNTIL_CONFIRMED)
         };
-        let occasion = Occasion {
+        let occasion = ChangeMetadata {
             note,
             unix_s: self.unix_s(cx, now),
             confirm_within_s,
-            ..Occasion::default()
+            ..ChangeMetadata::default()
         };
         self.begin_change(cx, now, Requester::Nobody, 1, &edits, occasion);
     }
@@ -448,7 +448,7 @@ impl Keeper {
         requester: Requester,
         generation: u64,
         edits: &[SettingEdit],
-        occasion: Occasion,
+        occasion: ChangeMetadata,
     ) {
         let Some(owner) = cx.ownership.owner() else {
             return requester
@@ -485,12 +485,14 @@ impl Keeper {
             Ok(edits) => edits,
             Err(refusal) => return requester.answer(&mut cx.out, Err(too_large(&refusal))),
         };
-        let occasion = Occasion { is_tracked: cx.level() >= level::SAFE_OPERATIONS, ..occasion };
+        let occasion =
+            ChangeMetadata { is_tracked: cx.level() >= level::SAFE_OPERATIONS, ..occasion };
         let parts = in_parts(edits);
         let last = parts.len().saturating_sub(1);
         for (place, edits) in parts.into_iter().enumerate() {
             let (is_last, occasion) = (place == last, occasion.clone());
-            let command = SettingsCommand::Propose { generation, edits, is_last, occasion };
+            let command =
+                SettingsCommand::Propose { generation, edits, is_last, metadata: occasion };
             if let Err(error) = cx.replica.propose(now, &Command::Settings { owner, command }) {
                 let why = format!("the cluster cannot accept a change right now: {error}");
                 // The next change must wait until the parts in the log are withdrawn, or it would

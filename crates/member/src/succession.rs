@@ -31,7 +31,7 @@ use crate::succession::handover::{Handover, on_offer};
 use crate::succession::health::Health;
 use crate::succession::health::fault::Fault;
 use crate::succession::membership::StorageFailure;
-use crate::succession::messages::{Bulletin, Fitness, MemberMessage, StatusExtension};
+use crate::succession::messages::{Fitness, MemberMessage, StatusExtension, StatusMessage};
 use crate::succession::other_members::OtherMembers;
 use holdfast_cluster::MemberId;
 use holdfast_datapath::PortMacs;
@@ -113,12 +113,12 @@ impl Succession {
     }
 
     /// Updates the configuration digests after a configuration change.
-    pub(crate) fn follow(
+    pub(crate) fn update_digests(
         &mut self,
         config: &MemberConfig,
         connections: Option<config_digests::Entries>,
     ) {
-        self.configs.follow(config, connections);
+        self.configs.update(config, connections);
     }
 
     /// Records that a worker stopped or resumed polling.
@@ -139,7 +139,7 @@ impl Succession {
 
     /// Records that another member has died, or has failed as the owner.
     pub(crate) fn note_lost(&mut self, now: Nanos, member: MemberId) {
-        if self.others.probes(member) {
+        if self.others.supports_probes(member) {
             self.health.losses.lose(now, member);
         }
     }
@@ -152,22 +152,22 @@ impl Succession {
     }
 
     /// Records that an owner has sent its list of neighbours.
-    pub(crate) const fn note_neighbours_told(&mut self) {
+    pub(crate) const fn note_neighbour_list(&mut self) {
         self.has_neighbour_list = true;
     }
 
     /// Records another member's status message. Returns true if its MAC addresses are new.
-    pub(crate) fn note_bulletin(&mut self, now: Nanos, from: MemberId, news: Bulletin) -> bool {
+    pub(crate) fn note_status(&mut self, now: Nanos, from: MemberId, news: StatusMessage) -> bool {
         self.others.heard(now, from, news)
     }
 
     /// Schedules an immediate status message to the other members.
-    pub(crate) const fn tell_now(&mut self, now: Nanos) {
+    pub(crate) const fn send_status_now(&mut self, now: Nanos) {
         self.next_status = now;
     }
 
     /// Records that this member is the owner again, so its workers no longer relay frames.
-    pub(crate) const fn keep_frames(&mut self) {
+    pub(crate) const fn stop_relaying(&mut self) {
         self.relaying_since = None;
     }
 
@@ -213,8 +213,8 @@ impl Succession {
     }
 
     /// Returns the MAC addresses of all other members.
-    pub(crate) fn stations(&self) -> Vec<PortMacs> {
-        self.others.all_stations()
+    pub(crate) fn other_port_macs(&self) -> Vec<PortMacs> {
+        self.others.all_port_macs()
     }
 
     /// Updates this member's probes and its count of lost members from another member's status
@@ -224,7 +224,7 @@ impl Succession {
         cx: &Context,
         now: Nanos,
         from: MemberId,
-        news: &Bulletin,
+        news: &StatusMessage,
         more: &StatusExtension,
     ) {
         // An earlier release neither answers probes nor says that it stops on purpose.
@@ -248,9 +248,9 @@ impl Succession {
 
     /// Notifies the other members that this member stops on purpose, so that they do not count it
     /// as lost.
-    pub(crate) fn say_leaving(&mut self, cx: &mut Context) {
+    pub(crate) fn announce_shutdown(&mut self, cx: &mut Context) {
         for to in cx.replica.configuration().members() {
-            if self.others.probes(to) {
+            if self.others.supports_probes(to) {
                 cx.out.send(to, &MemberMessage::Leaving);
             }
         }
@@ -341,7 +341,7 @@ impl Succession {
         };
         let steadily =
             |since: Option<Nanos>| since.is_some_and(|since| now.ms_since(since) >= hold_down_ms);
-        if !idle || !cx.is_owner() || !steadily(cx.ownership.since()) || !cx.speaks(now) {
+        if !idle || !cx.is_owner() || !steadily(cx.ownership.since()) || !cx.is_active_owner(now) {
             return None;
         }
         by_preference(cx)
@@ -360,7 +360,7 @@ impl Succession {
 
     /// Returns the next deadline for a switchover, a status message, a health review or the exit
     /// after a disk failure.
-    pub(crate) fn succession_due(&self, cx: &Context) -> Option<Nanos> {
+    pub(crate) fn due(&self, cx: &Context) -> Option<Nanos> {
         let Self { handover, next_status, storage_failure, .. } = self;
         let tells = !cx.replica.is_witness(cx.config.id);
         let handover = handover.as_ref().map(Handover::due);
@@ -383,7 +383,7 @@ impl Member {
             warm: self.succession.warm
                 && !self.succession.awaits_checks
                 && self.sas.are_warm()
-                && self.tables.is_whole()
+                && self.tables.is_complete()
                 && self.settings.is_usable()
                 && !health.is_being_verified(),
             addresses_differ: self.succession.differs_from_owner(&self.cx),
@@ -394,13 +394,13 @@ impl Member {
     }
 
     /// Sends this member's status to the other members, periodically and on every change.
-    pub(crate) fn send_bulletins(&mut self, now: Nanos) {
+    pub(crate) fn send_status(&mut self, now: Nanos) {
         if self.cx.replica.is_witness(self.cx.config.id) {
             return;
         }
         if self.succession.next_status <= now && !self.succession.warm {
             // Without a leader, no list of neighbours will arrive.
-            let told = self.succession.has_neighbour_list || self.networks.are_warm();
+            let told = self.succession.has_neighbour_list || self.networks.are_resolved();
             self.succession.warm = !self.succession.is_quarantined(now)
                 && self.tables.is_published()
                 && (told || self.cx.replica.leader().is_none());
@@ -412,7 +412,7 @@ impl Member {
         }
         self.succession.fitness_sent = Some(fitness);
         let is_regular = self.succession.next_status <= now;
-        let sends_neighbours = is_regular && self.cx.speaks(now);
+        let sends_neighbours = is_regular && self.cx.is_active_owner(now);
         if is_regular {
             self.succession.review_readiness(&mut self.cx, now);
             // In step with the health review, so that an idle member wakes up once for both.
@@ -420,13 +420,13 @@ impl Member {
             let review = self.succession.health.next_review();
             self.succession.next_status = if self.succession.warm { review } else { warming };
         }
-        let stations = PortMacs {
+        let port_macs = PortMacs {
             outside: self.cx.config.mac(Side::Outside),
             inside: self.cx.config.mac(Side::Inside),
         };
         let incarnation = self.cx.config.incarnation;
-        let bulletin = Bulletin { incarnation, stations, fitness };
-        let message = MemberMessage::Bulletin(bulletin, self.extension(now));
+        let bulletin = StatusMessage { incarnation, port_macs, fitness };
+        let message = MemberMessage::Status(bulletin, self.extension(now));
         let neighbours = sends_neighbours.then(|| self.networks.neighbour_report(&self.succession));
         let neighbours = neighbours.map(MemberMessage::Neighbours);
         let mut others = self.cx.replica.configuration().members();
@@ -434,7 +434,7 @@ impl Member {
         for to in others {
             self.cx.out.send(to, &message);
             if let Some(neighbours) =
-                neighbours.as_ref().filter(|_| self.succession.others.knows_echoes(to))
+                neighbours.as_ref().filter(|_| self.succession.others.supports_echoes(to))
             {
                 self.cx.out.send(to, neighbours);
             }
@@ -460,7 +460,7 @@ impl Member {
         let known = from != self.cx.config.id && self.cx.replica.configuration().contains(from);
         let message = MemberMessage::decode(bytes).filter(|_| known);
         match message {
-            Some(MemberMessage::Bulletin(bulletin, extension)) => {
+            Some(MemberMessage::Status(bulletin, extension)) => {
                 self.succession.note_health_of(&self.cx, now, from, &bulletin, &extension);
                 if let Some(sent) = extension.sent {
                     let digests = self.succession.configs.digests();
@@ -473,13 +473,13 @@ impl Member {
                 if self.cx.is_owner() && self.succession.others.is_back(now, from) {
                     // The returning member may have announced itself as the owner before it noticed
                     // the failover.
-                    self.networks.announce_anew(now);
+                    self.networks.restart_announcements(now);
                 }
-                if self.succession.note_bulletin(now, from, bulletin) {
-                    self.tables.touch();
+                if self.succession.note_status(now, from, bulletin) {
+                    self.tables.mark_changed();
                 }
                 self.targets.on_list_number(&mut self.cx, now, from, extension.placements);
-                self.settings.heard(now, from, extension.verdict.clone());
+                self.settings.record_verdict(now, from, extension.verdict.clone());
                 self.succession.others.note_extension(now, from, extension);
             }
             Some(MemberMessage::AskPlacements(request)) => {

@@ -6,7 +6,7 @@ pub(crate) mod placement;
 pub(crate) mod retention;
 
 use crate::config::TargetConfig;
-use crate::targets::announcements::{MarkSecret, Notices, Standing, TargetStatus};
+use crate::targets::announcements::{Announcements, MarkSecret, Standing, TargetStatus};
 use crate::targets::overflow::Overflows;
 use crate::targets::placement::Placements;
 use holdfast_cluster::{Epoch, TargetId};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// The state of this member's communication with the targets, and the placement of their flows.
 #[derive(Debug)]
 pub(crate) struct Targets {
-    notices: Notices,
+    notices: Announcements,
     mark_secret: MarkSecret,
     placements: Placements,
     overflows: Overflows,
@@ -28,7 +28,7 @@ impl Targets {
     /// secret is derived from it.
     pub(crate) fn new(targets: &[TargetConfig], seed: &[u8; 32]) -> Self {
         Self {
-            notices: Notices::new(targets),
+            notices: Announcements::new(targets),
             mark_secret: MarkSecret::draw(seed),
             placements: Placements::default(),
             overflows: Overflows::default(),
@@ -78,8 +78,8 @@ impl Targets {
     }
 
     /// Returns a target's status for the operator.
-    pub(crate) fn news(&self, now: Nanos, target: TargetId) -> Option<TargetStatus> {
-        self.notices.news(now, target)
+    pub(crate) fn status(&self, now: Nanos, target: TargetId) -> Option<TargetStatus> {
+        self.notices.status(now, target)
     }
 
     /// Returns the ID of this member's flow placement list; 0 for none.

@@ -134,13 +134,13 @@ pub(crate) fn disk_with_children(
                     connection: "peers".into(),
                     state,
                     login_revision: 0,
-                    later: UnknownFields::NONE,
+                    unknown_fields: UnknownFields::NONE,
                 },
                 StateChange::PutChildSa {
                     ike,
                     parameters,
                     replaces: None,
-                    later: UnknownFields::NONE,
+                    unknown_fields: UnknownFields::NONE,
                 },
             ]
         })

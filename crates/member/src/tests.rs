@@ -67,7 +67,7 @@ fn config() -> MemberConfig {
                 outside_prefix: Prefix { address: COMMON.into(), length: 24 },
                 gateway: Some(Ipv4Addr::new(198, 51, 100, 1)),
             },
-            stations: PortMacs {
+            port_macs: PortMacs {
                 outside: MacAddr([2, 0, 0, 0, 0, 1]),
                 inside: MacAddr([2, 0, 0, 1, 0, 1]),
             },

@@ -28,7 +28,8 @@ impl Member {
             }
             WorkerEvent::SequenceEnd { id } => {
                 // Keys retired at a failover were already logged, in one line for all SAs.
-                if !self.cx.replica.state().child(id).is_some_and(|child| child.is_spent()) {
+                if !self.cx.replica.state().child(id).is_some_and(|child| child.has_retired_keys())
+                {
                     self.cx.out.event(MemberEvent::SequenceEnd { spi: id });
                 }
                 self.tables.release(id);
@@ -38,18 +39,18 @@ impl Member {
                 self.networks.resolve_neighbour(now, side, address)
             }
             WorkerEvent::Missing { id } => sas.on_missing(cx, tables, now, worker, id),
-            WorkerEvent::Flows { question, flows, next } => {
-                if !is_scan_query(question) {
-                    operations.on_flows(cx, now, worker, question, &flows, next);
-                } else if targets.awaits_flows(worker, question) {
+            WorkerEvent::Flows { request_id, flows, next } => {
+                if !is_scan_query(request_id) {
+                    operations.on_flows(cx, now, worker, request_id, &flows, next);
+                } else if targets.awaits_flows(worker, request_id) {
                     targets.on_scanned_flows(cx, tables, succession, now, &flows, next);
                 }
             }
-            WorkerEvent::Explained { question, explanation } => {
-                self.on_explained(now, worker, question, *explanation);
+            WorkerEvent::Explained { request_id, explanation } => {
+                self.on_explained(now, worker, request_id, *explanation);
             }
-            WorkerEvent::Moved { spi, source } => self.on_moved(now, spi, source),
-            WorkerEvent::Awaited { source, destination } => {
+            WorkerEvent::NatRebinding { spi, source } => self.on_moved(now, spi, source),
+            WorkerEvent::Acquire { source, destination } => {
                 self.initiator.on_trigger_traffic(cx, now, source, destination)
             }
             WorkerEvent::FlowTableFull => targets.on_flow_table_full(&mut cx.out, now, worker),
@@ -60,14 +61,16 @@ impl Member {
             }
             // Retired memory is freed by being dropped here.
             WorkerEvent::Retired(_) => {}
-            WorkerEvent::Counted { question: dpd::QUESTION, sas: counts } => {
-                sas.on_heard(ike, now, &counts)
+            WorkerEvent::Counted { request_id: dpd::QUERY_ID, sas: counts } => {
+                sas.on_inbound_counts(ike, now, &counts)
             }
-            WorkerEvent::Counted { question, sas: counts } if accounting::is_question(question) => {
-                sas.on_session_counted(cx, ike, now, question, &counts)
+            WorkerEvent::Counted { request_id, sas: counts }
+                if accounting::is_accounting_query(request_id) =>
+            {
+                sas.on_session_counted(cx, ike, now, request_id, &counts)
             }
-            WorkerEvent::Counted { question, sas: counts } => {
-                operations.on_counted(&mut cx.out, question, &counts)
+            WorkerEvent::Counted { request_id, sas: counts } => {
+                operations.on_counted(&mut cx.out, request_id, &counts)
             }
             WorkerEvent::Stopped { number, sas: stopped, last } => {
                 succession.on_stopped(cx, now, worker, number, stopped, last)

@@ -24,7 +24,7 @@ pub struct FastPathHeader {
     /// The packet length in bytes, without link-layer padding.
     pub len: u16,
     /// The type of service byte: DSCP and ECN.
-    pub service: u8,
+    pub tos: u8,
     /// The time to live.
     pub ttl: u8,
     /// The IP protocol number of the payload.
@@ -45,7 +45,7 @@ impl FastPathHeader {
         let front: &[u8; PEEK_LEN] = packet.first_chunk()?;
         let [
             _,
-            service,
+            tos,
             l0,
             l1,
             _,
@@ -77,7 +77,7 @@ impl FastPathHeader {
             && checksum::header_is_valid(front.first_chunk()?);
         is_fast_path.then_some(Self {
             len,
-            service,
+            tos,
             ttl,
             protocol,
             source: Ipv4Addr::new(s0, s1, s2, s3),
@@ -106,7 +106,7 @@ impl FastPathHeader {
     /// Returns the 2-bit ECN field (RFC 3168).
     #[inline]
     pub const fn ecn(&self) -> u8 {
-        self.service & 3
+        self.tos & 3
     }
 }
 
@@ -153,7 +153,7 @@ mod tests {
             && view.checksum_is_valid();
         fast_path.then_some(FastPathHeader {
             len: view.total_len() as u16,
-            service: view.dscp() << 2 | view.ecn(),
+            tos: view.dscp() << 2 | view.ecn(),
             ttl: view.ttl(),
             protocol: view.protocol(),
             source: view.source(),

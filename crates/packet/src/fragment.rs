@@ -53,7 +53,7 @@ struct Header {
 
 /// An iterator over the fragments of an IPv4 packet, in order.
 #[derive(Debug, Clone)]
-pub struct Pieces<'a> {
+pub struct Fragments<'a> {
     payload: &'a [u8],
     first: Header,
     later: Header,
@@ -68,12 +68,12 @@ pub struct Pieces<'a> {
 
 /// One fragment, which borrows its payload from the original packet.
 #[derive(Debug, Clone)]
-pub struct Piece<'a> {
+pub struct FragmentRef<'a> {
     header: Header,
     payload: &'a [u8],
 }
 
-impl<'a> Pieces<'a> {
+impl<'a> Fragments<'a> {
     /// Splits `packet` into fragments of at most `mtu` bytes.
     ///
     /// # Errors
@@ -110,10 +110,10 @@ impl<'a> Pieces<'a> {
     }
 }
 
-impl<'a> Iterator for Pieces<'a> {
-    type Item = Piece<'a>;
+impl<'a> Iterator for Fragments<'a> {
+    type Item = FragmentRef<'a>;
 
-    fn next(&mut self) -> Option<Piece<'a>> {
+    fn next(&mut self) -> Option<FragmentRef<'a>> {
         if self.at >= self.payload.len() {
             return None;
         }
@@ -123,12 +123,12 @@ impl<'a> Iterator for Pieces<'a> {
         let is_last = range.end == self.payload.len();
         header.complete(payload.len(), self.base + range.start, self.more || !is_last);
         self.at = range.end;
-        Some(Piece { header, payload })
+        Some(FragmentRef { header, payload })
     }
 }
 
-impl Piece<'_> {
-    /// Returns the number of bytes that [`Piece::emit`] writes.
+impl FragmentRef<'_> {
+    /// Returns the number of bytes that [`FragmentRef::emit`] writes.
     pub fn buffer_len(&self) -> usize {
         self.header.len + self.payload.len()
     }
@@ -136,7 +136,7 @@ impl Piece<'_> {
     /// Writes the header and payload to the start of `into`.
     ///
     /// # Errors
-    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Piece::buffer_len`].
+    /// Returns [`WireError::Truncated`] if `into` is shorter than [`FragmentRef::buffer_len`].
     pub fn emit(&self, into: &mut [u8]) -> Result<(), WireError> {
         let into = into.get_mut(..self.buffer_len()).ok_or(WireError::Truncated)?;
         put(into, 0, self.header.bytes.get(..self.header.len).unwrap_or_default());
@@ -203,12 +203,12 @@ mod tests {
 
     fn cut(packet: &[u8], mtu: usize) -> Result<Vec<Vec<u8>>, WireError> {
         let view = ipv4::View::parse(packet).unwrap();
-        let emit = |fragment: Piece<'_>| {
+        let emit = |fragment: FragmentRef<'_>| {
             let mut bytes = vec![0; fragment.buffer_len()];
             fragment.emit(&mut bytes).unwrap();
             bytes
         };
-        Ok(Pieces::of(&view, mtu)?.map(emit).collect())
+        Ok(Fragments::of(&view, mtu)?.map(emit).collect())
     }
 
     /// Reassembles the payload from fragments that are in order.
@@ -305,7 +305,7 @@ mod tests {
             if let Some(first) = bytes.first_mut() { *first = 0x40 | *first & 0x0f; }
             restore_header(&mut bytes.clone(), mtu, true);
             if let Ok(view) = ipv4::View::parse(&bytes) {
-                let _ = Pieces::of(&view, mtu).map(Iterator::count);
+                let _ = Fragments::of(&view, mtu).map(Iterator::count);
             }
         }
     }

@@ -77,7 +77,7 @@ pub fn restore_header(header: &mut [u8], protocol: u8, payload_len: usize, conge
 
 /// An iterator over the fragments of an IPv6 packet, in order.
 #[derive(Debug, Clone)]
-pub struct Pieces<'a> {
+pub struct Fragments<'a> {
     header: [u8; HEADERS_LEN],
     payload: &'a [u8],
     /// The payload length of every fragment except the last, in bytes.
@@ -87,12 +87,12 @@ pub struct Pieces<'a> {
 
 /// One fragment, which borrows its payload from the original packet.
 #[derive(Debug, Clone)]
-pub struct Piece<'a> {
+pub struct FragmentRef<'a> {
     header: [u8; HEADERS_LEN],
     payload: &'a [u8],
 }
 
-impl<'a> Pieces<'a> {
+impl<'a> Fragments<'a> {
     /// Splits `packet` into fragments of at most `mtu` bytes. `identification` must not have been
     /// used recently for another packet between the same two hosts.
     ///
@@ -118,10 +118,10 @@ impl<'a> Pieces<'a> {
     }
 }
 
-impl<'a> Iterator for Pieces<'a> {
-    type Item = Piece<'a>;
+impl<'a> Iterator for Fragments<'a> {
+    type Item = FragmentRef<'a>;
 
-    fn next(&mut self) -> Option<Piece<'a>> {
+    fn next(&mut self) -> Option<FragmentRef<'a>> {
         let rest = self.payload.get(self.at..).filter(|rest| !rest.is_empty())?;
         let payload = rest.get(..self.fragment_len).unwrap_or(rest);
         let more = if payload.len() < rest.len() { MORE_FRAGMENTS } else { 0 };
@@ -132,12 +132,12 @@ impl<'a> Iterator for Pieces<'a> {
         put(&mut header, 4, &len.to_be_bytes());
         put(&mut header, HEADER_LEN + 2, &place.to_be_bytes());
         self.at += payload.len();
-        Some(Piece { header, payload })
+        Some(FragmentRef { header, payload })
     }
 }
 
-impl Piece<'_> {
-    /// Returns the number of bytes that [`Piece::emit`] writes.
+impl FragmentRef<'_> {
+    /// Returns the number of bytes that [`FragmentRef::emit`] writes.
     #[must_use]
     pub const fn buffer_len(&self) -> usize {
         HEADERS_LEN + self.payload.len()
@@ -146,7 +146,7 @@ impl Piece<'_> {
     /// Writes the headers and payload to the start of `into`.
     ///
     /// # Errors
-    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Piece::buffer_len`].
+    /// Returns [`WireError::Truncated`] if `into` is shorter than [`FragmentRef::buffer_len`].
     pub fn emit(&self, into: &mut [u8]) -> Result<(), WireError> {
         let into = into.get_mut(..self.buffer_len()).ok_or(WireError::Truncated)?;
         put(into, 0, &self.header);
@@ -171,8 +171,8 @@ mod tests {
     }
 
     fn cut(packet: &[u8], mtu: usize) -> Result<Vec<Vec<u8>>, WireError> {
-        let fragments = Pieces::of(&ipv6::View::parse(packet).unwrap(), mtu, 0xfeed)?;
-        let emit = |piece: Piece<'_>| {
+        let fragments = Fragments::of(&ipv6::View::parse(packet).unwrap(), mtu, 0xfeed)?;
+        let emit = |piece: FragmentRef<'_>| {
             let mut bytes = vec![0; piece.buffer_len()];
             piece.emit(&mut bytes).unwrap();
             bytes

@@ -10,7 +10,7 @@ const PLATEAUS: [u16; 9] = [17_914, 8_166, 4_352, 2_002, 1_492, 1_006, 576, 508,
 
 /// An ICMP Fragmentation Needed or ICMPv6 Packet Too Big error about an ESP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TooNarrow {
+pub struct PacketTooBig {
     /// The path MTU, in bytes.
     pub mtu: u16,
     /// The source address of the ESP packet.
@@ -22,7 +22,7 @@ pub struct TooNarrow {
     pub spi: Option<u32>,
 }
 
-impl TooNarrow {
+impl PacketTooBig {
     /// Parses the ICMP message in `packet`. Returns `None` unless it is a Fragmentation Needed
     /// error about an ESP packet.
     ///
@@ -101,10 +101,10 @@ mod tests {
     const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
     const PEER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 10);
 
-    fn report(mtu: u16, quoted: &[u8]) -> Option<TooNarrow> {
+    fn report(mtu: u16, quoted: &[u8]) -> Option<PacketTooBig> {
         let message = icmp::Repr::FragmentationNeeded { mtu, packet: quoted };
         let packet = frame::icmp_packet(ROUTER, COMMON, &message);
-        TooNarrow::parse(&ipv4::View::parse(&packet).unwrap(), 4500)
+        PacketTooBig::parse(&ipv4::View::parse(&packet).unwrap(), 4500)
     }
 
     fn esp(len: usize) -> Vec<u8> {
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn fragmentation_needed_for_esp_yields_the_spi() {
         let (source, destination) = (COMMON.into(), PEER.into());
-        let expected = TooNarrow { mtu: 1400, source, destination, spi: Some(0xc0ff_ee01) };
+        let expected = PacketTooBig { mtu: 1400, source, destination, spi: Some(0xc0ff_ee01) };
         assert_eq!(report(1400, &esp(1500)[..28]), Some(expected));
     }
 
@@ -135,11 +135,11 @@ mod tests {
         assert_eq!(mtus, [1492, 1006, 576, 68]);
     }
 
-    fn report_v6(mtu: u32, quoted: &[u8]) -> Option<TooNarrow> {
+    fn report_v6(mtu: u32, quoted: &[u8]) -> Option<PacketTooBig> {
         let [router, common] = [1, 2].map(|last| Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, last));
         let message = icmpv6::Repr::PacketTooBig { mtu, packet: quoted };
         let packet = frame::icmpv6_packet(router, common, &message);
-        TooNarrow::parse_v6(&ipv6::View::parse(&packet).unwrap(), 4500)
+        PacketTooBig::parse_v6(&ipv6::View::parse(&packet).unwrap(), 4500)
     }
 
     #[test]
@@ -150,7 +150,7 @@ mod tests {
         let packet = frame::ipv6_packet(&header, &[0xc0, 0xff, 0xee, 1, 0, 0, 0, 1]);
         let expected = |mtu| {
             let spi = Some(0xc0ff_ee01);
-            Some(TooNarrow { mtu, source: source.into(), destination: destination.into(), spi })
+            Some(PacketTooBig { mtu, source: source.into(), destination: destination.into(), spi })
         };
         assert_eq!(report_v6(1400, &packet), expected(1400));
         assert_eq!(report_v6(600, &packet), expected(1280));

@@ -68,9 +68,9 @@ const MAXIMUM_SEGMENT_SIZE: u8 = 2;
 const MAXIMUM_SEGMENT_SIZE_LEN: usize = 4;
 
 /// Returns whether the IPv4 TCP packet in `packet` has the SYN flag set. Does not validate lengths;
-/// [`clamp_segment_size`] does that.
+/// [`clamp_mss`] does that.
 #[inline]
-pub fn opens(packet: &[u8]) -> bool {
+pub fn is_syn(packet: &[u8]) -> bool {
     let header_len = usize::from(u8_at(packet, 0) & 0x0f) * 4;
     u8_at(packet, header_len + 13) & FLAG_SYN != 0
 }
@@ -87,7 +87,7 @@ pub fn may_be_syn_v6(packet: &[u8]) -> bool {
 ///
 /// The MSS calculation ignores IP options, TCP options and extension headers (RFC 9293, 3.7.1).
 /// Returns whether the MSS was lowered. Only unfragmented SYNs with an MSS option are changed.
-pub fn clamp_segment_size(packet: &mut [u8], largest: usize) -> bool {
+pub fn clamp_mss(packet: &mut [u8], largest: usize) -> bool {
     let Some(at) = locate_mss(packet) else { return false };
     let Ok(largest) = u16::try_from(largest.saturating_sub(at.ip_header + HEADER_LEN)) else {
         return false;
@@ -188,12 +188,12 @@ mod tests {
         for (options, at) in [(plain, 2), (odd, 3)] {
             for flags in [FLAG_SYN, FLAG_SYN | FLAG_ACK] {
                 let mut packet = segment(flags, &options, b"fast open");
-                assert!(opens(&packet));
-                assert!(clamp_segment_size(&mut packet, 1400));
+                assert!(is_syn(&packet));
+                assert!(clamp_mss(&mut packet, 1400));
                 assert_eq!(packet[40 + at..42 + at], 1360u16.to_be_bytes());
                 assert!(sum_of(&packet[20..]).is_valid());
                 let before = packet.clone();
-                assert!(!clamp_segment_size(&mut packet, 1400));
+                assert!(!clamp_mss(&mut packet, 1400));
                 assert_eq!(packet, before);
             }
         }
@@ -213,7 +213,7 @@ mod tests {
         tcp[16..18].copy_from_slice(&sum.to_be_bytes());
         let mut packet =
             frame::ipv6_packet(&ipv6::Repr::new(from, to, ipv4::PROTOCOL_TCP, 0), &tcp);
-        assert!(clamp_segment_size(&mut packet, 1400));
+        assert!(clamp_mss(&mut packet, 1400));
         assert_eq!(packet[62..64], 1340u16.to_be_bytes());
         assert!(sum_of(&packet[40..]).is_valid());
     }
@@ -237,7 +237,7 @@ mod tests {
             udp,
         ] {
             let before = packet.clone();
-            assert!(!clamp_segment_size(&mut packet, 1000));
+            assert!(!clamp_mss(&mut packet, 1000));
             assert_eq!(packet, before);
         }
     }
@@ -260,13 +260,13 @@ mod tests {
         #[test]
         fn tcp_header_parser_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
             let _ = View::parse(&bytes).map(|view| (view.source_port(), view.flags()));
-            let _ = opens(&bytes);
+            let _ = is_syn(&bytes);
         }
 
         #[test]
         fn mss_clamping_keeps_the_checksum_valid_with_arbitrary_options(words in 0usize..10, options: [u8; 40], largest in 0usize..70_000) {
             let mut packet = segment(FLAG_SYN, &options[..words * 4], b"data");
-            clamp_segment_size(&mut packet, largest);
+            clamp_mss(&mut packet, largest);
             prop_assert!(sum_of(&packet[20..]).is_valid());
         }
     }

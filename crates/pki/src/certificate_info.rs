@@ -12,13 +12,13 @@ const PATH_MAX: usize = 8;
 /// A local certificate without its private key, and the CA that a client must trust in order to
 /// accept it.
 #[derive(Clone, Debug)]
-pub struct Shown {
+pub struct CertificateInfo {
     own: Certificate,
     kind: Kind,
     anchor: Option<Certificate>,
 }
 
-impl Shown {
+impl CertificateInfo {
     /// Parses `certificates`, which holds the local certificate and its intermediate CAs in any
     /// order, and looks for its trust anchor there and in `authorities`.
     ///

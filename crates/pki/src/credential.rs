@@ -59,7 +59,7 @@ impl Credential {
         let is_own = |it: &Certificate| {
             PKey::public_key_from_der(&it.key).is_ok_and(|public| public.public_eq(&key))
         };
-        let own = all.iter().find(|it| is_own(it)).ok_or(PkiError::OtherKey)?.clone();
+        let own = all.iter().find(|it| is_own(it)).ok_or(PkiError::KeyMismatch)?.clone();
         if !own.may_sign || own.is_ca {
             return Err(PkiError::Usage);
         }

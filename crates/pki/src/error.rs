@@ -77,10 +77,10 @@ pub enum PkiError {
     TooManyItems,
     /// None of the certificates is for the private key.
     #[error("the private key does not match any of the certificates")]
-    OtherKey,
+    KeyMismatch,
     /// The certificate is not a CA certificate.
     #[error("the certificate is not a CA certificate")]
-    NoAuthority,
+    NotCa,
     /// The bytes are not a CRL.
     #[error("the certificate revocation list (CRL) is missing or malformed")]
     Crl,

@@ -32,7 +32,7 @@ const ITEMS_MAX: usize = 4_096;
 
 /// The kind of item to extract from a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum ItemKind {
     /// Certificates, and any CRLs in the same file.
     Certificates,
     /// Private keys.
@@ -41,7 +41,7 @@ pub enum Wanted {
     Crls,
 }
 
-impl Wanted {
+impl ItemKind {
     fn takes(self, label: &str) -> bool {
         label.ends_with(match self {
             Self::Certificates => CERTIFICATE,
@@ -78,7 +78,7 @@ impl Wanted {
 /// The file is damaged, needs another passphrase, or is encrypted with an obsolete cipher.
 pub fn plain_pem(
     bytes: &[u8],
-    wanted: Wanted,
+    wanted: ItemKind,
     passphrase: Option<&str>,
 ) -> Result<Zeroizing<String>, PkiError> {
     // The openssl crate panics on such a passphrase.
@@ -86,8 +86,8 @@ pub fn plain_pem(
         return Err(PkiError::WrongPassphrase);
     }
     let text = Zeroizing::new(String::from_utf8_lossy(bytes).into_owned());
-    let plain = strict(&text, Wanted::Certificates).unwrap_or_default();
-    let has_plain_ca = wanted == Wanted::Certificates
+    let plain = strict(&text, ItemKind::Certificates).unwrap_or_default();
+    let has_plain_ca = wanted == ItemKind::Certificates
         && plain.iter().any(|der| Certificate::parse(der).is_ok_and(|it| it.is_ca));
     let (items, crls) = (Vec::new(), Vec::new());
     let mut found = Found { wanted, passphrase, items, crls, has_plain_ca, has_rejected: false };
@@ -116,16 +116,16 @@ pub fn plain_pem(
 }
 
 /// Returns the items of this kind that a strict PEM parser finds, or `None` if it refuses the text.
-fn strict(text: &str, wanted: Wanted) -> Option<Vec<Zeroizing<Vec<u8>>>> {
+fn strict(text: &str, wanted: ItemKind) -> Option<Vec<Zeroizing<Vec<u8>>>> {
     let mut items = Vec::new();
     for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes()) {
         let (kind, der) = section.ok()?;
         let der = Zeroizing::new(der);
         let kind = match kind {
-            SectionKind::Certificate => Wanted::Certificates,
-            SectionKind::Crl => Wanted::Crls,
+            SectionKind::Certificate => ItemKind::Certificates,
+            SectionKind::Crl => ItemKind::Crls,
             SectionKind::PrivateKey | SectionKind::RsaPrivateKey | SectionKind::EcPrivateKey => {
-                Wanted::Keys
+                ItemKind::Keys
             }
             _ => continue,
         };
@@ -145,7 +145,7 @@ pub(crate) fn write_pem(pem: &mut String, label: &str, headers: &str, der: &[u8]
 
 /// The wanted items of one file, each with its PEM label.
 struct Found<'a> {
-    wanted: Wanted,
+    wanted: ItemKind,
     passphrase: Option<&'a str>,
     items: Vec<(String, Zeroizing<Vec<u8>>)>,
     /// The CRLs found in a file from which certificates are being read.
@@ -171,9 +171,10 @@ impl Found<'_> {
     /// not belong there.
     fn is_plain(&self, text: &str) -> bool {
         let items = self.items.iter().map(|(_, der)| der);
-        let forbidden = if self.wanted == Wanted::Keys { "ENCRYPTED" } else { "PRIVATE KEY-----" };
+        let forbidden =
+            if self.wanted == ItemKind::Keys { "ENCRYPTED" } else { "PRIVATE KEY-----" };
         strict(text, self.wanted).is_some_and(|strict| strict.iter().eq(items))
-            && (self.crls.is_empty() || strict(text, Wanted::Crls).as_ref() == Some(&self.crls))
+            && (self.crls.is_empty() || strict(text, ItemKind::Crls).as_ref() == Some(&self.crls))
             && !text.contains(forbidden)
             && !is_der(text.as_bytes())
     }
@@ -181,7 +182,7 @@ impl Found<'_> {
     /// Adds PEM sections, and any DER values that were concatenated before, between or after them.
     fn add_mixed(&mut self, mut bytes: &[u8]) -> Result<(), PkiError> {
         while !bytes.is_empty() {
-            let start = find_der(bytes).filter(|_| self.wanted != Wanted::Keys);
+            let start = find_der(bytes).filter(|_| self.wanted != ItemKind::Keys);
             let (text, rest) = bytes.split_at(start.unwrap_or(bytes.len()));
             self.add_pem(&Zeroizing::new(String::from_utf8_lossy(text).into_owned()))?;
             let (value, rest) = first_value(rest);
@@ -289,12 +290,12 @@ impl Found<'_> {
         }
         let is_encrypted_key = fields(der).map(|it| it.tag()).eq([Tag::Sequence, Tag::OctetString]);
         match (PrivateKeyDer::try_from(der), self.wanted) {
-            (_, Wanted::Keys) if is_encrypted_key => {
+            (_, ItemKind::Keys) if is_encrypted_key => {
                 self.add_encrypted(|it| PKey::private_key_from_pkcs8_passphrase(der, it))
             }
             // Pass unrecognized values on, so that the parser for the wanted kind rejects them and
             // nothing is dropped silently.
-            (_, Wanted::Crls) => self.add(CRL, der),
+            (_, ItemKind::Crls) => self.add(CRL, der),
             (Ok(PrivateKeyDer::Pkcs1(_)), _) => self.add("RSA PRIVATE KEY", der),
             (Ok(PrivateKeyDer::Sec1(_)), _) => self.add("EC PRIVATE KEY", der),
             (Ok(_), _) => self.add(KEY, der),

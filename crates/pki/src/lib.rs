@@ -55,12 +55,12 @@ mod store;
 mod tests;
 mod trust;
 
-pub use certificate_info::Shown;
+pub use certificate_info::CertificateInfo;
 pub use credential::{ChainProblem, Credential};
 pub use crl_change::{CrlLoss, NewCrls};
 pub use distinguished_name::DistinguishedName;
 pub use error::PkiError;
-pub use formats::{Wanted, plain_pem};
+pub use formats::{ItemKind, plain_pem};
 pub use name::Name;
 pub use record::CertificatePath;
 pub use signature::{AuthData, Hashes, METHOD_SHARED_KEY};

@@ -58,7 +58,7 @@ impl CaEntry {
             return Err(PkiError::Missing);
         }
         if certificates.iter().any(|it| !it.is_ca || !it.may_issue) {
-            return Err(PkiError::NoAuthority);
+            return Err(PkiError::NotCa);
         }
         let crls = crls.iter().map(|text| Crl::read_all(text));
         let crls = crls.collect::<Result<Vec<_>, _>>()?.concat();
@@ -282,7 +282,7 @@ impl CaStore {
     /// Returns the times, in seconds since 1970, at which the first certificate and the first
     /// current CRL of an entry expire.
     #[must_use]
-    pub fn ends(&self, entry: usize) -> (u64, Option<u64>) {
+    pub fn expiry_times(&self, entry: usize) -> (u64, Option<u64>) {
         let certificates = self.cas_of(entry).map(|ca| ca.certificate.validity.1).min();
         let bound = self.cas_of(entry).filter_map(|ca| self.bound.get(&ca.certificate.key_hash));
         let crls = bound.flatten().filter(|crl| !crl.only_revokes).chain(self.unbound_of(entry));

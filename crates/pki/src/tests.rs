@@ -130,7 +130,7 @@ fn verified_at(
             name,
             method: auth.method,
             data: &auth.data,
-            octets: SIGNED_BYTES,
+            signed_bytes: SIGNED_BYTES,
         },
     )
 }

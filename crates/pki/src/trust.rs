@@ -49,7 +49,7 @@ pub struct Presented<'a> {
     /// The authentication data in the peer's AUTH payload.
     pub data: &'a [u8],
     /// The bytes that the peer's signature covers.
-    pub octets: &'a [u8],
+    pub signed_bytes: &'a [u8],
 }
 
 impl Trust {
@@ -93,8 +93,8 @@ impl Trust {
     /// Returns the times, in seconds since 1970, at which the first CA certificate and the first
     /// current CRL expire.
     #[must_use]
-    pub fn ends(&self) -> (u64, Option<u64>) {
-        let ends: Vec<_> = self.entries.iter().map(|at| self.store.ends(*at)).collect();
+    pub fn expiry_times(&self) -> (u64, Option<u64>) {
+        let ends: Vec<_> = self.entries.iter().map(|at| self.store.expiry_times(*at)).collect();
         let certificates = ends.iter().map(|(end, _)| *end).min();
         (certificates.unwrap_or(0), ends.iter().filter_map(|(_, end)| *end).min())
     }
@@ -120,7 +120,7 @@ impl Trust {
         if !certificate.names.contains(presented.name) {
             return Err(PkiError::Identity);
         }
-        verify(&certificate.key, presented.method, presented.data, presented.octets)?;
+        verify(&certificate.key, presented.method, presented.data, presented.signed_bytes)?;
         Ok(path)
     }
 

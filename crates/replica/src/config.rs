@@ -35,7 +35,7 @@ pub struct Compaction {
     /// The time is extended to one second per MiB of the last snapshot if that is longer, so that a
     /// large state is not rewritten constantly. It is also the minimum interval between two
     /// snapshots that are taken to remove keys.
-    pub keys_gone_ms: u64,
+    pub key_erasure_ms: u64,
 }
 
 impl Default for Compaction {
@@ -46,7 +46,7 @@ impl Default for Compaction {
             entries: 16_384,
             bytes: 8 * 1024 * 1024,
             retained_entries: 2_048,
-            keys_gone_ms: 10_000,
+            key_erasure_ms: 10_000,
         }
     }
 }
@@ -85,7 +85,7 @@ pub struct Config {
     pub level_max: u32,
     /// Whether the cluster's feature level rises only on an operator's command. Setting this on any
     /// one member is enough. An upgrade can be rolled back until the level is raised.
-    pub level_by_hand: bool,
+    pub manual_level_raise: bool,
     /// The thresholds for log compaction.
     pub compaction: Compaction,
 }
@@ -111,7 +111,7 @@ impl Config {
             process: 0,
             term_floor: 0,
             level_max: u32::MAX,
-            level_by_hand: false,
+            manual_level_raise: false,
             compaction: Compaction::default(),
         }
     }

@@ -41,7 +41,7 @@
 
 use crate::Replica;
 use crate::envelope::Envelope;
-use holdfast_cluster::{MemberId, Mutation, Start, level, mutated};
+use holdfast_cluster::{MemberId, Mutation, ProcessIdentity, level, mutated};
 use holdfast_packet::Nanos;
 use raft::eraftpb::MessageType;
 use std::collections::BTreeMap;
@@ -50,11 +50,11 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Continuity {
     /// The log is complete, so the existing keys can still be used.
-    Unbroken,
+    Complete,
     /// The log may be incomplete, so no existing key may be used.
-    Broken,
+    MaybeIncomplete,
     /// Votes that would decide the question may still arrive. Check again later.
-    Open,
+    Undecided,
 }
 
 /// The responses to this member's most recent vote request.
@@ -62,7 +62,7 @@ pub enum Continuity {
 pub(crate) struct VoteResponses {
     term: u64,
     /// For each respondent, whether it granted its vote and its process is registered in the log.
-    told: BTreeMap<MemberId, bool>,
+    registered: BTreeMap<MemberId, bool>,
     /// The time of the first continuity check in this term.
     asked: Option<Nanos>,
 }
@@ -77,13 +77,13 @@ impl VoteResponses {
 
 impl Replica {
     /// Returns the identity of this process.
-    pub(crate) fn start(&self) -> Start {
-        Start { incarnation: self.config.incarnation, process: self.config.process }
+    pub(crate) fn process_identity(&self) -> ProcessIdentity {
+        ProcessIdentity { incarnation: self.config.incarnation, process: self.config.process }
     }
 
     /// Returns whether an owner has registered this process in the log.
     pub(crate) fn is_registered(&self) -> bool {
-        self.state.membership().start(self.config.id) == Some(self.start())
+        self.state.membership().process(self.config.id) == Some(self.process_identity())
     }
 
     pub(crate) fn record_vote(&mut self, envelope: &Envelope) {
@@ -92,7 +92,9 @@ impl Replica {
             && message.term == self.term()
         {
             self.vote_responses.enter(message.term);
-            self.vote_responses.told.insert(envelope.from, envelope.told && !message.reject);
+            self.vote_responses
+                .registered
+                .insert(envelope.from, envelope.registered && !message.reject);
         }
     }
 
@@ -101,7 +103,7 @@ impl Replica {
     pub fn continuity(&mut self, now: Nanos) -> Continuity {
         let (term, own) = (self.term(), self.config.id);
         if mutated(Mutation::ContinuityAssumed) {
-            return Continuity::Unbroken;
+            return Continuity::Complete;
         }
         self.vote_responses.enter(term);
         if self.state.membership().level() < level::CONTINUITY {
@@ -110,29 +112,29 @@ impl Replica {
             // A log from before an upgrade may be a restored backup, so use the level that the
             // members support now.
             return match self.pending_level() {
-                Some(to_come) if to_come >= level::CONTINUITY => Continuity::Open,
-                None if is_early => Continuity::Open,
-                _ => Continuity::Unbroken,
+                Some(to_come) if to_come >= level::CONTINUITY => Continuity::Undecided,
+                None if is_early => Continuity::Undecided,
+                _ => Continuity::Complete,
             };
         }
         let told = self.is_registered();
-        self.vote_responses.told.insert(own, told);
-        let answers = &self.vote_responses.told;
+        self.vote_responses.registered.insert(own, told);
+        let answers = &self.vote_responses.registered;
         let told = |id: MemberId| answers.get(&id).filter(|told| **told).map(drop);
         let voters = &self.configuration.voters;
         let unregistered_processes = voters.iter().filter(|id| told(**id).is_none()).count();
         // With an even number of voters half is enough, because the rest alone cannot commit.
         let alone = unregistered_processes <= voters.len() / 2 && !self.configuration.is_joint();
         if alone || self.configuration.reached(told).is_some() {
-            return Continuity::Unbroken;
+            return Continuity::Complete;
         }
         let mut voters = self.configuration.voters.union(&self.configuration.outgoing);
         let answered = voters.all(|id| answers.contains_key(id));
         let asked = *self.vote_responses.asked.get_or_insert(now);
         if answered || now.since(asked) >= self.config.timing.promise_ns() {
-            Continuity::Broken
+            Continuity::MaybeIncomplete
         } else {
-            Continuity::Open
+            Continuity::Undecided
         }
     }
 
@@ -155,17 +157,21 @@ impl Replica {
 
     /// Returns the members whose current process this owner has heard from but not yet registered
     /// in the log.
-    pub(crate) fn unregistered_processes(&self) -> Vec<(MemberId, Start)> {
+    pub(crate) fn unregistered_processes(&self) -> Vec<(MemberId, ProcessIdentity)> {
         let membership = self.state.membership();
         if membership.level() < level::CONTINUITY || self.state.owner() != Some(self.owner_claim())
         {
             return Vec::new();
         }
         let heard = |id: MemberId| {
-            if id == self.config.id { Some(self.start()) } else { self.notes.get(&id)?.start() }
+            if id == self.config.id {
+                Some(self.process_identity())
+            } else {
+                self.member_infos.get(&id)?.process_identity()
+            }
         };
         let all = self.configuration.members().into_iter();
         let heard = all.filter_map(|id| Some((id, heard(id)?)));
-        heard.filter(|(id, start)| membership.start(*id) != Some(*start)).collect()
+        heard.filter(|(id, start)| membership.process(*id) != Some(*start)).collect()
     }
 }

@@ -61,7 +61,7 @@ impl Deaths {
     }
 
     /// Returns whether this process died recently.
-    pub(crate) fn include(&self, now: Nanos, member: MemberId, process: u64) -> bool {
+    pub(crate) fn contains_process(&self, now: Nanos, member: MemberId, process: u64) -> bool {
         self.known.get(&member).is_some_and(|(dead, until)| *dead == process && now < *until)
     }
 
@@ -98,8 +98,8 @@ impl Replica {
 
     /// Returns whether `member` has advertised that its release handles crash reports.
     #[must_use]
-    pub fn hears_deaths(&self, member: MemberId) -> bool {
-        self.notes.get(&member).is_some_and(|note| note.hears_deaths)
+    pub fn supports_crash_reports(&self, member: MemberId) -> bool {
+        self.member_infos.get(&member).is_some_and(|note| note.hears_deaths)
     }
 
     /// Returns whether a process of `member` was recently proven dead.
@@ -130,7 +130,7 @@ impl Replica {
             && self.promise.release(Process { member, number });
         let raft = &self.node.raft;
         let waits = raft.state == StateRole::Follower && raft.leader_id == member.0;
-        is_news && waits && !self.promise.binds(now)
+        is_news && waits && !self.promise.is_active(now)
     }
 
     /// Advances the election timer to at least `ticks`.
@@ -141,6 +141,6 @@ impl Replica {
 
     /// Returns whether the sender of a message is a process that recently died.
     pub(crate) fn is_from_dead_process(&self, now: Nanos, sender: Process) -> bool {
-        sender.number != 0 && self.deaths.include(now, sender.member, sender.number)
+        sender.number != 0 && self.deaths.contains_process(now, sender.member, sender.number)
     }
 }

@@ -38,8 +38,8 @@ impl Replica {
     /// Sets whether this member could serve immediately if it were elected. A member that could not
     /// lets the others campaign first. The initial value is `true`.
     pub fn set_healthy(&mut self, fit: bool) {
-        if self.fit != fit {
-            self.fit = fit;
+        if self.healthy != fit {
+            self.healthy = fit;
             self.update_election_timeout();
         }
     }
@@ -76,7 +76,7 @@ impl Replica {
         let witness = self.is_witness(own);
         let full = left().filter(|id| !self.is_witness(*id)).count();
         let before = left().filter(|id| self.is_witness(*id) == witness && *id < own).count();
-        let places_ahead = match (witness, self.fit && !self.is_behind()) {
+        let places_ahead = match (witness, self.healthy && !self.is_behind()) {
             (false, true) => 0,
             (false, false) => full,
             (true, _) => full.saturating_mul(2),

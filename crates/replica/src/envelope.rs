@@ -16,7 +16,7 @@ use crate::MessageBytes;
 use crate::crash_reports::Death;
 use crate::output::Lane;
 use bytes::Bytes;
-use holdfast_cluster::{Incarnation, MemberId, Start};
+use holdfast_cluster::{Incarnation, MemberId, ProcessIdentity};
 use holdfast_packet::Nanos;
 use prost::Message as _;
 use prost::encoding::encode_varint;
@@ -79,7 +79,7 @@ pub enum MessageError {
     },
     /// The sender's ID is invalid or is this member's own ID.
     #[error("the sender's member ID {0} is invalid or is this member's own ID")]
-    Stranger(MemberId),
+    InvalidSender(MemberId),
     /// The sender was removed from the cluster.
     #[error(
         "member {0} was removed from the cluster, or was excluded by `holdfast cluster force-quorum`; empty its \
@@ -129,9 +129,9 @@ pub(crate) struct MemberInfo {
 
 impl MemberInfo {
     /// Returns the identity of the sender's process, unless its release does not send it.
-    pub(crate) fn start(&self) -> Option<Start> {
+    pub(crate) fn process_identity(&self) -> Option<ProcessIdentity> {
         let Self { incarnation, process, .. } = *self;
-        (process != 0).then_some(Start { incarnation: Incarnation(incarnation), process })
+        (process != 0).then_some(ProcessIdentity { incarnation: Incarnation(incarnation), process })
     }
 
     fn put_into(&self, message: &mut Message) {
@@ -155,7 +155,7 @@ pub(crate) struct Envelope {
     /// leader.
     pub(crate) echo: Option<Nanos>,
     /// In a vote response, whether the sender's current process is registered in the log.
-    pub(crate) told: bool,
+    pub(crate) registered: bool,
     /// The duration of the promise not to vote that accompanies an echo.
     pub(crate) promise_ns: u64,
     /// The random number that identifies the sender's process, or 0 for older releases.
@@ -164,7 +164,7 @@ pub(crate) struct Envelope {
     /// vote. It is 0 if there is no such term.
     pub(crate) forgotten_until: u64,
     /// The information that the sender advertises about itself.
-    pub(crate) note: Option<MemberInfo>,
+    pub(crate) member_info: Option<MemberInfo>,
     pub(crate) message: Message,
 }
 
@@ -177,7 +177,7 @@ impl fmt::Debug for Envelope {
 
 impl Envelope {
     pub(crate) fn encode(mut self) -> Result<MessageBytes, MessageError> {
-        if let Some(note) = self.note.take() {
+        if let Some(note) = self.member_info.take() {
             note.put_into(&mut self.message);
         }
         if self.process != 0 {
@@ -190,7 +190,7 @@ impl Envelope {
         let body_len = self.message.compute_size() as usize;
         let mut bytes = Vec::with_capacity(HEADER_LEN.saturating_add(body_len));
         let flag = |flag, set| if set { flag } else { 0 };
-        let flags = flag(FLAG_ECHO, self.echo.is_some()) | flag(FLAG_REGISTERED, self.told);
+        let flags = flag(FLAG_ECHO, self.echo.is_some()) | flag(FLAG_REGISTERED, self.registered);
         bytes.extend_from_slice(&[VERSION, flags, 0, 0]);
         let echo = self.echo.map_or(0, |echo| echo.0);
         for number in [self.from.0, self.term, self.sent.0, echo, self.promise_ns] {
@@ -226,12 +226,12 @@ impl Envelope {
         Ok(Self {
             process: process.copied().unwrap_or(0),
             forgotten_until: forgotten.copied().unwrap_or(0),
-            note: MemberInfo::take_from(&fields),
+            member_info: MemberInfo::take_from(&fields),
             from: MemberId(u64::from_le_bytes(from)),
             term: u64::from_le_bytes(term),
             sent: Nanos(u64::from_le_bytes(sent)),
             echo: (flags & FLAG_ECHO != 0).then_some(Nanos(u64::from_le_bytes(echo))),
-            told: flags & FLAG_REGISTERED != 0,
+            registered: flags & FLAG_REGISTERED != 0,
             promise_ns: u64::from_le_bytes(promise_ns),
             message,
         })
@@ -296,9 +296,9 @@ mod tests {
             term: 9,
             sent: Nanos(123),
             echo: Some(Nanos(0)),
-            told: true,
+            registered: true,
             promise_ns: 25_000_000,
-            note: Some(MemberInfo {
+            member_info: Some(MemberInfo {
                 release: "1.2".to_owned(),
                 level: 7,
                 level_by_hand: true,
@@ -326,7 +326,7 @@ mod tests {
     fn snapshot_content_is_encoded_last_and_round_trips() {
         for length in [0, 1, 127, 128, 100_000, SHARED_BYTES_MIN] {
             let mut envelope = sample();
-            (envelope.note, envelope.process, envelope.forgotten_until) = (None, 0, 0);
+            (envelope.member_info, envelope.process, envelope.forgotten_until) = (None, 0, 0);
             envelope.message.set_msg_type(MessageType::MsgSnapshot);
             let content = Bytes::from(vec![7; length]);
             let snapshot = envelope.message.mut_snapshot();
@@ -355,12 +355,12 @@ mod tests {
         message.unknown_fields = UnknownFields::new();
         assert_eq!(message, sample().message);
         // A message without a note, as older releases send it, is accepted.
-        let bytes = Envelope { note: None, process: 0, forgotten_until: 0, ..sample() }
+        let bytes = Envelope { member_info: None, process: 0, forgotten_until: 0, ..sample() }
             .encode()
             .unwrap()
             .into_vec();
         let earlier = Envelope::decode(bytes).unwrap();
-        assert_eq!((earlier.note, earlier.process, earlier.forgotten_until), (None, 0, 0));
+        assert_eq!((earlier.member_info, earlier.process, earlier.forgotten_until), (None, 0, 0));
     }
 
     #[test]

@@ -188,7 +188,7 @@ impl Promise {
     }
 
     /// Returns whether a promise is still in effect, so that vote requests must be dropped.
-    pub(crate) fn binds(&self, now: Nanos) -> bool {
+    pub(crate) fn is_active(&self, now: Nanos) -> bool {
         now < self.until.max(self.others_until)
     }
 }
@@ -353,7 +353,7 @@ mod tests {
         assert_eq!(promise.echo(MemberId(1), 3), Some(Nanos::from_ms(20)));
         assert_eq!(promise.echo(MemberId(1), 4), None);
         assert_eq!(promise.echo(MemberId(2), 3), None);
-        assert!(promise.binds(Nanos::from_ms(45)) && !promise.binds(Nanos::from_ms(46)));
+        assert!(promise.is_active(Nanos::from_ms(45)) && !promise.is_active(Nanos::from_ms(46)));
     }
 
     #[test]
@@ -367,13 +367,13 @@ mod tests {
         let mut promise = given(LEADER);
         assert!(!promise.release(Process { number: 78, ..LEADER }), "an earlier process of it");
         assert!(!promise.release(Process { member: MemberId(2), ..LEADER }));
-        assert!(promise.binds(now));
+        assert!(promise.is_active(now));
         assert!(promise.release(LEADER));
-        assert!(!promise.binds(now) && promise.echo(MemberId(1), 3).is_none());
+        assert!(!promise.is_active(now) && promise.echo(MemberId(1), 3).is_none());
         // A process without a number cannot be identified, so the promise stays.
         let nameless = Process { number: 0, ..LEADER };
         let mut promise = given(nameless);
-        assert!(!promise.release(nameless) && promise.binds(now));
+        assert!(!promise.release(nameless) && promise.is_active(now));
     }
 
     #[test]
@@ -383,10 +383,10 @@ mod tests {
         promise.give(LEADER, 3, Nanos::from_ms(20), Nanos::from_ms(45));
         promise.give(next, 4, Nanos::from_ms(21), Nanos::from_ms(46));
         assert!(promise.release(next));
-        assert!(promise.binds(Nanos::from_ms(44)) && !promise.binds(Nanos::from_ms(45)));
+        assert!(promise.is_active(Nanos::from_ms(44)) && !promise.is_active(Nanos::from_ms(45)));
         let mut promise = Promise::at_boot(Nanos::from_ms(50));
         promise.give(LEADER, 3, Nanos::from_ms(20), Nanos::from_ms(45));
         assert!(promise.release(LEADER));
-        assert!(promise.binds(Nanos::from_ms(49)), "the quarantine after a start");
+        assert!(promise.is_active(Nanos::from_ms(49)), "the quarantine after a start");
     }
 }

@@ -70,13 +70,13 @@
 //! * A follower acknowledges entries only after it has stored them. See [`ready`].
 //! * Only the leader proposes. Proposals are never forwarded, so they are never duplicated.
 //! * Membership changes one step at a time by joint consensus, and a new member starts as a learner
-//!   (see the `members` module). [`Output::Others`] lists the members to connect to.
+//!   (see the `members` module). [`Output::MembersChanged`] lists the members to connect to.
 //! * Members advertise their feature level, which determines what may be written to the log (see
 //!   the `level` module of `cluster`).
 //! * The number of members, the bytes in flight, the uncommitted bytes, the overdue ticks and the
 //!   length of the log are all bounded.
 //! * Batches, entries and snapshots contain keys. They are encrypted by [`wal`] and redacted in
-//!   `Debug` output. A deleted key is gone from every file after [`Compaction::keys_gone_ms`].
+//!   `Debug` output. A deleted key is gone from every file after [`Compaction::key_erasure_ms`].
 //!   Freed file system blocks are not overwritten, but their contents are encrypted. In memory,
 //!   raft-rs keeps entries in plaintext; they are zeroized when compaction drops them, except for
 //!   copies in messages.

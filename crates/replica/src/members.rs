@@ -49,18 +49,18 @@ impl Replica {
     }
 
     pub(crate) fn update_member_info(&mut self, from: MemberId, note: MemberInfo) {
-        let known = self.notes.get(&from);
+        let known = self.member_infos.get(&from);
         let shown = |note: &MemberInfo| (note.address.clone(), note.hears_deaths);
         if known.is_none_or(|known| shown(known) != shown(&note)) {
             self.members_changed = true;
         }
         // The member restarted, so a snapshot that its previous process had not stored yet is lost.
-        if known.is_some_and(|known| known.start() != note.start())
+        if known.is_some_and(|known| known.process_identity() != note.process_identity())
             && self.snapshots_sent.remove(&from).is_some()
         {
             self.node.report_snapshot(from.0, SnapshotStatus::Failure);
         }
-        self.notes.insert(from, note);
+        self.member_infos.insert(from, note);
     }
 
     /// Takes the next pending membership step. Returns whether a step was taken.
@@ -119,14 +119,14 @@ impl Replica {
     /// a new cluster, which has no earlier release to roll back to.
     fn level_is_held(&self) -> bool {
         let members = self.configuration.members();
-        let mut others = members.iter().filter_map(|id| self.notes.get(id));
+        let mut others = members.iter().filter_map(|id| self.member_infos.get(id));
         self.state.membership().configuration().is_some()
-            && (self.config.level_by_hand || others.any(|note| note.level_by_hand))
+            && (self.config.manual_level_raise || others.any(|note| note.level_by_hand))
     }
 
     /// Starts or stops asking the leader to keep the cluster at its current level.
     pub const fn hold_level(&mut self, is_held: bool) {
-        self.config.level_by_hand = is_held;
+        self.config.manual_level_raise = is_held;
     }
 
     /// Returns the feature level that is waiting for an operator's command, if any.
@@ -236,8 +236,8 @@ impl Replica {
     /// Returns whether this process must stop because a duplicate runs under the same member ID, so
     /// that the log registers the two alternately. The process with the lower number stops.
     fn has_running_duplicate(&mut self) -> bool {
-        let named = self.state.membership().start(self.config.id);
-        let is_registered = named == Some(self.start());
+        let named = self.state.membership().process(self.config.id);
+        let is_registered = named == Some(self.process_identity());
         if self.was_registered && !is_registered {
             self.displaced = self.displaced.saturating_add(1);
         }
@@ -288,7 +288,7 @@ impl Replica {
         let membership = self.state.membership();
         let mut others: BTreeMap<MemberId, String> = BTreeMap::new();
         let configured = self.config.addresses.iter().map(|(id, address)| (*id, address));
-        let told = self.notes.iter().map(|(id, note)| (*id, &note.address));
+        let told = self.member_infos.iter().map(|(id, note)| (*id, &note.address));
         let recorded = membership.records().map(|(id, record)| (id, &record.address));
         // A member's own address wins, because its certificate authenticates it. The log only holds
         // the address from when the member joined.
@@ -298,7 +298,7 @@ impl Replica {
             }
         }
         let retired = membership.retired().collect();
-        self.outputs.push_back(Output::Others { others, retired });
+        self.outputs.push_back(Output::MembersChanged { others, retired });
     }
 }
 

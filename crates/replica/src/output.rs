@@ -55,7 +55,7 @@ pub enum Output {
     LeaseUntil(Option<Nanos>),
     /// The other members or their addresses changed. Connect to these members only. Each address
     /// comes from the configuration file, the log or the member itself.
-    Others {
+    MembersChanged {
         /// Every other member with its address.
         others: BTreeMap<MemberId, String>,
         /// The IDs of removed members, whose connections must be rejected.
@@ -80,7 +80,7 @@ impl fmt::Debug for Output {
                 write!(f, "RoleChanged({role:?} in {term}, leader {leader:?})")
             }
             Self::LeaseUntil(until) => write!(f, "LeaseUntil({until:?})"),
-            Self::Others { others, retired } => {
+            Self::MembersChanged { others, retired } => {
                 write!(f, "Others({others:?}, without {retired:?})")
             }
             Self::Discard(superseded) => write!(f, "Discard({superseded:?})"),

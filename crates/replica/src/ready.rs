@@ -317,7 +317,7 @@ impl Replica {
             term: message.term,
             sent: now,
             echo: self.promise.echo(to, message.term).filter(|_| answers),
-            told: kind == MessageType::MsgRequestVoteResponse && self.is_registered(),
+            registered: kind == MessageType::MsgRequestVoteResponse && self.is_registered(),
             promise_ns: self.config.timing.promise_ns(),
             process: self.config.process,
             forgotten_until: if kind == MessageType::MsgRequestPreVoteResponse {
@@ -325,7 +325,7 @@ impl Replica {
             } else {
                 0
             },
-            note: tells.then(|| self.member_info_for(now, kind)),
+            member_info: tells.then(|| self.member_info_for(now, kind)),
             message,
         };
         // Encoding fails only above 4 GiB, which no bounded message reaches.
@@ -359,7 +359,7 @@ impl Replica {
     fn key_erasure_delay_ms(&self) -> u64 {
         let per_mib_ms = 1_000;
         let size_mib = self.node.store().snapshot_bytes().unwrap_or(0) / (1024 * 1024);
-        self.config.compaction.keys_gone_ms.max(size_mib.saturating_mul(per_mib_ms))
+        self.config.compaction.key_erasure_ms.max(size_mib.saturating_mul(per_mib_ms))
     }
 
     /// Returns whether it is time to rewrite the log to remove deleted keys.
@@ -406,7 +406,7 @@ impl Replica {
         let index = self.state.applied();
         let Some(term) = self.node.store().term_of(index) else { return };
         let superseded = self.node.store().image().map(|image| image.data);
-        let data = SnapshotData::later(self.state.freeze(), superseded);
+        let data = SnapshotData::lazy(self.state.freeze(), superseded);
         let image = SnapshotImage { index, term, data };
         let rule = self.config.compaction;
         self.snapshot_has_members = self.state.membership().configuration().is_some();

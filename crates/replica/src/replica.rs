@@ -99,15 +99,15 @@ pub struct Replica {
     pub(crate) keys_cleared: Option<Nanos>,
     pub(crate) configuration: Configuration,
     /// The latest information that each other member advertised about itself.
-    pub(crate) notes: BTreeMap<MemberId, MemberInfo>,
-    /// Whether members or addresses changed since the last `Output::Others`.
+    pub(crate) member_infos: BTreeMap<MemberId, MemberInfo>,
+    /// Whether members or addresses changed since the last `Output::MembersChanged`.
     pub(crate) members_changed: bool,
     /// The term and index of this leader's latest automatic membership proposal.
     pub(crate) membership_proposal: Option<(u64, u64)>,
     /// Whether the current snapshot contains the membership.
     pub(crate) snapshot_has_members: bool,
     /// Whether this member reports that it could serve immediately as the owner.
-    pub(crate) fit: bool,
+    pub(crate) healthy: bool,
     /// Whether an election of this member has timed out since it last knew a leader.
     pub(crate) election_timed_out: bool,
     /// Whether this member has committed entries that its leader lacks; see
@@ -172,7 +172,7 @@ impl Replica {
             lease: Lease::none(),
             members_changed: true,
             membership_proposal: None,
-            fit: true,
+            healthy: true,
             election_timed_out: false,
             diverged: false,
             was_registered: false,
@@ -184,7 +184,7 @@ impl Replica {
             now,
             snapshot_has_members: state.membership().configuration().is_some(),
             configuration,
-            notes: BTreeMap::new(),
+            member_infos: BTreeMap::new(),
             promise: Promise::at_boot(quarantine_until),
             deaths: Deaths::default(),
             next_tick: quarantine_until.plus_ns(config.timing.tick_ns()),
@@ -225,7 +225,7 @@ impl Replica {
         if self.is_from_dead_process(now, process) {
             return Ok(());
         }
-        if let Some(mut note) = envelope.note.take() {
+        if let Some(mut note) = envelope.member_info.take() {
             self.handle_crash_reports(now, std::mem::take(&mut note.deaths));
             self.update_member_info(from, note);
             self.announce_others();
@@ -272,7 +272,7 @@ impl Replica {
     fn check_message(&self, from: MemberId, envelope: Envelope) -> Result<Envelope, MessageError> {
         let message = &envelope.message;
         if from == self.config.id || from.0 == raft::INVALID_ID {
-            return Err(MessageError::Stranger(from));
+            return Err(MessageError::InvalidSender(from));
         }
         if self.state.membership().is_retired(from) {
             return Err(MessageError::Retired(from));
@@ -304,8 +304,11 @@ impl Replica {
                 if self.awaits_first_snapshot() {
                     return true;
                 }
-                let bound =
-                    if transfer { now < self.quarantine_until } else { self.promise.binds(now) };
+                let bound = if transfer {
+                    now < self.quarantine_until
+                } else {
+                    self.promise.is_active(now)
+                };
                 let bound = bound && !mutated(Mutation::PromiseIgnored);
                 bound
                     || self.writes.snapshot_pending()
@@ -634,14 +637,14 @@ impl Replica {
     }
 
     /// Returns the information that this member advertises about itself.
-    pub(crate) fn note(&self) -> MemberInfo {
+    pub(crate) fn member_info(&self) -> MemberInfo {
         MemberInfo {
             release: self.config.release.clone(),
             level: self.advertised_level(),
             address: self.config.addresses.get(&self.config.id).cloned().unwrap_or_default(),
             incarnation: self.config.incarnation.0,
             process: self.config.process,
-            level_by_hand: self.config.level_by_hand,
+            level_by_hand: self.config.manual_level_raise,
             deaths: Vec::new(),
             hears_deaths: true,
             skips_terms: true,
@@ -653,7 +656,7 @@ impl Replica {
     pub(crate) fn member_info_for(&self, now: Nanos, kind: MessageType) -> MemberInfo {
         let asks = matches!(kind, MessageType::MsgRequestPreVote | MessageType::MsgRequestVote);
         let deaths = if asks { self.deaths.recent(now) } else { Vec::new() };
-        MemberInfo { deaths, ..self.note() }
+        MemberInfo { deaths, ..self.member_info() }
     }
 
     /// Returns the feature level that this member advertises: that of its release, capped by its
@@ -668,7 +671,7 @@ impl Replica {
         if member == self.config.id {
             return Some((&self.config.release, self.advertised_level()));
         }
-        self.notes.get(&member).map(|note| (note.release.as_str(), note.level))
+        self.member_infos.get(&member).map(|note| (note.release.as_str(), note.level))
     }
 
     pub(crate) fn halt(&mut self, error: ReplicaError) {

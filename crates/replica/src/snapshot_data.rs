@@ -52,7 +52,7 @@ impl SnapshotData {
     /// Creates a snapshot that is encoded on first access. The accessing thread also drops
     /// `superseded`.
     #[must_use]
-    pub fn later(frozen: Frozen, superseded: Option<Self>) -> Self {
+    pub fn lazy(frozen: Frozen, superseded: Option<Self>) -> Self {
         let origin = Box::new(Origin { frozen, _superseded: superseded });
         Self(Arc::new(Content {
             bytes: OnceLock::new(),
@@ -199,7 +199,7 @@ mod tests {
         state.apply(1, &Command::Noop);
         let old = SnapshotData::from(vec![1, 2, 3]);
         let watch = Arc::downgrade(&old.0);
-        let data = SnapshotData::later(state.freeze(), Some(old));
+        let data = SnapshotData::lazy(state.freeze(), Some(old));
         let clone = data.clone();
         state.apply(2, &Command::Noop);
         assert_eq!(clone.ready(), None);
@@ -213,7 +213,7 @@ mod tests {
     fn snapshot_encoding_is_retried_after_a_panic() {
         let mut state = State::new();
         state.apply(7, &Command::Noop);
-        let data = SnapshotData::later(state.freeze(), None);
+        let data = SnapshotData::lazy(state.freeze(), None);
         let read =
             || data.0.bytes.get_or_init(|| data.0.encode(|_| panic!("on purpose, by a test")));
         assert!(catch_unwind(AssertUnwindSafe(|| read().len())).is_err());

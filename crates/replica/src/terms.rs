@@ -47,7 +47,7 @@ impl Replica {
             MessageType::MsgRequestVote => {
                 // Older releases do not retry in a higher term, so they still get the vote.
                 let skips = |note: &MemberInfo| note.skips_terms;
-                let asks_again = self.notes.get(&MemberId(message.from)).is_some_and(skips);
+                let asks_again = self.member_infos.get(&MemberId(message.from)).is_some_and(skips);
                 message.term <= forgotten_until && asks_again
             }
             // The receiver would campaign in the next term.

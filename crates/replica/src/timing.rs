@@ -48,7 +48,7 @@ impl Timing {
 
     /// The timing for bare metal with isolated cores. A dead leader is replaced in about 19 ms (21
     /// ms at most). A stall of the leader's controller beyond 11 ms causes an election.
-    pub const BRISK: Self =
+    pub const FAST: Self =
         Self { tick_ms: 2, heartbeat_ticks: 1, election_ticks: 8, stagger_ticks: 2 };
 
     /// The timing for clouds and loaded machines. A dead leader is replaced in about 250 ms.
@@ -129,7 +129,7 @@ mod tests {
     fn timing_presets_are_valid() {
         assert_eq!(Timing::DEFAULT.check(), Ok(()));
         assert_eq!(Timing::RELAXED.check(), Ok(()));
-        assert_eq!(Timing::BRISK.check(), Ok(()));
+        assert_eq!(Timing::FAST.check(), Ok(()));
     }
 
     #[test]

@@ -88,7 +88,7 @@ pub enum WalError {
     #[error(
         "{file} cannot be decrypted at byte {offset}: the file was written with a different key, or it was tampered with"
     )]
-    Sealed {
+    DecryptionFailed {
         /// The file name.
         file: String,
         /// The byte offset in the file.

@@ -66,8 +66,8 @@ impl Run<'_> {
                 let ids = world.nodes().map(|(id, _)| id).collect();
                 self.copy_disks(fault.number, ids);
             }
-            (Action::Unlike(id, difference), _) => self.rewrite(*id, edit(*difference)),
-            (Action::Far(id, way_us), _) => self.set_way(*id, Some(*way_us)),
+            (Action::Unlike(id, difference), _) => self.restart_with_config(*id, edit(*difference)),
+            (Action::Far(id, way_us), _) => self.set_extra_delay(*id, Some(*way_us)),
             (Action::Replace(id), _) => self.replace(*id),
             (Action::Restart(_), Some(id)) => self.restart(id, false),
             (Action::CutOwnerTo(to), Some(from)) => world.cut(from, *to),
@@ -106,7 +106,7 @@ impl Run<'_> {
                 self.interrupt_login(*peer, *messages, fault.number)
             }
             (Action::Configure(member, change), _) => {
-                self.ask_for(*member, *change, fault.number);
+                self.request_change(*member, *change, fault.number);
             }
             (Action::TargetOff(number), _) => {
                 if let Some(target) = world.target_mut(*number) {
@@ -128,20 +128,24 @@ impl Run<'_> {
                 self.start(id, false);
             }
             (Action::PowerLoss(_), Some(id)) => self.start(id, true),
-            (Action::Freeze(_) | Action::FreezeOwner, Some(id)) => self.go_on(id, RunState::Frozen),
-            (Action::StallController(_) | Action::StallOwner, Some(id)) => {
-                self.go_on(id, RunState::ControllerStalled);
+            (Action::Freeze(_) | Action::FreezeOwner, Some(id)) => {
+                self.resume(id, RunState::Frozen)
             }
-            (Action::Cut(from, to), _) | (Action::Slow(from, to, _), _) => world.mend(*from, *to),
-            (Action::CutOwnerTo(to), Some(from)) => world.mend(from, *to),
+            (Action::StallController(_) | Action::StallOwner, Some(id)) => {
+                self.resume(id, RunState::ControllerStalled);
+            }
+            (Action::Cut(from, to), _) | (Action::Slow(from, to, _), _) => {
+                world.heal_link(*from, *to)
+            }
+            (Action::CutOwnerTo(to), Some(from)) => world.heal_link(from, *to),
             (Action::PartOwnerFrom(other), Some(owner)) => {
-                world.mend(owner, *other);
-                world.mend(*other, owner);
+                world.heal_link(owner, *other);
+                world.heal_link(*other, owner);
             }
             (Action::PauseOwner, Some(id)) => world.wake_machine(id),
-            (Action::PutBack(_) | Action::PutAllBack, _) => self.put_back(fault.number),
-            (Action::Unlike(id, _), _) => self.rewrite(*id, |_| {}),
-            (Action::Far(id, _), _) => self.set_way(*id, None),
+            (Action::PutBack(_) | Action::PutAllBack, _) => self.restore_disk(fault.number),
+            (Action::Unlike(id, _), _) => self.restart_with_config(*id, |_| {}),
+            (Action::Far(id, _), _) => self.set_extra_delay(*id, None),
             (Action::AllDisks(_), _) => self.set_disks(DiskHealth::Good),
             (Action::WorkerStalled(id), _) => world.stall_worker(*id, 0, false),
             // The member may not have exited yet, so restart it as an operator would.
@@ -149,8 +153,8 @@ impl Run<'_> {
             (Action::Isolate(_) | Action::IsolateOwner, Some(id)) => {
                 let others: Vec<MemberId> = world.nodes().map(|(id, _)| id).collect();
                 for other in others {
-                    world.mend(id, other);
-                    world.mend(other, id);
+                    world.heal_link(id, other);
+                    world.heal_link(other, id);
                 }
             }
             (Action::Weather(network, _), _) => {
@@ -204,7 +208,7 @@ impl Run<'_> {
         }
     }
 
-    fn go_on(&mut self, id: MemberId, from: RunState) {
+    fn resume(&mut self, id: MemberId, from: RunState) {
         if self.run_state(id) == Some(from) {
             self.world.freeze(id, false);
         }
@@ -228,7 +232,7 @@ impl Run<'_> {
         self.copies.insert(fault, copies);
     }
 
-    fn put_back(&mut self, fault: usize) {
+    fn restore_disk(&mut self, fault: usize) {
         let copies = self.copies.remove(&fault).unwrap_or_default();
         copies.iter().for_each(|(id, _)| self.world.kill(*id));
         let ids: Vec<MemberId> = copies.iter().map(|(id, _)| *id).collect();
@@ -237,13 +241,13 @@ impl Run<'_> {
             // reports this and exits.
             self.world.allow_exit(alone);
         }
-        copies.into_iter().for_each(|(id, copy)| self.world.put_back(id, copy));
+        copies.into_iter().for_each(|(id, copy)| self.world.restore_disk(id, copy));
         ids.into_iter().for_each(|id| self.restart(id, false));
     }
 
     /// Restarts a member with a changed configuration file. A suspended member is restarted too,
     /// because it would resume with the old file.
-    fn rewrite(&mut self, id: MemberId, edit: fn(&mut MemberConfig)) {
+    fn restart_with_config(&mut self, id: MemberId, edit: fn(&mut MemberConfig)) {
         self.world.edit(id, edit);
         if self.run_state(id) != Some(RunState::Dead) {
             self.restart(id, false);
@@ -251,13 +255,13 @@ impl Run<'_> {
     }
 
     /// Sets or removes an extra delay between a member and all other members.
-    fn set_way(&mut self, id: MemberId, way_us: Option<u64>) {
+    fn set_extra_delay(&mut self, id: MemberId, way_us: Option<u64>) {
         let others: Vec<MemberId> = self.world.nodes().map(|(id, _)| id).collect();
         for other in others.into_iter().filter(|other| *other != id) {
             for (from, to) in [(id, other), (other, id)] {
                 match way_us {
                     Some(way_us) => self.world.set_slow(from, to, way_us),
-                    None => self.world.mend(from, to),
+                    None => self.world.heal_link(from, to),
                 }
             }
         }
@@ -293,7 +297,7 @@ fn edit(difference: Difference) -> fn(&mut MemberConfig) {
             }
         },
         Difference::Target => |config| drop(traffic_of(config).targets.pop()),
-        Difference::Timing => |config| config.timing = Timing::BRISK,
+        Difference::Timing => |config| config.timing = Timing::FAST,
         Difference::Address => |config| {
             traffic_of(config).addresses.common = Ipv4Addr::new(198, 51, 100, 101);
         },

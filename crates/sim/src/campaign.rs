@@ -71,7 +71,7 @@ impl Report {
     }
 
     fn percentile_of(&self, guarded: bool, per_mille: u64) -> Option<f64> {
-        let outages = self.outages.iter().filter(|outage| outage.guarded == guarded);
+        let outages = self.outages.iter().filter(|outage| outage.has_crash_monitor == guarded);
         percentile_ms(outages.map(|outage| outage.answered_ns), per_mille)
     }
 
@@ -80,7 +80,7 @@ impl Report {
     pub fn parts_ms(&self, per_mille: u64) -> impl Iterator<Item = (&'static str, f64)> {
         let names = Outage::default().parts().map(|(name, _)| name);
         names.into_iter().enumerate().filter_map(move |(number, name)| {
-            let outages = self.outages.iter().filter(|outage| !outage.guarded);
+            let outages = self.outages.iter().filter(|outage| !outage.has_crash_monitor);
             let parts = outages.filter_map(|outage| outage.parts().get(number).copied());
             Some((name, percentile_ms(parts.map(|(_, ns)| ns), per_mille)?))
         })

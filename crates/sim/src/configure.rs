@@ -75,7 +75,7 @@ pub(crate) struct Changes {
 }
 
 impl Run<'_> {
-    pub(crate) fn ask_for(&mut self, member: MemberId, change: Change, number: usize) {
+    pub(crate) fn request_change(&mut self, member: MemberId, change: Change, number: usize) {
         let request = OperatorRequest::ChangeSettings(Box::new(change.wish(number)));
         let question = self.world.ask(member, request);
         self.changes.asked.push((member, question, number));
@@ -143,7 +143,7 @@ impl Run<'_> {
             if let Some(owner) = self.world.owner() {
                 let ids = self.world.nodes().map(|(id, _)| id);
                 let settings = self.world.node(owner)?.member().state().settings();
-                let is_set = |id: &MemberId| settings.in_force().contains_key(&refused_by(*id));
+                let is_set = |id: &MemberId| settings.active().contains_key(&refused_by(*id));
                 let gone: Vec<_> = ids.filter(is_set).map(|id| (refused_by(id), None)).collect();
                 if !gone.is_empty() {
                     let (change, note) = (RequestedSettings::Some(gone), "taken back".to_owned());
@@ -171,7 +171,7 @@ impl Run<'_> {
         for (revision, number) in self.changes.done.iter().filter(|(it, _)| *it >= oldest) {
             let mut revisions = settings.revisions();
             let is_there =
-                revisions.any(|it| it.generation == *revision && it.occasion.note == note(*number));
+                revisions.any(|it| it.generation == *revision && it.metadata.note == note(*number));
             if !is_there {
                 return Err(format!("change {number} was said to be revision {revision}"));
             }
@@ -181,7 +181,7 @@ impl Run<'_> {
 
     /// Requests a change, waits for the reply, and returns whether the change took effect.
     fn is_done(&mut self, member: MemberId, change: Change, number: usize) -> bool {
-        self.ask_for(member, change, number);
+        self.request_change(member, change, number);
         for _ in 0..LIVENESS_MS / LOOK_MS {
             self.collect_replies();
             if self.changes.asked.iter().all(|(.., asked)| *asked != number) {

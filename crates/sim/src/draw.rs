@@ -51,7 +51,7 @@ impl FaultGenerator {
         }
         if self.random.chance(350) {
             let at_us = self.start_us + self.random.below(SAFETY_MS * 1_000);
-            self.meeting(at_us, &mut faults);
+            self.combination(at_us, &mut faults);
         }
         // Every plan ends with a replay of all recorded packets.
         let action = Action::Replay;
@@ -61,7 +61,7 @@ impl FaultGenerator {
     }
 
     /// Adds a combination of faults that rarely occurs at random in the right order.
-    fn meeting(&mut self, at_us: u64, faults: &mut Vec<Fault>) {
+    fn combination(&mut self, at_us: u64, faults: &mut Vec<Fault>) {
         let mut add = |at_us, lasts_us, action| {
             faults.push(Fault { number: 0, at_us, lasts_us, action });
         };

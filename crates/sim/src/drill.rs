@@ -16,7 +16,7 @@ use holdfast_packet::testing::Prng;
 pub use partial::PartialFailure;
 
 /// The timeout for any step of a drill.
-const PATIENCE_MS: u64 = 3_000;
+const TIMEOUT_MS: u64 = 3_000;
 
 /// A scenario with its parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,7 +99,7 @@ impl Drill {
                 change.run(&mut world, random, sync_us + 2 * delay_us + jitter_us)
             }
         };
-        let violations = world.verdict();
+        let violations = world.final_violations();
         let failures = violations.iter().map(Violation::to_string).chain(outcome.err());
         (failures.map(|failure| format!("{self:?}: {failure}")).collect(), Some(world))
     }
@@ -111,8 +111,8 @@ fn pick<T: Copy, const N: usize>(random: &mut Prng, first: T, more: [T; N]) -> T
 
 /// Advances the simulation until `wanted` is true. `what` names the condition in the error.
 fn wait(world: &mut World, what: &str, wanted: impl FnMut(&World) -> bool) -> Result<(), String> {
-    let waited = world.run_until(PATIENCE_MS, wanted);
-    waited.map(drop).ok_or_else(|| format!("no {what} within {PATIENCE_MS} ms"))
+    let waited = world.run_until(TIMEOUT_MS, wanted);
+    waited.map(drop).ok_or_else(|| format!("no {what} within {TIMEOUT_MS} ms"))
 }
 
 /// Waits for an owner other than `before`, and returns it.
@@ -126,7 +126,7 @@ fn connect(world: &mut World, interval_us: u64) -> Result<MemberId, String> {
     next_owner(world, None)?;
     let now = world.now();
     for peer in world.peers_mut() {
-        peer.persist();
+        peer.keep_reconnecting();
         peer.connect(now);
     }
     wait(world, "tunnel", |world| world.peers().iter().all(Peer::is_connected))?;

@@ -121,5 +121,5 @@ pub use configure::Change;
 pub use drill::{AccessChange, Drill, PartialFailure};
 pub use outage::Outage;
 pub use plan::{Action, Difference, Fault, Plan};
-pub use run::{LIVENESS_MS, Outcome, QUIET_MS, run, tell};
+pub use run::{LIVENESS_MS, Outcome, QUIET_MS, run, run_verbose};
 pub use shrink::shrink;

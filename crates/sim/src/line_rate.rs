@@ -47,7 +47,7 @@ const IDLE_MS: u64 = 1_500;
 const DRAIN_MS: u64 = 150;
 
 /// The timeout for any step of a scenario.
-const PATIENCE_MS: u64 = 10_000;
+const TIMEOUT_MS: u64 = 10_000;
 
 /// A scenario's result, or the reason why it could not be run.
 type Outcome<T = ()> = Result<T, String>;
@@ -260,7 +260,7 @@ fn idle_cluster(setup: Setup, disk_us: u64) -> Outcome<World> {
 }
 
 fn wait(world: &mut World, what: &str, is_there: impl FnMut(&World) -> bool) -> Outcome {
-    let waited = world.run_until(PATIENCE_MS, is_there);
+    let waited = world.run_until(TIMEOUT_MS, is_there);
     waited.map(drop).ok_or_else(|| format!("waited in vain for {what}"))
 }
 
@@ -298,7 +298,7 @@ fn rekey(world: &mut World, by_peer: usize, by_cluster: usize) -> Outcome {
 fn switch_over(world: &mut World) -> Outcome {
     let owner = owner(world)?;
     let question = world.ask(owner, OperatorRequest::handover(None));
-    for _ in 0..PATIENCE_MS {
+    for _ in 0..TIMEOUT_MS {
         match world.answer(owner, question) {
             Some(OperatorReply::Done(_)) => return Ok(()),
             Some(reply) => return Err(format!("the switchover failed: {reply:?}")),

@@ -5,7 +5,7 @@
 
 use clap::Parser;
 use holdfast_sim::line_rate::{DISKS_US, ManySas, OneTunnel, Row};
-use holdfast_sim::{Campaign, Mutation, Plan, Report, campaign, first_catch, shrink, tell};
+use holdfast_sim::{Campaign, Mutation, Plan, Report, campaign, first_catch, run_verbose, shrink};
 use serde::Serialize;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -134,7 +134,7 @@ fn one(seed: u64, arguments: &Arguments) -> ExitCode {
     println!("{:?}", plan.setup);
     plan.faults.iter().for_each(|fault| println!("{fault}"));
     plan.drill.iter().for_each(|drill| println!("then the drill {drill:?}"));
-    let outcome = tell(&plan);
+    let outcome = run_verbose(&plan);
     outcome.log.iter().for_each(|line| println!("{line}"));
     println!(
         "seed {seed}: trace {:016x}, {} steps, {} takeovers",
@@ -218,7 +218,7 @@ fn to_json(report: &Report) -> Json {
         steps: report.steps,
         takeovers: report.takeovers,
         virtual_outage_ms: summary(Report::outage_ms),
-        virtual_outages: report.outages.iter().filter(|outage| !outage.guarded).count(),
+        virtual_outages: report.outages.iter().filter(|outage| !outage.has_crash_monitor).count(),
         virtual_guarded_outage_ms: summary(Report::guarded_outage_ms),
     }
 }

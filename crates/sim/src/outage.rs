@@ -21,7 +21,7 @@ pub struct Outage {
     /// The time at which the first reply arrived, which is the length of the outage.
     pub answered_ns: u64,
     /// Whether the members had crash monitors, which confirm a death before the lease expires.
-    pub guarded: bool,
+    pub has_crash_monitor: bool,
 }
 
 impl Outage {
@@ -39,7 +39,7 @@ impl Outage {
 
     /// Measures the outage that began at `killed`. Returns `None` if no peer has received a reply
     /// yet.
-    pub(crate) fn since(world: &World, killed: Nanos, guarded: bool) -> Option<Self> {
+    pub(crate) fn since(world: &World, killed: Nanos, has_crash_monitor: bool) -> Option<Self> {
         let answers = world.peers().iter().filter_map(|peer: &Peer| peer.first_answered(killed));
         let (asked, answered) = answers.min_by_key(|(_, answered)| *answered)?;
         let events = world
@@ -63,7 +63,7 @@ impl Outage {
             owned_ns: after(owned),
             asked_ns: after(asked),
             answered_ns: after(answered),
-            guarded,
+            has_crash_monitor,
         })
     }
 }

@@ -94,7 +94,7 @@ pub fn run(plan: &Plan) -> Outcome {
 
 /// Runs a plan and returns the log even if the run passes.
 #[must_use]
-pub fn tell(plan: &Plan) -> Outcome {
+pub fn run_verbose(plan: &Plan) -> Outcome {
     run_all(plan, true)
 }
 
@@ -152,7 +152,7 @@ impl<'a> Run<'a> {
         let owned = world.run_until(CONNECT_MS, |world| world.owner().is_some());
         let now = world.now();
         for peer in world.peers_mut() {
-            peer.persist();
+            peer.keep_reconnecting();
             peer.connect(now);
         }
         let connected =
@@ -261,7 +261,7 @@ impl<'a> Run<'a> {
 
     fn liveness(&mut self) {
         self.note_outage();
-        if !self.is_well() {
+        if !self.is_recovered() {
             return;
         }
         let healed = self.world.now();
@@ -284,25 +284,25 @@ impl<'a> Run<'a> {
                 if served(&self.world) { "no answer to a peer's IKE" } else { "no traffic" };
             self.failures.push(format!("{missing} {LIVENESS_MS} ms after healing"));
         }
-        if self.plan.loses_history() && self.is_well() {
+        if self.plan.loses_history() && self.is_recovered() {
             // A member that was restarted just now still has the lost history. The verdict compares
             // the states.
             let _ = self.world.run_until(LIVENESS_MS, states_agree);
         }
         if self.plan.setup.shared_settings
-            && self.is_well()
+            && self.is_recovered()
             && let Err(failure) = self.judge_configuration()
         {
             self.failures.push(failure);
         }
     }
 
-    fn is_well(&self) -> bool {
+    fn is_recovered(&self) -> bool {
         self.failures.is_empty() && self.world.checks().violations().is_empty()
     }
 
     fn finish(mut self, tell: bool) -> Outcome {
-        let violations = self.world.verdict();
+        let violations = self.world.final_violations();
         self.failures.extend(violations.iter().map(Violation::to_string));
         Outcome {
             trace_hash: self.world.trace_hash(),

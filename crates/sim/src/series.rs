@@ -48,12 +48,12 @@ pub(crate) fn series(setup: &Setup, start_us: u64) -> Vec<Fault> {
         2..=3 => series.lost_answers(),
         4 => series.exhausted_grants(),
         5 => series.handovers(),
-        6 => series.put_back(),
-        7 if members > 2 => series.one_put_back(),
+        6 => series.disk_rollbacks(),
+        7 if members > 2 => series.single_disk_rollback(),
         8 if members > 2 && setup.witnesses == 0 => series.replaced(),
         9 => series.pauses(),
         10 => series.diverged_config(),
-        11 => series.far(),
+        11 => series.high_latency(),
         12 => series.early_reconnects(),
         _ if setup.nat => series.other_ports(),
         _ => series.kills(),
@@ -189,7 +189,7 @@ impl Series {
         }
     }
 
-    fn put_back(&mut self) {
+    fn disk_rollbacks(&mut self) {
         for _ in 0..2 {
             let lasts_us = self.between(50_000, 500_000);
             self.add(0, lasts_us, Action::PutAllBack);
@@ -199,7 +199,7 @@ impl Series {
 
     /// Rolls back a member's disk and kills the owner, so that the member must vote right after
     /// losing the end of its log.
-    fn one_put_back(&mut self) {
+    fn single_disk_rollback(&mut self) {
         let member = self.member();
         for _ in 0..3 {
             let lasts_us = self.between(50_000, 300_000);
@@ -254,7 +254,7 @@ impl Series {
     }
 
     /// Gives one member a round-trip time that may exceed the lease, and kills owners.
-    fn far(&mut self) {
+    fn high_latency(&mut self) {
         let (member, way_us) = (self.member(), self.between(self.promise_us / 8, self.promise_us));
         self.add(0, 1_200_000, Action::Far(member, way_us));
         for _ in 0..3 {

@@ -73,8 +73,8 @@ use holdfast_packet::testing::Prng;
 use holdfast_packet::{Nanos, Side, ethernet};
 use holdfast_replica::{Lane, Recovered};
 use impairment::Crossing;
-use livelock::Spin;
-use netem::Fate;
+use livelock::LivelockDetector;
+use netem::PacketOutcome;
 use node::{NodeOutputs, SentFrame};
 use setup::{COMMON, INSIDE, address_of, inject_mutation, member_config, peer_setup, targets};
 use std::collections::{BTreeMap, BTreeSet};
@@ -134,7 +134,7 @@ pub struct World {
     random: Prng,
     /// A separate random generator for crash monitors, so that enabling them does not change other
     /// random choices.
-    guardians: Prng,
+    crash_monitors: Prng,
     queue: BTreeMap<(Nanos, u64), Event>,
     queued: u64,
     config: MemberConfig,
@@ -162,7 +162,7 @@ pub struct World {
     recorded: Vec<Vec<u8>>,
     checks: Checks,
     steps: u64,
-    spin: Spin,
+    livelock: LivelockDetector,
     trace: Trace,
     questions: u64,
     /// The number of snapshots delivered.
@@ -190,7 +190,7 @@ impl World {
         let config = member_config(&setup);
         let mut world = Self {
             random: Prng::new(setup.seed),
-            guardians: Prng::new(setup.seed ^ 0x6775_6172_6469_616e),
+            crash_monitors: Prng::new(setup.seed ^ 0x6775_6172_6469_616e),
             now: Nanos::from_secs(1),
             queue: BTreeMap::new(),
             queued: 0,
@@ -210,7 +210,7 @@ impl World {
             recorded: Vec::new(),
             checks: Checks::new([COMMON, INSIDE]),
             steps: 0,
-            spin: Spin::default(),
+            livelock: LivelockDetector::default(),
             trace: Trace::default(),
             inspected: BTreeMap::new(),
             questions: 0,
@@ -328,12 +328,12 @@ impl World {
     /// Returns the member that currently holds the lease for the common address.
     #[must_use]
     pub fn owner(&self) -> Option<MemberId> {
-        let holders = self.holders();
+        let holders = self.lease_holders();
         let knows = holders.iter().find(|id| !self.checks.has_stale_lease(self.now, **id));
         knows.or(holders.first()).copied()
     }
 
-    fn holders(&self) -> Vec<MemberId> {
+    fn lease_holders(&self) -> Vec<MemberId> {
         self.nodes().filter(|(_, node)| node.has_lease(self.now)).map(|(id, _)| id).collect()
     }
 
@@ -395,7 +395,7 @@ impl World {
         self.check_progress();
         let due = self.queue.first_key_value().is_some_and(|((when, _), _)| *when <= at);
         if due && let Some((_, event)) = self.queue.pop_first() {
-            self.happen(event);
+            self.handle_event(event);
         } else {
             let ids: Vec<MemberId> = self
                 .nodes()
@@ -405,7 +405,7 @@ impl World {
             ids.into_iter().for_each(|id| self.run_node(id));
             (0..self.peers.len()).for_each(|number| self.run_peer(number));
         }
-        let holds = |node: &Node| node.has_lease(self.now) || node.leads(self.now);
+        let holds = |node: &Node| node.has_lease(self.now) || node.has_leader_lease(self.now);
         let holders = self.nodes().filter(|(_, node)| holds(node)).map(|(id, _)| id).collect();
         self.checks.leases(self.now, holders);
         if self.steps.is_multiple_of(INSPECT_STEPS) {
@@ -413,7 +413,7 @@ impl World {
         }
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Message { from, to, boots, lane, bytes } => {
                 self.trace.bytes(&bytes);
@@ -512,8 +512,8 @@ impl World {
         for number in outputs.writes {
             self.schedule(sync_us, Event::Synced { member: id, boots, number });
         }
-        for (outbound, pair) in outputs.named {
-            self.checks.named(id, outbound, pair);
+        for (outbound, pair) in outputs.installed {
+            self.checks.outbound_installed(id, outbound, pair);
         }
         for sent in outputs.frames {
             let Some(SentFrame { side, has_lease, frame }) = self.pass_crowd(id, sent) else {
@@ -539,17 +539,19 @@ impl World {
         let Some(extra_us) = self.cross(Network::Management, ends, bytes.len()) else { return };
         let boots = self.nodes.get(&to).map_or(0, Node::boots);
         let weather = self.weather(Network::Management);
-        let twice = match weather.fate(&mut self.random) {
-            Fate::Lost => return,
-            Fate::Corrupt => return self.schedule(self.setup.delay_us, Event::Broken { from, to }),
-            Fate::Carried { twice } => twice,
+        let twice = match weather.outcome(&mut self.random) {
+            PacketOutcome::Lost => return,
+            PacketOutcome::Corrupt => {
+                return self.schedule(self.setup.delay_us, Event::Broken { from, to });
+            }
+            PacketOutcome::Carried { twice } => twice,
         };
         if twice && lane != Lane::Snapshot {
-            let delay_us = self.way_us(from, to, weather);
+            let delay_us = self.one_way_delay_us(from, to, weather);
             let bytes = bytes.clone();
             self.schedule(delay_us, Event::Message { from, to, boots, lane, bytes });
         }
-        let delay_us = self.way_us(from, to, weather).saturating_add(extra_us);
+        let delay_us = self.one_way_delay_us(from, to, weather).saturating_add(extra_us);
         self.schedule(delay_us, Event::Message { from, to, boots, lane, bytes });
     }
 
@@ -569,7 +571,7 @@ impl World {
         Some(delay_us)
     }
 
-    fn way_us(&mut self, from: MemberId, to: MemberId, weather: Weather) -> u64 {
+    fn one_way_delay_us(&mut self, from: MemberId, to: MemberId, weather: Weather) -> u64 {
         let jitter_us = self.random.below(self.setup.jitter_us.saturating_add(1));
         let slow_us = self.slow.get(&(from, to)).copied().unwrap_or(0);
         let delay_us = self.setup.delay_us.saturating_add(jitter_us);
@@ -592,13 +594,13 @@ impl World {
         };
         let receivers = lan.forward(from, &bytes);
         let weather = self.weather(network);
-        let twice = match weather.fate(&mut self.random) {
-            Fate::Lost => return,
-            Fate::Corrupt => {
+        let twice = match weather.outcome(&mut self.random) {
+            PacketOutcome::Lost => return,
+            PacketOutcome::Corrupt => {
                 flip_a_bit(&mut bytes, self.random.next_u64());
                 false
             }
-            Fate::Carried { twice } => twice,
+            PacketOutcome::Carried { twice } => twice,
         };
         let copies = if twice { 2 } else { 1 };
         for to in receivers {
@@ -652,7 +654,7 @@ impl World {
     }
 
     /// Runs a final inspection and returns all invariant violations.
-    pub fn verdict(&mut self) -> Vec<Violation> {
+    pub fn final_violations(&mut self) -> Vec<Violation> {
         self.inspect();
         let running = self.nodes.iter().filter(|(_, node)| node.run_state() == RunState::Running);
         let states = running.map(|(id, node)| {

@@ -155,9 +155,9 @@ fn halt_after_a_disk_rollback_is_reported_as_a_violation() {
     world.peers_mut().iter_mut().for_each(|peer| peer.connect(now));
     world.run_for_ms(500);
     world.kill(member);
-    world.put_back(member, copy);
+    world.restore_disk(member, copy);
     world.restart(member, false).expect("the member starts");
     world.run_for_ms(500);
-    let verdict = world.verdict();
+    let verdict = world.final_violations();
     assert!(verdict.iter().any(|it| matches!(it, Violation::Halted { .. })), "{verdict:?}");
 }

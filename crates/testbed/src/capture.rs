@@ -7,7 +7,7 @@
 use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::process::Process;
-use crate::time::Wall;
+use crate::time::Timestamp;
 use crate::wait::wait_until;
 use pcap_file::pcap::PcapReader;
 use pcap_file::{DataLink, TsResolution};
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// A snap length that covers all headers and the explicit IV of ESP.
 const SNAP_BYTES: &str = "96";
 /// A snap length that covers whole frames on links without segmentation offload.
-const WHOLE: &str = "2048";
+const SNAP_WHOLE_FRAME: &str = "2048";
 /// The tcpdump option that delivers each frame at once. Without this option, the kernel delivers
 /// frames in blocks, a second apart on a quiet link, and the last block is lost when the capture
 /// stops.
@@ -106,7 +106,7 @@ impl Capture {
     ) -> Result<Vec<Self>, TestbedError> {
         let begin = |device: &String| {
             let file = dir.join(format!("{device}.pcap"));
-            let settings = [IMMEDIATE, "-s", WHOLE];
+            let settings = [IMMEDIATE, "-s", SNAP_WHOLE_FRAME];
             let settings = if whole(device) { &settings[..] } else { &settings[..1] };
             Self::begin(namespace, device, Direction::In, "", &file, settings)
         };
@@ -143,7 +143,7 @@ impl Capture {
     fn wait_until_listening(&mut self) -> Result<(), TestbedError> {
         wait_until("tcpdump to listen", Duration::from_secs(10), || {
             self.tcpdump.expect_running()?;
-            Ok(self.tcpdump.last_words(5).contains("listening on").then_some(()))
+            Ok(self.tcpdump.log_tail(5).contains("listening on").then_some(()))
         })
     }
 
@@ -153,7 +153,7 @@ impl Capture {
     /// Fails if tcpdump printed no statistics, because the capture may then be incomplete.
     pub fn finish(mut self) -> Result<CaptureFile, TestbedError> {
         self.tcpdump.stop(Signal::INT);
-        let words = self.tcpdump.last_words(10);
+        let words = self.tcpdump.log_tail(10);
         let dropped = dropped_frames(&words).ok_or_else(|| TestbedError::Capture {
             path: self.file.clone(),
             detail: format!("tcpdump told no figures: {words}"),
@@ -173,7 +173,7 @@ fn dropped_frames(words: &str) -> Option<u64> {
 /// Fails if the file is not a pcap file or a record is malformed.
 pub fn read_frames(
     path: &Path,
-    mut each: impl FnMut(Wall, &[u8]),
+    mut each: impl FnMut(Timestamp, &[u8]),
 ) -> Result<DataLink, TestbedError> {
     let fault = |detail: String| TestbedError::Capture { path: path.to_owned(), detail };
     let file = File::open(path).map_err(|e| fault(e.to_string()))?;
@@ -187,7 +187,10 @@ pub fn read_frames(
     while let Some(packet) = reader.next_raw_packet() {
         let packet = packet.map_err(|e| fault(e.to_string()))?;
         let seconds = u64::from(packet.ts_sec) * 1_000_000_000;
-        each(Wall(seconds + u64::from(packet.ts_frac) * nanoseconds_of_fraction), &packet.data);
+        each(
+            Timestamp(seconds + u64::from(packet.ts_frac) * nanoseconds_of_fraction),
+            &packet.data,
+        );
     }
     Ok(header.datalink)
 }

@@ -33,20 +33,20 @@ pub mod split_brain;
 use crate::capture::{Capture, CaptureFile, Direction};
 use crate::demo::Progress;
 use crate::error::TestbedError;
-use crate::hostile::{ClientCapture, Kind, Stranger};
+use crate::hostile::{ClientCapture, Kind, UnauthenticatedHost};
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
 use crate::peers::far_end;
 use crate::probe::Prober;
 use crate::report::Machine;
 use crate::testbed::{Testbed, TestbedOptions};
-use crate::time::{Wall, rounded};
+use crate::time::{Timestamp, rounded};
 use crate::topology::{COMMON, ECHO_PORT, Size};
-use crate::wait::{check_interrupt, let_pass, wait_until};
+use crate::wait::{check_interrupt, sleep_for, wait_until};
 use crate::wire::{OutsideAnalysis, Sender, Tap};
-use client::{CLIENTS, Client, Seen, Tally, connection_settings};
+use client::{CLIENTS, Client, Observations, Totals, connection_settings};
 use deliveries::Deliveries;
-use fault::{Fault, Plan, Rekey, Turn};
-use inject::{Faults, restart_if_ended};
+use fault::{Fault, Rekey, Schedule, Step};
+use inject::{FaultInjector, restart_if_ended};
 use report::{FaultRecord, Report};
 use split_brain::OwnerFrames;
 use std::net::SocketAddrV4;
@@ -56,20 +56,20 @@ use std::time::{Duration, Instant};
 /// The maximum length of a round, which limits its captures to a few hundred MiB.
 const ROUND_LIMIT: Duration = Duration::from_secs(8 * 60);
 /// The timeout for the cluster to start or recover.
-const SETTLE_LIMIT: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time after the end of an injected fault within which an SA must carry traffic again.
 /// strongSwan retransmits an unanswered request after 4 s, and again after 7 s.
-const RECOVERY_LIMIT: Duration = Duration::from_secs(15);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The maximum age of a client's last probe reply at which its tunnel still counts as working.
-const SERVED: Duration = Duration::from_millis(250);
+const REPLY_AGE_MAX: Duration = Duration::from_millis(250);
 /// The time for which packets are recorded before each fault, to be replayed after it.
 const RECORD_BEFORE_FAULT: Duration = Duration::from_millis(200);
 const REPLAYS_MAX: usize = 200;
 /// The timeout for a new owner to appear, before a second kill or after a switchover.
-const SUCCESSOR_LIMIT: Duration = Duration::from_secs(10);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(10);
 const BEFORE_MS: u64 = 50;
 /// The interval between two checks of the members' status during a partial fault.
-const STATUS_PAUSE: Duration = Duration::from_millis(100);
+const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 /// The size of each download. A download takes several seconds, so that faults occur while it runs.
 const DOWNLOAD_BYTES: u64 = 4 << 20;
 const DOWNLOAD_BYTES_PER_S: u64 = 512 << 10;
@@ -108,26 +108,26 @@ pub fn run(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Report
         ..Report::default()
     };
     progress.report_line(&format!("Seed {}, {} timing profile", options.seed, report.profile));
-    let mut plan = Plan::new(options.seed, &options.faults, options.profile);
+    let mut plan = Schedule::new(options.seed, &options.faults, options.profile);
     let begin = Instant::now();
     while begin.elapsed() < options.time {
         let left = options.time.saturating_sub(begin.elapsed()).min(ROUND_LIMIT);
-        let mut round = Storm::set(options, progress)?;
-        let played = round.play(&mut plan, left, &mut report, progress);
+        let mut round = Round::start(options, progress)?;
+        let played = round.run(&mut plan, left, &mut report, progress);
         if played.is_err() {
             progress.report_line(&format!(
                 "The test failed. Last log lines of the members:\n{}",
-                round.cluster.last_words(12)
+                round.cluster.log_tail(12)
             ));
         }
-        let kept = options.keep.as_ref().map_or(Ok(()), |dir| round.keep(dir));
+        let kept = options.keep.as_ref().map_or(Ok(()), |dir| round.save_files(dir));
         played?;
         kept?;
         round.finish(&mut report)?;
     }
     report.minutes = rounded(begin.elapsed().as_secs_f64() / 60.0);
-    report.machine = Machine::this();
-    report.judge();
+    report.machine = Machine::current();
+    report.evaluate();
     Ok(report)
 }
 
@@ -158,19 +158,19 @@ struct Reaction {
 }
 
 /// The cluster, clients, replaying host and captures of one round.
-struct Storm {
+struct Round {
     // Drop order matters: processes must stop before their namespaces are removed.
     captures: Captures,
     /// The prober that sends large probes through the first client's tunnel.
     service: Prober,
     clients: Vec<Client>,
-    stranger: Stranger,
+    replayer: UnauthenticatedHost,
     cluster: Cluster,
-    faults: Faults,
+    faults: FaultInjector,
     testbed: Testbed,
     profile: Profile,
-    begin: Wall,
-    episodes: Vec<FaultRecord>,
+    begin: Timestamp,
+    records: Vec<FaultRecord>,
 }
 
 struct Captures {
@@ -179,8 +179,8 @@ struct Captures {
     deliveries: Vec<Capture>,
 }
 
-impl Storm {
-    fn set(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Self, TestbedError> {
+impl Round {
+    fn start(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Self, TestbedError> {
         progress
             .report_line("Creating the network, the targets and the disks; starting 3 members ...");
         let testbed = Testbed::build(&TestbedOptions {
@@ -189,16 +189,16 @@ impl Storm {
             limit_bytes_per_s: DOWNLOAD_BYTES_PER_S,
         })?;
         let mut cluster = prepare_cluster(&testbed, &options.programs, options.profile)?;
-        let faults = Faults::prepare(&testbed)?;
+        let faults = FaultInjector::prepare(&testbed)?;
         // Capture the members before they start, to record the first owner's announcement. Each
         // client is captured as soon as it exists.
         let mut captures = Captures::of_members(&testbed)?;
         cluster.start_all(&testbed)?;
-        cluster.wait_for_owner(SETTLE_LIMIT)?;
-        let hostile_host = Stranger::join(&testbed.topology)?;
+        cluster.wait_for_owner(SETTLE_TIMEOUT)?;
+        let hostile_host = UnauthenticatedHost::join(&testbed.topology)?;
         let mut clients = Vec::new();
         for number in 1..=CLIENTS {
-            let dir = testbed.folder(&format!("client{number}"));
+            let dir = testbed.dir(&format!("client{number}"));
             clients.push(Client::connect(&testbed, number, dir)?);
             captures.add_client(&testbed, number)?;
         }
@@ -207,24 +207,24 @@ impl Storm {
         ));
         let service =
             Prober::start_large(&testbed.topology.client, SocketAddrV4::new(COMMON, ECHO_PORT))?;
-        let (profile, begin, records) = (options.profile, Wall::now(), Vec::new());
+        let (profile, begin, records) = (options.profile, Timestamp::now(), Vec::new());
         Ok(Self {
             captures,
             service,
             clients,
-            stranger: hostile_host,
+            replayer: hostile_host,
             cluster,
             faults,
             testbed,
             profile,
             begin,
-            episodes: records,
+            records,
         })
     }
 
-    fn play(
+    fn run(
         &mut self,
-        plan: &mut Plan,
+        plan: &mut Schedule,
         time: Duration,
         report: &mut Report,
         progress: &mut dyn Progress,
@@ -232,9 +232,9 @@ impl Storm {
         let end = Instant::now() + time;
         self.settle(None, report)?;
         while Instant::now() < end {
-            let turn = plan.next_turn();
+            let turn = plan.next_step();
             self.wait(Duration::from_millis(turn.pause_ms))?;
-            if !self.turn(turn, report, progress)? {
+            if !self.run_fault(turn, report, progress)? {
                 // Further faults prove nothing unless the cluster has recovered.
                 break;
             }
@@ -243,9 +243,9 @@ impl Storm {
     }
 
     /// Runs one fault from start to end. Returns whether all members recovered.
-    fn turn(
+    fn run_fault(
         &mut self,
-        turn: Turn,
+        turn: Step,
         report: &mut Report,
         progress: &mut dyn Progress,
     ) -> Result<bool, TestbedError> {
@@ -256,15 +256,15 @@ impl Storm {
         let were_all_fit = self.cluster.status(owner).is_ok_and(|status| status.all_healthy());
         let others: Vec<u8> = self.cluster.numbers().into_iter().filter(|n| *n != owner).collect();
         let other = others.get(usize::from(turn.choice)).copied().unwrap_or(owner);
-        let member = if turn.meets_owner { owner } else { other };
+        let member = if turn.hits_owner { owner } else { other };
         let mut client_capture = ClientCapture::start(&self.testbed)?;
         self.wait(RECORD_BEFORE_FAULT)?;
         if let Some(client) = self.clients.get(usize::from(turn.choice)) {
             client.rekey(turn.rekey);
         }
-        let duration = Duration::from_millis(turn.lasts_ms);
+        let duration = Duration::from_millis(turn.duration_ms);
         let started =
-            self.faults.begin(&self.testbed, &mut self.cluster, member, turn.fault, duration);
+            self.faults.inject(&self.testbed, &mut self.cluster, member, turn.fault, duration);
         let (at, stall) = match started {
             Ok(started) => started,
             Err(error @ TestbedError::Tool { .. }) => {
@@ -288,10 +288,10 @@ impl Storm {
             _ => self.wait(duration)?,
         }
         drop(stall);
-        self.faults.end(&self.testbed, &mut self.cluster, member, turn.fault)?;
-        let ended = Wall::now();
+        self.faults.revert(&self.testbed, &mut self.cluster, member, turn.fault)?;
+        let ended = Timestamp::now();
         let is_settled = self.settle(Some(turn.fault), report)?.is_some();
-        let end = Wall::now();
+        let end = Timestamp::now();
         report.replays_sent += self.replay(&client_capture)?;
         client_capture.stop();
         if is_settled {
@@ -300,7 +300,7 @@ impl Storm {
         let probes = self.clients.first().map(Client::probes).unwrap_or_default();
         let outage = probes.outage(at.minus_ms(BEFORE_MS), end);
         let (mut without_service_ms, machine_stalled_ms) =
-            self.service.log().without_service(at.minus_ms(BEFORE_MS), Wall::now());
+            self.service.log().without_service(at.minus_ms(BEFORE_MS), Timestamp::now());
         let met_owner = member == owner;
         if met_owner && turn.fault == Fault::StalledDisk {
             without_service_ms = without_service_ms.max(reaction.owned_ms);
@@ -320,15 +320,15 @@ impl Storm {
             at,
             end,
         };
-        progress.report_line(&record.line(turn.lasts_ms));
-        self.episodes.push(record);
+        progress.report_line(&record.line(turn.duration_ms));
+        self.records.push(record);
         Ok(is_settled)
     }
 
     /// Waits until every member is healthy again after the last fault, and returns whether that
     /// happened.
     fn wait_until_healthy(&mut self, report: &mut Report) -> Result<bool, TestbedError> {
-        let end = Instant::now() + SETTLE_LIMIT;
+        let end = Instant::now() + SETTLE_TIMEOUT;
         while let Some(owner) = self.settle(None, report)? {
             let status = self.cluster.status(owner)?;
             if status.all_healthy() {
@@ -342,7 +342,7 @@ impl Storm {
                 ));
                 break;
             }
-            self.wait(STATUS_PAUSE)?;
+            self.wait(STATUS_INTERVAL)?;
         }
         Ok(false)
     }
@@ -363,21 +363,21 @@ impl Storm {
         while begin.elapsed() < duration && !(reported && moved_after.is_some()) {
             let healthy = self.cluster.numbers().into_iter().filter(|number| *number != sick);
             for status in healthy.filter_map(|number| self.cluster.status(number).ok()) {
-                reported |= status.blames(sick);
+                reported |= status.names_as_faulty(sick);
                 if status.owner().is_some_and(|owner| owner != sick) {
                     moved_after = moved_after.or(Some(begin.elapsed()));
                 }
             }
-            self.wait(STATUS_PAUSE)?;
+            self.wait(STATUS_INTERVAL)?;
         }
         self.wait(duration.saturating_sub(begin.elapsed()))?;
         Ok(Reaction { reported, owned_ms: moved_after.unwrap_or(duration).as_secs_f64() * 1e3 })
     }
 
     fn hand_over(&mut self, owner: u8, to: u8, report: &mut Report) -> Result<(), TestbedError> {
-        let asked = self.cluster.ask(owner, &["handover", "--to", &to.to_string()]);
+        let asked = self.cluster.run_cli(owner, &["handover", "--to", &to.to_string()]);
         let moved = asked.and_then(|_| {
-            wait_until("the switchover", SUCCESSOR_LIMIT, || {
+            wait_until("the switchover", SUCCESSOR_TIMEOUT, || {
                 Ok((self.cluster.status(to)?.owner() == Some(to)).then_some(()))
             })
         });
@@ -386,7 +386,7 @@ impl Storm {
             Err(TestbedError::Interrupted) => Err(TestbedError::Interrupted),
             Err(error) => {
                 report.handovers_refused += 1;
-                let at_s = Wall::now().s_since(self.begin);
+                let at_s = Timestamp::now().s_since(self.begin);
                 report
                     .troubles
                     .push(format!("{at_s:.2} s: the switchover to member {to} failed: {error}"));
@@ -397,10 +397,10 @@ impl Storm {
 
     /// Restarts the killed member immediately, and kills the member that took over from it.
     fn kill_successor(&mut self, killed: u8) -> Result<(), TestbedError> {
-        self.cluster.bury(killed)?;
+        self.cluster.reap(killed)?;
         self.cluster.start(&self.testbed, killed)?;
         let numbers = self.cluster.numbers();
-        let found = wait_until("a successor", SUCCESSOR_LIMIT, || {
+        let found = wait_until("a successor", SUCCESSOR_TIMEOUT, || {
             let others = numbers.iter().copied().filter(|number| *number != killed);
             let claims = |number: &u8| {
                 self.cluster.status(*number).ok().and_then(|status| status.owner()) == Some(*number)
@@ -413,16 +413,16 @@ impl Storm {
             Err(other) => return Err(other),
         };
         self.cluster.kill(successor)?;
-        self.cluster.bury(successor)?;
+        self.cluster.reap(successor)?;
         self.cluster.start(&self.testbed, successor)
     }
 
     /// Restarts the clients' finished downloads, then sleeps for `time`.
     fn wait(&mut self, time: Duration) -> Result<(), TestbedError> {
         for client in &mut self.clients {
-            client.keep_busy(&self.testbed)?;
+            client.restart_download(&self.testbed)?;
         }
-        let_pass(time)
+        sleep_for(time)
     }
 
     /// Waits until every member is running, agrees on the owner and has applied all committed
@@ -432,12 +432,12 @@ impl Storm {
         fault: Option<Fault>,
         report: &mut Report,
     ) -> Result<Option<u8>, TestbedError> {
-        let end = Instant::now() + SETTLE_LIMIT;
+        let end = Instant::now() + SETTLE_TIMEOUT;
         loop {
             check_interrupt()?;
             for number in self.cluster.numbers() {
                 if restart_if_ended(&self.testbed, &mut self.cluster, number)? {
-                    self.note_end(number, fault, report);
+                    self.record_exit(number, fault, report);
                 }
             }
             let problems = match self.agreed_owner() {
@@ -446,7 +446,7 @@ impl Storm {
             };
             if Instant::now() >= end {
                 report.unsettled += 1;
-                let words = self.cluster.last_words(8);
+                let words = self.cluster.log_tail(8);
                 let name = name_of(fault);
                 report
                     .troubles
@@ -459,7 +459,7 @@ impl Storm {
 
     /// Records an unexpected exit. A member that cannot write its log exits on purpose, so exits
     /// after such disk faults are not counted.
-    fn note_end(&self, number: u8, fault: Option<Fault>, report: &mut Report) {
+    fn record_exit(&self, number: u8, fault: Option<Fault>, report: &mut Report) {
         if matches!(fault, Some(Fault::FullDisk | Fault::FailingDisk)) {
             return;
         }
@@ -510,15 +510,15 @@ impl Storm {
     /// reported and reconnected, so that the test can continue.
     fn expect_service(
         &mut self,
-        settled: Wall,
+        settled: Timestamp,
         fault: Fault,
         report: &mut Report,
         progress: &mut dyn Progress,
     ) -> Result<(), TestbedError> {
         let testbed = &self.testbed;
         for client in &mut self.clients {
-            let served = wait_until("service", RECOVERY_LIMIT, || {
-                Ok(client.is_served(SERVED).then_some(()))
+            let served = wait_until("service", RECOVERY_TIMEOUT, || {
+                Ok(client.is_served(REPLY_AGE_MAX).then_some(()))
             });
             match served {
                 Ok(()) => continue,
@@ -529,14 +529,14 @@ impl Storm {
             let trouble = format!(
                 "client {} still has no service {:.1} s after {}:\n{}",
                 client.number,
-                Wall::now().s_since(settled),
+                Timestamp::now().s_since(settled),
                 fault.name(),
-                client.last_words()
+                client.log_tail()
             );
             progress.report_line(&trouble);
             report.troubles.push(trouble);
-            client.begin_anew()?;
-            client.keep_busy(testbed)?;
+            client.reconnect()?;
+            client.restart_download(testbed)?;
         }
         Ok(())
     }
@@ -549,15 +549,14 @@ impl Storm {
         let chosen: Vec<_> =
             received.into_iter().rev().step_by(step).map(|message| message.packet).collect();
         let count = chosen.len() as u64;
-        self.stranger.send(chosen)?;
+        self.replayer.send(chosen)?;
         Ok(count)
     }
 
-    fn keep(&self, dir: &Path) -> Result<(), TestbedError> {
+    fn save_files(&self, dir: &Path) -> Result<(), TestbedError> {
         self.testbed.save_files(dir)?;
         for client in &self.clients {
-            let source =
-                self.testbed.folder(&format!("client{}", client.number)).join("charon.log");
+            let source = self.testbed.dir(&format!("client{}", client.number)).join("charon.log");
             let copy = dir.join(format!("client{}-charon.log", client.number));
             std::fs::copy(&source, &copy).map_err(|e| TestbedError::file("copy", &source, e))?;
         }
@@ -570,19 +569,20 @@ impl Storm {
             captures,
             service,
             clients,
-            stranger: hostile_host,
+            replayer: hostile_host,
             mut cluster,
             faults,
             testbed,
             begin,
-            episodes: records,
+            records,
             ..
         } = self;
         service.finish()?;
-        let seen: Vec<Seen> = clients.into_iter().map(Client::finish).collect::<Result<_, _>>()?;
-        let end = Wall::now();
+        let seen: Vec<Observations> =
+            clients.into_iter().map(Client::finish).collect::<Result<_, _>>()?;
+        let end = Timestamp::now();
         cluster.stop();
-        let tally = Tally::of(&seen, &testbed.content)?;
+        let tally = Totals::of(&seen, &testbed.content)?;
         report.tcp_resets_by_kind.add(tally.resets);
         report.capture_dropped_frames += tally.capture_dropped_frames;
         report.downloads += tally.downloads;
@@ -592,7 +592,7 @@ impl Storm {
         let wire = OutsideAnalysis::read(&outside)?;
         let mut frames = OwnerFrames::read(&outside, &inside)?;
         let delivered: Vec<&Path> = deliveries.iter().map(|file| file.path.as_path()).collect();
-        report.add_wires(begin, &wire, &frames.owners(), &Deliveries::read(&delivered)?);
+        report.add_captures(begin, &wire, &frames.owners(), &Deliveries::read(&delivered)?);
         report.negotiations += wire.negotiations(begin, end);
         report.rekeys += wire.rekeys();
         report.episodes.extend(records);
@@ -616,7 +616,7 @@ impl Captures {
         for number in (1..).take(testbed.topology.targets.len()) {
             let end = format!("t{number}-in");
             let file = testbed.memory_path(&format!("{end}.pcap"));
-            let wires = &testbed.topology.wires;
+            let wires = &testbed.topology.bridges;
             let filter = "udp dst port 7";
             captures.deliveries.push(Capture::start(wires, &end, Direction::Out, filter, &file)?);
         }
@@ -626,7 +626,7 @@ impl Captures {
     fn add_client(&mut self, testbed: &Testbed, number: u8) -> Result<(), TestbedError> {
         let end = far_end(number);
         let file = testbed.memory_path(&format!("{end}.pcap"));
-        let capture = Capture::start(&testbed.topology.wires, &end, Direction::In, "", &file)?;
+        let capture = Capture::start(&testbed.topology.bridges, &end, Direction::In, "", &file)?;
         self.outside.push((Sender::Client, capture));
         Ok(())
     }

@@ -11,25 +11,25 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tempfile::TempDir;
 
 /// The prefix of every namespace name, before the process ID.
-const NAMESPACE_FAMILY: &str = "hf";
+const NAMESPACE_PREFIX: &str = "hf";
 /// The prefix of every directory name, before the process ID.
-const FOLDER_FAMILY: &str = "holdfast-bed-";
+const DIRECTORY_PREFIX: &str = "holdfast-bed-";
 /// The tmpfs for large files that need not outlive the testbed.
-pub(crate) const MEMORY_FOLDER: &str = "/dev/shm";
+pub(crate) const TMPFS_DIR: &str = "/dev/shm";
 
 /// Returns a namespace prefix that no other testbed on this machine uses.
 pub fn unique_prefix() -> String {
-    static BEDS: AtomicU32 = AtomicU32::new(0);
-    let testbed = BEDS.fetch_add(1, Ordering::Relaxed);
-    format!("{NAMESPACE_FAMILY}{}x{testbed}-", process::id())
+    static TESTBEDS: AtomicU32 = AtomicU32::new(0);
+    let testbed = TESTBEDS.fetch_add(1, Ordering::Relaxed);
+    format!("{NAMESPACE_PREFIX}{}x{testbed}-", process::id())
 }
 
 /// Creates a temporary directory in `parent`, which is removed on drop.
 ///
 /// # Errors
 /// Fails if the directory cannot be created.
-pub fn folder_in(parent: &Path) -> Result<TempDir, TestbedError> {
-    let prefix = format!("{FOLDER_FAMILY}{}-", process::id());
+pub fn temp_dir_in(parent: &Path) -> Result<TempDir, TestbedError> {
+    let prefix = format!("{DIRECTORY_PREFIX}{}-", process::id());
     let created = tempfile::Builder::new().prefix(&prefix).tempdir_in(parent);
     created.map_err(|e| TestbedError::file("create a folder in", parent, e))
 }
@@ -53,11 +53,12 @@ fn clean_up(applies: &dyn Fn(u32) -> bool) -> Result<Vec<String>, TestbedError> 
     let listed = run("ip", &["netns", "list"])?;
     let names = listed.lines().filter_map(|line| line.split_whitespace().next());
     let mut removed = Vec::new();
-    for name in names.filter(|name| namespace_maker(name).is_some_and(applies)) {
+    for name in names.filter(|name| namespace_creator(name).is_some_and(applies)) {
         remove_namespace(name);
         removed.push(name.to_owned());
     }
-    for dir in folders().into_iter().filter(|path| folder_maker(path).is_some_and(applies)) {
+    for dir in directories().into_iter().filter(|path| directory_creator(path).is_some_and(applies))
+    {
         unmount_below(&dir);
         let _ = std::fs::remove_dir_all(&dir);
         removed.push(dir.display().to_string());
@@ -89,17 +90,17 @@ fn unmount_below(dir: &Path) {
     }
 }
 
-fn namespace_maker(name: &str) -> Option<u32> {
-    name.strip_prefix(NAMESPACE_FAMILY)?.split_once('x')?.0.parse().ok()
+fn namespace_creator(name: &str) -> Option<u32> {
+    name.strip_prefix(NAMESPACE_PREFIX)?.split_once('x')?.0.parse().ok()
 }
 
-fn folder_maker(path: &Path) -> Option<u32> {
+fn directory_creator(path: &Path) -> Option<u32> {
     let name = path.file_name()?.to_str()?;
-    name.strip_prefix(FOLDER_FAMILY)?.split_once('-')?.0.parse().ok()
+    name.strip_prefix(DIRECTORY_PREFIX)?.split_once('-')?.0.parse().ok()
 }
 
-fn folders() -> Vec<PathBuf> {
-    let parents = [PathBuf::from(MEMORY_FOLDER), std::env::temp_dir()];
+fn directories() -> Vec<PathBuf> {
+    let parents = [PathBuf::from(TMPFS_DIR), std::env::temp_dir()];
     let entries = parents.iter().filter_map(|parent| std::fs::read_dir(parent).ok());
     entries.flat_map(|entries| entries.flatten().map(|entry| entry.path())).collect()
 }
@@ -110,20 +111,20 @@ mod tests {
 
     #[test]
     fn creator_pid_is_parsed_from_testbed_names_only() {
-        assert_eq!(namespace_maker("hf123x0-client"), Some(123));
-        assert_eq!(folder_maker(Path::new("/dev/shm/holdfast-bed-77-AbC")), Some(77));
+        assert_eq!(namespace_creator("hf123x0-client"), Some(123));
+        assert_eq!(directory_creator(Path::new("/dev/shm/holdfast-bed-77-AbC")), Some(77));
         for hostile_host in ["hfmine", "somebody-else", "hf12-client", "hfoxx"] {
-            assert_eq!(namespace_maker(hostile_host), None, "{hostile_host}");
+            assert_eq!(namespace_creator(hostile_host), None, "{hostile_host}");
         }
-        assert_eq!(folder_maker(Path::new("/dev/shm/holdfast-other-1-x")), None);
+        assert_eq!(directory_creator(Path::new("/dev/shm/holdfast-other-1-x")), None);
     }
 
     #[test]
     fn testbed_names_are_unique_and_contain_the_process_id() {
         let (first, second) = (unique_prefix(), unique_prefix());
         assert_ne!(first, second);
-        assert_eq!(namespace_maker(&first), Some(process::id()));
-        let dir = folder_in(&std::env::temp_dir()).expect("a directory");
-        assert_eq!(folder_maker(dir.path()), Some(process::id()));
+        assert_eq!(namespace_creator(&first), Some(process::id()));
+        let dir = temp_dir_in(&std::env::temp_dir()).expect("a directory");
+        assert_eq!(directory_creator(dir.path()), Some(process::id()));
     }
 }

@@ -25,15 +25,15 @@ mod settings;
 mod software;
 
 use crate::error::TestbedError;
-use crate::guest::Place;
+use crate::guest::Location;
 use crate::member::{Cluster, ClusterOptions, Profile as Timing, Programs};
 use crate::process::Process;
 use crate::testbed::{Testbed, TestbedOptions};
 use crate::topology::{COMMON, Size};
-use crate::wait::let_pass;
+use crate::wait::sleep_for;
 use certificates::Certificates;
 use host::{Host, OperatorFiles};
-use profiles::{Gateway, Inner, PROFILES, Profile, Way};
+use profiles::{AuthMethod, Gateway, Inner, PROFILES, Profile};
 use serde::Serialize;
 use software::Swanctl;
 use std::net::Ipv4Addr;
@@ -41,14 +41,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The client locations: directly on the outside network, and behind a NAT.
-const PLACES: [(&str, Place); 2] = [
-    ("direct", Place::Outside(Ipv4Addr::new(198, 51, 100, 77))),
-    ("behind-nat", Place::BehindNat(Ipv4Addr::new(198, 51, 100, 78))),
+const LOCATIONS: [(&str, Location); 2] = [
+    ("direct", Location::Outside(Ipv4Addr::new(198, 51, 100, 77))),
+    ("behind-nat", Location::BehindNat(Ipv4Addr::new(198, 51, 100, 78))),
 ];
 /// The locations for client software that needs a dedicated host.
-const OWN_PLACES: [(&str, Place); 2] = [
-    ("own-direct", Place::Outside(Ipv4Addr::new(198, 51, 100, 79))),
-    ("own-nat", Place::BehindNat(Ipv4Addr::new(198, 51, 100, 80))),
+const DEDICATED_LOCATIONS: [(&str, Location); 2] = [
+    ("own-direct", Location::Outside(Ipv4Addr::new(198, 51, 100, 79))),
+    ("own-nat", Location::BehindNat(Ipv4Addr::new(198, 51, 100, 80))),
 ];
 /// The size of the download during which the owner is killed. The download takes more than a
 /// second.
@@ -56,7 +56,7 @@ const DOWNLOAD_BYTES: u64 = 640 << 10;
 const PACE_BYTES_PER_S: u64 = 512 << 10;
 const HALF_A_DOWNLOAD: Duration = Duration::from_millis(600);
 /// A timeout long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Options for the interoperability tests.
 #[derive(Debug, Clone)]
@@ -103,15 +103,15 @@ pub struct Row {
 #[derive(Debug, Clone, Copy)]
 struct Case {
     profile: &'static Profile,
-    way: Way,
-    /// The client's network location (with or without NAT), as an index into [`PLACES`].
-    place: usize,
+    auth_method: AuthMethod,
+    /// The client's network location (with or without NAT), as an index into [`LOCATIONS`].
+    location: usize,
 }
 
 impl Case {
     fn name(self) -> String {
-        let nat = if self.place == 0 { "" } else { "-nat" };
-        format!("{}-{}{nat}", self.profile.name, self.way.word())
+        let nat = if self.location == 0 { "" } else { "-nat" };
+        format!("{}-{}{nat}", self.profile.name, self.auth_method.label())
     }
 
     /// Returns the path of the client binary within its unpacked package, or `None` if the client
@@ -121,7 +121,7 @@ impl Case {
     }
 
     fn row(self, result: Result<(), String>) -> Row {
-        let Profile { client, stand_in: emulation_notes, .. } = self.profile;
+        let Profile { client, emulation_notes, .. } = self.profile;
         let client = if emulation_notes.is_empty() {
             (*client).to_owned()
         } else {
@@ -135,9 +135,9 @@ impl Case {
 /// Returns every row whose name starts with a prefix in `only`, or all rows if `only` is empty.
 fn cases(only: &[String]) -> Vec<Case> {
     let all = PROFILES.iter().flat_map(|profile| {
-        let locations = if profile.is_dialled { 1 } else { PLACES.len() };
-        profile.ways.iter().flat_map(move |&(auth_method, _)| {
-            (0..locations).map(move |location| Case { profile, way: auth_method, place: location })
+        let locations = if profile.is_responder { 1 } else { LOCATIONS.len() };
+        profile.auth_methods.iter().flat_map(move |&(auth_method, _)| {
+            (0..locations).map(move |location| Case { profile, auth_method, location })
         })
     });
     let is_wanted =
@@ -190,11 +190,11 @@ impl Lab {
             limit_bytes_per_s: PACE_BYTES_PER_S,
         })?;
         settings::serve(&testbed)?;
-        let locations: Vec<Place> =
-            PLACES.into_iter().chain(OWN_PLACES).map(|(_, it)| it).collect();
-        let certificates = Certificates::make(testbed.folder("certificates"), &locations)?;
+        let locations: Vec<Location> =
+            LOCATIONS.into_iter().chain(DEDICATED_LOCATIONS).map(|(_, it)| it).collect();
+        let certificates = Certificates::create(testbed.dir("certificates"), &locations)?;
         let radius = radius::start(&testbed)?;
-        let connections = settings::of_members(&certificates, PLACES[0].1.outer_address());
+        let connections = settings::member_config(&certificates, LOCATIONS[0].1.outer_address());
         let cluster = ClusterOptions {
             programs: options.programs.clone(),
             profile: Timing::Relaxed,
@@ -204,12 +204,12 @@ impl Lab {
         cluster.change_settings(|text| settings::for_clients(text, &[settings::SERVICE]))?;
         cluster.start_all(&testbed)?;
         let boot = |(index, (name, location))| {
-            let is_needed = |case: &Case| case.place == index && case.program().is_none();
+            let is_needed = |case: &Case| case.location == index && case.program().is_none();
             let boot = || Host::boot(&testbed, name, location, &Swanctl, &options.packages);
             cases.iter().any(is_needed).then(boot).transpose()
         };
-        let hosts = PLACES.into_iter().enumerate().map(boot).collect::<Result<_, _>>()?;
-        cluster.wait_for_owner(PATIENCE)?;
+        let hosts = LOCATIONS.into_iter().enumerate().map(boot).collect::<Result<_, _>>()?;
+        cluster.wait_for_owner(TIMEOUT)?;
         Ok(Self {
             hosts,
             options: options.clone(),
@@ -229,56 +229,56 @@ impl Lab {
                     "{program} is not in {packages}; run ./scripts/interop to download it"
                 )));
             }
-            Some(_) => Some(self.boot_own(case)?),
+            Some(_) => Some(self.boot_dedicated_host(case)?),
             None => None,
         };
-        let shared = self.hosts.get(case.place).and_then(Option::as_ref);
+        let shared = self.hosts.get(case.location).and_then(Option::as_ref);
         let Some(host) = own.as_ref().or(shared) else {
             return Ok(Err("the testbed has no host for this client".to_owned()));
         };
         let operator_files = OperatorFiles {
             certificates: &self.certificates,
             holdfast: &self.options.programs.holdfast,
-            member: self.cluster.settings(1).unwrap_or(Path::new("")),
+            member: self.cluster.config_path(1).unwrap_or(Path::new("")),
         };
-        let output = host.configure(case.profile, case.way, operator_files);
+        let output = host.configure(case.profile, case.auth_method, operator_files);
         let trial = Trial { host, cluster: &mut self.cluster, testbed: &self.testbed };
         let result = output
             .map_err(|error| ("the client rejected its configuration", error))
-            .and_then(|()| trial.perform(case));
+            .and_then(|()| trial.run(case));
         let ended = host.disconnect();
         if matches!(result, Err((_, TestbedError::Interrupted))) {
             return Err(TestbedError::Interrupted);
         }
         let result = result.map_err(|(step, error)| {
-            let output = host.complaint().unwrap_or_else(|| first_line(&error));
+            let output = host.last_error().unwrap_or_else(|| first_line(&error));
             format!("{step}: {output}")
         });
         // The next client may have the same address.
-        let location = host.place;
+        let location = host.location;
         if result.is_err() || ended.is_err() {
-            self.forget(location);
+            self.close_stale_sas(location);
         }
-        self.restart_the_dead()?;
+        self.restart_killed_members()?;
         Ok(result)
     }
 
     /// Boots a dedicated host for this row's client software.
-    fn boot_own(&self, case: Case) -> Result<Host, TestbedError> {
-        let (name, location) = OWN_PLACES[usize::from(case.place > 0)];
+    fn boot_dedicated_host(&self, case: Case) -> Result<Host, TestbedError> {
+        let (name, location) = DEDICATED_LOCATIONS[usize::from(case.location > 0)];
         Host::boot(&self.testbed, name, location, case.profile.software, &self.options.packages)
     }
 
     /// Closes the SAs of a client that may not have disconnected cleanly.
-    fn forget(&mut self, location: Place) {
-        if let Ok(owner) = self.cluster.wait_for_owner(PATIENCE) {
+    fn close_stale_sas(&mut self, location: Location) {
+        if let Ok(owner) = self.cluster.wait_for_owner(TIMEOUT) {
             let address = location.outer_address().to_string();
             // There may be nothing to close.
-            let _ = self.cluster.ask(owner, &["sa", "close", "--peer", &address]);
+            let _ = self.cluster.run_cli(owner, &["sa", "close", "--peer", &address]);
         }
     }
 
-    fn restart_the_dead(&mut self) -> Result<(), TestbedError> {
+    fn restart_killed_members(&mut self) -> Result<(), TestbedError> {
         let running = self.cluster.running();
         let dead = self.cluster.numbers().into_iter().filter(|number| !running.contains(number));
         dead.into_iter().try_for_each(|number| self.cluster.start(&self.testbed, number))
@@ -296,33 +296,35 @@ struct Trial<'a> {
 type Failure = (&'static str, TestbedError);
 
 impl Trial<'_> {
-    fn perform(mut self, case: Case) -> Result<(), Failure> {
+    fn run(mut self, case: Case) -> Result<(), Failure> {
         let at = |step: &'static str| move |error| (step, error);
-        if case.profile.is_dialled {
-            self.dial().map_err(at("the gateway could not initiate the tunnel"))?;
+        if case.profile.is_responder {
+            self.initiate_from_gateway()
+                .map_err(at("the gateway could not initiate the tunnel"))?;
         } else {
             self.host.connect().map_err(at("the client could not connect"))?;
         }
-        self.host.call().map_err(at("no traffic through the tunnel"))?;
+        self.host.request().map_err(at("no traffic through the tunnel"))?;
         self.expect_identity(case.profile).map_err(at("wrong gateway identity"))?;
-        let has_lease = case.profile.inner == Inner::Lease || case.way == Way::Password;
+        let has_lease =
+            case.profile.inner == Inner::Lease || case.auth_method == AuthMethod::Password;
         if has_lease && !self.host.has_resolver().map_err(at("address lease"))? {
             return Err(("address lease", unexpected("the client received no DNS server")));
         }
-        self.host.renew(false).map_err(at("the client's Child SA rekey failed"))?;
-        self.host.call().map_err(at("no traffic after the client's Child SA rekey"))?;
-        self.host.renew(true).map_err(at("the client's IKE SA rekey failed"))?;
-        self.host.call().map_err(at("no traffic after the client's IKE SA rekey"))?;
-        self.be_renewed().map_err(at("the gateway's rekeys failed"))?;
-        self.host.call().map_err(at("no traffic after the gateway's rekeys"))?;
-        self.survive().map_err(at("the tunnel did not survive the failover"))?;
-        self.host.call().map_err(at("no traffic after the failover"))
+        self.host.rekey(false).map_err(at("the client's Child SA rekey failed"))?;
+        self.host.request().map_err(at("no traffic after the client's Child SA rekey"))?;
+        self.host.rekey(true).map_err(at("the client's IKE SA rekey failed"))?;
+        self.host.request().map_err(at("no traffic after the client's IKE SA rekey"))?;
+        self.rekey_from_gateway().map_err(at("the gateway's rekeys failed"))?;
+        self.host.request().map_err(at("no traffic after the gateway's rekeys"))?;
+        self.survive_failover().map_err(at("the tunnel did not survive the failover"))?;
+        self.host.request().map_err(at("no traffic after the failover"))
     }
 
     /// Makes the owner initiate the connection.
-    fn dial(&mut self) -> Result<(), TestbedError> {
-        let owner = self.cluster.wait_for_owner(PATIENCE)?;
-        self.cluster.ask(owner, &["connection", "start", settings::DIALLED]).map(drop)
+    fn initiate_from_gateway(&mut self) -> Result<(), TestbedError> {
+        let owner = self.cluster.wait_for_owner(TIMEOUT)?;
+        self.cluster.run_cli(owner, &["connection", "start", settings::RESPONDER]).map(drop)
     }
 
     /// Checks that a client that sent no IDr saw the gateway's address as the gateway's identity.
@@ -336,23 +338,23 @@ impl Trial<'_> {
     }
 
     /// Makes the owner rekey the IKE SA and the Child SA.
-    fn be_renewed(&mut self) -> Result<(), TestbedError> {
+    fn rekey_from_gateway(&mut self) -> Result<(), TestbedError> {
         let before = self.host.list_sas()?;
-        let owner = self.cluster.wait_for_owner(PATIENCE)?;
-        let address = self.host.place.outer_address().to_string();
-        self.cluster.ask(owner, &["sa", "rekey", "--peer", &address])?;
-        self.host.wait_for_renewal(&before, true, true)
+        let owner = self.cluster.wait_for_owner(TIMEOUT)?;
+        let address = self.host.location.outer_address().to_string();
+        self.cluster.run_cli(owner, &["sa", "rekey", "--peer", &address])?;
+        self.host.wait_for_rekey(&before, true, true)
     }
 
     /// Kills the owner during a download, and checks that the download completes without a
     /// reconnect.
-    fn survive(&mut self) -> Result<(), TestbedError> {
-        let owner = self.cluster.wait_until_ready(PATIENCE)?;
+    fn survive_failover(&mut self) -> Result<(), TestbedError> {
+        let owner = self.cluster.wait_until_ready(TIMEOUT)?;
         let before = self.host.list_sas()?;
-        let download = self.host.begin_download()?;
-        let_pass(HALF_A_DOWNLOAD)?;
+        let download = self.host.start_download()?;
+        sleep_for(HALF_A_DOWNLOAD)?;
         self.cluster.kill(owner)?;
-        self.cluster.bury(owner)?;
+        self.cluster.reap(owner)?;
         let digest = self.host.finish_download(download)?;
         if digest != self.testbed.content.sha256 {
             return Err(unexpected("a download was cut off"));
@@ -384,7 +386,9 @@ mod tests {
         let expected = ["certificate", "certificate-nat", "password", "password-nat"];
         assert_eq!(names, expected.map(|auth_method| format!("windows-{auth_method}")));
         let all: BTreeSet<String> = cases(&[]).into_iter().map(Case::name).collect();
-        let rows = |profile: &Profile| profile.ways.len() * if profile.is_dialled { 1 } else { 2 };
+        let rows = |profile: &Profile| {
+            profile.auth_methods.len() * if profile.is_responder { 1 } else { 2 }
+        };
         assert_eq!(all.len(), PROFILES.iter().map(rows).sum::<usize>());
         assert!(cases(&["nobody".to_owned()]).is_empty());
     }

@@ -9,8 +9,8 @@
 //!
 //! If additional clients are enabled, each runs its own download at the same time.
 
-use crate::clients::extra_clients::{ExtraClientConfig, ExtraClients, OFFICE, Seen};
-use crate::demo_chart::{Lane, Scene, svg, terminal};
+use crate::clients::extra_clients::{ExtraClientConfig, ExtraClients, OFFICE, Observations};
+use crate::demo_chart::{ChartData, Lane, svg, terminal};
 use crate::error::TestbedError;
 use crate::fetch::{Download, DownloadLog, ShortConnections, short_connections};
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
@@ -18,10 +18,10 @@ use crate::peer::{Connection, StrongSwan};
 use crate::probe::{ProbeLog, Prober};
 use crate::report::{Baseline, CONNECTIONS_MIN, Client, Kill, Machine, Report};
 use crate::testbed::{Captures, FinishedCaptures, Testbed, TestbedOptions};
-use crate::time::{Wall, rounded};
+use crate::time::{Timestamp, rounded};
 use crate::tool::counted;
 use crate::topology::Size;
-use crate::wait::{let_pass, wait_until};
+use crate::wait::{sleep_for, wait_until};
 use crate::wire::{InsideAnalysis, OutsideAnalysis, Sender, tcp_resets};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -39,11 +39,11 @@ const RESTART_AFTER: Duration = Duration::from_secs(4);
 /// The minimum time between two kills, so that their windows do not overlap.
 const BETWEEN_KILLS_MS: u64 = 12_000;
 /// The timeout for traffic to resume after a kill.
-const RECOVERY_LIMIT: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of probe replies after which traffic counts as recovered.
 const RECOVERED_ANSWERS: u64 = 100;
 /// The timeout for all other steps.
-const SETTLE_LIMIT: Duration = Duration::from_secs(40);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
 /// The first output of the demo. It explains the terms that the later lines use.
 const INTRODUCTION: &str = "\
 Holdfast demo: a download through an IPsec tunnel while the active node is killed
@@ -84,7 +84,7 @@ impl DemoOptions {
 /// An entry in the timeline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Event {
-    at: Wall,
+    at: Timestamp,
     text: String,
     /// Whether the time comes from a packet capture. Other events are noticed by polling, and
     /// therefore late.
@@ -106,11 +106,11 @@ impl<F: FnMut(&str)> Progress for F {
 /// The raw observations of a run, before analysis.
 struct Observed {
     download: DownloadLog,
-    others: Vec<Seen>,
+    others: Vec<Observations>,
     probes: ProbeLog,
-    kills: Vec<(Wall, Kill)>,
+    kills: Vec<(Timestamp, Kill)>,
     connections: ShortConnections,
-    wires: FinishedCaptures,
+    captures: FinishedCaptures,
     events: Vec<Event>,
 }
 
@@ -121,17 +121,17 @@ struct Observed {
 /// are listed in the report.
 pub fn run(options: &DemoOptions, progress: &mut dyn Progress) -> Result<Report, TestbedError> {
     progress.report_line(INTRODUCTION);
-    let mut stage = Stage::set(options, progress)?;
-    let result = stage.perform();
+    let mut stage = DemoRun::start(options, progress)?;
+    let result = stage.run();
     if result.is_err() {
-        let words = stage.cluster.last_words(12);
+        let words = stage.cluster.log_tail(12);
         stage
             .progress
             .report_line(&format!("The demo failed. Last log lines of the members:\n{words}"));
         // Stop the captures cleanly, so that the saved files of a failed run are readable.
         let _ = stage.captures.take().map(Captures::finish);
     }
-    let kept = if options.keep { stage.keep() } else { Ok(Vec::new()) };
+    let kept = if options.keep { stage.save_files() } else { Ok(Vec::new()) };
     let observed = result?;
     let expected = stage.testbed.content.sha256.clone();
     let mut report = analyse(options, &observed, &expected, stage.progress)?;
@@ -139,22 +139,25 @@ pub fn run(options: &DemoOptions, progress: &mut dyn Progress) -> Result<Report,
     Ok(report)
 }
 
-struct Stage<'a> {
+struct DemoRun<'a> {
     // Drop order matters: processes must stop before their namespaces are removed.
     captures: Option<Captures>,
     client: StrongSwan,
-    companions: Option<ExtraClients>,
+    extra_clients: Option<ExtraClients>,
     cluster: Cluster,
     testbed: Testbed,
     options: &'a DemoOptions,
     progress: &'a mut dyn Progress,
     events: Vec<Event>,
-    start: Wall,
+    start: Timestamp,
 }
 
-impl<'a> Stage<'a> {
-    fn set(options: &'a DemoOptions, progress: &'a mut dyn Progress) -> Result<Self, TestbedError> {
-        let start = Wall::now();
+impl<'a> DemoRun<'a> {
+    fn start(
+        options: &'a DemoOptions,
+        progress: &'a mut dyn Progress,
+    ) -> Result<Self, TestbedError> {
+        let start = Timestamp::now();
         let bytes = options.download_bytes;
         progress.report_line("Creating the network and the web servers ...");
         let testbed = Testbed::build(&TestbedOptions {
@@ -174,7 +177,7 @@ impl<'a> Stage<'a> {
         };
         let mut cluster = Cluster::prepare(&testbed, cluster_options)?;
         if let Some(extra_config) = &extra_config {
-            extra_config.hand_in(&cluster)?;
+            extra_config.apply(&cluster)?;
         }
         let captures = Some(testbed.start_captures()?);
         progress.report_line(&format!(
@@ -182,16 +185,16 @@ impl<'a> Stage<'a> {
             options.profile.name()
         ));
         cluster.start_all(&testbed)?;
-        let owner = cluster.wait_for_owner(SETTLE_LIMIT)?;
+        let owner = cluster.wait_for_owner(SETTLE_TIMEOUT)?;
         progress.report_line(&format!("Member {owner} is the owner.\n"));
-        cluster.set_guardians(&testbed, true, SETTLE_LIMIT)?;
+        cluster.set_guardians(&testbed, true, SETTLE_TIMEOUT)?;
         let client = testbed.start_client(&Connection::default())?;
         let extra_clients = extra_config.map(|it| ExtraClients::join(&testbed, &it)).transpose()?;
         let events = Vec::new();
         Ok(Self {
             captures,
             client,
-            companions: extra_clients,
+            extra_clients,
             cluster,
             testbed,
             options,
@@ -202,34 +205,34 @@ impl<'a> Stage<'a> {
     }
 
     fn report_line(&mut self, text: &str) {
-        self.tell_at(Wall::now(), text);
+        self.report_at(Timestamp::now(), text);
     }
 
-    fn tell_at(&mut self, at: Wall, text: &str) {
+    fn report_at(&mut self, at: Timestamp, text: &str) {
         self.progress.report_line(&format!("{:7.2} s  {text}", at.s_since(self.start)));
         self.events.push(Event { at, text: text.to_owned(), is_captured: false });
     }
 
-    fn perform(&mut self) -> Result<Observed, TestbedError> {
+    fn run(&mut self) -> Result<Observed, TestbedError> {
         self.client.initiate()?;
         if let Some(captures) = &mut self.captures {
             self.testbed.start_tunnel_capture(captures)?;
         }
         self.report_line("tunnel established: strongSwan client, default proposals, ESP in UDP");
-        let mut extra_clients = self.companions.take().unwrap_or_default();
+        let mut extra_clients = self.extra_clients.take().unwrap_or_default();
         extra_clients.connect(&self.testbed)?;
         extra_clients
-            .called()
+            .display_names()
             .for_each(|called| self.report_line(&format!("tunnel established: {called}")));
         let prober = self.testbed.start_prober()?;
-        let_pass(BASELINE)?;
+        sleep_for(BASELINE)?;
         let download = self.testbed.start_download()?;
         extra_clients.start_downloads()?;
         let mib = self.testbed.content.bytes >> 20;
         self.report_line(&format!("download of {mib} MiB through the tunnel started"));
         let mut kills = Vec::new();
         for number in 1..=self.options.kills {
-            self.await_turn(number, &download)?;
+            self.wait_for_kill_point(number, &download)?;
             let last = number == self.options.kills;
             kills.push(self.kill(&prober, &download, last)?);
         }
@@ -240,23 +243,23 @@ impl<'a> Stage<'a> {
         })?;
         let download = download.finish()?;
         let last_kill = kills.last().map_or(self.start, |(at, _)| *at);
-        wait_until("the end of the last kill's window", RECOVERY_LIMIT, || {
-            Ok((Wall::now() > last_kill.plus_ms(AFTER_KILL_MS)).then_some(()))
+        wait_until("the end of the last kill's window", RECOVERY_TIMEOUT, || {
+            Ok((Timestamp::now() > last_kill.plus_ms(AFTER_KILL_MS)).then_some(()))
         })?;
         self.report_line(&format!(
             "download ended: {} of {mib} MiB received",
             download.bytes() >> 20
         ));
-        let connections = self.connect_often()?;
+        let connections = self.open_short_connections()?;
         let probes = prober.finish()?;
         let captures = self.captures.take().ok_or(TestbedError::Interrupted)?;
         let mut wires = captures.finish()?;
         let others = extra_clients.finish(&mut wires)?;
         let events = std::mem::take(&mut self.events);
-        Ok(Observed { download, others, probes, kills, connections, wires, events })
+        Ok(Observed { download, others, probes, kills, connections, captures: wires, events })
     }
 
-    fn connect_often(&mut self) -> Result<ShortConnections, TestbedError> {
+    fn open_short_connections(&mut self) -> Result<ShortConnections, TestbedError> {
         let count = CONNECTIONS_MIN;
         let short = u32::try_from(count).unwrap_or(u32::MAX);
         let connections = short_connections(&self.testbed.topology.client, short)?;
@@ -280,7 +283,7 @@ impl<'a> Stage<'a> {
     }
 
     /// Waits until the download has progressed far enough for kill `number`.
-    fn await_turn(&mut self, number: u8, download: &Download) -> Result<(), TestbedError> {
+    fn wait_for_kill_point(&mut self, number: u8, download: &Download) -> Result<(), TestbedError> {
         let turns = u64::from(self.options.kills) + 1;
         let due = self.testbed.content.bytes / turns * u64::from(number);
         let limit = Duration::from_secs(self.options.download_s() + 60);
@@ -294,19 +297,22 @@ impl<'a> Stage<'a> {
         prober: &Prober,
         download: &Download,
         is_last: bool,
-    ) -> Result<(Wall, Kill), TestbedError> {
-        let owner = self.cluster.wait_until_ready(SETTLE_LIMIT)?;
+    ) -> Result<(Timestamp, Kill), TestbedError> {
+        let owner = self.cluster.wait_until_ready(SETTLE_TIMEOUT)?;
         // The guardian of a new owner may still be connecting.
-        self.cluster.set_guardians(&self.testbed, true, SETTLE_LIMIT)?;
+        self.cluster.set_guardians(&self.testbed, true, SETTLE_TIMEOUT)?;
         let download_bytes = download.bytes();
         let at = self.cluster.kill(owner)?;
         let mib = download_bytes >> 20;
-        self.tell_at(at, &format!("KILLED the owner, member {owner}, {mib} MiB into the download"));
+        self.report_at(
+            at,
+            &format!("KILLED the owner, member {owner}, {mib} MiB into the download"),
+        );
         let answered = prober.answered();
-        let recovered = wait_until("answers after the kill", RECOVERY_LIMIT, || {
+        let recovered = wait_until("answers after the kill", RECOVERY_TIMEOUT, || {
             Ok((prober.answered() > answered + RECOVERED_ANSWERS).then_some(()))
         });
-        self.cluster.bury(owner)?;
+        self.cluster.reap(owner)?;
         match recovered {
             Ok(()) => {}
             Err(TestbedError::Timeout { waited_ms, .. }) => {
@@ -315,26 +321,26 @@ impl<'a> Stage<'a> {
             Err(other) => return Err(other),
         }
         let mut kill = Kill { killed: owner, download_bytes, ..Kill::default() };
-        let new = self.cluster.wait_for_owner(SETTLE_LIMIT)?;
+        let new = self.cluster.wait_for_owner(SETTLE_TIMEOUT)?;
         self.report_line(&format!("member {new} has taken over as the owner"));
-        let_pass(RESTART_AFTER)?;
+        sleep_for(RESTART_AFTER)?;
         self.cluster.start(&self.testbed, owner)?;
         self.report_line(&format!("member {owner} restarted"));
-        self.cluster.wait_until_ready(SETTLE_LIMIT)?;
-        kill.rejoined_after_ms = Some(rounded(Wall::now().ms_since(at)));
+        self.cluster.wait_until_ready(SETTLE_TIMEOUT)?;
+        kill.rejoined_after_ms = Some(rounded(Timestamp::now().ms_since(at)));
         self.report_line(&format!(
             "member {owner} is in sync; the cluster is ready for the next failover"
         ));
         if !is_last {
-            wait_until("the end of the kill's window", SETTLE_LIMIT, || {
-                Ok((Wall::now() > at.plus_ms(BETWEEN_KILLS_MS)).then_some(()))
+            wait_until("the end of the kill's window", SETTLE_TIMEOUT, || {
+                Ok((Timestamp::now() > at.plus_ms(BETWEEN_KILLS_MS)).then_some(()))
             })?;
         }
         Ok((at, kill))
     }
 
     /// Copies captures and logs to the output directory, and returns the paths of the captures.
-    fn keep(&self) -> Result<Vec<String>, TestbedError> {
+    fn save_files(&self) -> Result<Vec<String>, TestbedError> {
         self.testbed.save_files(&self.options.output)
     }
 }
@@ -346,49 +352,49 @@ fn analyse(
     progress: &mut dyn Progress,
 ) -> Result<Report, TestbedError> {
     progress.report_line("\nAnalysing the packet captures ...");
-    let outside = OutsideAnalysis::read(&observed.wires.outside)?;
-    let inside = InsideAnalysis::read(&observed.wires.inside, 3)?;
+    let outside = OutsideAnalysis::read(&observed.captures.outside)?;
+    let inside = InsideAnalysis::read(&observed.captures.inside, 3)?;
     let first_probe = observed.probes.sent.first().copied().unwrap_or_default();
-    let kills = judge_kills(observed, &outside, first_probe);
+    let kills = evaluate_kills(observed, &outside, first_probe);
     let mut report = Report {
         profile: options.profile.name().to_owned(),
         members: 3,
         targets: 3,
         kills: kills.iter().map(|(_, kill)| kill.clone()).collect(),
         baseline: baseline(observed, first_probe),
-        download: judge_download(
+        download: evaluate_download(
             &observed.download,
-            observed.wires.tunnel.as_ref().map_or(Ok(0), tcp_resets)?,
+            observed.captures.tunnel.as_ref().map_or(Ok(0), tcp_resets)?,
             expected_sha256,
         ),
-        clients: judge_others(observed, expected_sha256),
+        clients: evaluate_extra_clients(observed, expected_sha256),
         connections_per_target: observed.connections.per_target.clone(),
         connections_failed: observed.connections.failures.len() as u64,
         duplicate_spi_seq: outside.repeats.duplicate_numbers,
         duplicate_spi_iv: outside.repeats.duplicate_ivs,
         repeated_frames: outside.repeats.repeated_frames,
-        repeats: outside.repeats.told(first_probe),
+        repeats: outside.repeats.details(first_probe),
         clear_packets_outside: outside.clear_packets,
-        target_outside_packets: outside.target_packets + inside.answers_around_members,
+        target_outside_packets: outside.target_packets + inside.replies_bypassing_members,
         ike_from_non_owner: outside.ike_from_non_owner(),
         esp_from_non_owner: outside.esp_from_non_owner(),
         esp_packets: outside.esp_of_client
             + outside.esp_of_member.values().map(|times| times.len() as u64).sum::<u64>(),
-        capture_dropped_frames: observed.wires.dropped_frames(),
-        machine: Machine::this(),
+        capture_dropped_frames: observed.captures.dropped_frames(),
+        machine: Machine::current(),
         ..Report::default()
     };
-    report.judge(usize::from(options.kills), options.download_bytes);
-    tell_timeline(observed, &outside, &kills, progress);
+    report.evaluate_checks(usize::from(options.kills), options.download_bytes);
+    print_timeline(observed, &outside, &kills, progress);
     report.svg = draw(options, observed, &outside, &kills, &report, progress)?;
     Ok(report)
 }
 
-fn judge_kills(
+fn evaluate_kills(
     observed: &Observed,
     wire: &OutsideAnalysis,
-    first_probe: Wall,
-) -> Vec<(Wall, Kill)> {
+    first_probe: Timestamp,
+) -> Vec<(Timestamp, Kill)> {
     let judged = observed.kills.iter().map(|(at, kill)| {
         let (from, to) = (at.minus_ms(BEFORE_KILL_MS), at.plus_ms(AFTER_KILL_MS));
         let outage = observed.probes.outage(from, to);
@@ -408,7 +414,7 @@ fn judge_kills(
             first_esp_after_ms: first_esp.map(|first| rounded(first.ms_since(*at))),
             longest_stall_ms: rounded(observed.download.longest_stall_ms(from, to)),
             ike_negotiations: wire.negotiations(*at, to),
-            child_renewals: owner_after.map_or(0, |member| wire.renewals(member, *at, to)),
+            child_renewals: owner_after.map_or(0, |member| wire.rekeys_by(member, *at, to)),
             ..kill.clone()
         };
         (*at, kill)
@@ -416,7 +422,7 @@ fn judge_kills(
     judged.collect()
 }
 
-fn baseline(observed: &Observed, first_probe: Wall) -> Baseline {
+fn baseline(observed: &Observed, first_probe: Timestamp) -> Baseline {
     // Exclude the first probes from the baseline, because they wait for neighbour resolution.
     let from = first_probe.plus_ms(500);
     let to = observed.kills.first().map_or(from, |(at, _)| at.minus_ms(BEFORE_KILL_MS));
@@ -428,12 +434,12 @@ fn baseline(observed: &Observed, first_probe: Wall) -> Baseline {
     }
 }
 
-fn judge_download(
+fn evaluate_download(
     log: &DownloadLog,
     tcp_resets: u64,
     expected_sha256: &str,
 ) -> crate::report::Download {
-    let begin = log.progress.first().map_or(Wall::default(), |&(at, _)| at);
+    let begin = log.progress.first().map_or(Timestamp::default(), |&(at, _)| at);
     let end = log.progress.last().map_or(begin, |&(at, _)| at);
     crate::report::Download {
         bytes: log.bytes(),
@@ -447,17 +453,18 @@ fn judge_download(
 }
 
 /// Evaluates the downloads of the additional clients.
-fn judge_others(observed: &Observed, expected_sha256: &str) -> Vec<Client> {
-    let judge = |seen: &Seen| {
+fn evaluate_extra_clients(observed: &Observed, expected_sha256: &str) -> Vec<Client> {
+    let judge = |seen: &Observations| {
         let log = &seen.download;
-        let is_within = |at: Wall| (1..log.bytes()).contains(&log.bytes_at(at));
-        let stall =
-            |at: Wall| log.longest_stall_ms(at.minus_ms(BEFORE_KILL_MS), at.plus_ms(AFTER_KILL_MS));
+        let is_within = |at: Timestamp| (1..log.bytes()).contains(&log.bytes_at(at));
+        let stall = |at: Timestamp| {
+            log.longest_stall_ms(at.minus_ms(BEFORE_KILL_MS), at.plus_ms(AFTER_KILL_MS))
+        };
         let kills = || observed.kills.iter().map(|(at, _)| *at);
-        let mut download = judge_download(log, seen.tcp_resets, expected_sha256);
+        let mut download = evaluate_download(log, seen.tcp_resets, expected_sha256);
         download.longest_stall_ms = rounded(kills().map(stall).fold(0.0, f64::max));
         Client {
-            client: seen.called.to_owned(),
+            client: seen.display_name.to_owned(),
             kills_in_mid_download: kills().filter(|at| is_within(*at)).count(),
             download,
         }
@@ -466,10 +473,10 @@ fn judge_others(observed: &Observed, expected_sha256: &str) -> Vec<Client> {
 }
 
 /// Prints a timeline that merges the demo's actions with events from the packet captures.
-fn tell_timeline(
+fn print_timeline(
     observed: &Observed,
     wire: &OutsideAnalysis,
-    kills: &[(Wall, Kill)],
+    kills: &[(Timestamp, Kill)],
     progress: &mut dyn Progress,
 ) {
     let mut events = observed.events.clone();
@@ -490,7 +497,7 @@ fn tell_timeline(
     for (at, kill) in kills {
         if let (Some(after), Some(ms)) = (kill.owner_after, kill.first_esp_after_ms) {
             let text = format!("member {after} sends its first ESP packet");
-            events.push(Event { at: Wall(at.0 + (ms * 1e6) as u64), text, is_captured: true });
+            events.push(Event { at: Timestamp(at.0 + (ms * 1e6) as u64), text, is_captured: true });
         }
     }
     events.sort_by_key(|event| event.at);
@@ -515,15 +522,16 @@ fn draw(
     options: &DemoOptions,
     observed: &Observed,
     wire: &OutsideAnalysis,
-    kills: &[(Wall, Kill)],
+    kills: &[(Timestamp, Kill)],
     report: &Report,
     progress: &mut dyn Progress,
 ) -> Result<String, TestbedError> {
     let ownership = wire.ownership();
-    let others = observed.others.iter().map(|it| Lane { called: it.called, log: &it.download });
-    let first = Lane { called: OFFICE, log: &observed.download };
+    let others =
+        observed.others.iter().map(|it| Lane { display_name: it.display_name, log: &it.download });
+    let first = Lane { display_name: OFFICE, log: &observed.download };
     let lanes: Vec<Lane<'_>> = std::iter::once(first).chain(others).collect();
-    let chart = Scene {
+    let chart = ChartData {
         start: observed.probes.sent.first().copied().unwrap_or_default(),
         end: observed.probes.sent.last().copied().unwrap_or_default(),
         lanes: &lanes,

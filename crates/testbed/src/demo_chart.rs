@@ -4,7 +4,7 @@
 use crate::fetch::DownloadLog;
 use crate::probe::ProbeLog;
 use crate::report::Kill;
-use crate::time::Wall;
+use crate::time::Timestamp;
 use crate::wire::Announcement;
 use std::fmt::Write;
 
@@ -12,18 +12,18 @@ use std::fmt::Write;
 #[derive(Debug, Clone, Copy)]
 pub struct Lane<'a> {
     /// The client's display name, shown if there are several clients.
-    pub called: &'a str,
+    pub display_name: &'a str,
     /// The record of the download.
     pub log: &'a DownloadLog,
 }
 
 /// The data that a chart shows.
 #[derive(Debug)]
-pub struct Scene<'a> {
+pub struct ChartData<'a> {
     /// The time at the left edge.
-    pub start: Wall,
+    pub start: Timestamp,
     /// The time at the right edge.
-    pub end: Wall,
+    pub end: Timestamp,
     /// The downloads, one below the other.
     pub lanes: &'a [Lane<'a>],
     /// The send and reply times of the UDP echo probes.
@@ -31,10 +31,10 @@ pub struct Scene<'a> {
     /// Changes of ownership.
     pub ownership: &'a [Announcement],
     /// The times at which the owner was killed, with the details of each kill.
-    pub kills: &'a [(Wall, Kill)],
+    pub kills: &'a [(Timestamp, Kill)],
 }
 
-impl Scene<'_> {
+impl ChartData<'_> {
     fn seconds(&self) -> f64 {
         self.end.s_since(self.start).max(0.1)
     }
@@ -76,7 +76,7 @@ impl Scene<'_> {
 
     /// Returns the number of replies in each of `count` intervals of `part_ms` milliseconds from
     /// `start`.
-    fn answers_after(&self, start: Wall, part_ms: u64, count: usize) -> Vec<u32> {
+    fn answers_after(&self, start: Timestamp, part_ms: u64, count: usize) -> Vec<u32> {
         let mut counts = vec![0u32; count];
         for (_, at) in self.probes.answers.iter().filter(|(_, at)| *at >= start) {
             bump(&mut counts, Some((at.ms_since(start) / part_ms as f64) as usize));
@@ -84,16 +84,16 @@ impl Scene<'_> {
         counts
     }
 
-    fn owner(&self, at: Wall) -> Option<u8> {
+    fn owner(&self, at: Timestamp) -> Option<u8> {
         self.ownership.iter().rev().find(|change| change.at <= at).map(|change| change.member)
     }
 
-    fn at(&self, part: usize, count: usize) -> Wall {
+    fn at(&self, part: usize, count: usize) -> Timestamp {
         let span = (self.end.0 - self.start.0) as f64;
-        Wall(self.start.0 + (span * part as f64 / count as f64) as u64)
+        Timestamp(self.start.0 + (span * part as f64 / count as f64) as u64)
     }
 
-    fn part(&self, at: Wall, count: usize) -> Option<usize> {
+    fn part(&self, at: Timestamp, count: usize) -> Option<usize> {
         let within = at >= self.start && at < self.end;
         let share = (at.0.saturating_sub(self.start.0)) as f64 / (self.end.0 - self.start.0) as f64;
         within.then_some((share * count as f64) as usize)
@@ -141,7 +141,7 @@ text{fill:currentColor}.quiet{opacity:.65}.title{font-size:17px;font-weight:600}
 </style>";
 
 /// Draws the demo's chart as SVG.
-pub fn svg(chart: &Scene<'_>, title: &str, subtitle: &str) -> String {
+pub fn svg(chart: &ChartData<'_>, title: &str, subtitle: &str) -> String {
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" \
          width=\"{WIDTH}\" height=\"{HEIGHT}\" role=\"img\">\n<title>{title}</title>\n{STYLE}\n\
@@ -156,8 +156,12 @@ pub fn svg(chart: &Scene<'_>, title: &str, subtitle: &str) -> String {
         draw_rate(&mut out, band, rates, top_rate);
         if chart.lanes.len() > 1 {
             let y = band.0 + 14.0;
-            let _ =
-                writeln!(out, "<text x=\"{:.1}\" y=\"{y:.1}\">{}</text>", LEFT + 6.0, lane.called);
+            let _ = writeln!(
+                out,
+                "<text x=\"{:.1}\" y=\"{y:.1}\">{}</text>",
+                LEFT + 6.0,
+                lane.display_name
+            );
         }
     }
     draw_labels(&mut out, chart);
@@ -169,7 +173,7 @@ pub fn svg(chart: &Scene<'_>, title: &str, subtitle: &str) -> String {
     out
 }
 
-fn x_of(chart: &Scene<'_>, at: Wall) -> f64 {
+fn x_of(chart: &ChartData<'_>, at: Timestamp) -> f64 {
     let share = at.s_since(chart.start) / chart.seconds();
     LEFT + share.clamp(0.0, 1.0) * (WIDTH - LEFT - RIGHT)
 }
@@ -194,7 +198,7 @@ fn draw_scale(out: &mut String, (top, height): (f64, f64), top_rate: f64, lanes:
     }
 }
 
-fn draw_labels(out: &mut String, chart: &Scene<'_>) {
+fn draw_labels(out: &mut String, chart: &ChartData<'_>) {
     let step = if chart.seconds() > 90.0 { 20 } else { 10 };
     for second in (0..=chart.seconds() as u64).step_by(step) {
         let x = x_of(chart, chart.start.plus_ms(second * 1000));
@@ -259,7 +263,7 @@ fn draw_probes(out: &mut String, answered: &[Option<f64>]) {
     out.push('\n');
 }
 
-fn draw_ownership(out: &mut String, chart: &Scene<'_>) {
+fn draw_ownership(out: &mut String, chart: &ChartData<'_>) {
     for (i, change) in chart.ownership.iter().enumerate() {
         let from = x_of(chart, change.at);
         let to = chart.ownership.get(i + 1).map_or(WIDTH - RIGHT, |next| x_of(chart, next.at));
@@ -276,7 +280,7 @@ fn draw_ownership(out: &mut String, chart: &Scene<'_>) {
     }
 }
 
-fn draw_kills(out: &mut String, chart: &Scene<'_>) {
+fn draw_kills(out: &mut String, chart: &ChartData<'_>) {
     for (at, kill) in chart.kills {
         let x = x_of(chart, *at);
         let _ = writeln!(
@@ -293,7 +297,7 @@ fn draw_kills(out: &mut String, chart: &Scene<'_>) {
     }
 }
 
-fn draw_zooms(out: &mut String, chart: &Scene<'_>) {
+fn draw_zooms(out: &mut String, chart: &ChartData<'_>) {
     let shown = chart.kills.len().clamp(1, ZOOMED_KILLS) as f64;
     let width = (WIDTH - LEFT - RIGHT - ZOOM_GAP * (shown - 1.0)) / shown;
     for (index, (at, kill)) in chart.kills.iter().take(ZOOMED_KILLS).enumerate() {
@@ -320,7 +324,13 @@ fn draw_zooms(out: &mut String, chart: &Scene<'_>) {
 }
 
 /// Draws a histogram of the probe replies around a kill. `place` is `(left, width)`.
-fn draw_zoom(out: &mut String, chart: &Scene<'_>, kill: Wall, place: (f64, f64), title: &str) {
+fn draw_zoom(
+    out: &mut String,
+    chart: &ChartData<'_>,
+    kill: Timestamp,
+    place: (f64, f64),
+    title: &str,
+) {
     let (left, width) = place;
     let count = (ZOOM_SPAN_MS / ZOOM_BAR_MS) as usize;
     let answers = chart.answers_after(kill.minus_ms(ZOOM_FROM_MS), ZOOM_BAR_MS, count);
@@ -365,12 +375,15 @@ const ZOOM_MS: u64 = 5;
 const ZOOM_BEFORE_MS: u64 = 50;
 
 /// Draws the demo's chart with characters, 80 columns wide.
-pub fn terminal(chart: &Scene<'_>) -> String {
+pub fn terminal(chart: &ChartData<'_>) -> String {
     let (rates, top) = chart.rates(COLUMNS);
     let mut out = String::new();
     for (lane, rates) in chart.lanes.iter().zip(&rates) {
-        let whose =
-            if chart.lanes.len() > 1 { lane.called } else { "Download rate through the tunnel" };
+        let whose = if chart.lanes.len() > 1 {
+            lane.display_name
+        } else {
+            "Download rate through the tunnel"
+        };
         let _ = writeln!(out, "  {whose}, Mbit/s");
         out += &terminal_rate(rates, top, ROWS / chart.lanes.len().max(1));
     }
@@ -416,7 +429,7 @@ fn terminal_rate(rates: &[f64], top: f64, rows: usize) -> String {
     out
 }
 
-fn kill_marks(chart: &Scene<'_>) -> String {
+fn kill_marks(chart: &ChartData<'_>) -> String {
     let mut marks = vec![' '; COLUMNS];
     for (at, _) in chart.kills {
         if let Some(mark) = chart.part(*at, COLUMNS).and_then(|i| marks.get_mut(i)) {
@@ -427,7 +440,7 @@ fn kill_marks(chart: &Scene<'_>) -> String {
 }
 
 /// Draws the probe replies around a kill, one character per `ZOOM_MS` milliseconds.
-fn zoom(chart: &Scene<'_>, kill: Wall) -> String {
+fn zoom(chart: &ChartData<'_>, kill: Timestamp) -> String {
     let counts = chart.answers_after(kill.minus_ms(ZOOM_BEFORE_MS), ZOOM_MS, COLUMNS);
     let mut drawn: Vec<char> = counts
         .iter()
@@ -444,17 +457,17 @@ fn zoom(chart: &Scene<'_>, kill: Wall) -> String {
 mod tests {
     use super::*;
 
-    fn at(ms: u64) -> Wall {
-        Wall::default().plus_ms(ms)
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::default().plus_ms(ms)
     }
 
-    fn scene_parts() -> (DownloadLog, ProbeLog, Vec<Announcement>, Vec<(Wall, Kill)>) {
+    fn sample_data() -> (DownloadLog, ProbeLog, Vec<Announcement>, Vec<(Timestamp, Kill)>) {
         let progress = (0..10_000u64)
             .filter(|ms| !(4000..4100).contains(ms))
             .map(|ms| (at(ms), ms * 1000))
             .collect();
         let download = DownloadLog { progress, ..DownloadLog::default() };
-        let sent: Vec<Wall> = (0..10_000).map(at).collect();
+        let sent: Vec<Timestamp> = (0..10_000).map(at).collect();
         let answers = (0..10_000u32)
             .filter(|number| !(4000..4050).contains(number))
             .map(|number| (number, at(u64::from(number))))
@@ -465,16 +478,16 @@ mod tests {
         (download, ProbeLog { sent, answers }, ownership, vec![(at(4000), kill)])
     }
 
-    fn with_scene<T>(check: impl FnOnce(&Scene<'_>) -> T) -> T {
+    fn with_chart_data<T>(check: impl FnOnce(&ChartData<'_>) -> T) -> T {
         with_lanes(1, check)
     }
 
-    fn with_lanes<T>(lanes: usize, check: impl FnOnce(&Scene<'_>) -> T) -> T {
-        let (download, probes, ownership, kills) = scene_parts();
-        check(&Scene {
+    fn with_lanes<T>(lanes: usize, check: impl FnOnce(&ChartData<'_>) -> T) -> T {
+        let (download, probes, ownership, kills) = sample_data();
+        check(&ChartData {
             start: at(0),
             end: at(10_000),
-            lanes: &vec![Lane { called: "phone", log: &download }; lanes],
+            lanes: &vec![Lane { display_name: "phone", log: &download }; lanes],
             probes: &probes,
             ownership: &ownership,
             kills: &kills,
@@ -483,7 +496,7 @@ mod tests {
 
     #[test]
     fn throughput_and_probe_replies_are_binned_by_interval() {
-        with_scene(|chart| {
+        with_chart_data(|chart| {
             let rates = chart.throughput_mbit_s(&chart.lanes[0], 10);
             assert!((7.9..8.1).contains(&rates[2]), "{rates:?}");
             let answered = chart.answered(10);
@@ -494,7 +507,7 @@ mod tests {
 
     #[test]
     fn demo_chart_is_one_svg_element_that_labels_kills_and_owners() {
-        let drawn = with_scene(|chart| svg(chart, "title", "subtitle"));
+        let drawn = with_chart_data(|chart| svg(chart, "title", "subtitle"));
         assert!(drawn.starts_with("<svg") && drawn.ends_with("</svg>\n"));
         for part in ["member 1 killed: 50 ms outage", ">member 1<", ">member 2<", "class=\"lost\""]
         {
@@ -507,12 +520,12 @@ mod tests {
         let (svg, text) = with_lanes(3, |chart| (svg(chart, "title", "subtitle"), terminal(chart)));
         assert_eq!(svg.matches("class=\"rate\"").count(), 3);
         assert_eq!((svg.matches(">phone<").count(), text.matches("phone, Mbit/s").count()), (3, 3));
-        assert!(!with_scene(terminal).contains("phone"));
+        assert!(!with_chart_data(terminal).contains("phone"));
     }
 
     #[test]
     fn terminal_chart_shows_owner_and_outage_within_80_columns() {
-        let drawn = with_scene(terminal);
+        let drawn = with_chart_data(terminal);
         assert!(drawn.contains("11111222222"), "{drawn}");
         assert!(drawn.contains("|··········"), "{drawn}");
         assert!(drawn.lines().map(|line| line.chars().count()).max() <= Some(80), "{drawn}");

@@ -22,29 +22,29 @@ pub mod stats;
 mod strongswan;
 mod vrrp;
 
-use crate::cleanup::folder_in;
+use crate::cleanup::temp_dir_in;
 use crate::demo::Progress;
 use crate::error::TestbedError;
 use crate::member::{Profile, Programs};
 use crate::report::Machine;
-use crate::time::Wall;
+use crate::time::Timestamp;
 use crate::tool::counted;
-use baseline::Rival;
+use baseline::BaselineSystem;
 use holdfast::Holdfast;
 use results::{Results, System};
 use std::path::PathBuf;
 use std::time::Duration;
-use strongswan::{Gateways, Way};
+use strongswan::{FailoverMethod, Gateways};
 use vrrp::Keepalived;
 
 /// The number of Holdfast kills per measurement of a slow baseline, whose failover takes seconds.
-const KILLS_PER_SLOW_RIVAL: usize = 8;
+const KILLS_PER_SLOW_BASELINE: usize = 8;
 /// The length of the failure-free period that measures gaps caused by the machine itself.
 const QUIET: Duration = Duration::from_secs(5);
 /// With this many SAs or more, only a tenth of the rounds run, because each restart is slow.
 const MANY_SAS: u32 = 10_000;
 /// The minimum number of failover rounds when the rounds are reduced because there are many SAs.
-const FEWEST: usize = 5;
+const ROUNDS_MIN: usize = 5;
 
 /// Options for the failover benchmark.
 #[derive(Debug, Clone)]
@@ -65,9 +65,9 @@ pub struct FailoverOptions {
     /// member.
     pub guardians: bool,
     /// A shell command that kills the owner, given its process ID as `$1`. `None` means SIGKILL.
-    pub by: Option<String>,
+    pub kill_command: Option<String>,
     /// Whether to also measure the baselines, keepalived and strongSwan.
-    pub rivals: bool,
+    pub baselines: bool,
     /// The directory in which to save captures and logs, if any.
     pub keep: Option<PathBuf>,
 }
@@ -83,14 +83,14 @@ pub fn run(
 ) -> Result<Results, TestbedError> {
     let mut results = Results {
         profile: options.profile.name().to_owned(),
-        unix_s: Wall::now().0 / 1_000_000_000,
+        unix_s: Timestamp::now().0 / 1_000_000_000,
         ..Results::default()
     };
     with_cluster(options, options.profile, &mut results, progress, perform)?;
     if options.brisk_kills > 0 {
         with_cluster(options, Profile::Brisk, &mut results, progress, perform_brisk)?;
     }
-    results.machine = Machine::this();
+    results.machine = Machine::current();
     results.summarise();
     Ok(results)
 }
@@ -120,11 +120,11 @@ fn with_cluster(
     if measured.is_err() {
         progress.report_line(&format!(
             "The benchmark failed. Last log lines of the members:\n{}",
-            holdfast.last_words()
+            holdfast.log_tail()
         ));
     }
     if let Some(dir) = &options.keep {
-        holdfast.keep(&dir.join(profile.name()))?;
+        holdfast.save_files(&dir.join(profile.name()))?;
     }
     measured?;
     progress.report_line("Analysing the packet captures and logs ...");
@@ -138,7 +138,7 @@ fn perform_brisk(
     progress: &mut dyn Progress,
 ) -> Result<(), TestbedError> {
     for round in 0..options.brisk_kills {
-        let outage_ms = holdfast.kill_owner(false, options.by.as_deref())?;
+        let outage_ms = holdfast.kill_owner(false, options.kill_command.as_deref())?;
         progress
             .report_line(&format!("     1 SA, brisk  kill {:>3}: {outage_ms:8.1} ms", round + 1));
     }
@@ -151,12 +151,12 @@ fn perform(
     results: &mut Results,
     progress: &mut dyn Progress,
 ) -> Result<(), TestbedError> {
-    let dir = folder_in(&std::env::temp_dir())?;
-    let mut baselines = Rivals::default();
-    if options.rivals {
+    let dir = temp_dir_in(&std::env::temp_dir())?;
+    let mut baselines = Baselines::default();
+    if options.baselines {
         progress
             .report_line("Starting the baselines: keepalived, strongSwan with DPD, strongSwan with the ha plugin ...");
-        baselines = Rivals::start(dir.path())?;
+        baselines = Baselines::start(dir.path())?;
     }
     results.quiet_gap_ms = holdfast.quiet_gap_ms(QUIET)?;
     progress.report_line(&format!(
@@ -175,7 +175,7 @@ fn perform(
             Err(error) => return Err(error),
         }
         // Measure the baselines only once: their outage does not depend on Holdfast's SA count.
-        baselines = Rivals::default();
+        baselines = Baselines::default();
     }
     Ok(())
 }
@@ -183,19 +183,19 @@ fn perform(
 fn perform_with(
     options: &FailoverOptions,
     holdfast: &mut Holdfast,
-    baselines: &mut Rivals,
+    baselines: &mut Baselines,
     sas: u32,
     results: &mut Results,
     progress: &mut dyn Progress,
 ) -> Result<(), TestbedError> {
     holdfast.grow_to(sas)?;
     let size = counted(sas, "SA");
-    let reduced = |count: usize| if sas >= MANY_SAS { (count / 10).max(FEWEST) } else { count };
+    let reduced = |count: usize| if sas >= MANY_SAS { (count / 10).max(ROUNDS_MIN) } else { count };
     for round in 0..reduced(options.kills) {
-        let outage_ms = holdfast.kill_owner(false, options.by.as_deref())?;
+        let outage_ms = holdfast.kill_owner(false, options.kill_command.as_deref())?;
         progress.report_line(&format!("{size:>10}  kill {:>3}: {outage_ms:8.1} ms", round + 1));
         if options.guardians {
-            let outage_ms = holdfast.kill_owner(true, options.by.as_deref())?;
+            let outage_ms = holdfast.kill_owner(true, options.kill_command.as_deref())?;
             progress.report_line(&format!("             with guardians: {outage_ms:8.1} ms"));
         }
         baselines.measure(round, results, progress)?;
@@ -218,19 +218,19 @@ fn first_line(text: &str) -> &str {
 
 /// The baseline systems that are measured for comparison.
 #[derive(Default)]
-struct Rivals {
-    fast: Vec<(System, Box<dyn Rival>)>,
-    slow: Vec<(System, Box<dyn Rival>)>,
+struct Baselines {
+    fast: Vec<(System, Box<dyn BaselineSystem>)>,
+    slow: Vec<(System, Box<dyn BaselineSystem>)>,
 }
 
-impl Rivals {
+impl Baselines {
     fn start(dir: &std::path::Path) -> Result<Self, TestbedError> {
         let gateways = |way, name: &str| Gateways::build(way, &dir.join(name)).map(Box::new);
         Ok(Self {
             fast: vec![(System::Keepalived, Box::new(Keepalived::start(&dir.join("keepalived"))?))],
             slow: vec![
-                (System::StrongswanDpd, gateways(Way::DeadPeerDetection, "dpd")?),
-                (System::StrongswanHa, gateways(Way::HaPlugin, "ha")?),
+                (System::StrongswanDpd, gateways(FailoverMethod::DeadPeerDetection, "dpd")?),
+                (System::StrongswanHa, gateways(FailoverMethod::HaPlugin, "ha")?),
             ],
         })
     }
@@ -241,7 +241,7 @@ impl Rivals {
         results: &mut Results,
         progress: &mut dyn Progress,
     ) -> Result<(), TestbedError> {
-        let slow = round.is_multiple_of(KILLS_PER_SLOW_RIVAL);
+        let slow = round.is_multiple_of(KILLS_PER_SLOW_BASELINE);
         let due = self.fast.iter_mut().chain(self.slow.iter_mut().filter(|_| slow));
         for (system, baseline) in due {
             let measured = baseline.measure()?;

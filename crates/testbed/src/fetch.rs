@@ -3,7 +3,7 @@
 use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::probe::longest_gap;
-use crate::time::Wall;
+use crate::time::Timestamp;
 use crate::topology::{COMMON, HTTP_PORT};
 use crate::web::{LARGE_FILE, WHO};
 use sha2::{Digest, Sha256};
@@ -16,9 +16,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// A download fails if it receives nothing for this long.
-const READ_LIMIT: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for a short connection.
-const SHORT_LIMIT: Duration = Duration::from_secs(10);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of the response headers.
 const HEAD_LIMIT_BYTES: usize = 8192;
 /// Progress records closer together than this are merged, to keep the log of a long download small.
@@ -32,7 +32,7 @@ const CONNECTIONS_MAX: usize = 200;
 #[derive(Debug, Clone, Default)]
 pub struct DownloadLog {
     /// The cumulative number of body bytes received, over time.
-    pub progress: Vec<(Wall, u64)>,
+    pub progress: Vec<(Timestamp, u64)>,
     /// The response's `Content-Length`.
     pub announced_bytes: u64,
     /// The SHA-256 of the received body, in hexadecimal.
@@ -50,14 +50,14 @@ impl DownloadLog {
     }
 
     /// Returns the longest stall that overlaps the window from `from` to `to`.
-    pub fn longest_stall_ms(&self, from: Wall, to: Wall) -> f64 {
+    pub fn longest_stall_ms(&self, from: Timestamp, to: Timestamp) -> f64 {
         let Some(&(end, _)) = self.progress.last() else { return to.ms_since(from) };
         let end = if self.failure.is_some() { to } else { to.min(end) };
         longest_gap(self.progress.iter().map(|&(at, _)| at), from, end).0
     }
 
     /// Returns the number of body bytes received by `at`.
-    pub fn bytes_at(&self, at: Wall) -> u64 {
+    pub fn bytes_at(&self, at: Timestamp) -> u64 {
         let after = self.progress.partition_point(|&(when, _)| when <= at);
         after.checked_sub(1).and_then(|i| self.progress.get(i)).map_or(0, |&(_, total)| total)
     }
@@ -148,7 +148,7 @@ fn fetch_large(
     server: SocketAddrV4,
     wanted: Option<&str>,
 ) -> io::Result<()> {
-    let (mut stream, head, early) = reach(server, wanted)?;
+    let (mut stream, head, early) = connect_to_target(server, wanted)?;
     log.announced_bytes = head.content_length;
     log.target = head.target;
     let mut digest = Sha256::new();
@@ -159,9 +159,12 @@ fn fetch_large(
 
 /// Opens connections until one reaches the wanted target. The source port determines which target a
 /// connection reaches.
-fn reach(server: SocketAddrV4, wanted: Option<&str>) -> io::Result<(TcpStream, Head, Vec<u8>)> {
+fn connect_to_target(
+    server: SocketAddrV4,
+    wanted: Option<&str>,
+) -> io::Result<(TcpStream, Head, Vec<u8>)> {
     for _ in 0..CONNECTIONS_MAX {
-        let mut stream = request(server, &format!("/{LARGE_FILE}"), READ_LIMIT)?;
+        let mut stream = request(server, &format!("/{LARGE_FILE}"), READ_TIMEOUT)?;
         let (head, early) = read_head(&mut stream)?;
         if wanted.is_none_or(|wanted| wanted == head.target) {
             return Ok((stream, head, early));
@@ -188,7 +191,7 @@ fn read_body(
         digest.update(buffer.get(..length).unwrap_or_default());
         total += length as u64;
         shared.bytes.store(total, Ordering::Relaxed);
-        record(&mut log.progress, Wall::now(), total);
+        record(&mut log.progress, Timestamp::now(), total);
     }
     if total == log.announced_bytes {
         return Ok(());
@@ -198,7 +201,7 @@ fn read_body(
 
 /// Adds a progress record, or updates the newest record if it is less than a millisecond old. An
 /// updated record keeps its timestamp, so that merging does not distort the stall before it.
-fn record(progress: &mut Vec<(Wall, u64)>, at: Wall, total: u64) {
+fn record(progress: &mut Vec<(Timestamp, u64)>, at: Timestamp, total: u64) {
     match progress.last_mut() {
         Some((since, bytes)) if at.0 - since.0.min(at.0) < RECORD_INTERVAL_NS => *bytes = total,
         _ => progress.push((at, total)),
@@ -284,11 +287,11 @@ pub fn short_connections(
     namespace: &Namespace,
     count: u32,
 ) -> Result<ShortConnections, TestbedError> {
-    const AT_A_TIME: usize = 4;
+    const CONCURRENCY: usize = 4;
     let left = Arc::new(AtomicU32::new(count));
-    let threads = (0..AT_A_TIME).map(|_| {
+    let threads = (0..CONCURRENCY).map(|_| {
         let left = Arc::clone(&left);
-        namespace.spawn("connections", move || ask_until_none_is_left(&left))
+        namespace.spawn("connections", move || run_short_connections(&left))
     });
     let threads: Vec<_> = threads.collect::<Result<_, _>>()?;
     let mut all = ShortConnections::default();
@@ -303,10 +306,10 @@ pub fn short_connections(
     Ok(all)
 }
 
-fn ask_until_none_is_left(left: &AtomicU32) -> ShortConnections {
+fn run_short_connections(left: &AtomicU32) -> ShortConnections {
     let mut part = ShortConnections::default();
     while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
-        match ask_who() {
+        match request_target_name() {
             Ok(target) => *part.per_target.entry(target).or_default() += 1,
             Err(e) => part.failures.push(e.to_string()),
         }
@@ -314,8 +317,8 @@ fn ask_until_none_is_left(left: &AtomicU32) -> ShortConnections {
     part
 }
 
-fn ask_who() -> io::Result<String> {
-    let mut stream = request(SocketAddrV4::new(COMMON, HTTP_PORT), WHO, SHORT_LIMIT)?;
+fn request_target_name() -> io::Result<String> {
+    let mut stream = request(SocketAddrV4::new(COMMON, HTTP_PORT), WHO, SHORT_TIMEOUT)?;
     let (head, mut body) = read_head(&mut stream)?;
     stream.read_to_end(&mut body)?;
     let named = String::from_utf8_lossy(&body).trim().to_owned();
@@ -329,8 +332,8 @@ fn ask_who() -> io::Result<String> {
 mod tests {
     use super::*;
 
-    fn at(ms: u64) -> Wall {
-        Wall::default().plus_ms(ms)
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::default().plus_ms(ms)
     }
 
     #[test]
@@ -374,8 +377,8 @@ mod tests {
     fn download_progress_records_within_one_millisecond_are_merged() {
         let mut progress = Vec::new();
         for ns in [0, 400_000, 900_000, 1_200_000] {
-            record(&mut progress, Wall(ns), ns);
+            record(&mut progress, Timestamp(ns), ns);
         }
-        assert_eq!(progress, vec![(Wall(0), 900_000), (Wall(1_200_000), 1_200_000)]);
+        assert_eq!(progress, vec![(Timestamp(0), 900_000), (Timestamp(1_200_000), 1_200_000)]);
     }
 }

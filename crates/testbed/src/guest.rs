@@ -18,7 +18,7 @@
 use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::peer::{
-    Connection, Daemon, Esp, client_configuration, daemon_configuration, prepare_folder,
+    Connection, Daemon, Esp, client_configuration, create_swanctl_dirs, daemon_configuration,
 };
 use crate::process::{Process, finish, run, tail};
 use crate::testbed::Testbed;
@@ -36,27 +36,27 @@ use std::time::Duration;
 const KERNEL: &str = "/usr/bin/linux.uml";
 const MODULES: &str = "/usr/lib/uml/modules";
 /// Kernel modules for ESP and for the algorithms in strongSwan's proposals.
-const WANTED: &str = "xfrm_user esp4 esp6 gcm ccm ctr seqiv echainiv authenc authencesn cbc";
+const ESP_MODULES: &str = "xfrm_user esp4 esp6 gcm ccm ctr seqiv echainiv authenc authencesn cbc";
 /// Kernel modules for other clients: PF_KEY, TUN devices and the overlay root.
-const WANTED_BY_OTHERS: &str = "af_key tun overlay";
+const CLIENT_MODULES: &str = "af_key tun overlay";
 /// The host-side TAP device that leads to the outside network.
 const TAP: &str = "guest";
 /// The name of the interface for controlling charon, and its host and guest addresses.
 const CONTROL: &str = "control";
 const CONTROL_ENDS: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 98, 0, 1), Ipv4Addr::new(10, 98, 0, 2)];
 /// A timeout long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The network location of a guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum Location {
     /// On the outside network, with this address.
     Outside(Ipv4Addr),
     /// Behind a NAT with this outside address. The guest's own address is [`PRIVATE`].
     BehindNat(Ipv4Addr),
 }
 
-impl Place {
+impl Location {
     /// Returns the address of the guest's own interface.
     pub const fn own_address(self) -> Ipv4Addr {
         match self {
@@ -78,7 +78,7 @@ pub struct Guest {
     // Drop order matters: processes must stop before their namespace is removed.
     process: Process,
     host: Namespace,
-    folder: PathBuf,
+    dir: PathBuf,
     jobs: Cell<u32>,
 }
 
@@ -91,7 +91,7 @@ impl Guest {
     pub fn start(
         testbed: &Testbed,
         name: &str,
-        location: Place,
+        location: Location,
         connection: &Connection,
     ) -> Result<Self, TestbedError> {
         Self::start_with(
@@ -111,13 +111,13 @@ impl Guest {
     pub fn start_with(
         testbed: &Testbed,
         name: &str,
-        location: Place,
+        location: Location,
         swanctl_conf: &str,
         daemon: &Daemon,
     ) -> Result<Self, TestbedError> {
         let guest = Self::boot(testbed, name, location, None)?;
-        let dir = &guest.folder;
-        prepare_folder(dir)?;
+        let dir = &guest.dir;
+        create_swanctl_dirs(dir)?;
         guest.write("strongswan.conf", &settings(dir, daemon))?;
         guest.write("swanctl/swanctl.conf", swanctl_conf)?;
         let at = dir.display();
@@ -125,7 +125,7 @@ impl Guest {
             "export STRONGSWAN_CONF={at}/strongswan.conf SWANCTL_DIR={at}/swanctl\n\
              /usr/sbin/charon-systemd > {at}/stdout 2>&1 &\n"
         ))?;
-        wait_until("the guest's charon", PATIENCE, || {
+        wait_until("the guest's charon", TIMEOUT, || {
             Ok(guest.control("--load-all").is_ok().then_some(()))
         })?;
         Ok(guest)
@@ -139,16 +139,16 @@ impl Guest {
     pub fn boot(
         testbed: &Testbed,
         name: &str,
-        location: Place,
+        location: Location,
         packages: Option<&Path>,
     ) -> Result<Self, TestbedError> {
-        let nat = if let Place::BehindNat(address) = location { Some(address) } else { None };
+        let nat = if let Location::BehindNat(address) = location { Some(address) } else { None };
         let host = testbed.topology.join_guest(name, TAP, nat)?;
         let [here, _] = CONTROL_ENDS;
-        host.links(&format!(
+        host.ip_batch(&format!(
             "tuntap add {CONTROL} mode tap\nlink set {CONTROL} up\naddr add {here}/24 dev {CONTROL}\n"
         ))?;
-        let dir = testbed.folder(name);
+        let dir = testbed.dir(name);
         // Remove the files of a previous guest, which would be mistaken for this guest's files.
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir_all(&dir).map_err(|e| TestbedError::file("create", &dir, e))?;
@@ -162,10 +162,10 @@ impl Guest {
         let arguments = kernel(name, &dir);
         let log = dir.join("console.log");
         let process = Process::start(&host, "linux.uml", &log, &[], &arguments)?;
-        let mut guest = Self { process, host, folder: dir, jobs: Cell::new(0) };
-        wait_until("the guest's kernel", PATIENCE, || {
+        let mut guest = Self { process, host, dir, jobs: Cell::new(0) };
+        wait_until("the guest's kernel", TIMEOUT, || {
             guest.process.expect_running()?;
-            Ok(guest.folder.join("up").exists().then_some(()))
+            Ok(guest.dir.join("up").exists().then_some(()))
         })?;
         Ok(guest)
     }
@@ -175,7 +175,7 @@ impl Guest {
     /// # Errors
     /// Fails if the file cannot be written.
     pub fn write(&self, name: &str, text: &str) -> Result<(), TestbedError> {
-        write(&self.folder, name, text)
+        write(&self.dir, name, text)
     }
 
     /// Replaces charon's connection configuration. An established tunnel stays up.
@@ -193,7 +193,7 @@ impl Guest {
     /// # Errors
     /// Fails if charon rejects the configuration.
     pub fn configure_with(&self, swanctl_conf: &str, daemon: &Daemon) -> Result<(), TestbedError> {
-        self.write("strongswan.conf", &settings(&self.folder, daemon))?;
+        self.write("strongswan.conf", &settings(&self.dir, daemon))?;
         self.write("swanctl/swanctl.conf", swanctl_conf)?;
         self.control("--reload-settings")?;
         self.control("--load-all --clear").map(drop)
@@ -218,7 +218,7 @@ impl Guest {
     /// Fails if the script exits with a non-zero status or times out.
     pub fn run(&self, script: &str) -> Result<String, TestbedError> {
         let job = self.begin(script)?;
-        self.finish(job, PATIENCE)
+        self.finish(job, TIMEOUT)
     }
 
     /// Starts a shell script in the guest and returns its job number. Scripts run one at a time.
@@ -228,7 +228,7 @@ impl Guest {
     pub fn begin(&self, script: &str) -> Result<u32, TestbedError> {
         let job = self.jobs.get() + 1;
         self.jobs.set(job);
-        let (draft, path) = (self.folder.join("draft"), self.folder.join(format!("job-{job}.sh")));
+        let (draft, path) = (self.dir.join("draft"), self.dir.join(format!("job-{job}.sh")));
         fs::write(&draft, script).map_err(|e| TestbedError::file("write", &draft, e))?;
         // Rename atomically, so that the guest never sees a partial script.
         fs::rename(&draft, &path).map_err(|e| TestbedError::file("write", &path, e))?;
@@ -240,11 +240,11 @@ impl Guest {
     /// # Errors
     /// Fails if the script exits with a non-zero status or times out.
     pub fn finish(&self, job: u32, timeout: Duration) -> Result<String, TestbedError> {
-        let code = self.folder.join(format!("job-{job}.code"));
+        let code = self.dir.join(format!("job-{job}.code"));
         let code = wait_until("the end of a script in the guest", timeout, || {
             Ok(fs::read_to_string(&code).ok().filter(|code| code.ends_with('\n')))
         })?;
-        let output = self.folder.join(format!("job-{job}.out"));
+        let output = self.dir.join(format!("job-{job}.out"));
         let output = fs::read_to_string(&output).unwrap_or_default();
         if code.trim() == "0" {
             return Ok(output);
@@ -263,15 +263,15 @@ impl Guest {
         command
             .args(["netns", "exec", self.host.name(), "/usr/sbin/swanctl", verb, "--uri", &vici()])
             .args(rest.split_whitespace())
-            .env("STRONGSWAN_CONF", self.folder.join("strongswan.conf"))
-            .env("SWANCTL_DIR", self.folder.join("swanctl"));
+            .env("STRONGSWAN_CONF", self.dir.join("strongswan.conf"))
+            .env("SWANCTL_DIR", self.dir.join("swanctl"));
         finish("swanctl", &mut command, None)
     }
 
     /// Returns the last lines of the guest's console and of charon's log.
-    pub fn last_words(&self, lines: usize) -> String {
-        let charon = tail(&self.folder.join("charon.log"), lines);
-        format!("{}\n{charon}", self.process.last_words(lines))
+    pub fn log_tail(&self, lines: usize) -> String {
+        let charon = tail(&self.dir.join("charon.log"), lines);
+        format!("{}\n{charon}", self.process.log_tail(lines))
     }
 }
 
@@ -325,14 +325,14 @@ const MODPROBE: &str = "#!/bin/sh\nexec /sbin/modprobe -d /run/modules \"$@\"\n"
 
 /// Returns the guest's init script. The root is read-only, so writes go to `/run`, which is in
 /// memory, or to the directory shared with the host.
-fn init(dir: &Path, location: Place, packages: Option<&Path>) -> String {
+fn init(dir: &Path, location: Location, packages: Option<&Path>) -> String {
     let (dir, address) = (dir.display(), location.own_address());
     let [_, control] = CONTROL_ENDS;
     let route = match location {
-        Place::Outside(_) => String::new(),
-        Place::BehindNat(_) => format!("ip route add default via {PRIVATE_GATEWAY}"),
+        Location::Outside(_) => String::new(),
+        Location::BehindNat(_) => format!("ip route add default via {PRIVATE_GATEWAY}"),
     };
-    let root = packages.map(|packages| own_root(packages, &dir)).unwrap_or_default();
+    let root = packages.map(|packages| overlay_root_script(packages, &dir)).unwrap_or_default();
     format!(
         "#!/bin/bash
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/run TMPDIR=/run
@@ -350,7 +350,7 @@ mkdir -p /run/modules/lib
 ln -s {MODULES} /run/modules/lib/modules
 echo {dir}/modprobe > /proc/sys/kernel/modprobe
 modprobe -d /run/modules ipv6 disable_ipv6=1
-modprobe -d /run/modules -a {WANTED}
+modprobe -d /run/modules -a {ESP_MODULES}
 ip link set lo up
 ip link set vec0 name outside
 ip link set outside up
@@ -368,10 +368,10 @@ exec chroot $root /bin/bash {dir}/serve
 
 /// Returns the script that mounts a writable overlay root, with `packages` on top of the host's
 /// root.
-fn own_root(packages: &Path, dir: &impl Display) -> String {
+fn overlay_root_script(packages: &Path, dir: &impl Display) -> String {
     let packages = packages.display();
     format!(
-        "modprobe -d /run/modules -a {WANTED_BY_OTHERS}
+        "modprobe -d /run/modules -a {CLIENT_MODULES}
 mkdir -p /dev/net /run/over
 mknod /dev/net/tun c 10 200
 mount -t tmpfs over /run/over

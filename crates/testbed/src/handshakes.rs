@@ -23,12 +23,12 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 /// The timeout for a gateway to start.
-const SETTLE_LIMIT: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of peers that connect before timing starts.
 const WARM_UP: usize = 200;
 /// The number of concurrent handshakes. It is below the thresholds at which either system demands
 /// cookies or limits a single address.
-const AT_ONCE: usize = 24;
+const CONCURRENCY: usize = 24;
 const CHARON_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x03, 0x01];
 /// Clock ticks per second in `/proc/PID/stat` (fixed for user space; see `man 5 proc`).
 const TICKS_PER_S: f64 = 100.0;
@@ -143,7 +143,7 @@ fn holdfast(
     };
     let mut cluster = Cluster::prepare(&testbed, settings)?;
     cluster.start_all(&testbed)?;
-    let owner = cluster.wait_for_owner(SETTLE_LIMIT)?;
+    let owner = cluster.wait_for_owner(SETTLE_TIMEOUT)?;
     let mut processes: Vec<u32> =
         cluster.numbers().into_iter().filter_map(|number| cluster.process_id(number)).collect();
     if members == 1 {
@@ -152,7 +152,7 @@ fn holdfast(
     // Put the owner's process first.
     let answers = cluster.process_id(owner);
     processes.sort_by_key(|process| Some(*process) != answers);
-    let swarm = Swarm::join_at(&testbed.topology, Pace { at_once: AT_ONCE, nice: 0 })?;
+    let swarm = Swarm::join_at(&testbed.topology, Pace { concurrency: CONCURRENCY, nice: 0 })?;
     time(gateway, swarm, &processes, options.peers)
 }
 
@@ -165,9 +165,9 @@ fn charon(options: &HandshakeOptions) -> Result<Round, TestbedError> {
     let host = testbed.topology.join_outside("charon", COMMON, CHARON_MAC)?;
     let daemon = Daemon { settings: CHARON_SETTINGS.to_owned(), ..Daemon::default() };
     let text = charon_connection();
-    let charon = StrongSwan::start_with(&host, &testbed.folder("charon"), &text, &daemon)?;
+    let charon = StrongSwan::start_with(&host, &testbed.dir("charon"), &text, &daemon)?;
     pin(charon.process_id())?;
-    let swarm = Swarm::join_at(&testbed.topology, Pace { at_once: AT_ONCE, nice: 0 })?;
+    let swarm = Swarm::join_at(&testbed.topology, Pace { concurrency: CONCURRENCY, nice: 0 })?;
     time(Gateway::Charon, swarm, &[charon.process_id()], options.peers)
 }
 
@@ -241,7 +241,7 @@ fn time(
     peers: usize,
 ) -> Result<Round, TestbedError> {
     let used = || processes.iter().map(|process| cpu_s(*process)).sum::<f64>();
-    let resident = || processes.first().map_or(0.0, |process| resident_octets(*process));
+    let resident = || processes.first().map_or(0.0, |process| resident_bytes(*process));
     swarm.grow_to(WARM_UP)?;
     let (first, start, cpu, memory) = (swarm.established(), Instant::now(), used(), resident());
     swarm.grow_to(WARM_UP + peers)?;
@@ -269,7 +269,7 @@ fn cpu_s_in(text: &str) -> f64 {
     ticks.map(f64::from).sum::<f64>() / TICKS_PER_S
 }
 
-fn resident_octets(process: u32) -> f64 {
+fn resident_bytes(process: u32) -> f64 {
     let text = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u32>().ok());
@@ -285,7 +285,7 @@ mod tests {
         let text = "71 (a (b) c) S 1 71 71 0 -1 4194560 893 0 0 0 150 25 0 0 20 0 3 0 9 0 0";
         assert!((cpu_s_in(text) - 1.75).abs() < 1e-9);
         assert!(cpu_s_in("").abs() < 1e-9);
-        assert!(resident_octets(std::process::id()) > 1e6);
+        assert!(resident_bytes(std::process::id()) > 1e6);
     }
 
     #[test]

@@ -26,9 +26,9 @@ use std::thread;
 use std::time::Duration;
 
 /// The address of the unauthenticated host on the outside network.
-pub const STRANGER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 66);
+pub const OUTSIDE_HOST: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 66);
 /// The address of the unauthenticated host on the inside network.
-pub const INSIDE_STRANGER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 66);
+pub const INSIDE_HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 66);
 /// IP protocol number of ESP.
 pub const PROTOCOL_ESP: u8 = 50;
 /// The UDP port of IKE.
@@ -44,26 +44,26 @@ const ETHERNET_HEADER_LEN: usize = 14;
 const SNAP_BYTES: &str = "2048";
 /// Kernel buffer of the capture.
 const BUFFER_KIB: &str = "16384";
-const INSIDE_STRANGER_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x01, 0x02];
-const STRANGER_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x01, 0x01];
+const INSIDE_HOST_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x01, 0x02];
+const OUTSIDE_HOST_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x01, 0x01];
 /// The pause after each packet. It limits the rate to a few thousand packets per second, so that no
 /// packet is lost in a full ring before it is counted.
 const PACE: Duration = Duration::from_micros(250);
 
 /// An unauthenticated host on the outside network, which is removed on drop.
 #[derive(Debug)]
-pub struct Stranger {
+pub struct UnauthenticatedHost {
     /// The host's namespace, in which another IPsec client can be started.
     pub namespace: Namespace,
 }
 
-impl Stranger {
+impl UnauthenticatedHost {
     /// Attaches the host to the outside network.
     ///
     /// # Errors
     /// Fails if the namespace or link cannot be created.
     pub fn join(topology: &Topology) -> Result<Self, TestbedError> {
-        let namespace = topology.join_outside("stranger", STRANGER, STRANGER_MAC)?;
+        let namespace = topology.join_outside("stranger", OUTSIDE_HOST, OUTSIDE_HOST_MAC)?;
         Ok(Self { namespace })
     }
 
@@ -89,7 +89,7 @@ impl InsideUnauthenticatedHost {
     /// # Errors
     /// Fails if the namespace or link cannot be created.
     pub fn join(topology: &Topology) -> Result<Self, TestbedError> {
-        let namespace = topology.join_inside("insider", INSIDE_STRANGER, INSIDE_STRANGER_MAC)?;
+        let namespace = topology.join_inside("insider", INSIDE_HOST, INSIDE_HOST_MAC)?;
         Ok(Self { namespace })
     }
 
@@ -107,7 +107,7 @@ impl InsideUnauthenticatedHost {
             .collect();
         for destination in destinations {
             let route = format!("route replace {destination}/32 via {neighbour}\n");
-            self.namespace.links(&route)?;
+            self.namespace.ip_batch(&route)?;
         }
         send_from(&self.namespace, neighbour, packets)
     }
@@ -265,11 +265,11 @@ impl ClientCapture {
             &path,
             "ip and not icmp",
         ];
-        let wires = &testbed.topology.wires;
+        let wires = &testbed.topology.bridges;
         let mut tcpdump = Process::start(wires, "tcpdump", &log, &[], &command)?;
         wait_until("tcpdump to listen", Duration::from_secs(10), || {
             tcpdump.expect_running()?;
-            Ok(tcpdump.last_words(5).contains("listening on").then_some(()))
+            Ok(tcpdump.log_tail(5).contains("listening on").then_some(()))
         })?;
         Ok(Self { file, tcpdump })
     }
@@ -304,7 +304,7 @@ impl ClientCapture {
 mod tests {
     use super::*;
 
-    const FROM: SocketAddrV4 = SocketAddrV4::new(STRANGER, 4711);
+    const FROM: SocketAddrV4 = SocketAddrV4::new(OUTSIDE_HOST, 4711);
 
     fn parsed(port: u16, payload: &[u8]) -> Option<(Kind, Vec<u8>)> {
         let mut frame = udp(FROM, port, payload);
@@ -325,7 +325,7 @@ mod tests {
 
     #[test]
     fn spi_and_sequence_number_are_read_from_an_esp_packet() {
-        let packet = ipv4(STRANGER, PROTOCOL_ESP, &[0, 0, 1, 2, 0, 0, 0, 9, 77]);
+        let packet = ipv4(OUTSIDE_HOST, PROTOCOL_ESP, &[0, 0, 1, 2, 0, 0, 0, 9, 77]);
         let message = Message::parse(&packet).expect("ESP");
         assert_eq!(message.spi_and_sequence(), Some((258, 9)));
         assert_eq!(Message::parse(packet.get(..22).unwrap_or_default()), None, "cut short");

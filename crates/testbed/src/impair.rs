@@ -116,7 +116,7 @@ impl Impairment {
         };
         let chains: String = hooks.iter().map(chain).collect();
         let rules = format!("table netdev {} {{\n{chains}}}\n", table(member, link));
-        run_with_input("ip", &["netns", "exec", topology.wires.name(), "nft", "-f", "-"], &rules)
+        run_with_input("ip", &["netns", "exec", topology.bridges.name(), "nft", "-f", "-"], &rules)
             .map(drop)
     }
 
@@ -128,7 +128,7 @@ impl Impairment {
         if self == Self::Slow {
             return change_queues(topology, member, link, "del", &[]);
         }
-        topology.wires.run(&["nft", "delete", "table", "netdev", &table(member, link)]).map(drop)
+        topology.bridges.run(&["nft", "delete", "table", "netdev", &table(member, link)]).map(drop)
     }
 }
 
@@ -145,7 +145,8 @@ fn change_queues(
     queue: &[&str],
 ) -> Result<(), TestbedError> {
     let far_end = link.far_end(member);
-    for (host, device) in [(topology.member(member)?, link.device()), (&topology.wires, &far_end)] {
+    for (host, device) in [(topology.member(member)?, link.device()), (&topology.bridges, &far_end)]
+    {
         host.run(&[&["tc", "qdisc", verb, "dev", device, "root"], queue].concat())?;
     }
     Ok(())

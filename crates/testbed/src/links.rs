@@ -8,9 +8,9 @@ use crate::capture::{Capture, CaptureFile, read_frames};
 use crate::error::TestbedError;
 use crate::frame::{Content, Frame, Ipv4, parse_ethernet, parse_ipv4};
 use crate::peers::far_end;
-use crate::process::at_once;
+use crate::process::in_parallel;
 use crate::testbed::Testbed;
-use crate::time::Wall;
+use crate::time::Timestamp;
 use crate::topology::{COMMON, member_inside_mac};
 use crate::wire::{OutsideAnalysis, Sender, Tap};
 use std::fs;
@@ -18,7 +18,7 @@ use std::net::Ipv4Addr;
 
 /// One of the testbed's networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Wire {
+pub enum Network {
     /// The outside network, which leads to the IPsec peers.
     Outside,
     /// The inside network, which leads to the targets (backend servers).
@@ -30,18 +30,18 @@ pub enum Wire {
 
 /// Running captures of every link.
 #[derive(Debug)]
-pub struct EveryLink {
-    captures: Vec<(Wire, Sender, Capture)>,
+pub struct LinkCaptures {
+    captures: Vec<(Network, Sender, Capture)>,
 }
 
 /// Finished captures of every link.
 #[derive(Debug)]
-pub struct Links {
+pub struct FinishedLinkCaptures {
     /// Each link's network and capture.
-    pub taps: Vec<(Wire, Tap)>,
+    pub taps: Vec<(Network, Tap)>,
 }
 
-impl EveryLink {
+impl LinkCaptures {
     /// Starts the captures. `clients` is the number of clients, including the testbed's default
     /// client.
     ///
@@ -56,7 +56,7 @@ impl EveryLink {
             member.run(&["ethtool", "-K", "mgmt", "tso", "off", "gso", "off"])?;
         }
         let whole = |end: &str| end.ends_with("-mgmt");
-        let captures = Capture::start_each(&testbed.topology.wires, &dir, &ends, whole)?;
+        let captures = Capture::start_each(&testbed.topology.bridges, &dir, &ends, whole)?;
         let named = links.into_iter().zip(captures);
         let captures = named.map(|((wire, sender, _), capture)| (wire, sender, capture));
         Ok(Self { captures: captures.collect() })
@@ -66,8 +66,8 @@ impl EveryLink {
     ///
     /// # Errors
     /// Fails if a capture is or may be incomplete.
-    pub fn finish(self) -> Result<Links, TestbedError> {
-        let finish = |(wire, sender, capture): (Wire, Sender, Capture)| {
+    pub fn finish(self) -> Result<FinishedLinkCaptures, TestbedError> {
+        let finish = |(wire, sender, capture): (Network, Sender, Capture)| {
             let file: CaptureFile = capture.finish()?;
             if file.dropped_frames > 0 {
                 let detail = format!("{} frames are missing", file.dropped_frames);
@@ -75,41 +75,45 @@ impl EveryLink {
             }
             Ok((wire, Tap { sender, file }))
         };
-        let taps = at_once(self.captures, finish)?;
-        Ok(Links { taps })
+        let taps = in_parallel(self.captures, finish)?;
+        Ok(FinishedLinkCaptures { taps })
     }
 }
 
 /// Returns the network, sender and far-end device of every link.
-fn links_of(testbed: &Testbed, clients: u8) -> Vec<(Wire, Sender, String)> {
-    let clients = (1..=clients).map(|n| (Wire::Outside, Sender::Client, far_end(n)));
+fn links_of(testbed: &Testbed, clients: u8) -> Vec<(Network, Sender, String)> {
+    let clients = (1..=clients).map(|n| (Network::Outside, Sender::Client, far_end(n)));
     let members = (1..).take(testbed.topology.members.len()).flat_map(|n| {
         let link = |wire, end: &str| (wire, Sender::Member(n), format!("m{n}-{end}"));
-        [link(Wire::Outside, "out"), link(Wire::Inside, "in"), link(Wire::Management, "mgmt")]
+        [
+            link(Network::Outside, "out"),
+            link(Network::Inside, "in"),
+            link(Network::Management, "mgmt"),
+        ]
     });
     let targets = (1..).take(testbed.topology.targets.len()).flat_map(|n| {
         let link = |wire, end: &str| (wire, Sender::Target(n), format!("t{n}-{end}"));
-        [link(Wire::Inside, "in"), link(Wire::Management, "mgmt")]
+        [link(Network::Inside, "in"), link(Network::Management, "mgmt")]
     });
     let serving = testbed.member_target().map(|(member, name)| {
         let number = name.trim_start_matches("target").parse().unwrap_or(0);
-        (Wire::Inside, Sender::Target(number), format!("m{member}-target"))
+        (Network::Inside, Sender::Target(number), format!("m{member}-target"))
     });
     clients.chain(members).chain(targets).chain(serving).collect()
 }
 
-impl Links {
+impl FinishedLinkCaptures {
     /// Analyses the captures of the outside network.
     ///
     /// # Errors
     /// Fails if a capture cannot be read.
     pub fn outside(&self) -> Result<OutsideAnalysis, TestbedError> {
-        let outside = self.of(Wire::Outside).cloned().collect::<Vec<_>>();
+        let outside = self.of(Network::Outside).cloned().collect::<Vec<_>>();
         OutsideAnalysis::read(&outside)
     }
 
     /// Returns the captures of one network.
-    pub fn of(&self, wire: Wire) -> impl Iterator<Item = &Tap> {
+    pub fn of(&self, wire: Network) -> impl Iterator<Item = &Tap> {
         self.taps.iter().filter(move |(of, _)| *of == wire).map(|(_, tap)| tap)
     }
 
@@ -117,7 +121,7 @@ impl Links {
     ///
     /// # Errors
     /// Fails if a capture cannot be read.
-    pub fn inner_packets(&self, wire: Wire) -> Result<Vec<InnerPacket>, TestbedError> {
+    pub fn inner_packets(&self, wire: Network) -> Result<Vec<InnerPacket>, TestbedError> {
         let mut packets = Vec::new();
         for tap in self.of(wire) {
             read_frames(&tap.file.path, |at, frame| {
@@ -132,7 +136,7 @@ impl Links {
     ///
     /// # Errors
     /// Fails if a file cannot be read.
-    pub fn bytes_of(&self, wire: Wire, sender: Sender) -> Result<Vec<u8>, TestbedError> {
+    pub fn bytes_of(&self, wire: Network, sender: Sender) -> Result<Vec<u8>, TestbedError> {
         let mut bytes = Vec::new();
         for tap in self.of(wire).filter(|tap| tap.sender == sender) {
             let path = &tap.file.path;
@@ -148,10 +152,10 @@ impl Links {
     /// Fails if a capture cannot be read.
     pub fn frames_between(
         &self,
-        wire: Wire,
+        wire: Network,
         sender: Sender,
         destination: Ipv4Addr,
-    ) -> Result<Vec<(Wall, usize)>, TestbedError> {
+    ) -> Result<Vec<(Timestamp, usize)>, TestbedError> {
         let mut frames = Vec::new();
         for tap in self.of(wire).filter(|tap| tap.sender == sender) {
             read_frames(&tap.file.path, |at, frame| {
@@ -170,7 +174,7 @@ impl Links {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InnerPacket {
     /// The capture time.
-    pub at: Wall,
+    pub at: Timestamp,
     /// The host that sent the frame.
     pub sender: Sender,
     /// The destination MAC address.
@@ -188,10 +192,10 @@ pub struct InnerPacket {
 /// The /16 prefix of the clients' inner addresses.
 const INNER_NETWORK: [u8; 2] = [10, 77];
 /// The UDP port of GUE-encapsulated packets.
-const MARK_PORT: [u8; 2] = 6080_u16.to_be_bytes();
+const GUE_PORT: [u8; 2] = 6080_u16.to_be_bytes();
 
 impl InnerPacket {
-    fn parse(at: Wall, sender: Sender, frame: &[u8]) -> Option<Self> {
+    fn parse(at: Timestamp, sender: Sender, frame: &[u8]) -> Option<Self> {
         let Some(Frame::Ipv4(outer)) = parse_ethernet(frame) else { return None };
         let to = *frame.first_chunk()?;
         let marked = gue_payload(frame).and_then(parse_ipv4);
@@ -223,7 +227,7 @@ fn ends(packet: &Ipv4) -> Option<(Ipv4Addr, bool)> {
 fn gue_payload(frame: &[u8]) -> Option<&[u8]> {
     let udp = frame.get(14 + 20..)?;
     let is_udp = frame.get(14) == Some(&0x45) && frame.get(14 + 9) == Some(&17);
-    let gue = udp.get(8..).filter(|_| is_udp && udp.get(2..4) == Some(&MARK_PORT))?;
+    let gue = udp.get(8..).filter(|_| is_udp && udp.get(2..4) == Some(&GUE_PORT))?;
     let words = usize::from(gue.first()? & 0x1f);
     gue.get(4 + words * 4..)
 }
@@ -234,7 +238,7 @@ mod tests {
     use crate::frame::samples::{ethernet, ipv4, udp};
     use crate::topology::{CLIENT_INNER, INSIDE, target_address};
 
-    const AT: Wall = Wall(7);
+    const AT: Timestamp = Timestamp(7);
     const FROM: Sender = Sender::Member(2);
 
     #[test]

@@ -19,10 +19,10 @@ use crate::namespace::Namespace;
 use crate::peer::{Connection, StrongSwan};
 use crate::probe::Prober;
 use crate::testbed::{Testbed, TestbedOptions};
-use crate::time::{Wall, rounded};
+use crate::time::{Timestamp, rounded};
 use crate::topology::{INSIDE, Size};
-use crate::wait::{let_pass, wait_until};
-use count::{At, count, counted};
+use crate::wait::{sleep_for, wait_until};
+use count::{CountPoint, packet_count, start_counting};
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ use std::time::Duration;
 use traffic::{Generator, pace, prepare_host};
 
 /// The timeout for each step.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 /// The number of probe replies after which traffic counts as recovered.
 const RECOVERED_ANSWERS: u64 = 100;
 /// The time without arriving packets after which the load test assumes that none are still in
@@ -47,14 +47,14 @@ const SERVICE_PORT: u16 = 9;
 /// The direction of the generated traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Way {
+pub enum LoadDirection {
     /// From targets to the client: encryption.
     Answers,
     /// From the client to the service: decryption and load balancing.
     Requests,
 }
 
-impl Way {
+impl LoadDirection {
     /// Returns the direction's name in reports.
     pub fn name(self) -> &'static str {
         match self {
@@ -68,7 +68,7 @@ impl Way {
 #[derive(Debug, Clone)]
 pub struct Load {
     /// The direction of the traffic.
-    pub way: Way,
+    pub direction: LoadDirection,
     /// A capture file with the frames to send in a loop.
     pub frames: PathBuf,
     /// The approximate packet rate.
@@ -84,7 +84,7 @@ pub struct Load {
 #[derive(Debug, Clone, Serialize)]
 pub struct Outcome {
     /// The direction of the traffic.
-    pub sent: Way,
+    pub sent: LoadDirection,
     /// Whether the owner was killed during the test.
     pub owner_killed: bool,
     /// The measured rate of packets sent towards the tunnel.
@@ -132,13 +132,13 @@ impl Lab {
         let mut cluster = Cluster::prepare(&testbed, options)?;
         cluster.start_all(&testbed)?;
         let router = testbed.topology.join_inside("router", ROUTER, ROUTER_MAC)?;
-        router.links(&format!("route add 10.77.0.0/16 via {INSIDE}\n"))?;
-        cluster.wait_for_owner(PATIENCE)?;
+        router.ip_batch(&format!("route add 10.77.0.0/16 via {INSIDE}\n"))?;
+        cluster.wait_for_owner(TIMEOUT)?;
         let client = testbed.start_client(&Connection::default())?;
         client.initiate()?;
         let lab = Self { _client: client, cluster, router, testbed };
         lab.count_everywhere()?;
-        [Way::Answers, Way::Requests]
+        [LoadDirection::Answers, LoadDirection::Requests]
             .into_iter()
             .try_for_each(|direction| prepare_host(lab.sender(direction)))?;
         Ok(lab)
@@ -148,29 +148,33 @@ impl Lab {
         let (answer, request) =
             (format!("udp sport {SERVICE_PORT}"), format!("udp dport {SERVICE_PORT}"));
         let client = &self.testbed.topology.client;
-        count(&self.router, At::Departure, &format!("oifname inside {answer}"))?;
-        count(client, At::Arrival, &format!("iifname ipsec0 {answer}"))?;
-        count(client, At::Departure, &format!("oifname ipsec0 {request}"))?;
+        start_counting(&self.router, CountPoint::Departure, &format!("oifname inside {answer}"))?;
+        start_counting(client, CountPoint::Arrival, &format!("iifname ipsec0 {answer}"))?;
+        start_counting(client, CountPoint::Departure, &format!("oifname ipsec0 {request}"))?;
         let request = format!("iifname inside {request}");
-        self.testbed.topology.targets.iter().try_for_each(|host| count(host, At::Arrival, &request))
+        self.testbed
+            .topology
+            .targets
+            .iter()
+            .try_for_each(|host| start_counting(host, CountPoint::Arrival, &request))
     }
 
-    fn sender(&self, direction: Way) -> &Namespace {
+    fn sender(&self, direction: LoadDirection) -> &Namespace {
         match direction {
-            Way::Answers => &self.router,
-            Way::Requests => &self.testbed.topology.client,
+            LoadDirection::Answers => &self.router,
+            LoadDirection::Requests => &self.testbed.topology.client,
         }
     }
 
     /// Returns the number of packets received from the tunnel so far, by receiver.
-    fn received(&self, direction: Way) -> Result<BTreeMap<String, u64>, TestbedError> {
-        let count = |name: String, host| Ok((name, counted(host, At::Arrival)?));
+    fn received(&self, direction: LoadDirection) -> Result<BTreeMap<String, u64>, TestbedError> {
+        let count = |name: String, host| Ok((name, packet_count(host, CountPoint::Arrival)?));
         match direction {
-            Way::Answers => {
+            LoadDirection::Answers => {
                 let client = count("client".to_owned(), &self.testbed.topology.client)?;
                 Ok(BTreeMap::from([client]))
             }
-            Way::Requests => {
+            LoadDirection::Requests => {
                 let targets =
                     self.testbed.target_names().into_iter().zip(&self.testbed.topology.targets);
                 targets.map(|(name, host)| count(name, host)).collect()
@@ -183,30 +187,30 @@ impl Lab {
     /// # Errors
     /// Fails if no traffic passes, or if traffic does not resume after the owner is killed.
     pub fn measure(&mut self, load: &Load) -> Result<Outcome, TestbedError> {
-        let owner = self.cluster.wait_until_ready(PATIENCE)?;
-        let (sent, received) = (self.sent(load.way)?, self.received(load.way)?);
+        let owner = self.cluster.wait_until_ready(TIMEOUT)?;
+        let (sent, received) = (self.sent(load.direction)?, self.received(load.direction)?);
         let dropped = self.drop_reasons();
         let prober = self.testbed.start_prober()?;
         let generator = self.start_generator(load)?;
-        let (begin, sent_by_then) = (Wall::now(), self.sent(load.way)?);
-        let_pass(load.time)?;
+        let (begin, sent_by_then) = (Timestamp::now(), self.sent(load.direction)?);
+        sleep_for(load.time)?;
         if load.kill_owner {
             self.kill(owner, &prober)?;
-            let_pass(load.time)?;
+            sleep_for(load.time)?;
         }
-        let (end, paced) = (Wall::now(), self.sent(load.way)? - sent_by_then);
+        let (end, paced) = (Timestamp::now(), self.sent(load.direction)? - sent_by_then);
         generator.stop();
-        let arrived = since(&self.wait_for_silence(load.way)?, &received);
+        let arrived = since(&self.wait_for_silence(load.direction)?, &received);
         let mut drop_reasons = since(&self.drop_reasons(), &dropped);
         drop_reasons.retain(|_, packets| *packets > 0);
         if load.kill_owner {
             self.cluster.start(&self.testbed, owner)?;
         }
         let (packets_sent, packets_received) =
-            (self.sent(load.way)? - sent, arrived.values().sum());
+            (self.sent(load.direction)? - sent, arrived.values().sum());
         let packets_lost = packets_sent.saturating_sub(packets_received);
         Ok(Outcome {
-            sent: load.way,
+            sent: load.direction,
             owner_killed: load.kill_owner,
             packets_per_s: (paced as f64 / end.s_since(begin)).round(),
             packets_sent,
@@ -221,30 +225,33 @@ impl Lab {
 
     /// Starts the generator and waits until its first packets have passed through the tunnel.
     fn start_generator(&self, load: &Load) -> Result<Generator, TestbedError> {
-        let host = self.sender(load.way);
+        let host = self.sender(load.direction);
         // Resolve the next hop first, or packets waiting for ARP would overflow the neighbour
         // queue.
         let _ = host.run(&["ping", "-c", "1", "-W", "1", &INSIDE.to_string()]);
         pace(host, load.packets_per_s * mean_frame_bits(&load.frames)?)?;
-        let received = self.received(load.way)?;
-        let log = self.testbed.folder("testpmd.log");
+        let received = self.received(load.direction)?;
+        let log = self.testbed.dir("testpmd.log");
         let mut generator = Generator::start(host, &load.frames, &log)?;
-        wait_until("packets of the load to come through", PATIENCE, || {
+        wait_until("packets of the load to come through", TIMEOUT, || {
             generator.expect_running()?;
-            Ok((self.received(load.way)? != received).then_some(()))
+            Ok((self.received(load.direction)? != received).then_some(()))
         })?;
         Ok(generator)
     }
 
-    fn sent(&self, direction: Way) -> Result<u64, TestbedError> {
-        counted(self.sender(direction), At::Departure)
+    fn sent(&self, direction: LoadDirection) -> Result<u64, TestbedError> {
+        packet_count(self.sender(direction), CountPoint::Departure)
     }
 
     /// Waits until packets stop arriving, and returns the received counts.
-    fn wait_for_silence(&self, direction: Way) -> Result<BTreeMap<String, u64>, TestbedError> {
-        wait_until("the last packet", PATIENCE, || {
+    fn wait_for_silence(
+        &self,
+        direction: LoadDirection,
+    ) -> Result<BTreeMap<String, u64>, TestbedError> {
+        wait_until("the last packet", TIMEOUT, || {
             let received = self.received(direction)?;
-            let_pass(SILENCE)?;
+            sleep_for(SILENCE)?;
             Ok((self.received(direction)? == received).then_some(received))
         })
     }
@@ -253,17 +260,17 @@ impl Lab {
     fn kill(&mut self, owner: u8, prober: &Prober) -> Result<(), TestbedError> {
         self.cluster.kill(owner)?;
         let answered = prober.answered();
-        wait_until("answers after the owner's death", PATIENCE, || {
+        wait_until("answers after the owner's death", TIMEOUT, || {
             Ok((prober.answered() > answered + RECOVERED_ANSWERS).then_some(()))
         })?;
-        self.cluster.bury(owner)
+        self.cluster.reap(owner)
     }
 
     /// Returns the drop counters of each running member.
     fn drop_reasons(&self) -> BTreeMap<String, u64> {
         let mut dropped = BTreeMap::new();
         for number in self.cluster.running() {
-            let answer = self.cluster.ask(number, &["drop-reasons"]).unwrap_or_default();
+            let answer = self.cluster.run_cli(number, &["drop-reasons"]).unwrap_or_default();
             for reason in answer.get("reasons").and_then(Value::as_array).into_iter().flatten() {
                 let name = reason.get("name").and_then(Value::as_str).unwrap_or_default();
                 let packets = reason.get("packets").and_then(Value::as_u64).unwrap_or(0);

@@ -10,7 +10,7 @@
 mod monitor;
 mod nic;
 
-pub use nic::{Card, Side};
+pub use nic::{NicModel, Side};
 
 use crate::error::TestbedError;
 use crate::member::Cluster;
@@ -32,14 +32,14 @@ const FIRMWARE: &str = "/usr/share/ovmf/OVMF.fd";
 /// The disk size. Like a real disk, it is larger than the image.
 const DISK: &str = "8G";
 /// The size of the second disk, which is used to transfer files.
-const STICK: &str = "512M";
+const TRANSFER_DISK: &str = "512M";
 /// Kernel options for emulation. CPU mitigations only slow an emulated CPU down, the clock is the
 /// host's, and with half a core a busy member can miss its watchdog deadline.
 const KERNEL: &str = "mitigations=off tsc=reliable systemd.service_watchdogs=no";
 /// The PCI slot of the management NIC.
 const MANAGEMENT_SLOT: u8 = 2;
 /// The timeout for the VM, which takes minutes to boot on half a core.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A running virtual machine, which is powered off on drop.
 #[derive(Debug)]
@@ -47,10 +47,10 @@ pub struct Machine {
     process: Process,
     number: u8,
     key: PathBuf,
-    stick: PathBuf,
+    transfer_disk: PathBuf,
     monitor: PathBuf,
     /// The QEMU command line.
-    words: Vec<String>,
+    command: Vec<String>,
     slots: Vec<[Slot; 2]>,
 }
 
@@ -65,7 +65,7 @@ impl Machine {
         testbed: &Testbed,
         cluster: &Cluster,
         number: u8,
-        nics: &[Card],
+        nics: &[NicModel],
         root: &Path,
         programs: &Path,
     ) -> Result<Self, TestbedError> {
@@ -80,33 +80,33 @@ impl Machine {
         testbed: &Testbed,
         cluster: &Cluster,
         number: u8,
-        nics: &[Card],
+        nics: &[NicModel],
         root: &Path,
         programs: &Path,
         change: impl FnOnce(&Path) -> Result<(), TestbedError>,
     ) -> Result<Self, TestbedError> {
-        let dir = testbed.folder(&format!("machine-{number}"));
+        let dir = testbed.dir(&format!("machine-{number}"));
         let slots = slots(nics);
         let [outside, inside] = addresses(&slots, None)?;
         cluster.configure_machine(testbed, number, [&outside, &inside], &dir)?;
-        let key = testbed.folder("visitor");
+        let key = testbed.dir("visitor");
         write_access(&dir, &key, number)?;
-        let disks = testbed.folder("disks");
+        let disks = testbed.dir("disks");
         let mut script = Command::new(root.join("scripts/image"));
         script.args(["--kernel", KERNEL, "--programs"]).arg(programs);
         finish("scripts/image", script.arg("--output").arg(&disks).arg(&dir), None)?;
-        let wires = slots.iter().flatten().map(|slot| (slot.side.name(), slot.wire()));
+        let wires = slots.iter().flatten().map(|slot| (slot.side.name(), slot.tap_name()));
         testbed.topology.join_machine(number, &wires.collect::<Vec<_>>())?;
         let disk = disks.join(format!("machine-{number}.img"));
         change(&disk)?;
         let transfer_disk = disks.join("stick");
         run("truncate", &["-s", DISK, &disk.display().to_string()])?;
-        run("truncate", &["-s", STICK, &transfer_disk.display().to_string()])?;
+        run("truncate", &["-s", TRANSFER_DISK, &transfer_disk.display().to_string()])?;
         let (console, monitor) = (dir.join("console.log"), dir.join("monitor"));
         let host = testbed.topology.member(number)?;
-        let words = command_line(number, [&disk, &transfer_disk], &monitor, &slots);
-        let process = Process::start(host, EMULATOR, &console, &[], &words)?;
-        Ok(Self { process, number, key, stick: transfer_disk, monitor, words, slots })
+        let command = command_line(number, [&disk, &transfer_disk], &monitor, &slots);
+        let process = Process::start(host, EMULATOR, &console, &[], &command)?;
+        Ok(Self { process, number, key, transfer_disk, monitor, command, slots })
     }
 
     /// Restarts the member on the NIC pair of model `nic`, with `mtu` if given.
@@ -117,13 +117,13 @@ impl Machine {
         &self,
         testbed: &Testbed,
         cluster: &Cluster,
-        nic: Card,
+        nic: NicModel,
         mtu: Option<u16>,
     ) -> Result<(), TestbedError> {
         let [outside, inside] = addresses(&self.slots, Some(nic))?;
         let text = cluster.machine_configuration(testbed, self.number, [&outside, &inside], mtu);
         let lending = self.pair(nic).filter(|_| nic.is_virtual_function());
-        let lending: String = lending.map(|slot| slot.lending(self.number)).collect();
+        let lending: String = lending.map(|slot| slot.create_vf_script(self.number)).collect();
         self.serve_as(testbed, &text, &lending)
     }
 
@@ -136,7 +136,7 @@ impl Machine {
         &self,
         testbed: &Testbed,
         cluster: &Cluster,
-        nic: Card,
+        nic: NicModel,
         queues: u16,
     ) -> Result<(), TestbedError> {
         let [outside, inside] = addresses(&self.slots, Some(nic))?;
@@ -157,7 +157,7 @@ impl Machine {
         &self,
         testbed: &Testbed,
         cluster: &Cluster,
-        nics: [Card; 2],
+        nics: [NicModel; 2],
         options: &str,
     ) -> Result<(), TestbedError> {
         let [first, second] = nics.map(|nic| addresses(&self.slots, Some(nic)));
@@ -191,17 +191,17 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if QEMU rejects the command.
-    pub fn plug(&self, nic: Card, side: Side, is_in: bool) -> Result<(), TestbedError> {
+    pub fn plug(&self, nic: NicModel, side: Side, is_in: bool) -> Result<(), TestbedError> {
         let state = if is_in { "on" } else { "off" };
-        let command = format!("set_link {} {state}", nic::wire(nic, side));
-        monitor::order(&self.monitor, &command).map(drop)
+        let command = format!("set_link {} {state}", nic::tap_name(nic, side));
+        monitor::send_command(&self.monitor, &command).map(drop)
     }
 
     /// Makes the physical functions reset the virtual functions of `nic`.
     ///
     /// # Errors
     /// Fails if the machine does not run the command.
-    pub fn reset(&self, testbed: &Testbed, nic: Card) -> Result<(), TestbedError> {
+    pub fn reset(&self, testbed: &Testbed, nic: NicModel) -> Result<(), TestbedError> {
         let scripts: Vec<String> = self.pair(nic).map(Slot::reset).collect();
         self.run(testbed, &scripts.join("; ")).map(drop)
     }
@@ -211,7 +211,11 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if the machine does not respond.
-    pub fn was_told(&self, testbed: &Testbed, nic: Card) -> Result<bool, TestbedError> {
+    pub fn has_received_interrupt(
+        &self,
+        testbed: &Testbed,
+        nic: NicModel,
+    ) -> Result<bool, TestbedError> {
         let interrupts = self.run(testbed, "grep vfio /proc/interrupts || true")?;
         let addresses: Vec<String> = self.pair(nic).map(Slot::address).collect();
         let own = interrupts.lines().filter(|line| addresses.iter().any(|own| line.contains(own)));
@@ -223,8 +227,8 @@ impl Machine {
         Ok(own.into_iter().any(came))
     }
 
-    fn pair(&self, nic: Card) -> impl Iterator<Item = Slot> {
-        self.slots.iter().flatten().copied().filter(move |slot| slot.card == nic)
+    fn pair(&self, nic: NicModel) -> impl Iterator<Item = Slot> {
+        self.slots.iter().flatten().copied().filter(move |slot| slot.model == nic)
     }
 
     /// Waits until the machine accepts SSH logins.
@@ -232,7 +236,7 @@ impl Machine {
     /// # Errors
     /// Fails on timeout, or if QEMU has exited.
     pub fn wait_until_up(&mut self, testbed: &Testbed) -> Result<(), TestbedError> {
-        let up = wait_until("the machine to start", PATIENCE, || {
+        let up = wait_until("the machine to start", TIMEOUT, || {
             self.process.expect_running()?;
             Ok(self.run(testbed, "true").ok())
         });
@@ -245,7 +249,7 @@ impl Machine {
     /// Fails if the login or the command fails.
     pub fn run(&self, testbed: &Testbed, command: &str) -> Result<String, TestbedError> {
         let visitor: &Namespace = testbed.topology.member(self.number)?;
-        let mut words = self.visit();
+        let mut words = self.ssh_command();
         words.push(command.to_owned());
         visitor.run(&words.iter().map(String::as_str).collect::<Vec<_>>())
     }
@@ -257,8 +261,9 @@ impl Machine {
     /// Fails if the login fails or there is not enough space.
     pub fn send(&self, testbed: &Testbed, file: &Path, there: &str) -> Result<(), TestbedError> {
         const DEVICE: &str = "/dev/disk/by-id/virtio-stick";
-        let write = |e| TestbedError::file("write", &self.stick, e);
-        let mut transfer_disk = File::options().write(true).open(&self.stick).map_err(write)?;
+        let write = |e| TestbedError::file("write", &self.transfer_disk, e);
+        let mut transfer_disk =
+            File::options().write(true).open(&self.transfer_disk).map_err(write)?;
         let length = File::open(file).and_then(|mut file| io::copy(&mut file, &mut transfer_disk));
         let length = length.map_err(write)?;
         // Flush the guest's cache of the disk's previous contents.
@@ -270,7 +275,7 @@ impl Machine {
     }
 
     /// Returns the SSH command line for logging in to the machine.
-    fn visit(&self) -> Vec<String> {
+    fn ssh_command(&self) -> Vec<String> {
         let words = format!("{} root@{}", self.ssh(), management_address(self.number));
         words.split(' ').map(str::to_owned).collect()
     }
@@ -293,18 +298,18 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if QEMU rejects a command or cannot resume.
-    pub fn rewind(&mut self, testbed: &Testbed) -> Result<(), TestbedError> {
+    pub fn restore_from_snapshot(&mut self, testbed: &Testbed) -> Result<(), TestbedError> {
         let memory = self.monitor.with_extension("memory");
         let file = memory.display();
         // Raise the bandwidth limit: most of the time is spent writing a gigabyte of memory.
-        monitor::order(&self.monitor, "migrate_set_parameter max-bandwidth 4G")?;
-        monitor::order(&self.monitor, &format!("migrate -d \"exec:cat >{file}\""))?;
-        wait_until("the machine's memory to be stored", PATIENCE, || {
-            let output = monitor::order(&self.monitor, "info migrate")?;
+        monitor::send_command(&self.monitor, "migrate_set_parameter max-bandwidth 4G")?;
+        monitor::send_command(&self.monitor, &format!("migrate -d \"exec:cat >{file}\""))?;
+        wait_until("the machine's memory to be stored", TIMEOUT, || {
+            let output = monitor::send_command(&self.monitor, "info migrate")?;
             Ok(output.contains("status: completed").then_some(()))
         })?;
         self.process.kill_now();
-        let mut words = self.words.clone();
+        let mut words = self.command.clone();
         words.extend(["-incoming".to_owned(), format!("exec:cat {file}")]);
         let console = self.monitor.with_extension("console.log");
         let host = testbed.topology.member(self.number)?;
@@ -313,13 +318,13 @@ impl Machine {
     }
 
     /// Powers the machine off abruptly.
-    pub fn pull_the_plug(mut self) {
+    pub fn power_off(mut self) {
         self.process.kill_now();
     }
 
     /// Returns the last lines of the machine's console.
-    pub fn last_words(&self, lines: usize) -> String {
-        self.process.last_words(lines)
+    pub fn log_tail(&self, lines: usize) -> String {
+        self.process.log_tail(lines)
     }
 }
 
@@ -340,8 +345,8 @@ fn write_access(dir: &Path, key: &Path, number: u8) -> Result<(), TestbedError> 
 }
 
 /// Returns the PCI addresses of the NIC pair of model `nic`, or of the first pair.
-fn addresses(slots: &[[Slot; 2]], nic: Option<Card>) -> Result<[String; 2], TestbedError> {
-    let wanted = |pair: &&[Slot; 2]| nic.is_none_or(|nic| pair.iter().all(|s| s.card == nic));
+fn addresses(slots: &[[Slot; 2]], nic: Option<NicModel>) -> Result<[String; 2], TestbedError> {
+    let wanted = |pair: &&[Slot; 2]| nic.is_none_or(|nic| pair.iter().all(|s| s.model == nic));
     let pair = slots.iter().find(wanted).ok_or_else(|| TestbedError::Answer {
         program: EMULATOR.to_owned(),
         detail: format!("the machine has no card {nic:?}"),

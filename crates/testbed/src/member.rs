@@ -7,7 +7,7 @@ use crate::error::TestbedError;
 use crate::process::{Process, finish, finish_with};
 use crate::target_agent::Delivery;
 use crate::testbed::Testbed;
-use crate::time::Wall;
+use crate::time::Timestamp;
 use crate::wait::wait_until;
 use configuration::Host;
 use rustix::process::Signal;
@@ -27,7 +27,7 @@ pub const PROGRAMS_VARIABLE: &str = "HOLDFAST_PROGRAMS";
 pub(crate) const EXIT_DEGRADED: i32 = 3;
 
 /// The timeout for a killed daemon to exit and release its sockets and memory.
-const ENDING_LIMIT: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The paths of the Holdfast binaries.
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ pub struct Programs {
 
 impl Programs {
     /// Returns the paths of the binaries in `dir`.
-    pub fn in_folder(dir: &Path) -> Self {
+    pub fn in_dir(dir: &Path) -> Self {
         Self {
             holdfastd: dir.join("holdfastd"),
             holdfast: dir.join("holdfast"),
@@ -54,8 +54,8 @@ impl Programs {
     ///
     /// # Errors
     /// Fails if no directory is given and the binaries are not found.
-    pub fn in_folder_or_found(dir: Option<&Path>) -> Result<Self, TestbedError> {
-        dir.map_or_else(Self::find, |dir| Ok(Self::in_folder(dir)))
+    pub fn in_dir_or_found(dir: Option<&Path>) -> Result<Self, TestbedError> {
+        dir.map_or_else(Self::find, |dir| Ok(Self::in_dir(dir)))
     }
 
     /// Finds the binaries in the directory named by [`PROGRAMS_VARIABLE`] or, if that is unset,
@@ -68,7 +68,7 @@ impl Programs {
         let own = std::env::current_exe().ok();
         let beside = own.and_then(|path| path.parent().map(Path::to_owned));
         let dir = named.or(beside).unwrap_or_default();
-        let programs = Self::in_folder(&dir);
+        let programs = Self::in_dir(&dir);
         if programs.holdfastd.exists() && programs.holdfast.exists() {
             return Ok(programs);
         }
@@ -118,7 +118,7 @@ pub struct Cluster {
     options: ClusterOptions,
     /// The delivery method for targets that run `holdfast-target`, or `None` if they do not run it.
     delivery: Option<Delivery>,
-    folder: PathBuf,
+    dir: PathBuf,
     members: Vec<Member>,
     /// The witnesses: members that vote but never become the owner.
     witnesses: Vec<u8>,
@@ -179,7 +179,7 @@ impl Status {
 
     /// Returns whether the status is not OK because of a present problem that names `member`.
     /// Earlier losses do not count.
-    pub fn blames(&self, member: u8) -> bool {
+    pub fn names_as_faulty(&self, member: u8) -> bool {
         let problems = self.0.get("problems").and_then(Value::as_array).into_iter().flatten();
         let texts = problems.filter_map(|problem| problem.get("what")?.as_str());
         let mut texts = texts.filter(|text| !text.contains(" was lost "));
@@ -213,10 +213,10 @@ impl Cluster {
         witnesses: &[u8],
         delivery: Option<Delivery>,
     ) -> Result<Self, TestbedError> {
-        let dir = testbed.folder("cluster");
+        let dir = testbed.dir("cluster");
         let members = (1..).take(testbed.topology.members.len());
         let witnesses = witnesses.to_vec();
-        let mut cluster = Self { options, delivery, folder: dir, members: Vec::new(), witnesses };
+        let mut cluster = Self { options, delivery, dir, members: Vec::new(), witnesses };
         cluster.make_certificates(testbed.topology.members.len())?;
         for number in members {
             let member = cluster.configure(testbed, number)?;
@@ -228,11 +228,11 @@ impl Cluster {
     fn make_certificates(&self, members: usize) -> Result<(), TestbedError> {
         let mut command = Command::new(&self.options.programs.holdfast);
         command.args(["cluster", "init", "--members", &members.to_string(), "--dir"]);
-        finish("holdfast cluster init", command.arg(&self.folder), None).map(drop)
+        finish("holdfast cluster init", command.arg(&self.dir), None).map(drop)
     }
 
     fn configure(&self, testbed: &Testbed, number: u8) -> Result<Member, TestbedError> {
-        let dir = testbed.folder(&format!("m{number}"));
+        let dir = testbed.dir(&format!("m{number}"));
         let write = |e| TestbedError::file("prepare", &dir, e);
         fs::create_dir_all(&dir).map_err(write)?;
         let config = dir.join("holdfast.toml");
@@ -240,7 +240,7 @@ impl Cluster {
         let host = Host {
             data: &dir.join("data"),
             socket: &socket,
-            certificates: &self.folder,
+            certificates: &self.dir,
             devices: ["net_af_packet0,iface=outside", "net_af_packet1,iface=inside"],
             mtu: None,
         };
@@ -263,7 +263,7 @@ impl Cluster {
     }
 
     /// Returns the path of a member's configuration file.
-    pub fn settings(&self, number: u8) -> Option<&Path> {
+    pub fn config_path(&self, number: u8) -> Option<&Path> {
         let member = self.members.iter().find(|member| member.number == number)?;
         Some(&member.config)
     }
@@ -273,14 +273,14 @@ impl Cluster {
     /// # Errors
     /// Fails if the daemon cannot start.
     pub fn start(&mut self, testbed: &Testbed, number: u8) -> Result<(), TestbedError> {
-        self.start_under(testbed, number, &[])
+        self.start_wrapped(testbed, number, &[])
     }
 
     /// Starts member `number` through the wrapper command `wrapper`, which must exec the daemon.
     ///
     /// # Errors
     /// Fails if the daemon cannot start.
-    pub fn start_under(
+    pub fn start_wrapped(
         &mut self,
         testbed: &Testbed,
         number: u8,
@@ -356,7 +356,7 @@ impl Cluster {
 
     /// Returns the path of the log of member `number`'s guardian.
     pub fn guardian_log(&self, number: u8) -> PathBuf {
-        self.folder.join(format!("guardian-{number}.log"))
+        self.dir.join(format!("guardian-{number}.log"))
     }
 
     /// Starts every member.
@@ -372,12 +372,12 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if there is no such member or it is not running.
-    pub fn kill(&mut self, number: u8) -> Result<Wall, TestbedError> {
+    pub fn kill(&mut self, number: u8) -> Result<Timestamp, TestbedError> {
         let member = self.member(number)?;
         let process = member.process.as_mut().filter(|process| process.id() > 0);
         let process = process.ok_or_else(|| no_member(number))?;
         process.expect_running()?;
-        let at = Wall::now();
+        let at = Timestamp::now();
         process.kill_now();
         Ok(at)
     }
@@ -386,9 +386,9 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if there is no such member or it is not running.
-    pub fn signal(&mut self, number: u8, signal: Signal) -> Result<Wall, TestbedError> {
+    pub fn signal(&mut self, number: u8, signal: Signal) -> Result<Timestamp, TestbedError> {
         let process = self.member(number)?.process.as_mut().ok_or_else(|| no_member(number))?;
-        let at = Wall::now();
+        let at = Timestamp::now();
         process.signal(signal);
         Ok(at)
     }
@@ -398,12 +398,12 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the member is not running, the command fails, or the member is still running after
-    /// `ENDING_LIMIT`.
-    pub fn end_by(&mut self, number: u8, command: &str) -> Result<Wall, TestbedError> {
+    /// `EXIT_TIMEOUT`.
+    pub fn kill_with(&mut self, number: u8, command: &str) -> Result<Timestamp, TestbedError> {
         let id = self.process_id(number).ok_or_else(|| no_member(number))?;
-        let at = Wall::now();
+        let at = Timestamp::now();
         finish(command, Command::new("sh").args(["-c", command, "sh", &id.to_string()]), None)?;
-        wait_until("the end of the member", ENDING_LIMIT, || {
+        wait_until("the end of the member", EXIT_TIMEOUT, || {
             Ok(self.process_id(number).is_none().then_some(at))
         })
     }
@@ -411,14 +411,14 @@ impl Cluster {
     /// Returns the process ID of member `number` if it is running.
     pub fn process_id(&mut self, number: u8) -> Option<u32> {
         let process = self.member(number).ok()?.process.as_mut()?;
-        process.runs().then(|| process.id())
+        process.is_running().then(|| process.id())
     }
 
     /// Suspends or resumes all threads of member `number`, and returns the time of the signal.
     ///
     /// # Errors
     /// Fails if there is no such member or it has no process.
-    pub fn freeze(&mut self, number: u8, frozen: bool) -> Result<Wall, TestbedError> {
+    pub fn freeze(&mut self, number: u8, frozen: bool) -> Result<Timestamp, TestbedError> {
         self.signal(number, if frozen { Signal::STOP } else { Signal::CONT })
     }
 
@@ -427,7 +427,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the member does not respond or the output is not JSON.
     pub fn status(&self, number: u8) -> Result<Status, TestbedError> {
-        self.ask(number, &["status"]).map(Status)
+        self.run_cli(number, &["status"]).map(Status)
     }
 
     /// Runs the `holdfast` CLI against member `number` and returns its JSON output. The "degraded"
@@ -436,7 +436,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the CLI fails or its output is not JSON.
-    pub fn ask(&self, number: u8, request: &[&str]) -> Result<Value, TestbedError> {
+    pub fn run_cli(&self, number: u8, request: &[&str]) -> Result<Value, TestbedError> {
         let member = self.members.iter().find(|member| member.number == number);
         let member = member.ok_or_else(|| no_member(number))?;
         let mut command = Command::new(&self.options.programs.holdfast);
@@ -473,7 +473,7 @@ impl Cluster {
                 running.contains(owner) && owners.iter().all(|other| *other == first)
             }))
         });
-        self.explain(found)
+        self.add_logs_to_error(found)
     }
 
     /// Waits until every member is running and has applied all committed entries, and every Child
@@ -486,7 +486,7 @@ impl Cluster {
             self.expect_running()?;
             Ok(self.ready_owner().ok().flatten())
         });
-        self.explain(ready)
+        self.add_logs_to_error(ready)
     }
 
     /// Like [`Self::wait_until_ready`], but also waits until every member is healthy and has
@@ -500,7 +500,7 @@ impl Cluster {
             let owner = self.ready_owner().ok().flatten();
             Ok(owner.filter(|owner| self.status(*owner).is_ok_and(|status| status.all_healthy())))
         });
-        self.explain(warm)
+        self.add_logs_to_error(warm)
     }
 
     /// Returns the owner if every member has applied all committed entries, there is at least one
@@ -538,16 +538,16 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if there is no such member.
-    pub fn bury(&mut self, number: u8) -> Result<(), TestbedError> {
+    pub fn reap(&mut self, number: u8) -> Result<(), TestbedError> {
         // Dropping the process reaps it.
         self.member(number).map(|member| member.process = None)
     }
 
     /// Adds the members' last log lines to a timeout error.
-    fn explain<T>(&self, result: Result<T, TestbedError>) -> Result<T, TestbedError> {
+    fn add_logs_to_error<T>(&self, result: Result<T, TestbedError>) -> Result<T, TestbedError> {
         result.map_err(|error| match error {
             TestbedError::Timeout { what, waited_ms, .. } => {
-                let hint = self.last_words(6);
+                let hint = self.log_tail(6);
                 TestbedError::Timeout { what, waited_ms, hint: format!("\n{hint}") }
             }
             other => other,
@@ -555,7 +555,7 @@ impl Cluster {
     }
 
     /// Returns the last lines of every member's log.
-    pub fn last_words(&self, lines: usize) -> String {
+    pub fn log_tail(&self, lines: usize) -> String {
         let words = self.members.iter().map(|member| {
             let words = crate::process::tail(&self.log(member.number), lines);
             format!("--- member {}\n{words}\n", member.number)
@@ -565,7 +565,7 @@ impl Cluster {
 
     /// Returns the path of the log of member `number`.
     pub fn log(&self, number: u8) -> PathBuf {
-        self.folder.join(format!("member-{number}.log"))
+        self.dir.join(format!("member-{number}.log"))
     }
 
     /// Stops every member gracefully.

@@ -16,7 +16,7 @@ use crate::process::Process;
 use crate::swarm::{Swarm, single_connections};
 use crate::testbed::{Testbed, TestbedOptions};
 use crate::topology::Size;
-use crate::wait::{let_pass, wait_until};
+use crate::wait::{sleep_for, wait_until};
 use std::time::{Duration, Instant};
 
 /// The number of clients with traffic, which is the number of per-connection curves on the
@@ -28,13 +28,13 @@ const SILENT: usize = 2;
 const FILE_BYTES: u64 = 24 << 20;
 const PACE_BYTES_PER_S: u64 = 1 << 20;
 /// The timeout for each step.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The first exporter's port. The other exporters use the following ports.
 const FIRST_PORT: u16 = 9181;
 
 /// Options for the sample cluster.
 #[derive(Debug, Clone)]
-pub struct WatchedOptions {
+pub struct MonitoredOptions {
     /// The Holdfast binaries under test.
     pub programs: Programs,
     /// The members' timing profile.
@@ -46,7 +46,7 @@ pub struct WatchedOptions {
 
 /// The sample cluster with its clients and exporters.
 #[derive(Debug)]
-pub struct Watched {
+pub struct MonitoredCluster {
     // Drop order matters: processes must stop before their namespaces are removed.
     exporters: Vec<Process>,
     downloads: Vec<Option<Download>>,
@@ -59,12 +59,12 @@ pub struct Watched {
     pub testbed: Testbed,
 }
 
-impl Watched {
+impl MonitoredCluster {
     /// Builds the cluster, and waits until every tunnel is up and every member is healthy.
     ///
     /// # Errors
     /// Fails if a system operation fails or a component does not start.
-    pub fn build(options: &WatchedOptions) -> Result<Self, TestbedError> {
+    pub fn build(options: &MonitoredOptions) -> Result<Self, TestbedError> {
         let testbed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 3 },
             large_file_bytes: FILE_BYTES,
@@ -85,14 +85,14 @@ impl Watched {
             |number| Peer::start(&testbed, number, &Connection::default(), &Daemon::default());
         let peers: Vec<Peer> = (2..=CLIENTS).map(peer).collect::<Result<_, _>>()?;
         cluster.start_all(&testbed)?;
-        cluster.wait_for_owner(PATIENCE)?;
+        cluster.wait_for_owner(TIMEOUT)?;
         client.initiate()?;
         peers.iter().try_for_each(|peer| peer.swan.initiate().map(drop))?;
         let mut swarm = Swarm::join(&testbed.topology)?;
         swarm.grow_to(options.tunnels)?;
-        cluster.wait_until_warm(PATIENCE)?;
+        cluster.wait_until_warm(TIMEOUT)?;
         let exporters = cluster.numbers().into_iter().map(|number| {
-            let (log, port) = (testbed.folder(&format!("exporter{number}.log")), port(number));
+            let (log, port) = (testbed.dir(&format!("exporter{number}.log")), port(number));
             let (socket, listen) = (cluster.socket(number), format!("127.0.0.1:{port}"));
             let program = options.programs.holdfast.as_os_str();
             let words = [program, "--socket".as_ref(), socket.as_os_str()];
@@ -114,7 +114,7 @@ impl Watched {
     ///
     /// # Errors
     /// Fails if that namespace does not exist.
-    pub fn place(&self) -> Result<&Namespace, TestbedError> {
+    pub fn exporter_namespace(&self) -> Result<&Namespace, TestbedError> {
         self.testbed.topology.member(1)
     }
 
@@ -128,7 +128,7 @@ impl Watched {
     ///
     /// # Errors
     /// Fails if a download cannot start or an exporter has exited.
-    pub fn be_busy(&mut self, time: Duration) -> Result<(), TestbedError> {
+    pub fn generate_traffic(&mut self, time: Duration) -> Result<(), TestbedError> {
         let started = Instant::now();
         while started.elapsed() < time {
             let second = started.elapsed().as_secs();
@@ -144,7 +144,7 @@ impl Watched {
             let burst = 8 + 6 * u32::try_from(second / 15 % 4).unwrap_or_default();
             short_connections(&self.testbed.topology.client, burst)?;
             self.exporters.iter_mut().try_for_each(Process::expect_running)?;
-            let_pass(Duration::from_secs(1))?;
+            sleep_for(Duration::from_secs(1))?;
         }
         Ok(())
     }
@@ -154,22 +154,22 @@ impl Watched {
     /// # Errors
     /// Fails if no member takes over or the killed member does not rejoin.
     pub fn fail_owner(&mut self) -> Result<u8, TestbedError> {
-        let killed = self.cluster.wait_until_warm(PATIENCE)?;
+        let killed = self.cluster.wait_until_warm(TIMEOUT)?;
         self.cluster.kill(killed)?;
-        self.cluster.bury(killed)?;
+        self.cluster.reap(killed)?;
         let others = self.cluster.running();
-        wait_until("another owner", PATIENCE, || {
+        wait_until("another owner", TIMEOUT, || {
             let owner = others.iter().find_map(|it| self.cluster.status(*it).ok()?.owner());
             Ok(owner.filter(|owner| *owner != killed))
         })?;
         self.cluster.start(&self.testbed, killed)?;
-        self.cluster.wait_until_warm(PATIENCE)
+        self.cluster.wait_until_warm(TIMEOUT)
     }
 
     /// Returns the last log lines of the first client and the members.
-    pub fn last_words(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let tunnels = self.swarm.established();
-        let (client, members) = (self.client.last_words(10), self.cluster.last_words(20));
+        let (client, members) = (self.client.log_tail(10), self.cluster.log_tail(20));
         format!("{tunnels} tunnels of the swarm\n{client}\n{members}")
     }
 }

@@ -35,7 +35,7 @@ impl Namespace {
         let mut setting = vec!["netns", "exec", name, "sysctl", "-q", "-e", "-w"];
         setting.extend(SETTINGS);
         run("ip", &setting)?;
-        namespace.links("link set lo up\n")?;
+        namespace.ip_batch("link set lo up\n")?;
         Ok(namespace)
     }
 
@@ -48,7 +48,7 @@ impl Namespace {
     ///
     /// # Errors
     /// Fails at the first command that fails. The remaining commands are not run.
-    pub fn links(&self, batch: &str) -> Result<(), TestbedError> {
+    pub fn ip_batch(&self, batch: &str) -> Result<(), TestbedError> {
         run_with_input("ip", &["-n", &self.name, "-batch", "-"], batch).map(drop)
     }
 

@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 /// The direction of the packets to drop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum FilterDirection {
     /// Packets that the host receives.
     In,
     /// Packets that the host sends.
@@ -19,10 +19,15 @@ pub enum Way {
 ///
 /// # Errors
 /// Fails if nft rejects the rule.
-pub fn cut(host: &Namespace, name: &str, direction: Way, rule: &str) -> Result<(), TestbedError> {
+pub fn add_drop_rule(
+    host: &Namespace,
+    name: &str,
+    direction: FilterDirection,
+    rule: &str,
+) -> Result<(), TestbedError> {
     let hook = match direction {
-        Way::In => "input",
-        Way::Out => "output",
+        FilterDirection::In => "input",
+        FilterDirection::Out => "output",
     };
     let mut rules = format!("add table ip {name}\n");
     let _ = write!(
@@ -38,6 +43,6 @@ pub fn cut(host: &Namespace, name: &str, direction: Way, rule: &str) -> Result<(
 ///
 /// # Errors
 /// Fails if there are no such rules.
-pub fn lift(host: &Namespace, name: &str) -> Result<(), TestbedError> {
+pub fn remove_rules(host: &Namespace, name: &str) -> Result<(), TestbedError> {
     host.run(&["nft", "delete", "table", "ip", name]).map(drop)
 }

@@ -28,7 +28,7 @@ pub const GATEWAY_IDENTITY: &str = "holdfast.example";
 pub const PRE_SHARED_KEY: &str = "for the test bed only, of no value";
 
 /// The directories that swanctl expects, even if they are empty.
-const SWANCTL_FOLDERS: &[&str] = &[
+const SWANCTL_DIRS: &[&str] = &[
     "x509", "x509ca", "x509ocsp", "x509aa", "x509ac", "x509crl", "pubkey", "private", "rsa",
     "ecdsa", "bliss", "pkcs8", "pkcs12", "conf.d",
 ];
@@ -90,7 +90,7 @@ pub struct Daemon {
 /// A running charon with its swanctl.
 #[derive(Debug)]
 pub struct StrongSwan {
-    folder: PathBuf,
+    dir: PathBuf,
     namespace: String,
     daemon: Process,
 }
@@ -145,7 +145,7 @@ impl StrongSwan {
         settings: &Daemon,
     ) -> Result<Self, TestbedError> {
         let io = |e| TestbedError::file("prepare", dir, e);
-        prepare_folder(dir)?;
+        create_swanctl_dirs(dir)?;
         let socket = format!("unix://{}", dir.join("vici.sock").display());
         let daemon = daemon_configuration("charon-systemd", dir, &socket, Esp::UserSpace, settings);
         fs::write(dir.join("strongswan.conf"), daemon).map_err(io)?;
@@ -160,15 +160,14 @@ impl StrongSwan {
             &[("STRONGSWAN_CONF", configuration.as_os_str())],
             &["/usr/sbin/charon-systemd"],
         )?;
-        let mut swan =
-            Self { folder: dir.to_owned(), namespace: namespace.name().to_owned(), daemon };
+        let mut swan = Self { dir: dir.to_owned(), namespace: namespace.name().to_owned(), daemon };
         swan.wait_for_socket()?;
-        swan.control(&["--load-all"])?;
+        swan.swanctl(&["--load-all"])?;
         Ok(swan)
     }
 
     fn wait_for_socket(&mut self) -> Result<(), TestbedError> {
-        let socket = self.folder.join("vici.sock");
+        let socket = self.dir.join("vici.sock");
         wait_until("charon's control socket", Duration::from_secs(10), || {
             self.daemon.expect_running()?;
             Ok(socket.exists().then_some(()))
@@ -179,8 +178,8 @@ impl StrongSwan {
     ///
     /// # Errors
     /// Fails if swanctl reports a failure.
-    pub fn control(&self, arguments: &[&str]) -> Result<String, TestbedError> {
-        let (Some((verb, rest)), socket) = (arguments.split_first(), self.folder.join("vici.sock"))
+    pub fn swanctl(&self, arguments: &[&str]) -> Result<String, TestbedError> {
+        let (Some((verb, rest)), socket) = (arguments.split_first(), self.dir.join("vici.sock"))
         else {
             return Ok(String::new());
         };
@@ -189,8 +188,8 @@ impl StrongSwan {
             .args(["netns", "exec", &self.namespace, "/usr/sbin/swanctl", verb, "--uri"])
             .arg(format!("unix://{}", socket.display()))
             .args(rest)
-            .env("STRONGSWAN_CONF", self.folder.join("strongswan.conf"))
-            .env("SWANCTL_DIR", self.folder.join("swanctl"));
+            .env("STRONGSWAN_CONF", self.dir.join("strongswan.conf"))
+            .env("SWANCTL_DIR", self.dir.join("swanctl"));
         finish("swanctl", &mut command, None)
     }
 
@@ -199,7 +198,7 @@ impl StrongSwan {
     /// # Errors
     /// Fails if the negotiation fails.
     pub fn initiate(&self) -> Result<String, TestbedError> {
-        self.control(&["--initiate", "--child", "home", "--timeout", "20"])
+        self.swanctl(&["--initiate", "--child", "home", "--timeout", "20"])
     }
 
     /// Starts a rekey of the Child SA. Returns before it is finished.
@@ -207,7 +206,7 @@ impl StrongSwan {
     /// # Errors
     /// Fails if there is nothing to rekey.
     pub fn rekey_child(&self) -> Result<String, TestbedError> {
-        self.control(&["--rekey", "--child", "home"])
+        self.swanctl(&["--rekey", "--child", "home"])
     }
 
     /// Starts a rekey of the IKE SA. Returns before it is finished.
@@ -215,7 +214,7 @@ impl StrongSwan {
     /// # Errors
     /// Fails if there is nothing to rekey.
     pub fn rekey_ike(&self) -> Result<String, TestbedError> {
-        self.control(&["--rekey", "--ike", "home"])
+        self.swanctl(&["--rekey", "--ike", "home"])
     }
 
     /// Ends the connection with a DELETE.
@@ -223,7 +222,7 @@ impl StrongSwan {
     /// # Errors
     /// Fails if the peer does not answer.
     pub fn terminate(&self) -> Result<String, TestbedError> {
-        self.control(&["--terminate", "--ike", "home", "--timeout", "10"])
+        self.swanctl(&["--terminate", "--ike", "home", "--timeout", "10"])
     }
 
     /// Returns the output of `swanctl --list-sas`.
@@ -231,17 +230,17 @@ impl StrongSwan {
     /// # Errors
     /// Fails if charon does not respond.
     pub fn list(&self) -> Result<String, TestbedError> {
-        self.control(&["--list-sas"])
+        self.swanctl(&["--list-sas"])
     }
 
     /// Returns the last lines of charon's log.
-    pub fn last_words(&self, lines: usize) -> String {
+    pub fn log_tail(&self, lines: usize) -> String {
         tail(&self.log(), lines)
     }
 
     /// Returns the path of charon's log file.
     pub fn log(&self) -> PathBuf {
-        self.folder.join("charon.log")
+        self.dir.join("charon.log")
     }
 
     /// Returns charon's process ID.
@@ -261,8 +260,8 @@ impl StrongSwan {
 }
 
 /// Creates the directories that swanctl reads.
-pub(crate) fn prepare_folder(dir: &Path) -> Result<(), TestbedError> {
-    for name in SWANCTL_FOLDERS {
+pub(crate) fn create_swanctl_dirs(dir: &Path) -> Result<(), TestbedError> {
+    for name in SWANCTL_DIRS {
         let created = fs::create_dir_all(dir.join("swanctl").join(name));
         created.map_err(|e| TestbedError::file("prepare", dir, e))?;
     }

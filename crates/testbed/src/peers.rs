@@ -65,7 +65,7 @@ pub fn connection_tables(last: u8, settings: &str) -> String {
 pub fn join(testbed: &Testbed, number: u8) -> Result<Namespace, TestbedError> {
     let mac = [0x02, 0x68, 0x66, 0x02, number, 0x01];
     let host = testbed.topology.join_outside(&format!("client{number}"), outer(number), mac)?;
-    host.links(&format!("addr add {}/32 dev lo\n", inner(number)))?;
+    host.ip_batch(&format!("addr add {}/32 dev lo\n", inner(number)))?;
     Ok(host)
 }
 
@@ -100,7 +100,7 @@ impl Peer {
         if connection.pre_shared_key == PRE_SHARED_KEY {
             connection.pre_shared_key = key(number);
         }
-        let dir = testbed.folder(&format!("client{number}"));
+        let dir = testbed.dir(&format!("client{number}"));
         let swan = StrongSwan::start_client_with(&host, &dir, &connection, daemon)?;
         Ok(Self { number, swan, host })
     }
@@ -111,7 +111,7 @@ impl Peer {
     /// Fails if the link state cannot be changed.
     pub fn plug(&self, plugged: bool) -> Result<(), TestbedError> {
         let state = if plugged { "up" } else { "down" };
-        self.host.links(&format!("link set outside {state}\n"))
+        self.host.ip_batch(&format!("link set outside {state}\n"))
     }
 }
 

@@ -3,7 +3,7 @@
 
 use crate::error::TestbedError;
 use crate::namespace::Namespace;
-use crate::time::Wall;
+use crate::time::Timestamp;
 use rustix::process::setpriority_process;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddrV4, UdpSocket};
@@ -33,9 +33,9 @@ const NICENESS: i32 = -10;
 #[derive(Debug, Clone, Default)]
 pub struct ProbeLog {
     /// The send time of each probe, indexed by probe number.
-    pub sent: Vec<Wall>,
+    pub sent: Vec<Timestamp>,
     /// The probe number and arrival time of each reply, in order of arrival.
-    pub answers: Vec<(u32, Wall)>,
+    pub answers: Vec<(u32, Timestamp)>,
 }
 
 /// The longest gap between probe replies in a time window.
@@ -44,9 +44,9 @@ pub struct Outage {
     /// The length of the gap.
     pub outage_ms: f64,
     /// The start of the gap.
-    pub from: Wall,
+    pub from: Timestamp,
     /// The end of the gap.
-    pub to: Wall,
+    pub to: Timestamp,
     /// Probes sent in the window.
     pub probes_sent: u64,
     /// Probes sent in the window that were never answered.
@@ -59,7 +59,7 @@ pub struct Outage {
 impl ProbeLog {
     /// Returns the longest gap between replies in the window from `from` to `to`. A gap that has
     /// not ended by `to` counts up to `to`.
-    pub fn outage(&self, from: Wall, to: Wall) -> Outage {
+    pub fn outage(&self, from: Timestamp, to: Timestamp) -> Outage {
         let times = self.answers.iter().map(|&(_, at)| at);
         let (outage_ms, start, end) = longest_gap(times, from, to);
         let (_, first, last) = (0, self.first_sent_at(from), self.first_sent_at(to));
@@ -81,12 +81,12 @@ impl ProbeLog {
     /// Returns the longest time in the window without service, in milliseconds, and the part of
     /// that time in which the machine did not even run the prober. Unlike [`Self::outage`], this
     /// counts heavy loss as no service.
-    pub fn without_service(&self, from: Wall, to: Wall) -> (f64, f64) {
+    pub fn without_service(&self, from: Timestamp, to: Timestamp) -> (f64, f64) {
         let mut answers = self.answers.clone();
         answers.sort_unstable();
         let runs = answers.chunk_by(|one, next| next.0 - one.0 <= 1);
         let served = runs.filter(|run| run.len() >= SERVICE_RUN).flatten();
-        let mut times: Vec<Wall> = served.map(|&(_, at)| at).collect();
+        let mut times: Vec<Timestamp> = served.map(|&(_, at)| at).collect();
         times.sort_unstable();
         let (gap_ms, start, end) = longest_gap(times.into_iter(), from, to);
         let pairs = self.sent.iter().zip(self.sent.iter().skip(1));
@@ -95,17 +95,21 @@ impl ProbeLog {
         (gap_ms, stalls.fold(0.0, |sum, ms| sum + ms))
     }
 
-    fn first_sent_at(&self, at: Wall) -> usize {
+    fn first_sent_at(&self, at: Timestamp) -> usize {
         self.sent.partition_point(|&sent| sent < at)
     }
 }
 
 /// Returns the length, start and end of the longest gap between consecutive `times` in the window.
 /// `times` must be ascending. The edges of the window bound the first and last gaps.
-pub fn longest_gap(times: impl Iterator<Item = Wall>, from: Wall, to: Wall) -> (f64, Wall, Wall) {
+pub fn longest_gap(
+    times: impl Iterator<Item = Timestamp>,
+    from: Timestamp,
+    to: Timestamp,
+) -> (f64, Timestamp, Timestamp) {
     let mut longest = (0.0, from, from);
     let mut previous = from;
-    let mut consider = |start: Wall, end: Wall| {
+    let mut consider = |start: Timestamp, end: Timestamp| {
         let gap = end.ms_since(start);
         if gap > longest.0 {
             longest = (gap, start, end);
@@ -188,10 +192,10 @@ impl Prober {
     }
 
     /// Returns the arrival time of the latest reply, if any.
-    pub fn last_answer(&self) -> Option<Wall> {
+    pub fn last_answer(&self) -> Option<Timestamp> {
         match self.shared.last_answer.load(Ordering::Relaxed) {
             0 => None,
-            at => Some(Wall(at)),
+            at => Some(Timestamp(at)),
         }
     }
 
@@ -257,7 +261,7 @@ fn send(shared: &Shared, socket: &UdpSocket, interval: Duration, bytes: usize) {
         if let Some(head) = probe.first_chunk_mut::<4>() {
             *head = number.to_be_bytes();
         }
-        shared.with_log(|log| log.sent.push(Wall::now()));
+        shared.with_log(|log| log.sent.push(Timestamp::now()));
         // A probe that cannot be sent counts as lost.
         let _ = socket.send(&probe);
         number = number.wrapping_add(1);
@@ -275,7 +279,7 @@ fn receive(shared: &Shared, socket: &UdpSocket, bytes: usize) -> io::Result<()> 
     while !shared.stop.load(Ordering::Relaxed) {
         match socket.recv(&mut answer) {
             Ok(length) if length == bytes => {
-                let at = Wall::now();
+                let at = Timestamp::now();
                 let number = answer.first_chunk().map_or(0, |head| u32::from_be_bytes(*head));
                 shared.with_log(|log| log.answers.push((number, at)));
                 shared.last_answer.store(at.0, Ordering::Relaxed);
@@ -307,17 +311,17 @@ pub(crate) fn is_transient(error: &io::Error) -> bool {
 mod tests {
     use super::*;
 
-    fn at(ms: u64) -> Wall {
-        Wall::default().plus_ms(ms)
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::default().plus_ms(ms)
     }
 
     /// Returns a log of one probe per millisecond for a second. Probes sent during `silent` get no
     /// reply.
     fn log(silent: std::ops::Range<u64>) -> ProbeLog {
-        let sent: Vec<Wall> = (0..1000).map(at).collect();
+        let sent: Vec<Timestamp> = (0..1000).map(at).collect();
         let answers = (0..1000u64)
             .filter(|ms| !silent.contains(ms))
-            .map(|ms| (ms as u32, Wall(at(ms).0 + 300_000)))
+            .map(|ms| (ms as u32, Timestamp(at(ms).0 + 300_000)))
             .collect();
         ProbeLog { sent, answers }
     }
@@ -327,7 +331,7 @@ mod tests {
         let outage = log(400..450).outage(at(200), at(900));
         assert_eq!(outage.outage_ms, 51.0);
         assert_eq!((outage.probes_sent, outage.probes_lost), (700, 50));
-        assert_eq!(outage.from, Wall(at(399).0 + 300_000));
+        assert_eq!(outage.from, Timestamp(at(399).0 + 300_000));
         assert_eq!(outage.longest_send_gap_ms, 1.0);
     }
 

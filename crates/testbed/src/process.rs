@@ -14,7 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// The time that a background process gets to exit after a stop signal, before it is killed.
-const STOP_LIMIT: Duration = Duration::from_secs(3);
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs a program to completion and returns its standard output.
 ///
@@ -82,7 +82,7 @@ pub fn finish_with(
 /// Runs `step` for all `items` in parallel, which saves time when the steps mostly wait for the
 /// kernel. A step must not start a [`Process`], because that would be killed when the step's thread
 /// ends.
-pub(crate) fn at_once<I: Send, T: Send>(
+pub(crate) fn in_parallel<I: Send, T: Send>(
     items: impl IntoIterator<Item = I>,
     step: impl Fn(I) -> Result<T, TestbedError> + Sync,
 ) -> Result<Vec<T>, TestbedError> {
@@ -152,7 +152,7 @@ impl Process {
     }
 
     /// Returns whether the process is still running.
-    pub fn runs(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         if self.ended.is_none() {
             self.ended = self.child.try_wait().ok().flatten();
         }
@@ -164,24 +164,24 @@ impl Process {
     /// # Errors
     /// Returns [`TestbedError::Tool`] with the last log lines if the process has exited.
     pub fn expect_running(&mut self) -> Result<(), TestbedError> {
-        if self.runs() {
+        if self.is_running() {
             return Ok(());
         }
         let status = self.ended.map(|s| s.to_string()).unwrap_or_default();
         Err(TestbedError::Tool {
             program: self.name.clone(),
-            detail: format!("ended ({status}); its last words:\n{}", self.last_words(20)),
+            detail: format!("ended ({status}); its last words:\n{}", self.log_tail(20)),
         })
     }
 
     /// Returns the last `lines` lines of the log.
-    pub fn last_words(&self, lines: usize) -> String {
+    pub fn log_tail(&self, lines: usize) -> String {
         tail(&self.log, lines)
     }
 
     /// Kills the process with SIGKILL and reaps it.
     pub fn kill(&mut self) {
-        if self.runs() {
+        if self.is_running() {
             // These calls can only fail if the process has already exited.
             let _ = self.child.kill();
             self.ended = self.child.wait().ok();
@@ -195,7 +195,7 @@ impl Process {
 
     /// Sends a signal to the process if it is still running.
     pub fn signal(&mut self, signal: Signal) {
-        if let (true, Some(pid)) = (self.runs(), pid(&self.child)) {
+        if let (true, Some(pid)) = (self.is_running(), pid(&self.child)) {
             let _ = kill_process(pid, signal);
         }
     }
@@ -204,8 +204,8 @@ impl Process {
     /// time.
     pub fn stop(&mut self, signal: Signal) {
         self.signal(signal);
-        let end = Instant::now() + STOP_LIMIT;
-        while self.runs() && Instant::now() < end {
+        let end = Instant::now() + STOP_TIMEOUT;
+        while self.is_running() && Instant::now() < end {
             thread::sleep(Duration::from_millis(5));
         }
         self.kill();

@@ -79,9 +79,9 @@ pub struct Report {
     /// The machine that ran the demo.
     pub machine: Machine,
     /// Each guarantee, with the measured result and whether it held.
-    pub promises: Vec<Promise>,
+    pub promises: Vec<Check>,
     /// Timing expectations, which are reported but never fail the run.
-    pub expectations: Vec<Promise>,
+    pub expectations: Vec<Check>,
 }
 
 /// The measurements of one failover, which was caused by killing the owner (active node).
@@ -175,7 +175,7 @@ pub struct Machine {
 
 impl Machine {
     /// Describes the current machine and its load.
-    pub fn this() -> Self {
+    pub fn current() -> Self {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let cpu_info = read("/proc/cpuinfo");
         let model = cpu_info.lines().find_map(|line| line.strip_prefix("model name"));
@@ -193,7 +193,7 @@ impl Machine {
 
 /// A guarantee and the result of checking it.
 #[derive(Debug, Clone, Serialize)]
-pub struct Promise {
+pub struct Check {
     /// The guarantee, in words.
     pub promise: String,
     /// The measured result.
@@ -202,7 +202,7 @@ pub struct Promise {
     pub kept: bool,
 }
 
-impl Promise {
+impl Check {
     /// Creates a check from a guarantee, the measured result and the verdict.
     pub fn new(check: impl Into<String>, found: impl Into<String>, kept: bool) -> Self {
         Self { promise: check.into(), found: found.into(), kept }
@@ -223,18 +223,17 @@ impl Promise {
 impl Report {
     /// Evaluates the demo's measurements, and fills in the derived values as well as the fields
     /// `promises` and `ok`.
-    pub fn judge(&mut self, expected_kills: usize, expected_bytes: u64) {
+    pub fn evaluate_checks(&mut self, expected_kills: usize, expected_bytes: u64) {
         self.outage_median_ms = rounded(median(self.kills.iter().map(|kill| kill.outage_ms)));
         let stalls = self.kills.iter().map(|kill| kill.longest_stall_ms);
         self.download.longest_stall_ms = rounded(stalls.fold(0.0, f64::max));
         self.ike_negotiations_after_kill = self.kills.iter().map(|k| k.ike_negotiations).sum();
         self.child_renewals_after_kill = self.kills.iter().map(|k| k.child_renewals).sum();
-        self.promises = self.kill_promises(expected_kills);
-        self.promises.extend(self.traffic_promises(expected_bytes));
-        self.promises.extend(
-            self.clients.iter().map(|client| client.promise(expected_bytes, expected_kills)),
-        );
-        self.promises.extend(self.wire_promises());
+        self.promises = self.kill_checks(expected_kills);
+        self.promises.extend(self.traffic_checks(expected_bytes));
+        self.promises
+            .extend(self.clients.iter().map(|client| client.check(expected_bytes, expected_kills)));
+        self.promises.extend(self.capture_checks());
         self.expectations = self.timing();
         self.ok = self.promises.iter().all(|check| check.kept);
     }
@@ -302,7 +301,7 @@ impl Report {
         out
     }
 
-    fn kill_promises(&self, expected: usize) -> Vec<Promise> {
+    fn kill_checks(&self, expected: usize) -> Vec<Check> {
         let survived = self.kills.iter().filter(|kill| kill.is_survived()).count();
         let mid_download = self
             .kills
@@ -313,18 +312,18 @@ impl Report {
         let renewed_too_often =
             self.kills.iter().filter(|k| k.child_renewals > renewals_max).count();
         vec![
-            Promise::new(
+            Check::new(
                 "a standby took over after every kill",
                 format!("{survived} of {expected}"),
                 survived == expected,
             ),
-            Promise::new(
+            Check::new(
                 "every kill happened during the download",
                 format!("{mid_download} of {expected}"),
                 mid_download == expected,
             ),
-            Promise::zero("reconnect (new IKE SA) after a kill", self.ike_negotiations_after_kill),
-            Promise::new(
+            Check::zero("reconnect (new IKE SA) after a kill", self.ike_negotiations_after_kill),
+            Check::new(
                 "at most one rekey per Child SA and failover",
                 format!("{} in total", self.child_renewals_after_kill),
                 renewed_too_often == 0,
@@ -332,23 +331,23 @@ impl Report {
         ]
     }
 
-    fn traffic_promises(&self, expected_bytes: u64) -> Vec<Promise> {
+    fn traffic_checks(&self, expected_bytes: u64) -> Vec<Check> {
         let served: u64 = self.connections_per_target.values().sum();
         let used = self.connections_per_target.len();
         let Download { bytes, sha256_ok, tcp_resets, failure, .. } = &self.download;
         vec![
-            Promise::new(
+            Check::new(
                 "the download is complete and correct",
                 failure.clone().unwrap_or_else(|| self.download.outcome()),
                 *sha256_ok && failure.is_none() && *bytes >= expected_bytes,
             ),
-            Promise::zero("TCP reset", *tcp_resets),
-            Promise::new(
+            Check::zero("TCP reset", *tcp_resets),
+            Check::new(
                 format!("{CONNECTIONS_MIN} new TCP flows succeeded"),
                 format!("{served} served, {} failed", self.connections_failed),
                 served >= CONNECTIONS_MIN && self.connections_failed == 0,
             ),
-            Promise::new(
+            Check::new(
                 "the load balancer used every target",
                 format!("{used} of {}", self.targets),
                 used == usize::from(self.targets),
@@ -356,26 +355,26 @@ impl Report {
         ]
     }
 
-    fn wire_promises(&self) -> Vec<Promise> {
+    fn capture_checks(&self) -> Vec<Check> {
         vec![
-            Promise::zero("ESP sequence number used twice", self.duplicate_spi_seq),
-            Promise::zero("ESP IV (nonce) used twice", self.duplicate_spi_iv),
-            Promise::zero("cleartext packet on the outside network", self.clear_packets_outside),
-            Promise::zero("packet from a target bypassed the tunnel", self.target_outside_packets),
-            Promise::zero("IKE message sent by a standby", self.ike_from_non_owner),
-            Promise::zero("frame missed by the packet captures", self.capture_dropped_frames),
+            Check::zero("ESP sequence number used twice", self.duplicate_spi_seq),
+            Check::zero("ESP IV (nonce) used twice", self.duplicate_spi_iv),
+            Check::zero("cleartext packet on the outside network", self.clear_packets_outside),
+            Check::zero("packet from a target bypassed the tunnel", self.target_outside_packets),
+            Check::zero("IKE message sent by a standby", self.ike_from_non_owner),
+            Check::zero("frame missed by the packet captures", self.capture_dropped_frames),
         ]
     }
 
-    fn timing(&self) -> Vec<Promise> {
+    fn timing(&self) -> Vec<Check> {
         let (outage, stall) = (self.outage_median_ms, self.download.longest_stall_ms);
         vec![
-            Promise::new(
+            Check::new(
                 format!("median outage below {OUTAGE_EXPECTED_MS} ms"),
                 format!("{outage:.1} ms"),
                 !self.kills.is_empty() && outage < OUTAGE_EXPECTED_MS,
             ),
-            Promise::new(
+            Check::new(
                 format!("longest download pause below {STALL_EXPECTED_MS} ms"),
                 format!("{stall:.1} ms"),
                 stall < STALL_EXPECTED_MS,
@@ -394,7 +393,7 @@ impl Download {
 
 impl Client {
     /// Checks that the client's download survived every kill.
-    fn promise(&self, expected_bytes: u64, kills: usize) -> Promise {
+    fn check(&self, expected_bytes: u64, kills: usize) -> Check {
         let Download { bytes, sha256_ok, tcp_resets, failure, .. } = &self.download;
         let found = failure.clone().unwrap_or_else(|| {
             format!(
@@ -407,7 +406,7 @@ impl Client {
         });
         let is_whole = *sha256_ok && failure.is_none() && *bytes >= expected_bytes;
         let kept = is_whole && *tcp_resets == 0 && self.kills_in_mid_download == kills;
-        Promise::new(format!("{}: the download survived", self.client), found, kept)
+        Check::new(format!("{}: the download survived", self.client), found, kept)
     }
 }
 
@@ -440,7 +439,7 @@ pub fn median(values: impl Iterator<Item = f64>) -> f64 {
 mod tests {
     use super::*;
 
-    fn flawless() -> Report {
+    fn passing_report() -> Report {
         let kill = Kill {
             outage_ms: 40.0,
             owner_before: Some(1),
@@ -469,9 +468,9 @@ mod tests {
     }
 
     fn broken(mutate: impl FnOnce(&mut Report)) -> Vec<String> {
-        let mut report = flawless();
+        let mut report = passing_report();
         mutate(&mut report);
-        report.judge(1, DOWNLOAD_MIN_BYTES);
+        report.evaluate_checks(1, DOWNLOAD_MIN_BYTES);
         assert_eq!(report.ok, report.promises.iter().all(|check| check.kept));
         report.promises.into_iter().filter(|p| !p.kept).map(|p| p.promise).collect()
     }
@@ -527,24 +526,24 @@ mod tests {
 
     #[test]
     fn slow_failover_is_reported_but_does_not_fail_the_demo() {
-        let mut report = flawless();
+        let mut report = passing_report();
         report.kills[0].outage_ms = 400.0;
-        report.judge(1, DOWNLOAD_MIN_BYTES);
+        report.evaluate_checks(1, DOWNLOAD_MIN_BYTES);
         assert!(report.ok);
         assert_eq!(report.expectations.iter().filter(|e| e.kept).count(), 1);
     }
 
     #[test]
     fn the_summary_lists_each_failover_and_ends_with_the_result() {
-        let mut report = flawless();
-        report.judge(1, DOWNLOAD_MIN_BYTES);
+        let mut report = passing_report();
+        report.evaluate_checks(1, DOWNLOAD_MIN_BYTES);
         let summary = report.summary();
         for text in ["member 1 -> 2", "40 of 10000", "256 MiB, SHA-256 matches"] {
             assert!(summary.contains(text), "{summary}");
         }
         assert!(summary.ends_with("survived 1 failover; median outage 40.0 ms.\n"), "{summary}");
         report.download.tcp_resets = 1;
-        report.judge(1, DOWNLOAD_MIN_BYTES);
+        report.evaluate_checks(1, DOWNLOAD_MIN_BYTES);
         let summary = report.summary();
         assert!(summary.contains("FAIL  no TCP reset"), "{summary}");
         assert!(summary.contains("Result: FAIL. 1 of 14 checks failed."), "{summary}");

@@ -42,7 +42,7 @@ pub(crate) const INNER_PREFIX: &str = "10.80.0.0/14";
 pub const PEERS_MAX: usize = 1 << 18;
 /// The default number of concurrent negotiations, for tests that do not measure the handshake rate.
 /// These take only a small part of the gateway controller's time between two heartbeats.
-const AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 /// The default nice value, so that the swarm yields to everything else on the machine.
 const NICE: i32 = 19;
 /// The NAT-T port, on which four zero bytes precede each IKE message (RFC 3948, 2.2).
@@ -50,11 +50,11 @@ const PORT_NAT: u16 = 4500;
 const PORT_IKE: u16 = 500;
 const NON_ESP_MARKER: [u8; 4] = [0; 4];
 /// The poll timeout of the event loop.
-const IDLE: Timespec = Timespec { tv_sec: 0, tv_nsec: 2_000_000 };
+const POLL_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 2_000_000 };
 /// The timeout after which a negotiation restarts. Half-open SAs are lost when their owner dies.
-const PATIENCE_MS: u64 = 5_000;
+const NEGOTIATION_TIMEOUT_MS: u64 = 5_000;
 /// The time without a newly established SA after which the swarm of emulated peers fails.
-const STUCK: Duration = Duration::from_secs(60);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the members' `[[connection]]` table for the swarm, to be appended to another
 /// connection's options. DPD is off and lifetimes are long, so the SAs stay idle.
@@ -91,14 +91,14 @@ pub fn inner(index: usize) -> Ipv4Addr {
 #[derive(Debug, Clone, Copy)]
 pub struct Pace {
     /// The number of concurrent negotiations.
-    pub at_once: usize,
+    pub concurrency: usize,
     /// The nice value of the swarm's thread.
     pub nice: i32,
 }
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { at_once: AT_ONCE, nice: NICE }
+        Self { concurrency: CONCURRENCY, nice: NICE }
     }
 }
 
@@ -157,7 +157,7 @@ impl Swarm {
         let thread = namespace.spawn("swarm", move || {
             // This affects only the calling thread.
             rustix::process::setpriority_process(None, pace.nice)?;
-            Peers::new(pace.at_once, Box::new(observer))?.serve(&own)
+            Peers::new(pace.concurrency, Box::new(observer))?.serve(&own)
         })?;
         Ok(Self { shared, thread: Some(thread), _namespace: namespace })
     }
@@ -177,7 +177,7 @@ impl Swarm {
                 (newest, since) = (self.established(), Instant::now());
             }
             let ended = self.thread.as_ref().is_none_or(JoinHandle::is_finished);
-            if since.elapsed() > STUCK || ended {
+            if since.elapsed() > PROGRESS_TIMEOUT || ended {
                 return Err(TestbedError::Timeout {
                     what: format!("{count} peers"),
                     waited_ms: u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX),
@@ -225,9 +225,9 @@ struct Peers {
     timeouts: BTreeSet<(Nanos, usize)>,
     timeout_of: Vec<Option<Nanos>>,
     /// The start times of negotiations that may be incomplete, oldest first.
-    begun: VecDeque<(Nanos, usize)>,
-    under_way: usize,
-    at_once: usize,
+    started: VecDeque<(Nanos, usize)>,
+    in_progress: usize,
+    concurrency: usize,
     observer: Observer,
     /// Child SAs created by the gateway's rekeys. A peer sends with its new SA once the gateway has
     /// deleted the old SA.
@@ -254,9 +254,9 @@ impl Peers {
             by_spi: HashMap::new(),
             timeouts: BTreeSet::new(),
             timeout_of: Vec::new(),
-            begun: VecDeque::new(),
-            under_way: 0,
-            at_once: concurrency,
+            started: VecDeque::new(),
+            in_progress: 0,
+            concurrency,
             observer,
             successors: HashMap::new(),
             rekeying: BTreeSet::new(),
@@ -272,11 +272,11 @@ impl Peers {
             let received = self.receive()?;
             self.expire();
             let wanted = shared.wanted.load(Ordering::Relaxed);
-            while self.clients.len() < wanted && self.under_way < self.at_once {
+            while self.clients.len() < wanted && self.in_progress < self.concurrency {
                 self.begin();
             }
             self.rekey(&shared.rekeys);
-            let established = self.clients.len() - self.under_way;
+            let established = self.clients.len() - self.in_progress;
             shared.established.store(established, Ordering::Relaxed);
             if !received {
                 self.wait()?;
@@ -290,7 +290,7 @@ impl Peers {
         let ended = std::mem::take(&mut self.rekeyed);
         let left = rekeys.fetch_sub(ended, Ordering::Relaxed) - ended;
         let unstarted = 0..left - self.rekeying.len();
-        for index in unstarted.rev().take(self.at_once - self.rekeying.len()) {
+        for index in unstarted.rev().take(self.concurrency - self.rekeying.len()) {
             let now = self.now();
             let Some(client) = self.clients.get_mut(index) else { continue };
             let spi = client.children().next().map(|child| child.inbound_spi);
@@ -306,7 +306,7 @@ impl Peers {
     /// Waits for a datagram or the poll timeout.
     fn wait(&self) -> io::Result<()> {
         let mut sockets = [&self.ike, &self.nat].map(|it| PollFd::new(it, PollFlags::IN));
-        match poll(&mut sockets, Some(&IDLE)) {
+        match poll(&mut sockets, Some(&POLL_TIMEOUT)) {
             Ok(_) | Err(Errno::INTR) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -322,7 +322,7 @@ impl Peers {
         self.clients.push(client(index));
         self.established.push(false);
         self.timeout_of.push(None);
-        self.under_way += 1;
+        self.in_progress += 1;
         self.connect(index);
     }
 
@@ -331,7 +331,7 @@ impl Peers {
         if let Some(client) = self.clients.get_mut(index) {
             client.connect(now);
         }
-        self.begun.push_back((now, index));
+        self.started.push_back((now, index));
         self.settle(index);
     }
 
@@ -351,13 +351,13 @@ impl Peers {
                 };
                 received = true;
                 let datagram = buffer.get(..length).unwrap_or_default();
-                self.take(port, from, datagram);
+                self.handle_datagram(port, from, datagram);
             }
         }
         Ok(received)
     }
 
-    fn take(&mut self, port: u16, from: SocketAddrV4, datagram: &[u8]) {
+    fn handle_datagram(&mut self, port: u16, from: SocketAddrV4, datagram: &[u8]) {
         let message = match port {
             PORT_NAT => datagram.strip_prefix(&NON_ESP_MARKER),
             _ => Some(datagram),
@@ -378,7 +378,7 @@ impl Peers {
     fn expire(&mut self) {
         let now = self.now();
         while let Some((_, index)) =
-            self.begun.pop_front_if(|(started, _)| now >= started.plus_ms(PATIENCE_MS))
+            self.started.pop_front_if(|(started, _)| now >= started.plus_ms(NEGOTIATION_TIMEOUT_MS))
         {
             if self.established.get(index) == Some(&false) {
                 self.connect(index);
@@ -443,7 +443,7 @@ impl Peers {
             && !*established
         {
             *established = true;
-            self.under_way -= 1;
+            self.in_progress -= 1;
         }
         let timeout = client.poll_timeout();
         if let Some(of) = self.timeout_of.get_mut(index)

@@ -42,12 +42,12 @@ impl Delivery {
 #[derive(Debug)]
 pub struct TargetAgents {
     programs: Programs,
-    folder: PathBuf,
-    followers: Vec<Follower>,
+    dir: PathBuf,
+    agents: Vec<Agent>,
 }
 
 #[derive(Debug)]
-struct Follower {
+struct Agent {
     number: u8,
     config: PathBuf,
     process: Option<Process>,
@@ -64,7 +64,7 @@ impl TargetAgents {
         programs: &Programs,
         delivery: Delivery,
     ) -> Result<Self, TestbedError> {
-        let dir = testbed.folder("cluster");
+        let dir = testbed.dir("cluster");
         let mut agents = Vec::new();
         for (number, name) in (1..).zip(testbed.target_names()) {
             let mut command = Command::new(&programs.holdfast);
@@ -74,12 +74,12 @@ impl TargetAgents {
             let members = cluster.numbers();
             let text = configuration(number, &name, &members, delivery);
             fs::write(&config, text).map_err(|e| TestbedError::file("write", &config, e))?;
-            agents.push(Follower { number, config, process: None });
+            agents.push(Agent { number, config, process: None });
         }
         if let Some((member, name)) = testbed.member_target() {
             agents.push(Self::on_member(cluster, programs, &dir, member, &name)?);
         }
-        Ok(Self { programs: programs.clone(), folder: dir, followers: agents })
+        Ok(Self { programs: programs.clone(), dir, agents })
     }
 
     /// Prepares the agent on a member's host. Its number follows the numbers of the other targets.
@@ -89,7 +89,7 @@ impl TargetAgents {
         dir: &Path,
         member: u8,
         name: &str,
-    ) -> Result<Follower, TestbedError> {
+    ) -> Result<Agent, TestbedError> {
         let mut command = Command::new(&programs.holdfast);
         command.args(["target", "certificate", name, "--dir"]).arg(dir);
         finish("holdfast target certificate", &mut command, None)?;
@@ -102,7 +102,7 @@ impl TargetAgents {
         let [host, _] = LOCAL_DEVICES;
         let _ = write!(text, "\n[local]\nmember = {member}\ndevice = \"{host}\"\n");
         fs::write(&config, text).map_err(|e| TestbedError::file("write", &config, e))?;
-        Ok(Follower { number, config, process: None })
+        Ok(Agent { number, config, process: None })
     }
 
     /// Starts or restarts the agent on target `number`.
@@ -122,7 +122,7 @@ impl TargetAgents {
 
     fn start_in(&mut self, namespace: &Namespace, number: u8) -> Result<(), TestbedError> {
         let (program, log) = (self.programs.holdfast_target.clone(), self.log(number));
-        let agent = self.follower(number)?;
+        let agent = self.agent(number)?;
         let arguments = [program.as_os_str(), "--config".as_ref(), agent.config.as_os_str()];
         let name = format!("holdfast-target {number}");
         agent.process = Some(Process::start(namespace, &name, &log, &[], &arguments)?);
@@ -135,7 +135,7 @@ impl TargetAgents {
     /// # Errors
     /// Fails if there is no such target or the agent cannot start.
     pub fn serve_ipv6(&mut self, testbed: &Testbed, number: u8) -> Result<(), TestbedError> {
-        let agent = self.follower(number)?;
+        let agent = self.agent(number)?;
         let (path, runs) = (agent.config.clone(), agent.process.is_some());
         let fault = |e| TestbedError::file("change", &path, e);
         let text = fs::read_to_string(&path).map_err(fault)?;
@@ -167,7 +167,7 @@ impl TargetAgents {
             let owners = self.numbers().into_iter().map(|number| self.owner(number));
             Ok(owners.collect::<Option<Vec<_>>>())
         });
-        followed.map(drop).map_err(|error| self.explain(error))
+        followed.map(drop).map_err(|error| self.add_logs_to_error(error))
     }
 
     /// Stops the agent on target `number` gracefully.
@@ -175,7 +175,7 @@ impl TargetAgents {
     /// # Errors
     /// Fails if there is no such target.
     pub fn stop(&mut self, number: u8) -> Result<(), TestbedError> {
-        let agent = self.follower(number)?;
+        let agent = self.agent(number)?;
         if let Some(mut process) = agent.process.take() {
             process.stop(Signal::TERM);
         }
@@ -187,9 +187,9 @@ impl TargetAgents {
     ///
     /// # Errors
     /// Fails if there is no such target or the agent rejects the directory.
-    pub fn renew(&mut self, number: u8, dir: &Path) -> Result<(), TestbedError> {
+    pub fn install_credentials(&mut self, number: u8, dir: &Path) -> Result<(), TestbedError> {
         let mut command = Command::new(&self.programs.holdfast_target);
-        let agent = self.follower(number)?;
+        let agent = self.agent(number)?;
         command.arg("renew").arg(dir).arg("--config").arg(&agent.config);
         finish("holdfast-target renew", &mut command, None)?;
         if let Some(process) = &mut agent.process {
@@ -231,13 +231,13 @@ impl TargetAgents {
     /// # Errors
     /// Fails with the last log lines of an agent that has exited.
     pub fn expect_running(&mut self) -> Result<(), TestbedError> {
-        let started = self.followers.iter_mut().filter_map(|agent| agent.process.as_mut());
+        let started = self.agents.iter_mut().filter_map(|agent| agent.process.as_mut());
         started.into_iter().try_for_each(Process::expect_running)
     }
 
     /// Returns the last lines of every agent's log.
-    pub fn last_words(&self, lines: usize) -> String {
-        let words = self.followers.iter().map(|agent| {
+    pub fn log_tail(&self, lines: usize) -> String {
+        let words = self.agents.iter().map(|agent| {
             let words = crate::process::tail(&self.log(agent.number), lines);
             format!("--- target {}\n{words}\n", agent.number)
         });
@@ -245,10 +245,10 @@ impl TargetAgents {
     }
 
     /// Adds the agents' last log lines to a timeout error.
-    pub fn explain(&self, error: TestbedError) -> TestbedError {
+    pub fn add_logs_to_error(&self, error: TestbedError) -> TestbedError {
         match error {
             TestbedError::Timeout { what, waited_ms, .. } => {
-                TestbedError::Timeout { what, waited_ms, hint: format!("\n{}", self.last_words(8)) }
+                TestbedError::Timeout { what, waited_ms, hint: format!("\n{}", self.log_tail(8)) }
             }
             other => other,
         }
@@ -256,20 +256,20 @@ impl TargetAgents {
 
     /// Returns the numbers of all targets.
     pub fn numbers(&self) -> Vec<u8> {
-        self.followers.iter().map(|agent| agent.number).collect()
+        self.agents.iter().map(|agent| agent.number).collect()
     }
 
     /// Returns the path of the agent's log on target `number`.
     pub fn log(&self, number: u8) -> PathBuf {
-        self.folder.join(format!("target-{number}.log"))
+        self.dir.join(format!("target-{number}.log"))
     }
 
     fn state(&self, number: u8) -> PathBuf {
-        self.folder.join(format!("target-{number}.state.json"))
+        self.dir.join(format!("target-{number}.state.json"))
     }
 
-    fn follower(&mut self, number: u8) -> Result<&mut Follower, TestbedError> {
-        let found = self.followers.iter_mut().find(|agent| agent.number == number);
+    fn agent(&mut self, number: u8) -> Result<&mut Agent, TestbedError> {
+        let found = self.agents.iter_mut().find(|agent| agent.number == number);
         found.ok_or_else(|| TestbedError::Answer {
             program: "bed".to_owned(),
             detail: format!("there is no target {number}"),

@@ -1,7 +1,7 @@
 //! The testbed: networks, targets (backend servers) and directories, all removed on drop.
 
 use crate::capture::{Capture, Direction};
-use crate::cleanup::{MEMORY_FOLDER, folder_in, unique_prefix};
+use crate::cleanup::{TMPFS_DIR, temp_dir_in, unique_prefix};
 use crate::error::TestbedError;
 use crate::fetch::Download;
 use crate::peer::{Connection, StrongSwan};
@@ -59,8 +59,8 @@ impl Testbed {
     /// Fails if a system operation fails or a service does not start. Nothing is left behind.
     pub fn build(options: &TestbedOptions) -> Result<Self, TestbedError> {
         let topology = Topology::build(&unique_prefix(), options.size)?;
-        let captures = large_folder()?;
-        let state = folder_in(&std::env::temp_dir())?;
+        let captures = large_files_dir()?;
+        let state = temp_dir_in(&std::env::temp_dir())?;
         let files = captures.path().join("files");
         fs::create_dir_all(&files).map_err(|e| TestbedError::file("create", &files, e))?;
         let content = Content::generate(&files, options.large_file_bytes)?;
@@ -113,7 +113,7 @@ impl Testbed {
 
     /// Returns the path of an on-disk directory for `name`, which lasts until the testbed is
     /// dropped.
-    pub fn folder(&self, name: &str) -> PathBuf {
+    pub fn dir(&self, name: &str) -> PathBuf {
         self.state.path().join(name)
     }
 
@@ -128,7 +128,7 @@ impl Testbed {
     /// # Errors
     /// Fails if strongSwan does not start.
     pub fn start_client(&self, connection: &Connection) -> Result<StrongSwan, TestbedError> {
-        StrongSwan::start_client(&self.topology.client, &self.folder("client"), connection)
+        StrongSwan::start_client(&self.topology.client, &self.dir("client"), connection)
     }
 
     /// Starts sending UDP echo probes to a target through the tunnel.
@@ -156,7 +156,7 @@ impl Testbed {
         let mut captures = Captures { outside: Vec::new(), inside: Vec::new(), tunnel: None };
         let start = |end: &str| {
             let file = self.captures.path().join(format!("{end}.pcap"));
-            Capture::start(&self.topology.wires, end, Direction::In, "", &file)
+            Capture::start(&self.topology.bridges, end, Direction::In, "", &file)
         };
         captures.outside.push((Sender::Client, start("client-out")?));
         for number in (1..).take(self.topology.members.len()) {
@@ -177,7 +177,7 @@ impl Testbed {
         for number in (1..).take(self.topology.members.len()) {
             let end = format!("m{number}-out");
             let file = self.captures.path().join(format!("{end}.pcap"));
-            let capture = Capture::start(&self.topology.wires, &end, Direction::In, "", &file)?;
+            let capture = Capture::start(&self.topology.bridges, &end, Direction::In, "", &file)?;
             captures.outside.push((Sender::Member(number), capture));
         }
         Ok(captures)
@@ -201,13 +201,13 @@ impl Testbed {
     /// Fails if a file cannot be copied.
     pub fn save_files(&self, dir: &Path) -> Result<Vec<String>, TestbedError> {
         fs::create_dir_all(dir).map_err(|e| TestbedError::file("create", dir, e))?;
-        let logs = ["cluster", "client", "t1", "t2", "t3"].map(|name| self.folder(name));
+        let logs = ["cluster", "client", "t1", "t2", "t3"].map(|name| self.dir(name));
         let mut captures = Vec::new();
         for source in std::iter::once(self.captures.path()).chain(logs.iter().map(PathBuf::as_path))
         {
             let Ok(entries) = fs::read_dir(source) else { continue };
             for path in entries.flatten().map(|entry| entry.path()) {
-                let Some(copy) = kept_name(source, &path).map(|name| dir.join(name)) else {
+                let Some(copy) = saved_name(source, &path).map(|name| dir.join(name)) else {
                     continue;
                 };
                 fs::copy(&path, &copy).map_err(|e| TestbedError::file("copy", &path, e))?;
@@ -221,7 +221,7 @@ impl Testbed {
 }
 
 /// Returns the name for the saved copy of a file. Only captures and logs are saved, never keys.
-fn kept_name(source: &Path, path: &Path) -> Option<String> {
+fn saved_name(source: &Path, path: &Path) -> Option<String> {
     let dir = source.file_name()?.to_str()?;
     let name = path.file_name()?.to_str()?;
     match path.extension()?.to_str()? {
@@ -286,8 +286,8 @@ impl FinishedCaptures {
     }
 }
 
-fn large_folder() -> Result<TempDir, TestbedError> {
-    let memory = Path::new(MEMORY_FOLDER);
+fn large_files_dir() -> Result<TempDir, TestbedError> {
+    let memory = Path::new(TMPFS_DIR);
     let free = rustix::fs::statvfs(memory).map_or(0, |fs| fs.f_bavail * fs.f_frsize);
-    if free >= MEMORY_MIN_BYTES { folder_in(memory) } else { folder_in(&std::env::temp_dir()) }
+    if free >= MEMORY_MIN_BYTES { temp_dir_in(memory) } else { temp_dir_in(&std::env::temp_dir()) }
 }

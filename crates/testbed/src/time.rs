@@ -4,9 +4,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Nanoseconds since the Unix epoch, as capture files record them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Wall(pub u64);
+pub struct Timestamp(pub u64);
 
-impl Wall {
+impl Timestamp {
     /// Returns the current time.
     pub fn now() -> Self {
         Self::from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
@@ -34,7 +34,7 @@ impl Wall {
     }
 }
 
-impl From<Duration> for Wall {
+impl From<Duration> for Timestamp {
     fn from(since_epoch: Duration) -> Self {
         Self(u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX))
     }

@@ -5,7 +5,7 @@
 
 use crate::error::TestbedError;
 use crate::namespace::Namespace;
-use crate::process::at_once;
+use crate::process::in_parallel;
 use std::fmt::Write;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -55,7 +55,7 @@ pub const fn target_management_address(number: u8) -> Ipv4Addr {
 
 /// Returns the management address from which tests log in to the virtual machine of member `number`
 /// (from 1).
-pub const fn visitor(number: u8) -> Ipv4Addr {
+pub const fn ssh_client_address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 99, 0, 200 + number)
 }
 
@@ -126,7 +126,7 @@ pub struct Size {
 #[derive(Debug)]
 pub struct Topology {
     /// The namespace that holds the bridges and the far end of every link. Captures are taken here.
-    pub wires: Namespace,
+    pub bridges: Namespace,
     /// The IPsec client.
     pub client: Namespace,
     /// The members, in order from number 1.
@@ -146,15 +146,15 @@ impl Topology {
         // all namespaces.
         let wires = create("wires".to_owned())?;
         let topology = Self {
-            wires,
+            bridges: wires,
             client: create("client".to_owned())?,
-            members: at_once(1..=size.members, |n| create(format!("m{n}")))?,
-            targets: at_once(1..=size.targets, |n| create(format!("t{n}")))?,
+            members: in_parallel(1..=size.members, |n| create(format!("m{n}")))?,
+            targets: in_parallel(1..=size.targets, |n| create(format!("t{n}")))?,
         };
-        topology.wires.links(&bridges())?;
+        topology.bridges.ip_batch(&bridges())?;
         topology.connect_client()?;
-        at_once(1..=size.members, |number| topology.connect_member(number))?;
-        at_once(1..=size.targets, |number| topology.connect_target(number))?;
+        in_parallel(1..=size.members, |number| topology.connect_member(number))?;
+        in_parallel(1..=size.targets, |number| topology.connect_target(number))?;
         Ok(topology)
     }
 
@@ -222,13 +222,13 @@ impl Topology {
             let _ = writeln!(batch, "addr add {address}/24 dev outside");
             let _ = writeln!(batch, "addr add {PRIVATE_GATEWAY}/24 dev {tap}");
             namespace.run(&["sysctl", "-q", "-w", "net.ipv4.ip_forward=1"])?;
-            namespace.run(&["nft", TRANSLATION])?;
+            namespace.run(&["nft", MASQUERADE_RULE])?;
         } else {
             let _ = writeln!(batch, "link add wire type bridge forward_delay 0 stp_state 0");
             let _ = writeln!(batch, "link set outside master wire\nlink set {tap} master wire");
             let _ = writeln!(batch, "link set wire up");
         }
-        namespace.links(&batch)?;
+        namespace.ip_batch(&batch)?;
         self.plug(&end, "outside")?;
         offloads_off(&namespace, "outside")?;
         Ok(namespace)
@@ -236,7 +236,7 @@ impl Topology {
 
     /// Prepares the namespace of member `number` for a virtual machine. Creates the TAP device
     /// `mgmt-card`, and one for each `(network, device)` in `nics`. The namespace reaches the VM
-    /// from the [`visitor`] address.
+    /// from the [`ssh_client_address`] address.
     ///
     /// # Errors
     /// Fails if the devices cannot be created.
@@ -262,13 +262,13 @@ impl Topology {
                 "tuntap add {nic} mode tap\nlink set {nic} master {port}-wire\nlink set {nic} up\n"
             );
         }
-        let _ = writeln!(batch, "addr add {}/24 dev mgmt-wire", visitor(number));
-        namespace.links(&batch)
+        let _ = writeln!(batch, "addr add {}/24 dev mgmt-wire", ssh_client_address(number));
+        namespace.ip_batch(&batch)
     }
 
     /// Returns the common prefix of the namespace names.
     fn prefix(&self) -> &str {
-        let wires = self.wires.name();
+        let wires = self.bridges.name();
         wires.strip_suffix("wires").unwrap_or(wires)
     }
 
@@ -283,7 +283,7 @@ impl Topology {
         let namespace = Namespace::create(&format!("{}{name}", self.prefix()))?;
         let mut batch = self.link(wire, mac, end);
         let _ = writeln!(batch, "addr add {address}/24 dev {wire}");
-        namespace.links(&batch)?;
+        namespace.ip_batch(&batch)?;
         self.plug(end, wire)?;
         offloads_off(&namespace, wire)?;
         Ok(namespace)
@@ -294,9 +294,9 @@ impl Topology {
         let _ = writeln!(batch, "addr add {CLIENT_OUTER}/24 dev outside");
         // The tunnel's source address: strongSwan finds it by the traffic selector.
         let _ = writeln!(batch, "addr add {CLIENT_INNER}/32 dev lo");
-        self.client.links(&batch)?;
+        self.client.ip_batch(&batch)?;
         self.plug("client-out", "outside")?;
-        long_segments_off(&self.client, "outside")
+        segmentation_offloads_off(&self.client, "outside")
     }
 
     /// Connects a member. Its data ports have no IP addresses, so all traffic on them comes from
@@ -309,9 +309,9 @@ impl Topology {
         batch += &self.link("inside", member_inside_mac(number), inner);
         batch += &self.link("mgmt", [0x02, 0x68, 0x66, 0x00, number, 0x03], mgmt);
         let _ = writeln!(batch, "addr add {}/24 dev mgmt", management_address(number));
-        namespace.links(&batch)?;
+        namespace.ip_batch(&batch)?;
         for port in ["outside", "inside"] {
-            queue_like_a_card(namespace, port)?;
+            add_transmit_queue(namespace, port)?;
         }
         self.plug(out, "outside")?;
         self.plug(inner, "inside")?;
@@ -337,10 +337,10 @@ impl Topology {
             "net.ipv4.conf.all.arp_ignore=1",
             "net.ipv4.conf.all.arp_announce=2",
         ])?;
-        namespace.links(&batch)?;
+        namespace.ip_batch(&batch)?;
         self.plug(&end, "inside")?;
         self.plug(&mgmt, "management")?;
-        long_segments_off(namespace, "inside")
+        segmentation_offloads_off(namespace, "inside")
     }
 
     /// Lets the host of member `number` also act as a target. Adds a separate inside interface, the
@@ -373,7 +373,7 @@ impl Topology {
         let _ = writeln!(batch, "link set {host} up\nlink set {member} up");
         let _ = writeln!(batch, "addr add {COMMON}/32 dev lo");
         let _ = writeln!(batch, "route add 10.77.0.0/16 via {INSIDE} dev {MEMBER_TARGET_DEVICE}");
-        namespace.links(&batch)?;
+        namespace.ip_batch(&batch)?;
         self.plug(&end, "inside")?;
         offloads_off(namespace, MEMBER_TARGET_DEVICE)?;
         offloads_off(namespace, host)
@@ -383,7 +383,7 @@ impl Topology {
     /// `wires` namespace.
     fn link(&self, device: &str, mac: [u8; 6], end: &str) -> String {
         let [a, b, c, d, e, f] = mac;
-        let wires = self.wires.name();
+        let wires = self.bridges.name();
         format!(
             "link add {device} address {a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x} \
              type veth peer name {end} netns {wires}\nlink set {device} up\n"
@@ -391,12 +391,12 @@ impl Topology {
     }
 
     fn plug(&self, end: &str, bridge: &str) -> Result<(), TestbedError> {
-        self.wires.links(&format!("link set {end} master {bridge}\nlink set {end} up\n"))
+        self.bridges.ip_batch(&format!("link set {end} master {bridge}\nlink set {end} up\n"))
     }
 }
 
 /// The nftables rule that masquerades outgoing packets with the NAT's address.
-const TRANSLATION: &str = "table ip bed { chain nat { type nat hook postrouting priority 100; \
+const MASQUERADE_RULE: &str = "table ip bed { chain nat { type nat hook postrouting priority 100; \
                            oifname outside masquerade; }; }";
 
 /// The nftables rule that keeps the kernel from processing packets on a member's data ports.
@@ -422,7 +422,7 @@ fn offloads_off(namespace: &Namespace, device: &str) -> Result<(), TestbedError>
 
 /// Disables only segmentation offloads. Members finish offloaded checksums, as they must on any
 /// virtual network, but cannot handle segments larger than a frame.
-fn long_segments_off(namespace: &Namespace, device: &str) -> Result<(), TestbedError> {
+fn segmentation_offloads_off(namespace: &Namespace, device: &str) -> Result<(), TestbedError> {
     namespace.run(&["ethtool", "-K", device, "tso", "off", "gso", "off"]).map(drop)
 }
 
@@ -430,7 +430,7 @@ fn long_segments_off(namespace: &Namespace, device: &str) -> Result<(), TestbedE
 /// stays in the sender's ring and is retried, and a capture at that end sees every attempt. The
 /// frames behind it would then be sent when the link returns, even if another member is the owner
 /// by then.
-fn queue_like_a_card(namespace: &Namespace, device: &str) -> Result<(), TestbedError> {
+fn add_transmit_queue(namespace: &Namespace, device: &str) -> Result<(), TestbedError> {
     namespace.run(&["tc", "qdisc", "add", "dev", device, "root", "pfifo"]).map(drop)
 }
 

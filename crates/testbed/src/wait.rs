@@ -9,14 +9,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// The minimum polling interval.
-const LOOK_PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The maximum polling interval. The interval grows to 1% of the time waited, because a poll may
 /// start a program or query a busy machine.
-const LOOK_PAUSE_MAX: Duration = Duration::from_secs(5);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// Returns the polling interval to use after waiting for `waited`.
-fn pause_after(waited: Duration) -> Duration {
-    (waited / 100).clamp(LOOK_PAUSE, LOOK_PAUSE_MAX)
+fn poll_interval(waited: Duration) -> Duration {
+    (waited / 100).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)
 }
 
 fn interrupt_flag() -> &'static Arc<AtomicBool> {
@@ -69,7 +69,7 @@ pub fn wait_until<T>(
                 hint: String::new(),
             });
         }
-        thread::sleep(pause_after(start.elapsed()));
+        thread::sleep(poll_interval(start.elapsed()));
     }
 }
 
@@ -77,11 +77,11 @@ pub fn wait_until<T>(
 ///
 /// # Errors
 /// Returns [`TestbedError::Interrupted`] if the user interrupts.
-pub fn let_pass(duration: Duration) -> Result<(), TestbedError> {
+pub fn sleep_for(duration: Duration) -> Result<(), TestbedError> {
     let end = Instant::now() + duration;
     while Instant::now() < end {
         check_interrupt()?;
-        thread::sleep(LOOK_PAUSE.min(end.saturating_duration_since(Instant::now())));
+        thread::sleep(POLL_INTERVAL_MIN.min(end.saturating_duration_since(Instant::now())));
     }
     Ok(())
 }

@@ -39,12 +39,12 @@ impl Content {
     pub fn generate(dir: &Path, bytes: u64) -> Result<Self, TestbedError> {
         let path = dir.join(LARGE_FILE);
         let sha256 =
-            write_noise(&path, bytes).map_err(|e| TestbedError::file("write", &path, e))?;
+            write_random_data(&path, bytes).map_err(|e| TestbedError::file("write", &path, e))?;
         Ok(Self { bytes, sha256 })
     }
 }
 
-fn write_noise(path: &Path, bytes: u64) -> io::Result<String> {
+fn write_random_data(path: &Path, bytes: u64) -> io::Result<String> {
     let mut file = BufWriter::with_capacity(1 << 20, File::create(path)?);
     let mut digest = Sha256::new();
     let mut state: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -9,7 +9,7 @@ pub use repeats::{RepeatDetails, Repeats};
 use crate::capture::{CaptureFile, read_frames};
 use crate::error::TestbedError;
 use crate::frame::{Content, Esp, Frame, Ike, Ipv4, parse_ethernet, parse_ipv4};
-use crate::time::Wall;
+use crate::time::Timestamp;
 use crate::topology::{COMMON, INSIDE, is_member_mac, member_inside_mac};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -49,7 +49,7 @@ pub struct Tap {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Announcement {
     /// The capture time.
-    pub at: Wall,
+    pub at: Timestamp,
     /// The announcing member.
     pub member: u8,
 }
@@ -58,7 +58,7 @@ pub struct Announcement {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IkeMessage {
     /// The capture time.
-    pub at: Wall,
+    pub at: Timestamp,
     /// The sender.
     pub sender: Sender,
     /// The peer's address: the endpoint that is not the common address.
@@ -83,12 +83,12 @@ pub struct OutsideAnalysis {
     /// Every announcement of the common address, in time order.
     pub announcements: Vec<Announcement>,
     /// Times of each member's ESP packets, ascending.
-    pub esp_of_member: BTreeMap<u8, Vec<Wall>>,
+    pub esp_of_member: BTreeMap<u8, Vec<Timestamp>>,
     /// The number of ESP packets that clients sent.
     pub esp_of_client: u64,
     /// Frames that one member forwarded to another during a switchover. They originate elsewhere
     /// and were already captured once.
-    pub passed_on: u64,
+    pub forwarded: u64,
     /// The total number of captured frames.
     pub frames: u64,
 }
@@ -101,14 +101,14 @@ impl OutsideAnalysis {
     pub fn read(taps: &[Tap]) -> Result<Self, TestbedError> {
         let mut wire = Self::default();
         for tap in taps {
-            read_frames(&tap.file.path, |at, frame| wire.take(at, tap.sender, frame))?;
+            read_frames(&tap.file.path, |at, frame| wire.record(at, tap.sender, frame))?;
         }
         wire.sort();
         Ok(wire)
     }
 
     /// Adds one captured frame to the analysis.
-    pub fn take(&mut self, at: Wall, sender: Sender, frame: &[u8]) {
+    pub fn record(&mut self, at: Timestamp, sender: Sender, frame: &[u8]) {
         self.frames += 1;
         match parse_ethernet(frame) {
             Some(Frame::Arp(arp)) => {
@@ -116,8 +116,8 @@ impl OutsideAnalysis {
                     self.announcements.push(Announcement { at, member });
                 }
             }
-            Some(Frame::Ipv4(_)) if is_passed_on(sender, frame) => self.passed_on += 1,
-            Some(Frame::Ipv4(packet)) => self.take_ipv4(at, sender, &packet, frame),
+            Some(Frame::Ipv4(_)) if is_forwarded(sender, frame) => self.forwarded += 1,
+            Some(Frame::Ipv4(packet)) => self.record_ipv4(at, sender, &packet, frame),
             Some(Frame::Other) | None => {}
         }
     }
@@ -129,7 +129,7 @@ impl OutsideAnalysis {
         self.esp_of_member.values_mut().for_each(|times| times.sort());
     }
 
-    fn take_ipv4(&mut self, at: Wall, sender: Sender, packet: &Ipv4, frame: &[u8]) {
+    fn record_ipv4(&mut self, at: Timestamp, sender: Sender, packet: &Ipv4, frame: &[u8]) {
         let clear = u64::from(is_clear(packet));
         self.clear_packets += clear;
         if let Sender::Member(_) = sender {
@@ -142,13 +142,13 @@ impl OutsideAnalysis {
                 let peer = if from_common { packet.destination } else { packet.source };
                 self.ike.push(IkeMessage { at, sender, peer, header });
             }
-            Content::Esp(esp) => self.take_esp(at, sender, esp, frame),
+            Content::Esp(esp) => self.record_esp(at, sender, esp, frame),
             _ => {}
         }
     }
 
-    fn take_esp(&mut self, at: Wall, sender: Sender, esp: Esp, frame: &[u8]) {
-        self.repeats.take(at, sender, esp, frame);
+    fn record_esp(&mut self, at: Timestamp, sender: Sender, esp: Esp, frame: &[u8]) {
+        self.repeats.record(at, sender, esp, frame);
         match sender {
             Sender::Member(member) => self.esp_of_member.entry(member).or_default().push(at),
             Sender::Client => self.esp_of_client += 1,
@@ -157,7 +157,7 @@ impl OutsideAnalysis {
     }
 
     /// Returns the owner of the common address at `at`, according to the captured announcements.
-    pub fn owner_at(&self, at: Wall) -> Option<u8> {
+    pub fn owner_at(&self, at: Timestamp) -> Option<u8> {
         let after = self.announcements.partition_point(|a| a.at <= at);
         after.checked_sub(1).and_then(|i| self.announcements.get(i)).map(|a| a.member)
     }
@@ -191,7 +191,7 @@ impl OutsideAnalysis {
     }
 
     /// Counts the IKE_SA_INIT and IKE_AUTH exchanges with a message in the window, from any sender.
-    pub fn negotiations(&self, from: Wall, to: Wall) -> u64 {
+    pub fn negotiations(&self, from: Timestamp, to: Timestamp) -> u64 {
         let fresh = self
             .window(from, to)
             .filter(|message| matches!(message.header.exchange, Ike::SA_INIT | Ike::AUTH));
@@ -203,7 +203,7 @@ impl OutsideAnalysis {
 
     /// Counts the CREATE_CHILD_SA exchanges that `member` initiated in the window. Retransmissions
     /// count once.
-    pub fn renewals(&self, member: u8, from: Wall, to: Wall) -> u64 {
+    pub fn rekeys_by(&self, member: u8, from: Timestamp, to: Timestamp) -> u64 {
         let requests = self.window(from, to).filter(|message| {
             message.sender == Sender::Member(member)
                 && message.header.exchange == Ike::CREATE_CHILD_SA
@@ -230,19 +230,19 @@ impl OutsideAnalysis {
     }
 
     /// Returns the time of the first ESP packet that `member` sent after `at`.
-    pub fn first_esp_after(&self, member: u8, at: Wall) -> Option<Wall> {
+    pub fn first_esp_after(&self, member: u8, at: Timestamp) -> Option<Timestamp> {
         let times = self.esp_of_member.get(&member)?;
         times.get(times.partition_point(|&time| time < at)).copied()
     }
 
     /// Returns the IKE messages in a time window.
-    pub fn window(&self, from: Wall, to: Wall) -> impl Iterator<Item = &IkeMessage> {
+    pub fn window(&self, from: Timestamp, to: Timestamp) -> impl Iterator<Item = &IkeMessage> {
         self.ike.iter().filter(move |message| message.at >= from && message.at <= to)
     }
 }
 
 /// Returns whether a frame goes from one member's port to another member's port.
-fn is_passed_on(sender: Sender, frame: &[u8]) -> bool {
+fn is_forwarded(sender: Sender, frame: &[u8]) -> bool {
     let to_member = frame.first_chunk().is_some_and(is_member_mac);
     matches!(sender, Sender::Member(_)) && to_member
 }
@@ -272,11 +272,11 @@ fn is_from_target(packet: &Ipv4, sender: Sender) -> bool {
 #[derive(Debug, Default)]
 pub struct InsideAnalysis {
     /// Packets to the clients' inner network.
-    pub answers: u64,
+    pub replies: u64,
     /// Replies that were not addressed to a member's port, and so bypassed the owner.
-    pub answers_around_members: u64,
+    pub replies_bypassing_members: u64,
     /// The number of replies from each target.
-    pub answers_of_target: BTreeMap<u8, u64>,
+    pub replies_per_target: BTreeMap<u8, u64>,
 }
 
 impl InsideAnalysis {
@@ -287,23 +287,23 @@ impl InsideAnalysis {
     pub fn read(taps: &[Tap], members: u8) -> Result<Self, TestbedError> {
         let mut wire = Self::default();
         for tap in taps {
-            read_frames(&tap.file.path, |_, frame| wire.take(tap.sender, frame, members))?;
+            read_frames(&tap.file.path, |_, frame| wire.record(tap.sender, frame, members))?;
         }
         Ok(wire)
     }
 
     /// Adds one captured frame to the analysis.
-    pub fn take(&mut self, sender: Sender, frame: &[u8], members: u8) {
+    pub fn record(&mut self, sender: Sender, frame: &[u8], members: u8) {
         let Some(Frame::Ipv4(packet)) = parse_ethernet(frame) else { return };
         if !packet.destination.octets().starts_with(&[10, 77]) || packet.source == INSIDE {
             return;
         }
         let to: Option<&[u8; 6]> = frame.first_chunk();
         let to_member = to.is_some_and(|to| (1..=members).any(|n| member_inside_mac(n) == *to));
-        self.answers += 1;
-        self.answers_around_members += u64::from(!to_member);
+        self.replies += 1;
+        self.replies_bypassing_members += u64::from(!to_member);
         if let Sender::Target(number) = sender {
-            *self.answers_of_target.entry(number).or_default() += 1;
+            *self.replies_per_target.entry(number).or_default() += 1;
         }
     }
 }

@@ -2,15 +2,17 @@
 //! AEAD.
 
 use holdfast_crypto::{
-    AeadAlgorithm, AeadBurst, AeadKey, BlockMode, ComposedKey, EtmPacket, Composition, Engine,
+    AeadAlgorithm, AeadBurst, AeadKey, BlockMode, Composition, Engine, EtmKey, EtmPacket,
     IntegrityAlgorithm, Level,
 };
 
-use crate::{BURST, Candidate, Case, Direction, HEAD, ROOM, STRETCH, key_bytes, timed};
+use crate::{
+    BUFFER_STRIDE, BURST, BURSTS_PER_ROUND, Candidate, Case, Direction, HEADROOM, key_bytes, timed,
+};
 
 /// The lengths in bytes of the ESP header (SPI and sequence number) and of the IV.
-const BEFORE: usize = 8;
-const IV: usize = 16;
+const ESP_HEADER_LEN: usize = 8;
+const IV_LEN: usize = 16;
 
 const fn composed(mode: BlockMode, integrity: IntegrityAlgorithm) -> AeadAlgorithm {
     AeadAlgorithm::Composed(Composition { mode, integrity })
@@ -31,14 +33,14 @@ pub(crate) struct Ours {
     composition: Composition,
     keys: Vec<AeadKey>,
     /// A template packet for each SA, in its state before encryption or decryption.
-    images: Vec<Vec<u8>>,
-    rooms: Vec<u8>,
+    templates: Vec<Vec<u8>>,
+    buffers: Vec<u8>,
 }
 
 impl Ours {
     pub(crate) fn new(level: Level, composition: Composition) -> Self {
-        let buffers = vec![0; BURST * ROOM];
-        Self { level, composition, keys: Vec::new(), images: Vec::new(), rooms: buffers }
+        let buffers = vec![0; BURST * BUFFER_STRIDE];
+        Self { level, composition, keys: Vec::new(), templates: Vec::new(), buffers }
     }
 
     fn prepare(&mut self, case: Case) {
@@ -46,10 +48,10 @@ impl Ours {
             |at| AeadKey::with_level(self.level, case.algorithm, &key_bytes(case.algorithm, at));
         self.keys = (0..case.sas).map(|at| key(at).expect("its length is right")).collect();
         let data = case.size.next_multiple_of(self.composition.alignment());
-        let image = vec![0x5A; BEFORE + IV + data + self.composition.icv_len()];
-        self.images = vec![image; case.sas];
+        let image = vec![0x5A; ESP_HEADER_LEN + IV_LEN + data + self.composition.icv_len()];
+        self.templates = vec![image; case.sas];
         if case.direction == Direction::Decrypt {
-            for (image, key) in self.images.iter_mut().zip(&self.keys) {
+            for (image, key) in self.templates.iter_mut().zip(&self.keys) {
                 Engine.seal_etm(&mut [packet(key, image)]);
             }
         }
@@ -57,8 +59,15 @@ impl Ours {
 }
 
 fn packet<'a>(key: &'a AeadKey, bytes: &'a mut [u8]) -> EtmPacket<'a> {
-    let key: &ComposedKey = key.composed().expect("an encrypt-then-MAC key");
-    EtmPacket { key, number: 1, octets: bytes, iv_at: BEFORE, behind: None, ok: false }
+    let key: &EtmKey = key.etm_key().expect("an encrypt-then-MAC key");
+    EtmPacket {
+        key,
+        number: 1,
+        bytes,
+        iv_offset: ESP_HEADER_LEN,
+        implicit_trailer: None,
+        ok: false,
+    }
 }
 
 impl Candidate for Ours {
@@ -73,13 +82,13 @@ impl Candidate for Ours {
         if self.keys.is_empty() {
             self.prepare(case);
         }
-        let Self { keys, images: templates, rooms: buffers, .. } = self;
+        let Self { keys, templates, buffers, .. } = self;
         let burst = |number: usize| {
-            let buffers = buffers.chunks_mut(ROOM).enumerate();
+            let buffers = buffers.chunks_mut(BUFFER_STRIDE).enumerate();
             let mut packets: Vec<EtmPacket<'_>> = buffers
                 .map(|(at, room)| {
                     let sa = (number * BURST + at) % templates.len();
-                    let bytes = &mut room[HEAD..HEAD + templates[sa].len()];
+                    let bytes = &mut room[HEADROOM..HEADROOM + templates[sa].len()];
                     bytes.copy_from_slice(&templates[sa]);
                     packet(&keys[sa], bytes)
                 })
@@ -91,6 +100,6 @@ impl Candidate for Ours {
             assert!(packets.iter().all(|packet| packet.ok), "a packet was refused");
             elapsed_ns
         };
-        (0..STRETCH).map(burst).collect()
+        (0..BURSTS_PER_ROUND).map(burst).collect()
     }
 }

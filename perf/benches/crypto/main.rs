@@ -39,7 +39,7 @@ const IPSEC_MB: [(&str, &str); 2] =
 const BURST: usize = 64;
 /// The number of consecutive bursts that a cipher implementation runs in one round. This is enough
 /// to use each of 1000 SAs once.
-const STRETCH: usize = 16;
+const BURSTS_PER_ROUND: usize = 16;
 /// The default number of rounds that each cipher implementation runs for one result.
 const ROUNDS: usize = 40;
 /// The payload sizes in bytes.
@@ -48,8 +48,8 @@ const SIZES: [usize; 6] = [64, 256, 512, 1024, 1420, 9000];
 const SAS: [usize; 2] = [1, 1000];
 /// The offset of the data in a buffer, and the distance between buffers. The distance is an odd
 /// number of cache lines, so that the buffers do not compete for the same cache sets.
-const HEAD: usize = 128 + 50;
-const ROOM: usize = 147 * 64;
+const HEADROOM: usize = 128 + 50;
+const BUFFER_STRIDE: usize = 147 * 64;
 const TAG: usize = 16;
 const NONCE: [u8; 12] = [1, 2, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 const AAD: [u8; 8] = [4, 5, 6, 0, 0, 0, 0, 0];
@@ -95,7 +95,7 @@ trait Candidate {
     fn version(&mut self) -> Option<String> {
         None
     }
-    /// Runs [`STRETCH`] bursts and returns the duration of each in nanoseconds.
+    /// Runs [`BURSTS_PER_ROUND`] bursts and returns the duration of each in nanoseconds.
     fn run_round(&mut self, case: Case) -> Vec<f64>;
 }
 
@@ -107,8 +107,8 @@ fn key_bytes(algorithm: AeadAlgorithm, index: usize) -> Vec<u8> {
 
 /// Packet buffers, and the templates from which they are refilled.
 struct Packets {
-    rooms: Vec<u8>,
-    images: Vec<Vec<u8>>,
+    buffers: Vec<u8>,
+    templates: Vec<Vec<u8>>,
 }
 
 impl Packets {
@@ -125,15 +125,15 @@ impl Packets {
                 image
             })
             .collect();
-        Self { rooms: vec![0; BURST * ROOM], images: templates }
+        Self { buffers: vec![0; BURST * BUFFER_STRIDE], templates }
     }
 
     /// Refills the buffers for burst `number` and returns each packet with the index of its SA.
     fn burst(&mut self, number: usize) -> impl Iterator<Item = (usize, &mut [u8])> {
-        let templates = &self.images;
-        self.rooms.chunks_mut(ROOM).enumerate().map(move |(at, room)| {
+        let templates = &self.templates;
+        self.buffers.chunks_mut(BUFFER_STRIDE).enumerate().map(move |(at, room)| {
             let sa = (number * BURST + at) % templates.len();
-            let packet = &mut room[HEAD..HEAD + templates[sa].len()];
+            let packet = &mut room[HEADROOM..HEADROOM + templates[sa].len()];
             packet.copy_from_slice(&templates[sa]);
             (sa, packet)
         })
@@ -167,7 +167,7 @@ impl Candidate for Ours {
                 *tag = keys[at].seal_one(&NONCE, &AAD, data).expect("short");
             })
         });
-        (0..STRETCH)
+        (0..BURSTS_PER_ROUND)
             .map(|number| match case.direction {
                 Direction::Encrypt => {
                     let mut jobs: Vec<SealJob<'_>> = packets
@@ -266,7 +266,7 @@ impl Candidate for AwsLc {
 struct IpsecMb {
     name: &'static str,
     process: Child,
-    orders: ChildStdin,
+    requests: ChildStdin,
     answers: BufReader<ChildStdout>,
 }
 
@@ -279,7 +279,7 @@ impl IpsecMb {
             .expect("ipsec-mb's program starts");
         let commands = process.stdin.take().expect("piped");
         let answers = BufReader::new(process.stdout.take().expect("piped"));
-        Self { name, process, orders: commands, answers }
+        Self { name, process, requests: commands, answers }
     }
 
     fn ask(&mut self, command: &str) -> Vec<f64> {
@@ -290,7 +290,7 @@ impl IpsecMb {
     }
 
     fn answer(&mut self, command: &str) -> String {
-        writeln!(self.orders, "{command}").expect("it listens");
+        writeln!(self.requests, "{command}").expect("it listens");
         let mut line = String::new();
         self.answers.read_line(&mut line).expect("it answers");
         assert!(!line.is_empty(), "{} failed at {command}", self.name);
@@ -316,7 +316,7 @@ impl Candidate for IpsecMb {
 
     fn run_round(&mut self, case: Case) -> Vec<f64> {
         let Case { direction, name, size, sas, .. } = case;
-        self.ask(&format!("{} {name} {size} {sas} {STRETCH}", direction.name()))
+        self.ask(&format!("{} {name} {size} {sas} {BURSTS_PER_ROUND}", direction.name()))
     }
 }
 
@@ -455,7 +455,7 @@ fn measure(case: Case, options: &Options, clock_ns: f64, tsc: Tsc) -> Vec<Row> {
     });
     let mut rows: Vec<Row> = timed.collect();
     let medians = |bursts: &Vec<f64>| -> Vec<f64> {
-        bursts.chunks(STRETCH).map(|round| report::median(round.to_vec())).collect()
+        bursts.chunks(BURSTS_PER_ROUND).map(|round| report::median(round.to_vec())).collect()
     };
     let rounds: Vec<Vec<f64>> = cycles.iter().map(medians).collect();
     let ours = rows.iter().position(|row| row.is_of(&format!("holdfast-{}", Level::chosen())));

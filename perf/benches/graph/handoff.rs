@@ -34,25 +34,25 @@ const FEW_SAS: u32 = 8;
 
 /// The distribution of arriving packets over the workers.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Spread {
+enum Arrival {
     /// Each packet arrives at the worker that holds its SA.
-    Right,
+    AtSaWorker,
     /// Packets arrive at either worker, so half of them must be handed off.
-    Blind,
+    AtEitherWorker,
 }
 
-impl Spread {
+impl Arrival {
     /// Returns the worker whose port receives the packets of `sa`. The SA itself is held by worker
     /// `sa % WORKERS`.
     const fn port(self, sa: u32) -> u32 {
         match self {
-            Self::Right => sa % WORKERS,
-            Self::Blind => sa / WORKERS % WORKERS,
+            Self::AtSaWorker => sa % WORKERS,
+            Self::AtEitherWorker => sa / WORKERS % WORKERS,
         }
     }
 }
 
-/// Cycles per packet with [`Spread::Right`], with [`Spread::Blind`], and for only fetching the
+/// Cycles per packet with [`Arrival::AtSaWorker`], with [`Arrival::AtEitherWorker`], and for only fetching the
 /// packet's buffer from the other CPU's cache.
 type Cycles = [f64; 3];
 
@@ -94,7 +94,7 @@ fn measure(
     runs: usize,
     tsc: Tsc,
 ) -> Vec<Cycles> {
-    let meeting = &Meeting { processors: processors as usize, ..Meeting::default() };
+    let shared = &Shared { processors: processors as usize, ..Shared::default() };
     let frames = &match direction {
         Direction::Encrypt => Frames::plain(&Load { flows: load.sas.max(1_000), ..*load }),
         Direction::Decrypt => {
@@ -110,14 +110,15 @@ fn measure(
                 let mut cpus = CpuSet::new();
                 cpus.set(number);
                 sched_setaffinity(None, &cpus).expect("the thread is pinned to the CPU");
-                let halves = places.into_iter().map(|place| Half::new(direction, load, place));
-                let crossing = (0..PACKETS_PER_ROUND).map(|_| PooledBuf::empty()).collect();
+                let halves =
+                    places.into_iter().map(|place| WorkerBench::new(direction, load, place));
+                let cache_transfer = (0..PACKETS_PER_ROUND).map(|_| PooledBuf::empty()).collect();
                 let mut processor =
-                    Processor { number, halves: halves.collect(), crossing, meeting, frames };
+                    Processor { number, workers: halves.collect(), cache_transfer, shared, frames };
                 (0..runs).map(|_| processor.run(tsc)).collect()
             })
         };
-        let threads: Vec<_> = (0..meeting.processors).map(start).collect();
+        let threads: Vec<_> = (0..shared.processors).map(start).collect();
         threads
             .into_iter()
             .map(|thread| thread.join().expect("the thread does not panic"))
@@ -131,14 +132,14 @@ fn measure(
 
 /// The state shared between the benchmark's threads.
 #[derive(Default)]
-struct Meeting {
+struct Shared {
     processors: usize,
     arrivals: AtomicUsize,
     /// The buffers that each CPU has written to, for the other CPU to pick up.
     buffers: [Mutex<Vec<PooledBuf>>; WORKERS as usize],
 }
 
-impl Meeting {
+impl Shared {
     /// Spins until all threads have reached this barrier.
     fn barrier(&self) {
         let turn = self.arrivals.fetch_add(1, Ordering::AcqRel) / self.processors;
@@ -151,31 +152,37 @@ impl Meeting {
 /// One CPU and the workers that run on it.
 struct Processor<'a> {
     number: usize,
-    halves: Vec<Half>,
+    workers: Vec<WorkerBench>,
     /// Buffers used only to measure cache line transfers. Using the workers' buffers would leave
     /// their cache lines on the other CPU.
-    crossing: Vec<PooledBuf>,
-    meeting: &'a Meeting,
+    cache_transfer: Vec<PooledBuf>,
+    shared: &'a Shared,
     frames: &'a Frames,
 }
 
 impl Processor<'_> {
     /// Returns the medians of one run's rounds, after one extra warm-up round.
     fn run(&mut self, tsc: Tsc) -> Cycles {
-        let round = |_| [self.round(Spread::Right), self.round(Spread::Blind), self.crossing()];
+        let round = |_| {
+            [
+                self.round(Arrival::AtSaWorker),
+                self.round(Arrival::AtEitherWorker),
+                self.cache_transfer(),
+            ]
+        };
         let rounds: Vec<_> = (0..=ROUNDS_PER_RUN).map(round).skip(1).collect();
-        let packets = (PACKETS_PER_ROUND * self.halves.len()) as f64;
+        let packets = (PACKETS_PER_ROUND * self.workers.len()) as f64;
         let cycles = |at: usize| rounds.iter().map(|it| tsc.cycles(it[at]) / packets).collect();
         [0, 1, 2].map(|at| report::spread(cycles(at))[1])
     }
 
-    fn round(&mut self, spread: Spread) -> Duration {
-        self.halves.iter_mut().for_each(|half| half.fill(self.frames, spread));
-        self.meeting.barrier();
+    fn round(&mut self, spread: Arrival) -> Duration {
+        self.workers.iter_mut().for_each(|half| half.fill(self.frames, spread));
+        self.shared.barrier();
         let start = Instant::now();
         let (mut busy, mut last) = (Duration::ZERO, start);
-        while !self.halves.iter().all(Half::is_done) {
-            for half in &mut self.halves {
+        while !self.workers.iter().all(WorkerBench::is_done) {
+            for half in &mut self.workers {
                 let has_found = half.poll();
                 let now = Instant::now();
                 busy += if has_found { now - last } else { Duration::ZERO };
@@ -183,25 +190,25 @@ impl Processor<'_> {
                 assert!((now - start).as_secs() < 10, "lost: {:?}", half.worker.counters());
             }
         }
-        self.meeting.barrier();
-        self.halves.iter_mut().for_each(Half::collect);
+        self.shared.barrier();
+        self.workers.iter_mut().for_each(WorkerBench::collect);
         busy
     }
 
     /// Returns how much longer it takes to write to buffers in the other CPU's cache than to
     /// buffers in this CPU's cache. No other work is done, and all cache lines of a burst are
     /// prefetched together.
-    fn crossing(&mut self) -> Duration {
-        let Meeting { processors, buffers, .. } = self.meeting;
+    fn cache_transfer(&mut self) -> Duration {
+        let Shared { processors, buffers, .. } = self.shared;
         let place = |number: usize| buffers[number % processors].lock().expect("no thread panics");
-        let pool = &mut self.crossing;
+        let pool = &mut self.cache_transfer;
         touch(pool);
         let own = touch(pool);
         std::mem::swap(&mut *place(self.number), pool);
-        self.meeting.barrier();
+        self.shared.barrier();
         std::mem::swap(&mut *place(self.number + 1), pool);
         let others = touch(pool);
-        self.meeting.barrier();
+        self.shared.barrier();
         others.saturating_sub(own)
     }
 }
@@ -218,7 +225,7 @@ fn touch(buffers: &mut [PooledBuf]) -> Duration {
 }
 
 /// One of the two workers, with its benchmark state.
-struct Half {
+struct WorkerBench {
     worker: Worker<LoopPort>,
     controls: Controls,
     direction: Direction,
@@ -231,7 +238,7 @@ struct Half {
     pool: Vec<PooledBuf>,
 }
 
-impl Half {
+impl WorkerBench {
     fn new(direction: Direction, load: &Load, handoff: Handoff<PooledBuf>) -> Self {
         let (outside, inside) = (LoopPort::new(OUTSIDE_MAC), LoopPort::new(INSIDE_MAC));
         let (parts, controls) = setup::parts(outside, inside, load, implementations().remove(0));
@@ -246,7 +253,7 @@ impl Half {
     }
 
     /// Queues this worker's share of a round's frames on its port.
-    fn fill(&mut self, frames: &Frames, spread: Spread) {
+    fn fill(&mut self, frames: &Frames, spread: Arrival) {
         let (first, number) = (self.next, self.worker.id());
         self.next += PACKETS_PER_ROUND * WORKERS as usize;
         self.wanted += PACKETS_PER_ROUND as u64;

@@ -6,7 +6,7 @@ use holdfast_packet::{ArrayVec, BURST, MacAddr, NoRoom, PacketBuf, Port};
 /// The headroom in bytes, as in a DPDK mbuf.
 const HEADROOM: usize = 128;
 /// The total buffer size in bytes, as in a DPDK mbuf of the default size.
-const ROOM: usize = 2048 + HEADROOM;
+const BUFFER_SIZE: usize = 2048 + HEADROOM;
 /// The offsets of the cache lines that a 64-byte packet occupies once it is encapsulated in ESP.
 const SHORT_LINES: [usize; 3] = [HEADROOM, HEADROOM + 64, HEADROOM + 128];
 
@@ -20,12 +20,17 @@ struct Block {
     end: usize,
     /// Padding that makes the packet data start in its own cache line.
     _pad: [u8; 48],
-    room: [u8; ROOM],
+    data: [u8; BUFFER_SIZE],
 }
 
 impl PooledBuf {
     pub(crate) fn empty() -> Self {
-        Self(Box::new(Block { start: HEADROOM, end: HEADROOM, _pad: [0; 48], room: [0; ROOM] }))
+        Self(Box::new(Block {
+            start: HEADROOM,
+            end: HEADROOM,
+            _pad: [0; 48],
+            data: [0; BUFFER_SIZE],
+        }))
     }
 
     /// Copies `frame` into the buffer, as a NIC would.
@@ -33,14 +38,14 @@ impl PooledBuf {
         let block = &mut *self.0;
         block.start = HEADROOM;
         block.end = HEADROOM + frame.len();
-        block.room[block.start..block.end].copy_from_slice(frame);
+        block.data[block.start..block.end].copy_from_slice(frame);
     }
 
     /// Prefetches the cache lines that [`touch`](Self::touch) writes to.
     pub(crate) fn prefetch_all(&self) {
         self.prefetch();
         for line in SHORT_LINES {
-            holdfast_crypto::prefetch_to_write(&self.0.room[line], 0);
+            holdfast_crypto::prefetch_to_write(&self.0.data[line], 0);
         }
     }
 
@@ -48,20 +53,20 @@ impl PooledBuf {
     pub(crate) fn touch(&mut self) {
         let block = &mut *self.0;
         (block.start, block.end) = (HEADROOM, HEADROOM);
-        SHORT_LINES.into_iter().for_each(|line| block.room[line] = 0);
+        SHORT_LINES.into_iter().for_each(|line| block.data[line] = 0);
     }
 }
 
 impl PacketBuf for PooledBuf {
     #[inline]
     fn bytes(&self) -> &[u8] {
-        &self.0.room[self.0.start..self.0.end]
+        &self.0.data[self.0.start..self.0.end]
     }
 
     #[inline]
     fn bytes_mut(&mut self) -> &mut [u8] {
         let block = &mut *self.0;
-        &mut block.room[block.start..block.end]
+        &mut block.data[block.start..block.end]
     }
 
     #[inline]
@@ -81,14 +86,14 @@ impl PacketBuf for PooledBuf {
 
     #[inline]
     fn tailroom(&self) -> usize {
-        ROOM - self.0.end
+        BUFFER_SIZE - self.0.end
     }
 
     #[inline]
     fn reframe(&mut self, start: usize, len: usize) -> Result<&mut [u8], NoRoom> {
         let block = &mut *self.0;
         let end = start + len;
-        let bytes = block.room.get_mut(start..end).ok_or(NoRoom)?;
+        let bytes = block.data.get_mut(start..end).ok_or(NoRoom)?;
         (block.start, block.end) = (start, end);
         Ok(bytes)
     }

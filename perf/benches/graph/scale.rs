@@ -61,13 +61,13 @@ fn measure(case: &Case, options: &Options, tsc: Tsc) -> Vec<Row> {
     let names: Vec<&'static str> = implementations().iter().map(|aead| aead.name()).collect();
     let wanted = names.into_iter().filter(|name| options.wants_implementation(name));
     wanted
-        .map(|name| case.row().timed(name, together(case, name, options.runs, tsc), tsc))
+        .map(|name| case.row().timed(name, run_concurrently(case, name, options.runs, tsc), tsc))
         .collect()
 }
 
 /// Runs all workers concurrently and returns the cycles per packet of each run, averaged over the
 /// workers.
-fn together(case: &Case, implementation: &str, runs: usize, tsc: Tsc) -> Vec<f64> {
+fn run_concurrently(case: &Case, implementation: &str, runs: usize, tsc: Tsc) -> Vec<f64> {
     let barrier = Barrier::new(case.workers);
     let work = &|cpu: usize| {
         let mut cpus = CpuSet::new();

@@ -22,9 +22,9 @@ use std::path::Path;
 const OURS: &str = "holdfast";
 /// The number of benchmark runs that Holdfast performs before VPP is measured again. Such a turn
 /// takes about 10 ms.
-const RUNS_A_TURN: usize = 4;
+const RUNS_PER_TURN: usize = 4;
 /// The number of packets that Holdfast or VPP processes before the other is measured.
-const PACKETS: u64 = (RUNS_A_TURN * ROUNDS_PER_RUN * PACKETS_PER_ROUND) as u64;
+const PACKETS: u64 = (RUNS_PER_TURN * ROUNDS_PER_RUN * PACKETS_PER_ROUND) as u64;
 
 pub(crate) fn run(build: &Path, options: &Options, tsc: Tsc) {
     let cpu = std::thread::available_parallelism().map_or(1, usize::from) - 1;
@@ -65,13 +65,13 @@ fn measure(
     tsc: Tsc,
 ) -> Vec<Row> {
     let aead = implementations().remove(0);
-    let mut bench = Bench::new(direction, load, aead, RUNS_A_TURN * options.runs);
+    let mut bench = Bench::new(direction, load, aead, RUNS_PER_TURN * options.runs);
     let mut ours = Vec::new();
     let engines = vpp.engines();
     let mut theirs = vec![Vec::new(); engines.len()];
     for _ in 0..options.runs {
         pin_to_cpu(cpu);
-        ours.push(bench.mean(RUNS_A_TURN, tsc));
+        ours.push(bench.mean(RUNS_PER_TURN, tsc));
         // Move to CPU 0 so that this thread and `vppctl` do not compete for VPP's CPU.
         pin_to_cpu(0);
         for (engine, cycles) in engines.iter().zip(&mut theirs) {

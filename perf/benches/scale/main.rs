@@ -30,7 +30,7 @@ fn cpu_ms() -> f64 {
 }
 
 /// Returns a result row for a duration or a quantity.
-fn figure(part: &str, sas: u32, name: &str, value: f64, unit: &'static str) -> Row {
+fn result_row(part: &str, sas: u32, name: &str, value: f64, unit: &'static str) -> Row {
     Row { sas: Some(sas), ..Row::default() }.counted(&format!("{part}: {name}"), value, unit)
 }
 

@@ -2,7 +2,7 @@
 
 use crate::member::COMMON;
 use crate::support::report::Row;
-use crate::{cpu_ms, figure};
+use crate::{cpu_ms, result_row};
 use holdfast_cluster::{
     Command, Epoch, IkeSpi, Incarnation, MemberId, Owner, State, StateChange, UnknownFields, limits,
 };
@@ -78,13 +78,13 @@ pub(crate) fn state(sas: u32) -> (State, u64) {
                     spi: ike,
                     connection: "road".into(),
                     state,
-                    later: UnknownFields::NONE,
+                    unknown_fields: UnknownFields::NONE,
                 },
                 StateChange::PutChildSa {
                     ike,
                     parameters,
                     replaces: None,
-                    later: UnknownFields::NONE,
+                    unknown_fields: UnknownFields::NONE,
                 },
             ]
         });
@@ -103,7 +103,7 @@ pub(crate) fn resident_bytes() -> f64 {
 }
 
 pub(crate) fn measure(sas: u32) -> Vec<Row> {
-    let row = |name, value, unit| figure("records", sas, name, value, unit);
+    let row = |name, value, unit| result_row("records", sas, name, value, unit);
     let before = resident_bytes();
     let (mut state, index) = state(sas);
     let memory = resident_bytes() - before;

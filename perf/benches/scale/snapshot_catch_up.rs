@@ -4,7 +4,7 @@
 use crate::member::config;
 use crate::support::report::Row;
 use crate::takeover::disk;
-use crate::{cpu_ms, figure};
+use crate::{cpu_ms, result_row};
 use holdfast_cluster::MemberId;
 use holdfast_member::{Input, Member, MemberConfig, Output};
 use holdfast_packet::Nanos;
@@ -12,7 +12,7 @@ use holdfast_replica::{Lane, Recovered};
 use std::collections::VecDeque;
 
 const LEADER: MemberId = MemberId(1);
-const BEHIND: MemberId = MemberId(2);
+const FOLLOWER: MemberId = MemberId(2);
 
 /// The maximum simulated time that the member needs, after installing the snapshot, to prepare
 /// 100,000 SAs incrementally.
@@ -25,7 +25,7 @@ struct Longest {
     replaced: f64,
     other: f64,
     /// The longest piece of work that runs outside the controller, in the storage thread.
-    elsewhere: f64,
+    storage_thread: f64,
 }
 
 /// A leader, a follower and the messages in flight between them.
@@ -38,7 +38,7 @@ struct Pair {
 
 pub(crate) fn measure(sas: u32) -> Vec<Row> {
     let mut pair = Pair::new(sas);
-    while pair.member(BEHIND).state().children().len() < sas as usize {
+    while pair.member(FOLLOWER).state().children().len() < sas as usize {
         pair.step();
         assert!(pair.now < Nanos::from_secs(600), "a member that is behind catches up");
     }
@@ -46,11 +46,11 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
     while pair.now < warm {
         pair.step();
     }
-    let row = |name, value| figure("far behind", sas, name, value, "ms");
-    let Longest { received, replaced, other, elsewhere } = pair.longest;
+    let row = |name, value| result_row("far behind", sas, name, value, "ms");
+    let Longest { received, replaced, other, storage_thread } = pair.longest;
     vec![
         row("call that takes the snapshot in", received),
-        row("another thread restores it", elsewhere),
+        row("another thread restores it", storage_thread),
         row("call that replaces the state", replaced),
         row("longest other call until every SA is ready", other),
     ]
@@ -59,13 +59,13 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
 impl Pair {
     fn new(sas: u32) -> Self {
         let now = Nanos::from_secs(1);
-        let of = |id| MemberConfig { id, members: vec![LEADER, BEHIND], ..config() };
+        let of = |id| MemberConfig { id, members: vec![LEADER, FOLLOWER], ..config() };
         let start = |id, disk| Member::new(of(id), disk, [3; 32], now).expect("a member");
-        let members = [start(LEADER, disk(sas)), start(BEHIND, Recovered::default())];
+        let members = [start(LEADER, disk(sas)), start(FOLLOWER, Recovered::default())];
         let mut pair =
             Self { now, members, messages: VecDeque::new(), longest: Longest::default() };
-        pair.carry_out(LEADER);
-        pair.carry_out(BEHIND);
+        pair.execute_outputs(LEADER);
+        pair.execute_outputs(FOLLOWER);
         pair
     }
 
@@ -90,21 +90,24 @@ impl Pair {
         }
         let due = |member: &Member| member.next_deadline().unwrap_or(Nanos::MAX);
         let [leader, behind] = &self.members;
-        let (id, at) =
-            if due(leader) <= due(behind) { (LEADER, due(leader)) } else { (BEHIND, due(behind)) };
+        let (id, at) = if due(leader) <= due(behind) {
+            (LEADER, due(leader))
+        } else {
+            (FOLLOWER, due(behind))
+        };
         self.now = self.now.max(at);
         self.call(id, false, Member::handle_timeout);
     }
 
     fn call(&mut self, id: MemberId, receives: bool, call: impl FnOnce(&mut Member, Nanos)) {
         let now = self.now;
-        let records = |pair: &mut Self| pair.member(BEHIND).state().children().len();
+        let records = |pair: &mut Self| pair.member(FOLLOWER).state().children().len();
         let before = records(self);
         let begin = cpu_ms();
         call(self.member(id), now);
         let took_ms = cpu_ms() - begin;
         let replaced = records(self) != before;
-        if id == BEHIND {
+        if id == FOLLOWER {
             let longest = match (receives, replaced) {
                 (true, _) => &mut self.longest.received,
                 (_, true) => &mut self.longest.replaced,
@@ -112,10 +115,10 @@ impl Pair {
             };
             *longest = longest.max(took_ms);
         }
-        self.carry_out(id);
+        self.execute_outputs(id);
     }
 
-    fn carry_out(&mut self, id: MemberId) {
+    fn execute_outputs(&mut self, id: MemberId) {
         let now = self.now;
         let mut stored = Vec::new();
         while let Some(output) = self.member(id).poll_output() {
@@ -135,7 +138,7 @@ impl Pair {
                 checkpoint.snapshot.data.restore().expect("the leader's snapshot");
             }
             drop(batch);
-            self.longest.elsewhere = self.longest.elsewhere.max(cpu_ms() - begin);
+            self.longest.storage_thread = self.longest.storage_thread.max(cpu_ms() - begin);
             self.call(id, false, |member, _| member.handle(now, Input::Persisted(number)));
         }
     }

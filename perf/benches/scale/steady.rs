@@ -8,7 +8,7 @@
 use crate::member::config;
 use crate::support::report::Row;
 use crate::takeover::disk;
-use crate::{cpu_ms, figure};
+use crate::{cpu_ms, result_row};
 use holdfast_datapath::{WorkerCommand, WorkerEvent};
 use holdfast_ipsec::Spi;
 use holdfast_member::{Input, Member, Output};
@@ -53,7 +53,7 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
         settle(&mut member, now, &mut known, &mut log);
     }
     let rate_pps = PACKETS_PER_SECOND / u64::from(sas).max(1);
-    spread(&mut known);
+    stagger(&mut known);
     let (mut owed_out, mut busy) = (0.0f64, 0.0f64);
     let mut log = Log::default();
     for _ in 0..SECONDS * 1_000_000 / STEP_US {
@@ -76,7 +76,7 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
     }
     let starved: u64 = known.values().map(|sa| sa.starved).sum();
     let per_second = |count: u64| count as f64 / SECONDS as f64;
-    let row = |name, value, unit| figure("steady", sas, name, value, unit);
+    let row = |name, value, unit| result_row("steady", sas, name, value, unit);
     vec![
         row("entries per second", per_second(log.entries), "1/s"),
         row("bytes of entries per second", per_second(log.bytes), "bytes/s"),
@@ -87,7 +87,7 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
 }
 
 /// Staggers the SAs so that they do not all run low on sequence numbers at the same time.
-fn spread(known: &mut BTreeMap<Spi, Sa>) {
+fn stagger(known: &mut BTreeMap<Spi, Sa>) {
     for (at, sa) in known.values_mut().enumerate() {
         let share = at as u64 % 97;
         sa.out_next += (sa.out_end - sa.out_next) * share / 200;
@@ -130,14 +130,14 @@ impl Sa {
 fn settle(member: &mut Member, now: Nanos, known: &mut BTreeMap<Spi, Sa>, log: &mut Log) {
     loop {
         while let Some(output) = member.poll_output() {
-            carry_out(output, known, log);
+            execute_outputs(output, known, log);
         }
         let Some(number) = log.persisted.take() else { return };
         member.handle(now, Input::Persisted(number));
     }
 }
 
-fn carry_out(output: Output, known: &mut BTreeMap<Spi, Sa>, log: &mut Log) {
+fn execute_outputs(output: Output, known: &mut BTreeMap<Spi, Sa>, log: &mut Log) {
     match output {
         Output::Persist(batch) => {
             log.persisted = Some(batch.number);

@@ -7,7 +7,7 @@
 use crate::member::config;
 use crate::records::state;
 use crate::support::report::Row;
-use crate::{cpu_ms, figure};
+use crate::{cpu_ms, result_row};
 use holdfast_cluster::MemberId;
 use holdfast_datapath::WorkerCommand;
 use holdfast_member::{Input, Member, MemberConfig, MemberEvent, Output};
@@ -76,7 +76,7 @@ fn measure_one(part: &str, sas: u32, config: MemberConfig) -> Vec<Row> {
         persisted = drain(&mut member, &mut steps, sas);
         assert!(now < Nanos::from_secs(600), "a takeover ends");
     }
-    let row = |name, value| figure(part, sas, name, value, "ms");
+    let row = |name, value| result_row(part, sas, name, value, "ms");
     vec![
         row("start of a member with this disk", started_ms),
         row("claim committed to announced", steps.leased.unwrap_or(f64::NAN)),

@@ -28,7 +28,7 @@ fn bonded_member_keeps_serving_when_one_link_fails() {
     assert_wire_invariants(&outside);
 }
 
-fn tell(lab: &Lab, what: &str, tried: Tried) {
+fn print_progress(lab: &Lab, what: &str, tried: Tried) {
     println!("bond, {what}: {tried:?}");
     if let Err(fault) = tried {
         lab.explain();
@@ -79,7 +79,7 @@ fn serve_by(lab: &Lab, options: &str) -> Tried {
 
 /// Makes the switch flood broadcast, multicast and unknown unicast frames through only one link of
 /// a bond.
-fn bring_to(lab: &Lab, side: Side, link: Card) {
+fn flood_through(lab: &Lab, side: Side, link: Card) {
     for nic in LINKS {
         let flood = if nic == link { "on" } else { "off" };
         set_port(lab, nic, side, &format!("flood {flood} mcast_flood {flood} bcast_flood {flood}"));

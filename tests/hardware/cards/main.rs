@@ -31,12 +31,12 @@ use table::{Finding, Row, Table};
 
 /// The environment variable that lists the NIC models to test, separated by spaces. The default is
 /// all models.
-const CARDS_VARIABLE: &str = "HOLDFAST_CARDS";
+const NICS_VARIABLE: &str = "HOLDFAST_CARDS";
 /// The member that runs in the emulated machine.
 const MACHINE: u8 = 3;
 /// The timeout for each step. With half a core, the emulated machine takes half a minute to restart
 /// its member.
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 /// The jumbo MTU, and the size of a ping that nearly fills it.
 const JUMBO_MTU: u16 = 9_000;
 const JUMBO_PING: &str = "8900";
@@ -117,7 +117,7 @@ impl Lab {
         Self { machine, far, near, setup }
     }
 
-    fn look_at(&self, nic: Card) -> Row {
+    fn check_nic(&self, nic: Card) -> Row {
         let report = |question: &str, tried: Tried| {
             println!("{}: {question}: {tried:?}", nic.name());
             Finding::from(tried)
@@ -150,7 +150,7 @@ impl Lab {
     }
 
     /// Waits until the machine's service is active and its member is eligible to take over.
-    fn wait_until_fit(&self) -> Tried {
+    fn wait_until_eligible(&self) -> Tried {
         self.wait_for("the machine to be fit", || {
             let active = self.machine.run(&self.setup.testbed, "systemctl is-active holdfastd");
             active.is_ok() && self.fitness().as_deref() == Some("fit")
@@ -321,7 +321,7 @@ impl Lab {
     }
 
     /// Retries a command until it succeeds, because the machine may be too busy to accept a login.
-    fn insist(&self, mut command: impl FnMut() -> Result<(), TestbedError>) -> Tried {
+    fn retry(&self, mut command: impl FnMut() -> Result<(), TestbedError>) -> Tried {
         let mut last = Ok(());
         let obeyed = self.wait_for("the machine to obey", || {
             last = command();
@@ -335,7 +335,7 @@ impl Lab {
     }
 
     /// Prints the logs of the machine and of the other members.
-    fn explain(&self) {
+    fn print_logs(&self) {
         let journal =
             "journalctl --no-pager -u holdfastd -u holdfast-host | tail -40; dmesg | tail";
         let journal = self.machine.run(&self.setup.testbed, journal);

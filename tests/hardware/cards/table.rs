@@ -4,7 +4,7 @@ use holdfast_testbed::machine::Card;
 use std::fmt;
 
 /// The checks that are run with each NIC, which are also the column headings.
-pub(crate) const QUESTIONS: [&str; 8] = [
+pub(crate) const CHECKS: [&str; 8] = [
     "started",
     "both directions",
     "IPv6",
@@ -17,23 +17,23 @@ pub(crate) const QUESTIONS: [&str; 8] = [
 
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Finding {
+pub(crate) enum CheckResult {
     Yes,
     No(String),
     NotTried(&'static str),
 }
 
 /// The results of all checks for one NIC.
-pub(crate) struct Row(pub(crate) Card, pub(crate) [Finding; QUESTIONS.len()]);
+pub(crate) struct Row(pub(crate) Card, pub(crate) [CheckResult; QUESTIONS.len()]);
 
-impl From<Result<(), String>> for Finding {
+impl From<Result<(), String>> for CheckResult {
     fn from(tried: Result<(), String>) -> Self {
         tried.map_or_else(Self::No, |()| Self::Yes)
     }
 }
 
-impl Finding {
-    fn word(&self) -> &'static str {
+impl CheckResult {
+    fn label(&self) -> &'static str {
         match self {
             Self::Yes => "yes",
             Self::No(_) => "NO",
@@ -53,8 +53,8 @@ impl Finding {
 
 impl Row {
     /// Returns whether no check failed.
-    pub(crate) fn is_well(&self) -> bool {
-        !self.1.iter().any(|finding| matches!(finding, Finding::No(_)))
+    pub(crate) fn passed(&self) -> bool {
+        !self.1.iter().any(|finding| matches!(finding, CheckResult::No(_)))
     }
 }
 

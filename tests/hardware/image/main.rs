@@ -30,7 +30,7 @@ const MACHINE: u8 = 3;
 /// The path in the machine to which a release is uploaded.
 const FILE: &str = "/var/tmp/holdfast.system";
 /// The startup timeout. With half a core, the emulated machine takes minutes to boot and catch up.
-const STARTING: Duration = Duration::from_secs(600);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[test]
 fn appliance_image_boots_serves_as_owner_and_fails_over() {
@@ -238,7 +238,7 @@ fn started(setup: &Scene, member: u8) -> u64 {
 
 /// Returns the number of probes lost from the start of `command` until a member other than the
 /// machine serves after it.
-fn lost_by(setup: &Scene, prober: &Prober, command: impl FnOnce()) -> u64 {
+fn probes_lost_during(setup: &Scene, prober: &Prober, command: impl FnOnce()) -> u64 {
     let from = Wall::now();
     command();
     setup.wait_for("a successor", |setup| matches!(owner_by(setup, 1), Some(1 | 2)));
@@ -315,7 +315,7 @@ fn bad_release(setup: &Scene, source: &Path) -> PathBuf {
     dir.with_extension("system")
 }
 
-fn wait_until_fit(setup: &Scene, machine: &Machine) {
+fn wait_until_eligible(setup: &Scene, machine: &Machine) {
     let fit = || {
         let status = setup.cluster.status(1)?;
         Ok((status.all_healthy() && machine.run(&setup.testbed, "true").is_ok()).then_some(()))
@@ -327,7 +327,7 @@ fn wait_until_fit(setup: &Scene, machine: &Machine) {
 
 /// Hands ownership to the machine. Retries, because the handover is refused until every SA is ready
 /// there, and while the emulator is too busy to respond in time.
-fn give_to_machine(setup: &Scene) {
+fn hand_over_to_machine(setup: &Scene) {
     let given = wait_until("the machine to own", STARTING, || {
         if let Some(owner) = owner_by(setup, 1) {
             let _order = setup.cluster.ask(owner, &["handover", "--to", "3"]);
@@ -338,7 +338,7 @@ fn give_to_machine(setup: &Scene) {
 }
 
 /// Hands ownership to a member outside the machine.
-fn give(setup: &Scene, machine: &Machine, member: u8) {
+fn hand_over_to(setup: &Scene, machine: &Machine, member: u8) {
     let to = member.to_string();
     let given = wait_until("the member to own", STARTING, || {
         match owner_by(setup, member) {
@@ -360,7 +360,7 @@ fn owner_by(setup: &Scene, member: u8) -> Option<u8> {
     setup.cluster.status(member).ok()?.owner()
 }
 
-fn explain(setup: &Scene, machine: &Machine) {
+fn print_logs(setup: &Scene, machine: &Machine) {
     println!("machine:\n{}", machine.last_words(40));
     let journal = machine
         .run(&setup.testbed, "journalctl --no-pager -b -u holdfastd -u holdfast-host | tail -40");

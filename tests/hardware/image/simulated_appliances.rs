@@ -18,7 +18,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 /// The directory that contains these members' directories.
-const FOLDER: &str = "neighbours";
+const DIRECTORY: &str = "neighbours";
 
 /// Starts member `number` as a simulated appliance.
 pub(crate) fn start(
@@ -46,7 +46,7 @@ fn prepare_dir(own: &Path, socket: &Path, programs: &Programs) -> std::io::Resul
 
 /// Returns the path of a script that replaces the SSH client and reaches these members and
 /// `machine`.
-pub(crate) fn visit(testbed: &Testbed, machine: &Machine) -> Result<String, TestbedError> {
+pub(crate) fn ssh_script(testbed: &Testbed, machine: &Machine) -> Result<String, TestbedError> {
     let dir = testbed.folder(FOLDER);
     let visit = dir.join("visit");
     let written = fs::write(dir.join("ssh"), machine.ssh())

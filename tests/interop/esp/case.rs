@@ -18,14 +18,14 @@ const PEER_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x10);
 
 /// The IPsec mode and the IP version of the inner packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum ModeAndFamily {
     TransportV4,
     TransportV6,
     TunnelV4,
     TunnelV6,
 }
 
-impl Shape {
+impl ModeAndFamily {
     pub(crate) const ALL: [Self; 4] =
         [Self::TransportV4, Self::TransportV6, Self::TunnelV4, Self::TunnelV6];
 
@@ -47,27 +47,28 @@ pub(crate) struct Case {
     pub(crate) algorithm: AeadAlgorithm,
     pub(crate) esn: bool,
     pub(crate) window_packets: u32,
-    pub(crate) shape: Shape,
+    pub(crate) mode: ModeAndFamily,
 }
 
 impl Case {
     /// Returns the whole matrix: every algorithm, mode and IP version, with and without ESN, with
     /// every window size.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
-        Self::senders().flat_map(Self::behind_every_window)
+        Self::senders().flat_map(Self::with_every_window)
     }
 
     /// Returns the combinations that differ for a sender, which has no replay window.
     pub(crate) fn senders() -> impl Iterator<Item = Self> {
-        let shapes = || Shape::ALL.into_iter().flat_map(|shape| [(shape, false), (shape, true)]);
+        let shapes =
+            || ModeAndFamily::ALL.into_iter().flat_map(|mode| [(mode, false), (mode, true)]);
         AeadAlgorithm::every().flat_map(move |algorithm| {
             let [window_packets, ..] = WINDOWS;
-            shapes().map(move |(shape, esn)| Self { algorithm, esn, window_packets, shape })
+            shapes().map(move |(mode, esn)| Self { algorithm, esn, window_packets, mode })
         })
     }
 
     /// Returns this combination once for each of the [`WINDOWS`].
-    pub(crate) fn behind_every_window(self) -> [Self; 3] {
+    pub(crate) fn with_every_window(self) -> [Self; 3] {
         WINDOWS.map(|window_packets| Self { window_packets, ..self })
     }
 
@@ -89,7 +90,7 @@ impl Case {
             local: [192, 0, 2, 2].into(),
             remote: [192, 0, 2, 1].into(),
             encapsulation: Encapsulation::Esp,
-            mode: if self.shape.is_transport() {
+            mode: if self.mode.is_transport() {
                 Mode::Transport { checksum_change: 0 }
             } else {
                 Mode::Tunnel
@@ -104,7 +105,7 @@ impl Case {
 
     /// Builds a UDP packet of `len` bytes (at least 48) from or to the peer.
     pub(crate) fn inner(&self, len: usize, from_peer: bool) -> Vec<u8> {
-        if self.shape.is_v6() {
+        if self.mode.is_v6() {
             let (src, dst) = (PEER_V6, Ipv6Addr::LOCALHOST);
             let (src, dst) = if from_peer { (src, dst) } else { (dst, src) };
             return frame::udp_packet_v6(src, 4_000, dst, 5_000, &vec![0xa5; len - 48]);
@@ -118,11 +119,11 @@ impl Case {
         let range = SequenceRange::new(sequence, sequence + 1);
         let mut sa = OutboundSa::new(&self.parameters(), range);
         let mut buf = HeapBuf::from_frame(inner);
-        let sealed = match self.shape {
-            Shape::TransportV4 => sa.seal_transport(&mut buf),
-            Shape::TransportV6 => sa.seal_transport_v6(&mut buf),
-            Shape::TunnelV4 => sa.seal(&mut buf),
-            Shape::TunnelV6 => sa.seal_v6(&mut buf),
+        let sealed = match self.mode {
+            ModeAndFamily::TransportV4 => sa.seal_transport(&mut buf),
+            ModeAndFamily::TransportV6 => sa.seal_transport_v6(&mut buf),
+            ModeAndFamily::TunnelV4 => sa.seal(&mut buf),
+            ModeAndFamily::TunnelV6 => sa.seal_v6(&mut buf),
         };
         assert_eq!(sealed, Ok(sequence), "{self:?}");
         buf.bytes().to_vec()
@@ -137,41 +138,41 @@ impl Case {
         inner: &[u8],
     ) -> Result<(u64, Vec<u8>), DropReason> {
         let mut buf = HeapBuf::from_frame(esp);
-        match self.shape {
-            Shape::TransportV4 => {
+        match self.mode {
+            ModeAndFamily::TransportV4 => {
                 let header = ipv4::Repr::parse(inner).expect("a packet of ours");
                 let opened = sa.open_transport(&mut buf, header)?;
                 Ok((opened.sequence, buf.bytes()[opened.inner].to_vec()))
             }
-            Shape::TransportV6 => {
+            ModeAndFamily::TransportV6 => {
                 let header = ipv6::Repr::parse(inner).expect("a packet of ours");
                 let opened = sa.open_transport_v6(&mut buf, header)?;
                 Ok((opened.sequence, buf.bytes()[opened.inner].to_vec()))
             }
-            Shape::TunnelV4 => {
+            ModeAndFamily::TunnelV4 => {
                 let opened = sa.open(buf.bytes_mut())?;
                 Ok((opened.sequence, buf.bytes()[opened.inner].to_vec()))
             }
-            Shape::TunnelV6 => {
+            ModeAndFamily::TunnelV6 => {
                 let (place, _) = sa.open_either(buf.bytes_mut())?;
                 Ok((sa.right_edge(), buf.bytes()[place].to_vec()))
             }
         }
     }
 
-    fn question(&self, op: &str, sequence: u64) -> Value {
+    fn scapy_request(&self, op: &str, sequence: u64) -> Value {
         let keymat = self.key_and_salt();
         let (key, integrity_key) = keymat.split_at(keymat.len() - integrity_len(self.algorithm));
         json!({
             "op": op, "algorithm": scapy_name(self.algorithm), "key_salt": hex::encode(key), "spi": SPI,
             "integrity": scapy_integrity(self.algorithm), "integrity_key": hex::encode(integrity_key),
-            "sequence": sequence, "esn": self.esn, "transport": self.shape.is_transport(),
+            "sequence": sequence, "esn": self.esn, "transport": self.mode.is_transport(),
         })
     }
 
     /// Encrypts `inner` into an ESP packet with scapy.
     pub(crate) fn sealed_by(&self, scapy: &mut Scapy, sequence: u64, inner: &[u8]) -> Vec<u8> {
-        let mut request = self.question("seal", sequence);
+        let mut request = self.scapy_request("seal", sequence);
         request["inner"] = hex::encode(inner).into();
         let answer = scapy.ask(&request);
         hex::decode(answer["esp"].as_str().expect("scapy answers with a packet")).expect("hex")
@@ -186,10 +187,10 @@ impl Case {
         esp: &[u8],
         inner: &[u8],
     ) -> Option<Vec<u8>> {
-        let mut request = self.question("open", sequence);
+        let mut request = self.scapy_request("open", sequence);
         request["esp"] = hex::encode(esp).into();
-        if self.shape.is_transport() {
-            let len = if self.shape.is_v6() { ipv6::HEADER_LEN } else { ipv4::HEADER_LEN };
+        if self.mode.is_transport() {
+            let len = if self.mode.is_v6() { ipv6::HEADER_LEN } else { ipv4::HEADER_LEN };
             request["header"] = hex::encode(&inner[..len]).into();
         }
         let answer = scapy.ask(&request);

@@ -6,7 +6,7 @@
 //! packet left of the window as too old, where the RFC's method sees a forgery. They also differ
 //! for a jump of more than 2^31, which no inbound horizon (the limit on accepted numbers) allows.
 
-use crate::case::{Case, Shape};
+use crate::case::{Case, ModeAndFamily};
 use crate::scapy::Scapy;
 use holdfast_crypto::{AeadBurst, Engine};
 use holdfast_ipsec::{DropReason, EtmLayout, InboundSa, Opening, PacketLayout as _};
@@ -74,7 +74,7 @@ const ROWS: &[Row] = &[
 
 /// Returns a case with ESN and the smallest window for every algorithm.
 fn cases() -> impl Iterator<Item = Case> {
-    let case = |case: &Case| case.esn && case.shape == Shape::TunnelV4;
+    let case = |case: &Case| case.esn && case.mode == ModeAndFamily::TunnelV4;
     Case::senders().filter(case)
 }
 
@@ -116,7 +116,7 @@ fn open_together(sa: &mut InboundSa, burst: &mut [Vec<u8>]) -> Vec<Result<(), Dr
     let finish = |(opening, esp): (Result<Opening, DropReason>, &mut Vec<u8>)| {
         let opening = opening?;
         if sa.has_separate_integrity() {
-            let mut one = [opening.composed(sa, esp).expect("a whole packet")];
+            let mut one = [opening.etm_job(sa, esp).expect("a whole packet")];
             Engine.open_etm(&mut one);
             let authentic = one.iter().all(|packet| packet.ok);
             return sa.finish_any::<FlowKey>(opening, authentic, esp).map(|_| ());

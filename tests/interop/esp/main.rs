@@ -23,7 +23,7 @@ mod replay_window;
 #[path = "../../support/scapy/mod.rs"]
 mod scapy;
 
-use case::{Case, Shape};
+use case::{Case, ModeAndFamily};
 use holdfast_crypto::AeadAlgorithm;
 use holdfast_ipsec::{DropReason, InboundSa};
 use scapy::Scapy;
@@ -70,7 +70,7 @@ fn esp_packets_from_scapy_decrypt_and_are_as_long_as_ours() {
             let sealed = sender.sealed_by(&mut scapy, sequence, &inner);
             let ours = sender.seal(sequence, &inner);
             assert_eq!(ours.len(), sealed.len(), "{sender:?}, {len} bytes");
-            for case in sender.behind_every_window() {
+            for case in sender.with_every_window() {
                 let opened = case.open(&mut inbound(&case, sequence), &sealed, &inner);
                 assert_eq!(
                     opened.as_ref(),
@@ -89,7 +89,7 @@ fn esp_padding_is_minimal_and_its_bytes_count_up() {
         algorithm: AeadAlgorithm::Aes128Gmac,
         esn: true,
         window_packets: 64,
-        shape: Shape::TunnelV4,
+        mode: ModeAndFamily::TunnelV4,
     };
     for len in lengths() {
         let sealed = case.seal(7, &case.inner(len, false));
@@ -108,7 +108,7 @@ fn esp_with_any_flipped_bit_is_refused_by_holdfast_and_scapy() {
         algorithm: AeadAlgorithm::Aes256Gcm16,
         esn: true,
         window_packets: 64,
-        shape: Shape::TunnelV4,
+        mode: ModeAndFamily::TunnelV4,
     };
     let sequence = (5 << 32) + 9;
     let inner = case.inner(61, true);

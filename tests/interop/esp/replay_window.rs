@@ -12,7 +12,7 @@ type Seal<'a> = &'a mut dyn FnMut(&Case, u64, &[u8]) -> Vec<u8>;
 
 /// Returns whether scapy encrypts the packets for this case. One algorithm of each family is
 /// enough, because the processing around the cipher is the same for the others.
-fn is_scapys(case: &Case) -> bool {
+fn is_encrypted_by_scapy(case: &Case) -> bool {
     let first = |ctr| {
         let is_such = move |algorithm: &AeadAlgorithm| matches!(algorithm, AeadAlgorithm::Composed(composition) if composition.mode.is_ctr() == ctr);
         AeadAlgorithm::every().find(is_such).expect("there are such")
@@ -25,13 +25,13 @@ fn is_scapys(case: &Case) -> bool {
 struct Model {
     window: u64,
     /// The sequence number before the SA's first.
-    begun_at: u64,
+    initial: u64,
     top: u64,
     accepted: BTreeSet<u64>,
 }
 
 impl Model {
-    fn judge(&mut self, number: u64, authentic: bool) -> Result<u64, DropReason> {
+    fn check(&mut self, number: u64, authentic: bool) -> Result<u64, DropReason> {
         if number + self.window <= self.top {
             return Err(DropReason::TooOld);
         }
@@ -50,7 +50,7 @@ impl Model {
     /// accepted one.
     fn counts(&self) -> (u64, u64) {
         let accepted = self.accepted.len() as u64;
-        (accepted, self.top - self.begun_at - accepted)
+        (accepted, self.top - self.initial - accepted)
     }
 }
 
@@ -90,19 +90,19 @@ fn arrivals(window: u64) -> Vec<(u64, bool)> {
 
 fn follow(seal: Seal<'_>, case: &Case, first: u64) {
     let window = u64::from(case.window_packets);
-    let begun_at = first - 1;
-    let mut sa = InboundSa::new(&case.parameters(), begun_at, first + 10 * window + 10_000);
-    let mut model = Model { window, begun_at, top: begun_at, accepted: BTreeSet::new() };
+    let initial = first - 1;
+    let mut sa = InboundSa::new(&case.parameters(), initial, first + 10 * window + 10_000);
+    let mut model = Model { window, initial, top: initial, accepted: BTreeSet::new() };
     let inner = case.inner(61, true);
     for (step, (number, forged)) in arrivals(window).into_iter().enumerate() {
-        let sequence = begun_at + number;
+        let sequence = initial + number;
         let mut sealed = seal(case, sequence, &inner);
         if forged {
             let last = sealed.last_mut().expect("not empty");
             *last ^= 1;
         }
         let ours = case.open(&mut sa, &sealed, &inner);
-        let expected = model.judge(sequence, !forged);
+        let expected = model.check(sequence, !forged);
         let what = format!("{case:?} from {first}, step {step}: number {number}");
         assert_eq!(
             ours.as_ref().map(|(_, inner)| inner).ok(),
@@ -127,7 +127,7 @@ fn follow_everywhere(seal: Seal<'_>, case: &Case) {
 #[test]
 fn replay_window_matches_the_model_for_packets_from_scapy() {
     let mut scapy = Scapy::start();
-    for case in Case::all().filter(is_scapys) {
+    for case in Case::all().filter(is_encrypted_by_scapy) {
         let seal =
             &mut |case: &Case, sequence, inner: &[u8]| case.sealed_by(&mut scapy, sequence, inner);
         follow_everywhere(seal, &case);
@@ -150,7 +150,7 @@ fn arrive(sa: &mut InboundSa, case: &Case, sequence: u64) -> Result<(), DropReas
 }
 
 /// Returns the cases of one algorithm, because the SA's counters do not depend on the algorithm.
-fn counted() -> impl Iterator<Item = Case> {
+fn single_algorithm_cases() -> impl Iterator<Item = Case> {
     let of_it = |case: &Case| case.algorithm == AeadAlgorithm::Aes256Gcm16;
     Case::all().filter(of_it)
 }
@@ -160,7 +160,7 @@ fn missing_esp_sequence_numbers_count_as_lost_until_they_arrive() {
     // Pairs of the arriving number and the missing count after it: no gap, a gap of 1, a gap of 50
     // and a jump of 100. A late packet lowers the count if its number is still in the window.
     let arrivals = [(1, 0), (2, 0), (4, 1), (55, 51), (56, 51), (3, 50), (156, 149), (155, 148)];
-    for case in counted() {
+    for case in single_algorithm_cases() {
         let mut sa = InboundSa::new(&case.parameters(), 0, 100_000);
         for (number, missing) in arrivals {
             assert_eq!(arrive(&mut sa, &case, number), Ok(()), "{case:?}: number {number}");
@@ -175,7 +175,7 @@ fn missing_esp_sequence_numbers_count_as_lost_until_they_arrive() {
 
 #[test]
 fn replays_are_detected_before_the_window_is_full() {
-    for case in counted() {
+    for case in single_algorithm_cases() {
         let mut sa = InboundSa::new(&case.parameters(), 0, 100_000);
         let mut all = || (1..=34).map(|number| arrive(&mut sa, &case, number)).collect::<Vec<_>>();
         assert_eq!(all(), [Ok(()); 34], "{case:?}");

@@ -1,7 +1,7 @@
 //! Mutual certificate authentication between strongSwan and the cluster.
 
 use super::{common, ike_spis};
-use common::{Plan, Scene};
+use common::{TestPlan, TestSetup};
 use holdfast_testbed::peer::{CLIENT_IDENTITY, Daemon, GATEWAY_IDENTITY, StrongSwan};
 use holdfast_testbed::topology::{CLIENT_INNER, COMMON};
 use openssl::pkey::PKey;
@@ -36,12 +36,12 @@ fn named(name: &str) -> CertificateParams {
     parameters
 }
 
-pub(super) struct Authority<'a> {
-    folder: &'a Path,
+pub(super) struct TestCa<'a> {
+    dir: &'a Path,
     issuer: Issuer<'a, KeyPair>,
 }
 
-impl<'a> Authority<'a> {
+impl<'a> TestCa<'a> {
     /// Creates a CA. Writes `company.pem`, and `company.crl`, which revokes one certificate.
     pub(super) fn new(dir: &'a Path) -> Self {
         let mut parameters = named("Company");
@@ -67,7 +67,7 @@ impl<'a> Authority<'a> {
         };
         let list = list.signed_by(&issuer).expect("a list");
         fs::write(dir.join("company.crl"), list.der()).expect("a file");
-        Self { folder: dir, issuer }
+        Self { dir, issuer }
     }
 
     /// Issues a certificate and writes `name.pem` and `name.key`.
@@ -78,7 +78,7 @@ impl<'a> Authority<'a> {
         parameters.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let certificate = parameters.signed_by(key, &self.issuer).expect("a certificate");
-        let (path, key_path) = (self.folder.join(name), self.folder.join(format!("{name}.key")));
+        let (path, key_path) = (self.dir.join(name), self.dir.join(format!("{name}.key")));
         fs::write(path.with_extension("pem"), certificate.pem()).expect("a file");
         fs::write(&key_path, key.serialize_pem()).expect("a file");
         fs::set_permissions(key_path, fs::Permissions::from_mode(0o600)).expect("a mode");
@@ -94,9 +94,9 @@ pub(super) fn email(name: &str) -> SanType {
 }
 
 /// Restarts strongSwan with the client certificate `own`, expecting the gateway identity `gateway`.
-fn change_client(setup: &mut Scene, certificates: &Path, own: &str, gateway: &str) {
+fn change_client(setup: &mut TestSetup, certificates: &Path, own: &str, gateway: &str) {
     setup.client.stop();
-    let dir = setup.testbed.folder("client");
+    let dir = setup.testbed.dir("client");
     let private = dir.join("swanctl/private");
     fs::create_dir_all(&private).expect("a directory");
     let key = format!("{own}.key");
@@ -136,7 +136,7 @@ fn change_client(setup: &mut Scene, certificates: &Path, own: &str, gateway: &st
 fn certificate_authentication_survives_failover_and_refuses_bad_certificates() {
     let certificates = tempfile::tempdir().expect("a directory");
     let at = certificates.path();
-    let ca = Authority::new(at);
+    let ca = TestCa::new(at);
     ca.issue("gateway", dns(GATEWAY_IDENTITY), &rsa(), 1);
     ca.issue("gateway-ecdsa", dns(OTHER_GATEWAY), &ecdsa(), 2);
     ca.issue("client", email(CLIENT_IDENTITY), &rsa(), 3);
@@ -157,7 +157,8 @@ fn certificate_authentication_survives_failover_and_refuses_bad_certificates() {
         credential("gateway-ecdsa"),
         at.display()
     );
-    let mut setup = Plan { settings, ..Plan::default() }.build().expect("the testbed starts");
+    let mut setup =
+        TestPlan { settings, ..TestPlan::default() }.build().expect("the testbed starts");
 
     for (own, gateway) in [("client", GATEWAY_IDENTITY), ("client-ecdsa", OTHER_GATEWAY)] {
         change_client(&mut setup, at, own, gateway);
@@ -174,7 +175,7 @@ fn certificate_authentication_survives_failover_and_refuses_bad_certificates() {
         setup.client.initiate().expect("the tunnel comes up again");
         setup.expect_traffic();
         setup.client.terminate().expect("a DELETE is answered");
-        setup.cluster.bury(owner).expect("the killed member is reaped");
+        setup.cluster.reap(owner).expect("the killed member is reaped");
         setup.cluster.start(&setup.testbed, owner).expect("the member starts");
     }
 
@@ -184,7 +185,7 @@ fn certificate_authentication_survives_failover_and_refuses_bad_certificates() {
         change_client(&mut setup, at, own, GATEWAY_IDENTITY);
         setup.client.initiate().expect_err("the client must not connect");
         let (owner, _) = setup.owner();
-        let refused = setup.cluster.ask(owner, &["refusals"]).expect("an answer").to_string();
+        let refused = setup.cluster.run_cli(owner, &["refusals"]).expect("an answer").to_string();
         assert!(refused.contains(reason), "{refused}");
     }
 }

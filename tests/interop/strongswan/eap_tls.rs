@@ -1,8 +1,8 @@
 //! User login with certificates, using strongSwan's EAP-TLS.
 
-use crate::certificates::{Authority, REVOKED, dns, ecdsa, email, rsa};
-use crate::common::{PATIENCE, Scene};
-use holdfast_testbed::packet_filter::{Way, cut, lift};
+use crate::certificates::{REVOKED, TestCa, dns, ecdsa, email, rsa};
+use crate::common::{TIMEOUT, TestSetup};
+use holdfast_testbed::packet_filter::{FilterDirection, add_drop_rule, remove_rules};
 use holdfast_testbed::peer::{CLIENT_IDENTITY, Connection, Daemon, GATEWAY_IDENTITY, StrongSwan};
 use holdfast_testbed::topology::{CLIENT_INNER, COMMON};
 use std::fs;
@@ -19,7 +19,7 @@ fn settings(at: &Path) -> String {
 }
 
 fn issue(at: &Path) {
-    let ca = Authority::new(at);
+    let ca = TestCa::new(at);
     ca.issue("gateway", dns(GATEWAY_IDENTITY), &rsa(), 1);
     ca.issue("client", email(CLIENT_IDENTITY), &rsa(), 3);
     ca.issue("client-ecdsa", email(CLIENT_IDENTITY), &ecdsa(), 4);
@@ -28,9 +28,9 @@ fn issue(at: &Path) {
 
 /// Restarts strongSwan with the client certificate `own` and TLS `version`. `gateway` is the
 /// gateway's authentication method: `pubkey`, or `eap-tls` for EAP-only authentication.
-fn log_in_with(setup: &mut Scene, at: &Path, own: &str, version: &str, gateway: &str) {
+fn log_in_with(setup: &mut TestSetup, at: &Path, own: &str, version: &str, gateway: &str) {
     setup.client.stop();
-    let dir = setup.testbed.folder("client");
+    let dir = setup.testbed.dir("client");
     let private = dir.join("swanctl/private");
     fs::create_dir_all(&private).expect("a directory");
     let key = format!("{own}.key");
@@ -89,7 +89,7 @@ fn eap_tls_accepts_valid_certificates_and_refuses_a_revoked_one() {
     let at = certificates.path();
     issue(at);
     let mut setup =
-        Scene::build(&Connection::default(), &settings(at)).expect("the testbed starts");
+        TestSetup::build(&Connection::default(), &settings(at)).expect("the testbed starts");
     // Debian 12's charon crashes in its libtls with TLS 1.3.
     for (own, version, gateway) in [
         ("client", "1.2", "pubkey"),
@@ -106,7 +106,7 @@ fn eap_tls_accepts_valid_certificates_and_refuses_a_revoked_one() {
     setup.client.initiate().expect_err("the client must not connect");
     let (owner, _) = setup.owner();
     // This client leaves at the TLS alert, without the response that EAP expects.
-    let refused = setup.cluster.ask(owner, &["refusals"]).expect("an answer").to_string();
+    let refused = setup.cluster.run_cli(owner, &["refusals"]).expect("an answer").to_string();
     assert!(refused.contains("certificate_revoked"), "{refused}");
     let log = fs::read_to_string(setup.cluster.log(owner)).expect("a log");
     assert!(log.contains("invalid peer certificate: Revoked"), "{log}");
@@ -122,19 +122,20 @@ fn eap_tls_login_interrupted_by_a_failover_fails_and_the_retry_succeeds() {
     let at = certificates.path();
     issue(at);
     let mut setup =
-        Scene::build(&Connection::default(), &settings(at)).expect("the testbed starts");
-    let owner = setup.cluster.wait_for_owner(PATIENCE).expect("an owner");
+        TestSetup::build(&Connection::default(), &settings(at)).expect("the testbed starts");
+    let owner = setup.cluster.wait_for_owner(TIMEOUT).expect("an owner");
     log_in_with(&mut setup, at, "client", "1.2", "pubkey");
-    cut(&setup.testbed.topology.client, "answer", Way::In, ANSWER_WITHIN_TLS).expect("a drop rule");
-    let waited = setup.client.control(&["--initiate", "--child", "home", "--timeout", "1"]);
+    add_drop_rule(&setup.testbed.topology.client, "answer", FilterDirection::In, ANSWER_WITHIN_TLS)
+        .expect("a drop rule");
+    let waited = setup.client.swanctl(&["--initiate", "--child", "home", "--timeout", "1"]);
     assert!(waited.is_err(), "it got in without the answer");
     setup.wait_for("the handshake on its way", |setup| {
-        setup.client.last_words(60).contains("IKE_AUTH request 4")
+        setup.client.log_tail(60).contains("IKE_AUTH request 4")
     });
     setup.cluster.kill(owner).expect("the owner runs");
-    setup.cluster.bury(owner).expect("the killed member is reaped");
-    lift(&setup.testbed.topology.client, "answer").expect("the drop rules are removed");
-    setup.wait_for("the refusal", |setup| setup.client.last_words(60).contains("EAP_FAILURE"));
+    setup.cluster.reap(owner).expect("the killed member is reaped");
+    remove_rules(&setup.testbed.topology.client, "answer").expect("the drop rules are removed");
+    setup.wait_for("the refusal", |setup| setup.client.log_tail(60).contains("EAP_FAILURE"));
     setup.connect_all().expect("the tunnel comes up");
     setup.expect_traffic();
 }

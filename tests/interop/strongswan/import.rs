@@ -4,9 +4,9 @@
 //! A connection whose name begins with `refused-` must become a comment. All others must be
 //! imported.
 
-use holdfast::convert::import::{Choices, Import, Outcome, import};
-use holdfast_ike::testing::certificates::{AUTHORITY, CLIENT, GATEWAY};
-use holdfast_testbed::cleanup::{folder_in, unique_prefix};
+use holdfast::convert::import::{Import, ImportOptions, Outcome, import};
+use holdfast_ike::testing::certificates::{CA, CLIENT, GATEWAY};
+use holdfast_testbed::cleanup::{temp_dir_in, unique_prefix};
 use holdfast_testbed::namespace::Namespace;
 use holdfast_testbed::process::{Process, run};
 use holdfast_testbed::wait::wait_until;
@@ -69,7 +69,7 @@ impl Tree {
 struct Charon {
     starter: Process,
     namespace: Namespace,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Charon {
@@ -99,7 +99,7 @@ impl Charon {
         let links = format!(
             "link add name va type veth peer name vb\naddress add {GATEWAY_ADDRESS}/32 dev va\nlink set va up\nlink set vb up\n"
         );
-        namespace.links(&links).expect("the gateway has its address");
+        namespace.ip_batch(&links).expect("the gateway has its address");
         let script = "mount -t tmpfs run /run && mount --bind \"$0/lib\" /usr/lib/ipsec && \
                       exec /usr/lib/ipsec/starter --nofork --conf \"$0/loaded.conf\"";
         let command = ["unshare", "--mount", "sh", "-c", script, &at.to_string()];
@@ -107,20 +107,20 @@ impl Charon {
         let starter =
             Process::start(&namespace, "starter", &dir.join("log"), &environment, &command);
         let mut charon =
-            Self { starter: starter.expect("starter starts"), namespace, folder: dir.to_owned() };
+            Self { starter: starter.expect("starter starts"), namespace, dir: dir.to_owned() };
         charon.wait_for(LAST);
         charon
     }
 
     fn run(&self, command: &[&str]) -> Option<String> {
-        let at = self.folder.display();
+        let at = self.dir.display();
         let (conf, dir) =
             (format!("STRONGSWAN_CONF={at}/charon.conf"), format!("SWANCTL_DIR={at}"));
         self.namespace.run(&[&["env", &conf, &dir], command].concat()).ok()
     }
 
     fn swanctl(&self, command: &str) -> Option<String> {
-        let uri = format!("unix://{}/vici", self.folder.display());
+        let uri = format!("unix://{}/vici", self.dir.display());
         self.run(&["/usr/sbin/swanctl", command, "--pretty", "--uri", &uri])
     }
 
@@ -135,13 +135,13 @@ impl Charon {
             self.starter.expect_running()?;
             Ok(self.swanctl("--list-conns").filter(|list| list.contains(name)))
         });
-        assert!(loaded.is_ok(), "{loaded:?}\n{}", self.starter.last_words(20));
+        assert!(loaded.is_ok(), "{loaded:?}\n{}", self.starter.log_tail(20));
     }
 
     /// Returns the names and sizes of the pools of all `ipsec.conf` files so far.
     fn stroke_pools(&self) -> BTreeMap<String, u32> {
         let leases = self
-            .run(&[&format!("{}/lib/stroke", self.folder.display()), "leases"])
+            .run(&[&format!("{}/lib/stroke", self.dir.display()), "leases"])
             .expect("stroke lists");
         let pool = |line: &str| {
             let (name, rest) = line.strip_prefix("Leases in pool '")?.split_once("', usage: 0/")?;
@@ -259,9 +259,10 @@ fn differences(theirs: &Theirs<'_>, all: &[Theirs<'_>], import: &Import) -> Vec<
 }
 
 fn compare(all: &[Theirs<'_>], path: &Path, pool_sizes: Vec<u32>) {
-    let given = Choices { local: vec![GATEWAY_ADDRESS.to_owned()], ..Choices::default() };
+    let given =
+        ImportOptions { local: vec![GATEWAY_ADDRESS.to_owned()], ..ImportOptions::default() };
     let [informed, guessed] =
-        [given, Choices::default()].map(|it| import(path, &it).expect("the file is read"));
+        [given, ImportOptions::default()].map(|it| import(path, &it).expect("the file is read"));
     let ours: BTreeSet<&str> = informed.connections.iter().map(|it| it.name.as_str()).collect();
     assert_eq!(ours, all.iter().map(|it| it.name).collect(), "the same connections are loaded");
     for theirs in all {
@@ -296,7 +297,7 @@ fn compare(all: &[Theirs<'_>], path: &Path, pool_sizes: Vec<u32>) {
 
 #[test]
 fn config_import_agrees_with_strongswans_reading_of_the_same_files() {
-    let dir = folder_in(&std::env::temp_dir()).expect("a directory");
+    let dir = temp_dir_in(&std::env::temp_dir()).expect("a directory");
     let write = |name: &str, text: &str| {
         let path = dir.path().join(name);
         fs::create_dir_all(path.parent().expect("a parent")).expect("the directory is made");
@@ -306,7 +307,7 @@ fn config_import_agrees_with_strongswans_reading_of_the_same_files() {
     };
     write("x509/gateway.pem", GATEWAY);
     write("x509/client.pem", CLIENT);
-    write("x509ca/ours.pem", AUTHORITY);
+    write("x509ca/ours.pem", CA);
     write("private/gateway.pem", GATEWAY);
     write("ipsec.secrets", ": PKCS8 FOLDER/private/gateway.pem\n: PSK key\nann : EAP password\n");
     let mut charon = Charon::start(dir.path());

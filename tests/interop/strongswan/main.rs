@@ -13,7 +13,7 @@ mod import;
 mod profiles;
 mod users;
 
-use common::{PATIENCE, Plan, Scene, allow_ipv6, responding_targets, serve_target_number};
+use common::{TIMEOUT, TestPlan, TestSetup, allow_ipv6, responding_targets, serve_target_number};
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::peer::{Connection, Daemon};
 use holdfast_testbed::peers::{Peer, inner};
@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Returns the SPIs of the client's Child SAs, as `swanctl` lists them.
-fn child_spis(setup: &Scene) -> Vec<String> {
+fn child_spis(setup: &TestSetup) -> Vec<String> {
     let list = setup.client.list().expect("swanctl lists");
     let directions = list
         .lines()
@@ -37,28 +37,33 @@ fn child_spis(setup: &Scene) -> Vec<String> {
 }
 
 /// Returns the SPIs of the client's IKE SAs, as `swanctl` lists them.
-fn ike_spis(setup: &Scene) -> Vec<String> {
+fn ike_spis(setup: &TestSetup) -> Vec<String> {
     let list = setup.client.list().expect("swanctl lists");
     let headers = list.lines().filter(|line| line.contains("IKEv2"));
     headers.map(|line| line.split_once("IKEv2").map_or("", |(_, spis)| spis).to_owned()).collect()
 }
 
-fn wait_for_change<T: PartialEq>(what: &str, setup: &Scene, before: &T, look: fn(&Scene) -> T) {
-    let changed = wait_until(what, PATIENCE, || Ok((look(setup) != *before).then_some(())));
+fn wait_for_change<T: PartialEq>(
+    what: &str,
+    setup: &TestSetup,
+    before: &T,
+    look: fn(&TestSetup) -> T,
+) {
+    let changed = wait_until(what, TIMEOUT, || Ok((look(setup) != *before).then_some(())));
     if changed.is_err() {
-        setup.explain();
+        setup.print_logs();
     }
     changed.expect(what);
 }
 
 #[test]
 fn default_settings_connect_and_connections_reach_every_target() {
-    let setup = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
+    let setup = TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
     let connections =
         holdfast_testbed::fetch::short_connections(&setup.testbed.topology.client, 100)
             .expect("threads start");
     if !connections.failures.is_empty() {
-        setup.explain();
+        setup.print_logs();
     }
     assert_eq!(connections.failures, Vec::<String>::new());
     assert_eq!(connections.per_target.len(), 3, "{:?}", connections.per_target);
@@ -69,11 +74,11 @@ fn download_works_over_an_outside_mtu_of_1400() {
     let narrow = |cluster: &mut Cluster, testbed: &Testbed| {
         let members = (1..=3).map(|number| testbed.topology.member(number));
         for host in members.chain([Ok(&testbed.topology.client)]) {
-            host?.links("link set outside mtu 1400\n")?;
+            host?.ip_batch("link set outside mtu 1400\n")?;
         }
         cluster.start_all(testbed)
     };
-    let setup = Plan::default().build_with(narrow).expect("a cluster");
+    let setup = TestPlan::default().build_with(narrow).expect("a cluster");
     setup.connect_all().expect("the tunnel comes up");
     let download = setup.testbed.start_download().expect("a download starts");
     setup.wait_for("the end of a download", |_| download.is_done());
@@ -84,7 +89,7 @@ fn download_works_over_an_outside_mtu_of_1400() {
 
 #[test]
 fn traffic_continues_when_the_client_rekeys_its_child_sa_and_ike_sa() {
-    let setup = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
+    let setup = TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
     setup.expect_traffic();
     let child = child_spis(&setup);
     setup.client.rekey_child().expect("a rekey starts");
@@ -105,13 +110,13 @@ fn child_sa_with_its_own_pfs_group_is_rekeyed_after_each_of_three_failovers() {
     let child_settings = "esp_proposals = aes256gcm16-modp2048".to_owned();
     let connection = Connection { child_settings, ..Connection::default() };
     let mut setup =
-        Scene::connected(&connection, "policy = \"renew\"").expect("the tunnel comes up");
+        TestSetup::connected(&connection, "policy = \"renew\"").expect("the tunnel comes up");
     for _ in 0..3 {
         setup.expect_traffic();
-        let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
         let child = child_spis(&setup);
         setup.cluster.kill(before).expect("the owner runs");
-        setup.cluster.bury(before).expect("the killed member is reaped");
+        setup.cluster.reap(before).expect("the killed member is reaped");
         wait_for_change("a renewed Child SA", &setup, &child, child_spis);
         setup.expect_traffic();
         setup.cluster.start(&setup.testbed, before).expect("the member starts");
@@ -122,7 +127,7 @@ fn child_sa_with_its_own_pfs_group_is_rekeyed_after_each_of_three_failovers() {
 
 #[test]
 fn client_can_reconnect_after_deleting_its_ike_sa() {
-    let setup = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
+    let setup = TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
     setup.client.terminate().expect("a DELETE is answered");
     setup.client.initiate().expect("the tunnel comes up again");
     setup.expect_traffic();
@@ -132,15 +137,15 @@ fn client_can_reconnect_after_deleting_its_ike_sa() {
 fn wrong_pre_shared_key_is_refused_with_authentication_failed() {
     let wrong =
         Connection { pre_shared_key: "not the right one".to_owned(), ..Connection::default() };
-    let setup = Scene::build(&wrong, "").expect("the testbed starts");
+    let setup = TestSetup::build(&wrong, "").expect("the testbed starts");
     let refusal = setup.client.initiate().expect_err("a wrong key must not connect").to_string();
     assert!(refusal.contains("AUTHENTICATION_FAILED") || refusal.contains("failed"), "{refusal}");
-    assert!(setup.client.last_words(40).contains("AUTH_FAILED"), "the refusal has a name");
+    assert!(setup.client.log_tail(40).contains("AUTH_FAILED"), "the refusal has a name");
 }
 
 #[test]
 fn non_default_ike_and_esp_proposals_connect() {
-    let mut setup = Scene::build(&Connection::default(), "").expect("the testbed starts");
+    let mut setup = TestSetup::build(&Connection::default(), "").expect("the testbed starts");
     for (ike, esp) in [
         ("aes256gcm16-prfsha384-ecp384", "aes256gcm16"),
         ("aes256-sha256-modp2048", "aes128gcm16"),
@@ -155,7 +160,7 @@ fn non_default_ike_and_esp_proposals_connect() {
 fn every_esp_cipher_family_connects() {
     let ours = "esp_proposals = [\"aes192gcm16\", \"chacha20poly1305\", \"aes256-sha256\", \
                 \"aes192ctr-sha512\"]";
-    let mut setup = Scene::build(&Connection::default(), ours).expect("the testbed starts");
+    let mut setup = TestSetup::build(&Connection::default(), ours).expect("the testbed starts");
     for esp in ["aes192gcm16", "chacha20poly1305", "aes256-sha256", "aes192ctr-sha512"] {
         connects_with(&mut setup, "aes256gcm16-prfsha256-ecp256", esp);
     }
@@ -165,14 +170,14 @@ fn every_esp_cipher_family_connects() {
 fn legacy_algorithms_connect_when_configured() {
     let ours = "ike_proposals = [\"aes256-sha256-modp2048\", \"aes256-sha1-modp1024\"]\n\
                 esp_proposals = [\"aes256gcm16\", \"aes256-sha1\"]";
-    let mut setup = Scene::build(&Connection::default(), ours).expect("the testbed starts");
+    let mut setup = TestSetup::build(&Connection::default(), ours).expect("the testbed starts");
     connects_with(&mut setup, "aes256-sha1-modp1024", "aes256-sha1-modp1024");
     connects_with(&mut setup, "aes256-sha256-modp2048", "aes256-sha1");
 }
 
 /// Asserts that a client that offers only these proposals gets a tunnel that carries traffic before
 /// and after a rekey.
-fn connects_with(setup: &mut Scene, ike: &str, esp: &str) {
+fn connects_with(setup: &mut TestSetup, ike: &str, esp: &str) {
     setup.client.stop();
     let connection = Connection {
         connection_settings: format!("proposals = {ike}"),
@@ -182,7 +187,7 @@ fn connects_with(setup: &mut Scene, ike: &str, esp: &str) {
     setup.client = setup.testbed.start_client(&connection).expect("the client starts");
     let up = setup.client.initiate();
     if up.is_err() {
-        setup.explain();
+        setup.print_logs();
     }
     up.unwrap_or_else(|e| panic!("{ike} / {esp}: {e}"));
     setup.expect_traffic();
@@ -196,7 +201,8 @@ fn client_cannot_take_the_traffic_of_another_client_with_overlapping_selectors()
     let key = "known to all of them";
     let road =
         format!("[[connection]]\nname = \"road\"\npsk = \"{key}\"\nremote_ts = [\"10.77.0.0/16\"]");
-    let mut setup = Plan { settings: road, ..Plan::default() }.build().expect("the testbed starts");
+    let mut setup =
+        TestPlan { settings: road, ..TestPlan::default() }.build().expect("the testbed starts");
     let (first, second) = (2, 3);
     // The second client asks for the whole network, for all addresses, and for the first client's
     // address.
@@ -220,11 +226,11 @@ fn client_cannot_take_the_traffic_of_another_client_with_overlapping_selectors()
     setup.expect_traffic_of(first);
     setup.expect_traffic_of(second);
     let ask =
-        |child| setup.swan(second).control(&["--initiate", "--child", child, "--timeout", "20"]);
+        |child| setup.swan(second).swanctl(&["--initiate", "--child", child, "--timeout", "20"]);
     ask("all").expect("it gets what is left again");
     setup.expect_traffic_of(first);
     ask("twin").expect_err("the address is the first one's");
-    assert!(setup.swan(second).last_words(20).contains("TS_UNACCEPT"), "the refusal has a name");
+    assert!(setup.swan(second).log_tail(20).contains("TS_UNACCEPT"), "the refusal has a name");
     setup.expect_traffic_of(first);
     let (owner, _) = setup.owner();
     setup.cluster.kill(owner).expect("the member is killed");
@@ -244,18 +250,18 @@ fn inner_ipv6_reaches_every_target_before_and_after_a_failover() {
          remote_ts = {COMMON}/32,{SERVICE_V6}/128"
     );
     let connection = Connection { child_settings: selectors, ..Connection::default() };
-    let mut setup = Scene::build(&connection, "").expect("the testbed starts");
+    let mut setup = TestSetup::build(&connection, "").expect("the testbed starts");
     let stop = Arc::new(AtomicBool::new(false));
     for (number, target) in (1..).zip(&setup.testbed.topology.targets) {
         serve_target_number(target, "inside", number, &stop);
     }
     let address = format!("addr add {CLIENT_INNER_V6}/128 dev lo nodad\n");
     allow_ipv6(&setup.testbed.topology.client);
-    setup.testbed.topology.client.links(&address).expect("an address");
+    setup.testbed.topology.client.ip_batch(&address).expect("an address");
     setup.connect_all().expect("the tunnel comes up");
     let every_target = BTreeSet::from([1, 2, 3]);
     let answers =
-        |setup: &Scene| responding_targets(&setup.testbed.topology.client, 40) == every_target;
+        |setup: &TestSetup| responding_targets(&setup.testbed.topology.client, 40) == every_target;
     setup.wait_for("answers over IPv6", answers);
     setup.expect_traffic();
     let (owner, _) = setup.owner();
@@ -270,11 +276,11 @@ fn client_with_outer_ipv6_stays_connected_after_a_failover() {
     // This overrides the default, because strongSwan uses the last of two equal settings.
     let settings = format!("remote_addrs = {COMMON_V6}");
     let connection = Connection { connection_settings: settings, ..Connection::default() };
-    let mut setup = Scene::build(&connection, "").expect("the testbed starts");
+    let mut setup = TestSetup::build(&connection, "").expect("the testbed starts");
     let client = &setup.testbed.topology.client;
     allow_ipv6(client);
     client
-        .links(&format!("addr add {CLIENT_OUTER_V6}/64 dev outside nodad\n"))
+        .ip_batch(&format!("addr add {CLIENT_OUTER_V6}/64 dev outside nodad\n"))
         .expect("an address");
     setup.connect_all().expect("the tunnel comes up");
     setup.expect_traffic();
@@ -293,9 +299,9 @@ fn client_with_outer_ipv6_stays_connected_after_a_failover() {
 #[test]
 fn cluster_initiated_tunnel_survives_failover_and_returns_after_peer_restart() {
     let ours = format!("remote_addresses = [\"{CLIENT_OUTER}\"]\nstart = \"now\"\nliveness_s = 2");
-    let settings = Plan { large_file_bytes: 60 << 20, settings: ours, ..Plan::default() };
+    let settings = TestPlan { large_file_bytes: 60 << 20, settings: ours, ..TestPlan::default() };
     let mut setup = settings.build().expect("the testbed starts");
-    let is_up = |setup: &Scene| ike_spis(setup).len() == 1 && child_spis(setup).len() == 2;
+    let is_up = |setup: &TestSetup| ike_spis(setup).len() == 1 && child_spis(setup).len() == 2;
     setup.wait_for("a tunnel that the cluster began", is_up);
     setup.expect_traffic();
     let (download, before) =
@@ -322,10 +328,11 @@ fn cluster_initiated_tunnel_survives_failover_and_returns_after_peer_restart() {
 #[test]
 fn tunnel_is_initiated_by_target_traffic_or_by_connection_start() {
     let ours = format!("remote_addresses = [\"{CLIENT_OUTER}\"]\nstart = \"on-traffic\"");
-    let mut setup = Scene::build(&Connection::default(), &ours).expect("the testbed starts");
+    let mut setup = TestSetup::build(&Connection::default(), &ours).expect("the testbed starts");
     let (owner, _) = setup.owner();
     let listed = |column: &str| {
-        let list = setup.cluster.ask(owner, &["connection", "list"]).expect("the command succeeds");
+        let list =
+            setup.cluster.run_cli(owner, &["connection", "list"]).expect("the command succeeds");
         list["connections"][0][column].clone()
     };
     assert_eq!((listed("up"), listed("start")), (false.into(), "on-traffic".into()));
@@ -338,8 +345,10 @@ fn tunnel_is_initiated_by_target_traffic_or_by_connection_start() {
     setup.expect_traffic();
     setup.client.terminate().expect("a DELETE is answered");
     setup.wait_for("its end", |setup| ike_spis(setup).is_empty() && listed("up") == false);
-    let started =
-        setup.cluster.ask(owner, &["connection", "start", "bed"]).expect("the command succeeds");
+    let started = setup
+        .cluster
+        .run_cli(owner, &["connection", "start", "bed"])
+        .expect("the command succeeds");
     assert_eq!(started["dials"][0]["state"], "up", "{started}");
     setup.expect_traffic();
 }

@@ -1,8 +1,8 @@
 //! Tests that the output of `holdfast client profile` is all that strongSwan needs, apart from the
 //! user's password.
 
-use super::certificates::{Authority, dns, rsa};
-use super::common::{Plan, Scene};
+use super::certificates::{TestCa, dns, rsa};
+use super::common::{TestPlan, TestSetup};
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::peer::{Daemon, GATEWAY_IDENTITY, StrongSwan};
@@ -13,13 +13,13 @@ use std::fs;
 const PASSWORD: &str = "secrets {\n  eap-ann {\n    id = ann\n    secret = wonderland\n  }\n}\n";
 
 /// Generates a profile with the arguments `words`, and starts strongSwan with it as a user would.
-fn hand_out(setup: &mut Scene, words: &[&str], secrets: &str) {
-    let dir = setup.testbed.folder("client");
+fn start_with_profile(setup: &mut TestSetup, words: &[&str], secrets: &str) {
+    let dir = setup.testbed.dir("client");
     let file = dir.join(format!("{}.conf", words.len()));
     let output = file.to_str().expect("a path in UTF-8");
     let words = [&["client", "profile", "--for", "strongswan", "--output", output], words].concat();
     let (owner, _) = setup.owner();
-    let said = setup.cluster.ask(owner, &words).expect("a profile");
+    let said = setup.cluster.run_cli(owner, &words).expect("a profile");
     setup.client.stop();
     if let Some(ca) = said["files"][1].as_str() {
         let place = dir.join("swanctl/x509ca");
@@ -38,7 +38,7 @@ fn hand_out(setup: &mut Scene, words: &[&str], secrets: &str) {
 /// and charon installs either all granted selectors or none.
 fn start_without_ipv6(cluster: &mut Cluster, testbed: &Testbed) -> Result<(), TestbedError> {
     for number in 1..=3 {
-        let path = testbed.folder(&format!("m{number}")).join("holdfast.toml");
+        let path = testbed.dir(&format!("m{number}")).join("holdfast.toml");
         let text = fs::read_to_string(&path).expect("its configuration");
         let less = text.replace(&format!(", \"{CLIENT_INNER_V6}/128\""), "");
         assert_ne!(less, text);
@@ -50,7 +50,7 @@ fn start_without_ipv6(cluster: &mut Cluster, testbed: &Testbed) -> Result<(), Te
 #[test]
 fn generated_strongswan_profile_connects() {
     let certificates = tempfile::tempdir().expect("a directory");
-    let ca = Authority::new(certificates.path());
+    let ca = TestCa::new(certificates.path());
     ca.issue("gateway", dns(GATEWAY_IDENTITY), &rsa(), 1);
     let at = certificates.path().display();
     let settings = format!(
@@ -60,15 +60,15 @@ fn generated_strongswan_profile_connects() {
          [[user]]\nname = \"ann\"\npassword = \"wonderland\"\n\
          [[connection]]\nname = \"people {{1}}\"\nauth = \"eap\"\npool = \"people\"\n"
     );
-    let plan = Plan { settings, ..Plan::default() };
+    let plan = TestPlan { settings, ..TestPlan::default() };
     let mut setup = plan.build_with(start_without_ipv6).expect("the testbed starts");
     for (name, more, secrets, child) in [
         ("bed", &["--with-key"][..], "", "bed"),
         ("people {1}", &["--user", "ann", "--server", &COMMON.to_string()], PASSWORD, "people--1-"),
     ] {
-        hand_out(&mut setup, &[&[name], more].concat(), secrets);
-        let created = setup.client.control(&["--initiate", "--child", child, "--timeout", "20"]);
-        created.inspect_err(|_| setup.explain()).expect("the tunnel comes up");
+        start_with_profile(&mut setup, &[&[name], more].concat(), secrets);
+        let created = setup.client.swanctl(&["--initiate", "--child", child, "--timeout", "20"]);
+        created.inspect_err(|_| setup.print_logs()).expect("the tunnel comes up");
         let sas = setup.client.list().expect("swanctl lists");
         assert!(sas.contains("INSTALLED"), "{sas}");
         if child == "bed" {

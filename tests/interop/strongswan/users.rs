@@ -1,7 +1,7 @@
 //! User login with name and password, using strongSwan's EAP-MSCHAPv2.
 
-use crate::common::{PATIENCE, Scene};
-use holdfast_testbed::packet_filter::{Way, cut, lift};
+use crate::common::{TIMEOUT, TestSetup};
+use holdfast_testbed::packet_filter::{FilterDirection, add_drop_rule, remove_rules};
 use holdfast_testbed::peer::{Connection, Daemon, GATEWAY_IDENTITY, PRE_SHARED_KEY, StrongSwan};
 use holdfast_testbed::process::Process;
 use holdfast_testbed::topology::{CLIENT_INNER, COMMON};
@@ -55,9 +55,9 @@ secrets {{
     )
 }
 
-fn log_in_with(setup: &mut Scene, password: &str) {
+fn log_in_with(setup: &mut TestSetup, password: &str) {
     setup.client.stop();
-    let (host, dir) = (&setup.testbed.topology.client, setup.testbed.folder("client"));
+    let (host, dir) = (&setup.testbed.topology.client, setup.testbed.dir("client"));
     // gcrypt provides MD4 and DES, which OpenSSL has deprecated.
     let plugins = "eap-identity eap-mschapv2 gcrypt".to_owned();
     let daemon = Daemon { plugins, ..Daemon::default() };
@@ -67,10 +67,11 @@ fn log_in_with(setup: &mut Scene, password: &str) {
 
 #[test]
 fn eap_mschapv2_accepts_only_the_right_password() {
-    let mut setup = Scene::build(&Connection::default(), &settings()).expect("the testbed starts");
+    let mut setup =
+        TestSetup::build(&Connection::default(), &settings()).expect("the testbed starts");
     log_in_with(&mut setup, "looking glass");
     let refusal = setup.client.initiate().expect_err("a wrong password must not connect");
-    let words = setup.client.last_words(40);
+    let words = setup.client.log_tail(40);
     assert!(words.contains("EAP-MS-CHAPv2") || words.contains("EAP_FAILURE"), "{refusal}\n{words}");
     log_in_with(&mut setup, PASSWORD);
     setup.connect_all().expect("the tunnel comes up");
@@ -85,20 +86,26 @@ const ANSWER_TO_PASSWORD: &str = "udp sport 4500 @th,256,32 4";
 
 #[test]
 fn eap_mschapv2_login_completes_across_a_failover() {
-    let mut setup = Scene::build(&Connection::default(), &settings()).expect("the testbed starts");
-    let owner = setup.cluster.wait_for_owner(PATIENCE).expect("an owner");
+    let mut setup =
+        TestSetup::build(&Connection::default(), &settings()).expect("the testbed starts");
+    let owner = setup.cluster.wait_for_owner(TIMEOUT).expect("an owner");
     log_in_with(&mut setup, PASSWORD);
-    cut(&setup.testbed.topology.client, "answer", Way::In, ANSWER_TO_PASSWORD)
-        .expect("a drop rule");
+    add_drop_rule(
+        &setup.testbed.topology.client,
+        "answer",
+        FilterDirection::In,
+        ANSWER_TO_PASSWORD,
+    )
+    .expect("a drop rule");
     // charon keeps trying after this command times out.
-    let waited = setup.client.control(&["--initiate", "--child", "home", "--timeout", "1"]);
+    let waited = setup.client.swanctl(&["--initiate", "--child", "home", "--timeout", "1"]);
     assert!(waited.is_err(), "it got in without the answer");
     setup.wait_for("the password on its way", |setup| {
-        setup.client.last_words(60).contains("IKE_AUTH request 4")
+        setup.client.log_tail(60).contains("IKE_AUTH request 4")
     });
     setup.cluster.kill(owner).expect("the owner runs");
-    setup.cluster.bury(owner).expect("the killed member is reaped");
-    lift(&setup.testbed.topology.client, "answer").expect("the drop rules are removed");
+    setup.cluster.reap(owner).expect("the killed member is reaped");
+    remove_rules(&setup.testbed.topology.client, "answer").expect("the drop rules are removed");
     setup.wait_for("the tunnel", |setup| {
         let sas = setup.client.list();
         sas.is_ok_and(|sas| sas.contains("home: #1, ESTABLISHED"))
@@ -113,10 +120,10 @@ const RADIUS: &str = include_str!("../../../crates/eap/tests/radiusd.conf");
 fn radius_authenticates_a_user_who_is_not_in_the_configuration() {
     let settings = "auth = \"radius\"\nlocal_auth = \"psk\"\n\n[[radius]]\nname = \"directory\"\n\
                     address = \"127.0.0.1\"\nsecret = \"of-the-test\"\n";
-    let mut setup = Scene::build(&Connection::default(), settings).expect("the testbed starts");
+    let mut setup = TestSetup::build(&Connection::default(), settings).expect("the testbed starts");
     // The server runs in the owner's namespace, so the owner reaches it on loopback.
-    let owner = setup.cluster.wait_for_owner(PATIENCE).expect("an owner");
-    let dir = setup.testbed.folder("radius");
+    let owner = setup.cluster.wait_for_owner(TIMEOUT).expect("an owner");
+    let dir = setup.testbed.dir("radius");
     fs::create_dir_all(&dir).expect("a directory");
     let text = RADIUS.replace("ACCESS", "1812").replace("ACCOUNTING", "1813");
     fs::write(dir.join("radiusd.conf"), text.replace("clientPass", PASSWORD)).expect("a file");

@@ -31,7 +31,7 @@ fn serve_ipv6_on(device: &str, target: &Namespace, number: u8, service: Ipv6Addr
     for peers in peers {
         commands += &format!("route add {peers} via {INSIDE_V6} dev {device}\n");
     }
-    target.links(&commands).expect("addresses and a route");
+    target.ip_batch(&commands).expect("addresses and a route");
 }
 
 /// The IPv6 socket address at which each target replies with its number.

@@ -10,7 +10,7 @@ pub(crate) fn log_keys(client: &StrongSwan) {
     let verbose = text.replace("default = 1", "default = 1\n      chd = 4");
     assert_ne!(text, verbose);
     fs::write(&path, verbose).expect("charon's configuration");
-    client.control(&["--reload-settings"]).expect("charon reads it again");
+    client.swanctl(&["--reload-settings"]).expect("charon reads it again");
 }
 
 /// Returns the client's outbound key and salt, which is the first initiator key in charon's log.

@@ -18,11 +18,11 @@ pub(crate) use ipv6::{allow_ipv6, responding_targets, serve_ipv6, serve_target_n
 pub(crate) use keys::{log_keys, logged_key};
 pub(crate) use records::{Record, Store};
 pub(crate) use takeover::{Takeover, assert_wire_invariants};
-pub(crate) use targets::{MARK_PORT, forged_marked_packet, pinned_to};
+pub(crate) use targets::{GUE_PORT, forged_marked_packet, pinned_to};
 
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::fetch::short_connections;
-use holdfast_testbed::links::{EveryLink, Links};
+use holdfast_testbed::links::{FinishedLinkCaptures, LinkCaptures};
 use holdfast_testbed::member::{Cluster, ClusterOptions, PROGRAMS_VARIABLE, Profile, Programs};
 use holdfast_testbed::peer::{Connection, Daemon, StrongSwan};
 use holdfast_testbed::peers::{Peer, connection_tables};
@@ -34,11 +34,11 @@ use std::path::Path;
 use std::time::Duration;
 
 /// A timeout that is long enough for a busy machine. Tests never use it as a performance limit.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(40);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The options for building a [`Scene`].
+/// The options for building a [`TestSetup`].
 #[derive(Clone)]
-pub(crate) struct Plan {
+pub(crate) struct TestPlan {
     /// The number of members and targets.
     pub(crate) size: Size,
     /// The witnesses: members that vote but never become the owner.
@@ -58,14 +58,14 @@ pub(crate) struct Plan {
     /// The delivery mode of the targets. If set, `holdfast-target` runs on every target.
     pub(crate) delivery: Option<Delivery>,
     /// The member whose host is also a target, and that target's rate limit in bytes per second.
-    pub(crate) serving: Option<(u8, u64)>,
+    pub(crate) member_target: Option<(u8, u64)>,
     /// Whether to capture every link, starting before the first member does.
     pub(crate) captured: bool,
     /// The Holdfast binaries under test.
     pub(crate) programs: Programs,
 }
 
-impl Default for Plan {
+impl Default for TestPlan {
     fn default() -> Self {
         Self {
             size: Size { members: 3, targets: 3 },
@@ -77,7 +77,7 @@ impl Default for Plan {
             connection: Connection::default(),
             daemon: Daemon::default(),
             delivery: None,
-            serving: None,
+            member_target: None,
             captured: false,
             programs: programs(),
         }
@@ -85,14 +85,14 @@ impl Default for Plan {
 }
 
 /// A running cluster with its clients.
-pub(crate) struct Scene {
+pub(crate) struct TestSetup {
     // Fields drop in order, so processes end before their namespaces are removed.
     pub(crate) client: StrongSwan,
     /// The additional clients, numbered from 2.
     pub(crate) peers: Vec<Peer>,
-    pub(crate) followers: Option<TargetAgents>,
+    pub(crate) target_agents: Option<TargetAgents>,
     /// Captures of every link.
-    pub(crate) links: Option<EveryLink>,
+    pub(crate) links: Option<LinkCaptures>,
     pub(crate) cluster: Cluster,
     pub(crate) testbed: Testbed,
 }
@@ -103,7 +103,7 @@ pub(crate) fn programs() -> Programs {
     let built = Path::new(env!("CARGO_BIN_EXE_holdfastd"));
     let built = built.parent().expect("a program is in a directory");
     let named = std::env::var_os(PROGRAMS_VARIABLE);
-    Programs::in_folder(named.as_ref().map_or(built, |dir| Path::new(dir)))
+    Programs::in_dir(named.as_ref().map_or(built, |dir| Path::new(dir)))
 }
 
 /// Returns the relaxed timing for busy machines, or the default timing if
@@ -113,9 +113,9 @@ fn timing() -> Profile {
     if wants_own { Profile::Default } else { Profile::Relaxed }
 }
 
-impl Plan {
+impl TestPlan {
     /// Builds the testbed and starts the cluster, without connecting any client.
-    pub(crate) fn build(&self) -> Result<Scene, TestbedError> {
+    pub(crate) fn build(&self) -> Result<TestSetup, TestbedError> {
         self.build_with(|cluster, testbed| cluster.start_all(testbed))
     }
 
@@ -123,13 +123,13 @@ impl Plan {
     pub(crate) fn build_with(
         &self,
         start: impl FnOnce(&mut Cluster, &Testbed) -> Result<(), TestbedError>,
-    ) -> Result<Scene, TestbedError> {
+    ) -> Result<TestSetup, TestbedError> {
         let mut testbed = Testbed::build(&TestbedOptions {
             size: self.size,
             large_file_bytes: self.large_file_bytes,
             limit_bytes_per_s: self.limit_bytes_per_s,
         })?;
-        if let Some((member, pace)) = self.serving {
+        if let Some((member, pace)) = self.member_target {
             testbed.add_member_target(member, pace)?;
         }
         let options = ClusterOptions {
@@ -146,34 +146,35 @@ impl Plan {
             .delivery
             .map(|delivery| TargetAgents::prepare(&testbed, &cluster, &self.programs, delivery));
         let mut agents = agents.transpose()?;
-        let (host, dir) = (&testbed.topology.client, testbed.folder("client"));
+        let (host, dir) = (&testbed.topology.client, testbed.dir("client"));
         let client = StrongSwan::start_client_with(host, &dir, &self.connection, &self.daemon)?;
         let more =
             |number| Peer::start(&testbed, number, &Connection::default(), &Daemon::default());
         let peers = (2..=self.clients).map(more).collect::<Result<_, _>>()?;
-        let links = self.captured.then(|| EveryLink::start(&testbed, self.clients)).transpose()?;
+        let links =
+            self.captured.then(|| LinkCaptures::start(&testbed, self.clients)).transpose()?;
         start(&mut cluster, &testbed)?;
-        cluster.wait_for_owner(PATIENCE)?;
+        cluster.wait_for_owner(TIMEOUT)?;
         if let Some(agents) = &mut agents {
-            agents.start_all(&testbed, PATIENCE)?;
+            agents.start_all(&testbed, TIMEOUT)?;
         }
-        Ok(Scene { client, peers, followers: agents, links, cluster, testbed })
+        Ok(TestSetup { client, peers, target_agents: agents, links, cluster, testbed })
     }
 
     /// Builds the testbed, starts the cluster and connects every client.
-    pub(crate) fn connected(&self) -> Result<Scene, TestbedError> {
+    pub(crate) fn connected(&self) -> Result<TestSetup, TestbedError> {
         let setup = self.build()?;
         setup.connect_all()?;
         Ok(setup)
     }
 }
 
-impl Scene {
+impl TestSetup {
     /// Builds a test setup with one unconnected client. `settings` are extra lines for the members'
     /// `[[connection]]` table.
     pub(crate) fn build(connection: &Connection, settings: &str) -> Result<Self, TestbedError> {
         let (connection, settings) = (connection.clone(), settings.to_owned());
-        Plan { connection, settings, ..Plan::default() }.build()
+        TestPlan { connection, settings, ..TestPlan::default() }.build()
     }
 
     /// Builds a test setup with one connected client. `settings` are extra lines for the members'
@@ -188,13 +189,13 @@ impl Scene {
     pub(crate) fn connect_all(&self) -> Result<(), TestbedError> {
         let all = std::iter::once(&self.client).chain(self.peers.iter().map(|peer| &peer.swan));
         for swan in all {
-            swan.initiate().inspect_err(|_| self.explain())?;
+            swan.initiate().inspect_err(|_| self.print_logs())?;
         }
         Ok(())
     }
 
     /// Stops the captures of all links and returns them.
-    pub(crate) fn captured(&mut self) -> Links {
+    pub(crate) fn captured(&mut self) -> FinishedLinkCaptures {
         let links = self.links.take().expect("every link is captured");
         links.finish().expect("whole captures")
     }
@@ -204,26 +205,26 @@ impl Scene {
         let connections =
             short_connections(&self.testbed.topology.client, 30).expect("threads start");
         if !connections.failures.is_empty() {
-            self.explain();
+            self.print_logs();
         }
         assert_eq!(connections.failures, Vec::<String>::new());
     }
 
     /// Polls until `condition` is true. On timeout, prints the logs and fails the test.
     pub(crate) fn wait_for(&self, what: &str, mut condition: impl FnMut(&Self) -> bool) {
-        let met = wait_until(what, PATIENCE, || Ok(condition(self).then_some(())));
-        met.inspect_err(|_| self.explain()).expect("in time");
+        let met = wait_until(what, TIMEOUT, || Ok(condition(self).then_some(())));
+        met.inspect_err(|_| self.print_logs()).expect("in time");
     }
 
     /// Prints the last log lines of the clients, members and targets.
-    pub(crate) fn explain(&self) {
-        println!("client:\n{}", self.client.last_words(25));
+    pub(crate) fn print_logs(&self) {
+        println!("client:\n{}", self.client.log_tail(25));
         for peer in &self.peers {
-            println!("client {}:\n{}", peer.number, peer.swan.last_words(15));
+            println!("client {}:\n{}", peer.number, peer.swan.log_tail(15));
         }
-        println!("members:\n{}", self.cluster.last_words(25));
-        if let Some(agents) = &self.followers {
-            println!("targets:\n{}", agents.last_words(15));
+        println!("members:\n{}", self.cluster.log_tail(25));
+        if let Some(agents) = &self.target_agents {
+            println!("targets:\n{}", agents.log_tail(15));
             for number in agents.numbers() {
                 println!("target {number}: {:#?}", agents.status(number));
             }

@@ -1,6 +1,6 @@
 //! Parsed output of `holdfast store list` (the replicated store) and `holdfast sa list`.
 
-use super::Scene;
+use super::TestSetup;
 use holdfast_testbed::error::TestbedError;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -47,17 +47,17 @@ impl Store {
 
 /// The parameters of an SA that must be the same after a failover, even if the SA was renegotiated.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Terms {
+pub(crate) struct SaParameters {
     connection: String,
     peer: String,
     suite: String,
     selectors: String,
 }
 
-impl Scene {
+impl TestSetup {
     /// Returns `member`'s view of the store.
     pub(crate) fn store(&self, member: u8) -> Result<Store, TestbedError> {
-        let answer = self.cluster.ask(member, &["store", "list"])?;
+        let answer = self.cluster.run_cli(member, &["store", "list"])?;
         let text = |record: &Value, field: &str| record[field].as_str().unwrap_or("").to_owned();
         let all = answer["records"].as_array().cloned().unwrap_or_default();
         let record = |of: &Value| Record {
@@ -79,7 +79,7 @@ impl Scene {
     /// Returns the active Child SAs of `member` as pairs of IKE SPI and inbound SPI, as in the
     /// records.
     pub(crate) fn running_sas(&self, member: u8) -> BTreeSet<(String, String)> {
-        let list = self.cluster.ask(member, &["sa", "list"]).expect("SAs");
+        let list = self.cluster.run_cli(member, &["sa", "list"]).expect("SAs");
         let children = list["child_sas"].as_array().cloned().unwrap_or_default();
         let spi = |of: &Value, field: &str| of[field].as_str().unwrap_or("").to_owned();
         children.iter().map(|c| (spi(c, "ike_spi"), spi(c, "inbound_spi"))).collect()
@@ -87,12 +87,15 @@ impl Scene {
 
     /// Returns the peers, algorithms and selectors of `member`'s Child SAs, and the authenticated
     /// identities.
-    pub(crate) fn terms(&self, member: u8) -> (BTreeSet<Terms>, BTreeSet<(String, String)>) {
-        let list = self.cluster.ask(member, &["sa", "list"]).expect("SAs");
+    pub(crate) fn sa_parameters(
+        &self,
+        member: u8,
+    ) -> (BTreeSet<SaParameters>, BTreeSet<(String, String)>) {
+        let list = self.cluster.run_cli(member, &["sa", "list"]).expect("SAs");
         let text = |of: &Value, field: &str| of[field].as_str().unwrap_or("").to_owned();
         let children = list["child_sas"].as_array().cloned().unwrap_or_default();
         let ike_sas = list["ike_sas"].as_array().cloned().unwrap_or_default();
-        let terms = |child: &Value| Terms {
+        let terms = |child: &Value| SaParameters {
             connection: text(child, "connection"),
             peer: text(child, "peer"),
             suite: text(child, "suite"),

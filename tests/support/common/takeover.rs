@@ -1,12 +1,12 @@
 //! Helpers that cause a failover, wait for the new owner and check the packet captures.
 
-use super::{PATIENCE, Scene};
+use super::{TIMEOUT, TestSetup};
 use holdfast_testbed::fetch::short_connections;
 use holdfast_testbed::frame::Ike;
-use holdfast_testbed::links::{InnerPacket, Links, Wire};
+use holdfast_testbed::links::{FinishedLinkCaptures, InnerPacket, Network};
 use holdfast_testbed::peer::StrongSwan;
 use holdfast_testbed::peers::{inner, outer};
-use holdfast_testbed::time::Wall;
+use holdfast_testbed::time::Timestamp;
 use holdfast_testbed::wait::wait_until;
 use holdfast_testbed::wire::{IkeMessage, OutsideAnalysis, Sender};
 use serde_json::Value;
@@ -21,27 +21,27 @@ const AFTER_MS: u64 = 600_000;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Takeover {
     /// The time at which the previous owner failed.
-    pub(crate) at: Wall,
+    pub(crate) at: Timestamp,
     /// The previous owner.
     pub(crate) from: u8,
     /// The new owner.
     pub(crate) to: u8,
 }
 
-impl Scene {
+impl TestSetup {
     /// Returns the owner that the running members agree on, and its epoch.
     pub(crate) fn owner(&mut self) -> (u8, u64) {
-        let owner = self.cluster.wait_for_owner(PATIENCE).expect("an owner");
+        let owner = self.cluster.wait_for_owner(TIMEOUT).expect("an owner");
         let status = self.cluster.status(owner).expect("a status");
         let epoch = status.0.pointer("/cluster/owner/epoch").and_then(Value::as_u64);
         (owner, epoch.expect("an epoch"))
     }
 
     /// Simulates a power failure: kills a member and takes its three links down.
-    pub(crate) fn power_off(&mut self, member: u8) -> Wall {
+    pub(crate) fn power_off(&mut self, member: u8) -> Timestamp {
         let at = self.cluster.kill(member).expect("the member is killed");
         self.plug(member, false);
-        self.cluster.bury(member).expect("the killed member is reaped");
+        self.cluster.reap(member).expect("the killed member is reaped");
         at
     }
 
@@ -57,12 +57,12 @@ impl Scene {
         let links =
             ["outside", "inside", "mgmt"].map(|link| format!("link set {link} {state}\n")).concat();
         let host = self.testbed.topology.member(member).expect("a member");
-        host.links(&links).expect("the links change state");
+        host.ip_batch(&links).expect("the links change state");
     }
 
     /// Waits until the other running members agree on an owner other than `before`, and returns it.
     pub(crate) fn wait_for_new_owner(&self, before: u8) -> u8 {
-        let next = wait_until("another owner", PATIENCE, || {
+        let next = wait_until("another owner", TIMEOUT, || {
             let others = self.cluster.running().into_iter().filter(|member| *member != before);
             let owners: BTreeSet<Option<u8>> = others
                 .map(|member| self.cluster.status(member).ok().and_then(|status| status.owner()))
@@ -70,14 +70,17 @@ impl Scene {
             let agreed = owners.first().copied().flatten().filter(|_| owners.len() == 1);
             Ok(agreed.filter(|owner| *owner != before))
         });
-        next.inspect_err(|_| self.explain()).expect("another member is the owner")
+        next.inspect_err(|_| self.print_logs()).expect("another member is the owner")
     }
 
     /// Powers the owner off and waits for the new owner.
-    pub(crate) fn lose(&mut self, owner: u8) -> Takeover {
+    pub(crate) fn fail_over_from(&mut self, owner: u8) -> Takeover {
         let at = self.power_off(owner);
         let to = self.wait_for_new_owner(owner);
-        println!("member {owner} off, member {to} owns {:.0} ms later", Wall::now().ms_since(at));
+        println!(
+            "member {owner} off, member {to} owns {:.0} ms later",
+            Timestamp::now().ms_since(at)
+        );
         Takeover { at, from: owner, to }
     }
 
@@ -94,7 +97,7 @@ impl Scene {
         let mut output = output.filter(|line| line.contains("event=\"owner_failed\""));
         let line = output.find(|line| format!("{line} ").contains(&of_it));
         if line.is_none() {
-            self.explain();
+            self.print_logs();
         }
         let line = line.expect("the failure is logged").to_owned();
         println!("{line}");
@@ -102,7 +105,7 @@ impl Scene {
     }
 
     /// Waits until charon has logged `words` at least `times` times.
-    pub(crate) fn wait_for_words(&self, swan: &StrongSwan, words: &str, times: usize) {
+    pub(crate) fn wait_for_log(&self, swan: &StrongSwan, words: &str, times: usize) {
         self.wait_for(words, |_| {
             let log = fs::read_to_string(swan.log()).unwrap_or_default();
             log.matches(words).count() >= times
@@ -127,7 +130,7 @@ impl Scene {
 
     /// Returns the current IKE SAs of these clients that are also in the replicated store. If an
     /// owner died during a negotiation, a client may have an SA that no member knows.
-    pub(crate) fn before(&self, clients: &[u8]) -> Before {
+    pub(crate) fn stored_ike_sas(&self, clients: &[u8]) -> IkeSaNames {
         let member = self.cluster.running().first().copied();
         let store = member.map(|member| self.store(member).expect("a store"));
         let known: BTreeSet<String> = store
@@ -146,7 +149,7 @@ impl Scene {
 
     /// Waits until each client has an IKE SA that the cluster initiated and none of the SAs in
     /// `before`. This is how a completed `reestablish` looks in `swanctl`.
-    pub(crate) fn wait_until_reestablished(&self, before: &Before) {
+    pub(crate) fn wait_until_reestablished(&self, before: &IkeSaNames) {
         for (number, old) in before {
             self.wait_for("a new IKE SA in place of the old one", |setup| {
                 let now = setup.ike_sas(*number);
@@ -158,7 +161,7 @@ impl Scene {
 
     /// Returns the number of packets that `member` dropped with the drop reason `name`.
     pub(crate) fn dropped(&self, member: u8, name: &str) -> u64 {
-        let reasons = self.cluster.ask(member, &["drop-reasons"]).expect("reasons");
+        let reasons = self.cluster.run_cli(member, &["drop-reasons"]).expect("reasons");
         let reasons = reasons["reasons"].as_array().cloned().unwrap_or_default();
         let of_it = reasons.iter().find(|reason| reason["name"] == name);
         of_it.and_then(|reason| reason["packets"].as_u64()).unwrap_or(0)
@@ -170,14 +173,14 @@ impl Scene {
         let host = peer.map_or(&self.testbed.topology.client, |peer| &peer.host);
         let connections = short_connections(host, 5).expect("threads start");
         if !connections.failures.is_empty() {
-            self.explain();
+            self.print_logs();
         }
         assert_eq!(connections.failures, Vec::<String>::new(), "client {number}");
     }
 }
 
 /// The names of IKE SAs, by client number.
-pub(crate) type Before = BTreeMap<u8, BTreeSet<String>>;
+pub(crate) type IkeSaNames = BTreeMap<u8, BTreeSet<String>>;
 
 impl Takeover {
     /// Checks that the new owner renegotiates (claim 1 (c)): for each client, the first IKE message
@@ -216,9 +219,9 @@ impl Takeover {
     /// Checks the routing (claim 1 (d)): after the failover, all traffic between client `number`
     /// and its services passes through the new owner in both directions, and none appears on
     /// another network.
-    pub(crate) fn expect_routed(&self, links: &Links, number: u8, members: u8) {
+    pub(crate) fn expect_routed(&self, links: &FinishedLinkCaptures, number: u8, members: u8) {
         let of_client = |packet: &InnerPacket| packet.client == inner(number);
-        let inside = links.inner_packets(Wire::Inside).expect("captures");
+        let inside = links.inner_packets(Network::Inside).expect("captures");
         let inside: Vec<InnerPacket> = inside.into_iter().filter(of_client).collect();
         let own =
             |packet: &&InnerPacket| packet.sender == Sender::Member(self.to) && packet.at > self.at;
@@ -239,7 +242,7 @@ impl Takeover {
         assert!(settled > 0 && outbound.iter().all(Option::is_some), "never around the members");
         let strays = outbound.len() - settled;
         assert!(outbound[..strays].iter().all(|to| *to == Some(self.from)), "then to the new one");
-        let elsewhere = links.inner_packets(Wire::Management).expect("captures");
+        let elsewhere = links.inner_packets(Network::Management).expect("captures");
         let elsewhere = elsewhere.iter().filter(|packet| of_client(packet)).count();
         assert_eq!(elsewhere, 0, "nothing of it on the management wire");
     }
@@ -249,7 +252,7 @@ impl Takeover {
 /// no packet that bypasses the members, and no ESP or IKE from a non-owner.
 pub(crate) fn assert_wire_invariants(outside: &OutsideAnalysis) {
     let repeats = &outside.repeats;
-    let output = repeats.told(Wall::default());
+    let output = repeats.details(Timestamp::default());
     assert_eq!((repeats.duplicate_numbers, repeats.duplicate_ivs), (0, 0), "{output:#?}");
     assert_eq!(outside.clear_packets, 0, "in clear");
     assert_eq!(outside.target_packets, 0, "around the members");

@@ -1,7 +1,7 @@
 //! Helpers for targets that run `holdfast-target`: checks of the owner that they follow and of the
 //! path that flows take.
 
-use super::{PATIENCE, Scene};
+use super::{TIMEOUT, TestSetup};
 use holdfast::common::pki::Credentials;
 use holdfast::daemon::agent_listener::AgentListener;
 use holdfast_cluster::{Epoch, Incarnation, MemberId, Owner, TargetId};
@@ -24,19 +24,19 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// The UDP port for marked (GUE-encapsulated and authenticated) packets.
-pub(crate) const MARK_PORT: u16 = 6080;
+pub(crate) const GUE_PORT: u16 = 6080;
 /// The number of downloaded bytes for which a capture runs.
 const WINDOW_BYTES: u64 = 1 << 20;
 
-impl Scene {
+impl TestSetup {
     /// Returns the `holdfast-target` agents.
     pub(crate) fn followers(&self) -> &TargetAgents {
-        self.followers.as_ref().expect("targets that run the program")
+        self.target_agents.as_ref().expect("targets that run the program")
     }
 
     /// Returns the `holdfast-target` agents, for starting and stopping them.
-    pub(crate) fn followers_mut(&mut self) -> &mut TargetAgents {
-        self.followers.as_mut().expect("targets that run the program")
+    pub(crate) fn target_agents_mut(&mut self) -> &mut TargetAgents {
+        self.target_agents.as_mut().expect("targets that run the program")
     }
 
     /// Waits until every target follows the current owner. Returns the owner and its epoch.
@@ -54,8 +54,8 @@ impl Scene {
     /// Waits until `targets` follow an owner with an epoch after `before`. Returns the owner and
     /// its epoch.
     pub(crate) fn wait_until_followed_by(&mut self, targets: &[u8], before: u64) -> (u8, u64) {
-        let agreed = wait_until("every target to follow the owner", PATIENCE, || {
-            self.followers_mut().expect_running()?;
+        let agreed = wait_until("every target to follow the owner", TIMEOUT, || {
+            self.target_agents_mut().expect_running()?;
             let Some(&one) = self.cluster.running().first() else { return Ok(None) };
             let status = self.cluster.status(one)?;
             let epoch = status.0.pointer("/cluster/owner/epoch").and_then(Value::as_u64);
@@ -65,7 +65,7 @@ impl Scene {
             let all = targets.iter().all(|number| self.followers().owner(*number) == expected);
             Ok(all.then_some((owner, epoch)))
         });
-        agreed.inspect_err(|_| self.explain()).expect("every target follows")
+        agreed.inspect_err(|_| self.print_logs()).expect("every target follows")
     }
 
     /// Requests a switchover until it succeeds. A member that has just become the owner may not be
@@ -75,7 +75,7 @@ impl Scene {
             let moved = setup.cluster.status(to).is_ok_and(|status| status.owner() == Some(to));
             if !moved {
                 // The member logs the reason for a refusal, and the request is retried.
-                let _ = setup.cluster.ask(from, &["handover", "--to", &to.to_string()]);
+                let _ = setup.cluster.run_cli(from, &["handover", "--to", &to.to_string()]);
             }
             moved
         });
@@ -92,7 +92,7 @@ impl Scene {
     /// After a failover, the first packets refill the list.
     pub(crate) fn expect_flow_path(&self, owner: u8, target: &str, path: &str) {
         self.wait_for("the connection in the flow list", |setup| {
-            let Ok(list) = setup.cluster.ask(owner, &["flow", "list"]) else { return false };
+            let Ok(list) = setup.cluster.run_cli(owner, &["flow", "list"]) else { return false };
             let flows = list["flows"].as_array().cloned().unwrap_or_default();
             let of_it = |flow: &&Value| flow["target"] == target && flow["protocol"] == "tcp";
             let ways: Vec<&Value> = flows.iter().filter(of_it).map(|flow| &flow["way"]).collect();
@@ -109,7 +109,7 @@ impl Scene {
         download: &Download,
     ) -> u64 {
         let file = self.testbed.memory_path("window.pcap");
-        let wires = &self.testbed.topology.wires;
+        let wires = &self.testbed.topology.bridges;
         let capture =
             Capture::start_short(wires, link, direction, filter, &file).expect("a capture");
         let goal = download.bytes() + WINDOW_BYTES;
@@ -122,7 +122,7 @@ impl Scene {
     }
 
     /// Returns the targets' neighbor entries for the inside address, which decide where replies go.
-    pub(crate) fn stations(&self) -> BTreeSet<String> {
+    pub(crate) fn neighbor_entries(&self) -> BTreeSet<String> {
         let targets = self.testbed.topology.targets.iter();
         let neighbour = |target: &holdfast_testbed::namespace::Namespace| {
             target.run(&["ip", "neigh", "show", &INSIDE.to_string()]).expect("ip neigh")
@@ -148,7 +148,7 @@ impl Scene {
     /// Asserts that every target refuses and counts an announcement that has a dead owner's
     /// certificate and its stale epoch.
     pub(crate) fn a_revived_owner_is_refused(&self, member: u8, epoch: u64) {
-        let dir = self.testbed.folder("cluster");
+        let dir = self.testbed.dir("cluster");
         let names = self.testbed.target_names();
         let wanted = names.len();
         let targets: BTreeMap<String, u64> = names.into_iter().zip(1..).collect();
@@ -180,7 +180,7 @@ pub(crate) fn forged_marked_packet(epoch: u64, target: Ipv4Addr) -> Vec<u8> {
     let header = gue::Repr { epoch, tag: 0x1234_5678_9abc_def0, inner: gue::Inner::V4 };
     let payload = [header.bytes().as_slice(), &inner].concat();
     let from = SocketAddrV4::new(INSIDE, 50_000);
-    udp_between(from, SocketAddrV4::new(target, MARK_PORT), &payload)
+    udp_between(from, SocketAddrV4::new(target, GUE_PORT), &payload)
 }
 
 /// Announces a stale ownership to every target that connects. Returns the epoch that each target
@@ -212,7 +212,7 @@ fn announce_stale_owner(
     let mut refusals = BTreeMap::new();
     let mut events = Events::with_capacity(64);
     let start = Instant::now();
-    while refusals.len() < wanted && start.elapsed() < PATIENCE {
+    while refusals.len() < wanted && start.elapsed() < TIMEOUT {
         poll.poll(&mut events, Some(Duration::from_millis(50))).expect("poll");
         for event in &events {
             listener.handle_event(holdfast::common::clock::now(), event.token());

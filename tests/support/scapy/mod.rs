@@ -8,8 +8,8 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 /// A scapy process that answers requests until this value is dropped.
 pub(crate) struct Scapy {
     process: Child,
-    questions: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    requests: ChildStdin,
+    responses: BufReader<ChildStdout>,
 }
 
 impl Scapy {
@@ -21,15 +21,15 @@ impl Scapy {
             .stdout(Stdio::piped())
             .spawn()
             .expect("python3 starts; scripts/test installs it");
-        let questions = process.stdin.take().expect("piped");
-        let answers = BufReader::new(process.stdout.take().expect("piped"));
-        Self { process, questions, answers }
+        let requests = process.stdin.take().expect("piped");
+        let responses = BufReader::new(process.stdout.take().expect("piped"));
+        Self { process, requests, responses }
     }
 
     pub(crate) fn ask(&mut self, request: &Value) -> Value {
-        writeln!(self.questions, "{request}").expect("scapy reads");
+        writeln!(self.requests, "{request}").expect("scapy reads");
         let mut line = String::new();
-        self.answers.read_line(&mut line).expect("scapy answers");
+        self.responses.read_line(&mut line).expect("scapy answers");
         serde_json::from_str(&line).unwrap_or_else(|_| panic!("scapy failed at {request}"))
     }
 }

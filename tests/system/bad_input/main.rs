@@ -12,17 +12,17 @@ mod common;
 mod scapy;
 mod takeover;
 
-use common::{PATIENCE, Scene, log_keys, logged_key};
+use common::{TIMEOUT, TestSetup, log_keys, logged_key};
 use holdfast_testbed::capture::{Capture, Direction, read_frames};
 use holdfast_testbed::hostile::{
-    ClientCapture, Kind, Message, PORT_IKE, PORT_NAT_TRAVERSAL, PROTOCOL_ESP, STRANGER, Stranger,
-    ipv4, udp,
+    ClientCapture, Kind, Message, OUTSIDE_HOST, PORT_IKE, PORT_NAT_TRAVERSAL, PROTOCOL_ESP,
+    UnauthenticatedHost, ipv4, udp,
 };
 use holdfast_testbed::peer::{CLIENT_IDENTITY, Connection, GATEWAY_IDENTITY, StrongSwan};
 use holdfast_testbed::probe::Prober;
-use holdfast_testbed::time::Wall;
+use holdfast_testbed::time::Timestamp;
 use holdfast_testbed::topology::{CLIENT_INNER, CLIENT_OUTER, COMMON, ECHO_PORT};
-use holdfast_testbed::wait::{let_pass, wait_until};
+use holdfast_testbed::wait::{sleep_for, wait_until};
 use scapy::Scapy;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,21 +34,21 @@ use std::time::Duration;
 use std::{fs, io};
 
 /// The hostile host's own address, and the client's address that it spoofs.
-const OWN: SocketAddrV4 = SocketAddrV4::new(STRANGER, 4500);
+const OWN: SocketAddrV4 = SocketAddrV4::new(OUTSIDE_HOST, 4500);
 const CLIENT: SocketAddrV4 = SocketAddrV4::new(CLIENT_OUTER, 4500);
 /// The inner source ports of packets that must be delivered, and of packets that must not.
-const RIGHTFUL_PORT: u16 = 20_077;
+const VALID_PORT: u16 = 20_077;
 const FORBIDDEN_PORT: u16 = 20_078;
 /// The number of packets sent of each kind.
-const SOME: usize = 60;
+const PACKETS_PER_KIND: usize = 60;
 /// The number of packets sent at once, which is too few to fill a queue or reach a rate limit.
-const AT_ONCE: usize = 32;
+const BATCH_LEN: usize = 32;
 /// The longest gap between replies that is attributed to a busy machine, in milliseconds.
 const TOLERATED_GAP_MS: f64 = 300.0;
 /// Share of probes that must be answered.
 const ANSWERED_MIN: f64 = 0.95;
 /// The timeout for one reply.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const IKE_HEADER_LEN: usize = 28;
 const IKE_SA_INIT: u8 = 34;
 const IKE_AUTH: u8 = 35;
@@ -56,9 +56,9 @@ const IKE_AUTH: u8 = 35;
 #[test]
 fn hostile_input_is_counted_by_drop_reason_and_does_not_disturb_the_tunnel() {
     let mut fixture = Fixture::begin();
-    let associations = fixture.associations();
+    let associations = fixture.client_spis();
     let prober = fixture.probing();
-    let from = Wall::now();
+    let from = Timestamp::now();
 
     fixture.noise();
     fixture.broken_ike();
@@ -70,14 +70,14 @@ fn hostile_input_is_counted_by_drop_reason_and_does_not_disturb_the_tunnel() {
 
     fixture.expect_undisturbed(prober, from);
     fixture.newest_replays();
-    assert_eq!(fixture.associations(), associations, "the same SAs as before");
+    assert_eq!(fixture.client_spis(), associations, "the same SAs as before");
 
-    fixture.the_clients_key_in_other_hands();
-    assert_eq!(fixture.associations(), associations, "still the same SAs");
+    fixture.esp_with_client_key();
+    assert_eq!(fixture.client_spis(), associations, "still the same SAs");
     let fallen = fixture.replays_after_a_takeover();
     fixture.torn_tail_of(fallen);
-    assert_eq!(fixture.associations()[0], associations[0], "still the same IKE SA");
-    fixture.expect_only_rightful_deliveries();
+    assert_eq!(fixture.client_spis()[0], associations[0], "still the same IKE SA");
+    fixture.expect_only_valid_deliveries();
 }
 
 /// A connected client, and a hostile host that can capture its traffic.
@@ -86,9 +86,9 @@ struct Fixture {
     random: Random,
     owner: u8,
     deliveries: Vec<Capture>,
-    overheard: ClientCapture,
-    stranger: Stranger,
-    setup: Scene,
+    client_capture: ClientCapture,
+    hostile_host: UnauthenticatedHost,
+    setup: TestSetup,
 }
 
 type Counts = BTreeMap<String, u64>;
@@ -96,96 +96,115 @@ type Counts = BTreeMap<String, u64>;
 impl Fixture {
     fn begin() -> Self {
         let scapy = Scapy::start();
-        let mut setup = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
-        let hostile_host = Stranger::join(&setup.testbed.topology).expect("an additional host");
+        let mut setup =
+            TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
+        let hostile_host =
+            UnauthenticatedHost::join(&setup.testbed.topology).expect("an additional host");
         let client_capture = ClientCapture::start(&setup.testbed).expect("a capture");
         let deliveries = (1..=3).map(|target| deliveries(&setup, target)).collect();
         // Reconnect, so that the handshake is captured and the keys are in charon's log.
         log_keys(&setup.client);
         setup.client.terminate().expect("a DELETE is answered");
         setup.client.initiate().expect("the tunnel comes up again");
-        let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        let owner = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
         Self {
             scapy,
             random: Random(0x5eed),
             owner,
             deliveries,
-            overheard: client_capture,
-            stranger: hostile_host,
+            client_capture,
+            hostile_host,
             setup,
         }
     }
 
     /// Sends random datagrams.
     fn noise(&mut self) {
-        let noise: Vec<Vec<u8>> = (0..SOME).map(|i| self.random.octets(40 + i * 7)).collect();
+        let noise: Vec<Vec<u8>> =
+            (0..PACKETS_PER_KIND).map(|i| self.random.octets(40 + i * 7)).collect();
         let ike = |datagram: &Vec<u8>| udp(OWN, PORT_IKE, datagram);
         let ike_names = ["ike_version", "ike_malformed"];
-        self.inflict("noise on port 500", noise.iter().map(ike), &ike_names);
+        self.send_and_expect_drops("noise on port 500", noise.iter().map(ike), &ike_names);
         let marked = |datagram: &Vec<u8>| udp(OWN, PORT_NAT_TRAVERSAL, &after_marker(datagram));
-        self.inflict("noise as IKE on port 4500", noise.iter().map(marked), &ike_names);
+        self.send_and_expect_drops(
+            "noise as IKE on port 4500",
+            noise.iter().map(marked),
+            &ike_names,
+        );
         let esp = |datagram: &Vec<u8>| udp(OWN, PORT_NAT_TRAVERSAL, datagram);
-        self.inflict("noise as ESP on port 4500", noise.iter().map(esp), &["unknown_spi"]);
-        let bare = |datagram: &Vec<u8>| ipv4(STRANGER, PROTOCOL_ESP, datagram);
-        self.inflict("noise as bare ESP", noise.iter().map(bare), &["unknown_spi"]);
+        self.send_and_expect_drops(
+            "noise as ESP on port 4500",
+            noise.iter().map(esp),
+            &["unknown_spi"],
+        );
+        let bare = |datagram: &Vec<u8>| ipv4(OUTSIDE_HOST, PROTOCOL_ESP, datagram);
+        self.send_and_expect_drops("noise as bare ESP", noise.iter().map(bare), &["unknown_spi"]);
 
         let other_port = noise.iter().map(|datagram| udp(OWN, 53, datagram));
-        self.inflict("another port", other_port, &["udp_port"]);
-        let other_protocol = noise.iter().map(|datagram| ipv4(STRANGER, 47, datagram));
-        self.inflict("another protocol", other_protocol, &["protocol_unsupported"]);
+        self.send_and_expect_drops("another port", other_port, &["udp_port"]);
+        let other_protocol = noise.iter().map(|datagram| ipv4(OUTSIDE_HOST, 47, datagram));
+        self.send_and_expect_drops("another protocol", other_protocol, &["protocol_unsupported"]);
         let wrong_sum = noise.iter().map(|datagram| {
             let mut packet = udp(OWN, PORT_IKE, datagram);
             packet[26..28].copy_from_slice(&[0xba, 0xad]);
             packet
         });
-        self.inflict("a wrong UDP checksum", wrong_sum, &["bad_checksum"]);
+        self.send_and_expect_drops("a wrong UDP checksum", wrong_sum, &["bad_checksum"]);
         let keepalive = || udp(CLIENT, PORT_NAT_TRAVERSAL, &[0xff]);
-        self.inflict("keepalives", (0..SOME).map(|_| keepalive()), &["keep_alive"]);
+        self.send_and_expect_drops(
+            "keepalives",
+            (0..PACKETS_PER_KIND).map(|_| keepalive()),
+            &["keep_alive"],
+        );
     }
 
     /// Sends truncated and modified copies of the client's IKE messages from the client's address.
     fn broken_ike(&mut self) {
-        let messages = self.overheard(Kind::Ike);
+        let messages = self.client_capture(Kind::Ike);
         let auth = messages.iter().find(|message| message.content.get(18) == Some(&IKE_AUTH));
         let auth = auth.expect("the client sent IKE_AUTH").content.clone();
 
         let stumps = (0..IKE_HEADER_LEN).map(|length| ike_from_client(&auth[..length]));
-        self.inflict("less than an IKE header", stumps, &["ike_truncated"]);
+        self.send_and_expect_drops("less than an IKE header", stumps, &["ike_truncated"]);
         let contents: Vec<Vec<u8>> = messages.into_iter().map(|message| message.content).collect();
         let cut = contents.iter().flat_map(|message| {
             (IKE_HEADER_LEN..message.len()).step_by(5).map(|length| &message[..length])
         });
-        self.inflict("truncated IKE", cut.clone().map(ike_from_client), &["ike_malformed"]);
+        self.send_and_expect_drops(
+            "truncated IKE",
+            cut.clone().map(ike_from_client),
+            &["ike_malformed"],
+        );
         let consistent = cut.map(|truncated| {
             let mut truncated = truncated.to_vec();
             let length = u32::try_from(truncated.len()).expect("a short message");
             truncated[24..28].copy_from_slice(&length.to_be_bytes());
             ike_from_client(&truncated)
         });
-        self.inflict("IKE of a length too small", consistent, &["ike_malformed"]);
+        self.send_and_expect_drops("IKE of a length too small", consistent, &["ike_malformed"]);
 
         // The integrity check covers everything after the IKE header and the payload header.
         let inside = (IKE_HEADER_LEN + 4..auth.len()).map(|at| flipped(&auth, at * 8 + at % 8));
         let inside = inside.map(|message| ike_from_client(&message));
-        self.inflict("IKE with a bit flipped", inside, &["ike_not_authentic"]);
+        self.send_and_expect_drops("IKE with a bit flipped", inside, &["ike_not_authentic"]);
         let names: Vec<String> =
             self.counts().into_keys().filter(|name| name.starts_with("ike_")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let header = (0..IKE_HEADER_LEN * 8).map(|bit| ike_from_client(&flipped(&auth, bit)));
-        self.inflict("IKE with a bit of the header flipped", header, &names);
+        self.send_and_expect_drops("IKE with a bit of the header flipped", header, &names);
     }
 
     /// Connects a second client with a wrong key, and then with an unknown identity.
     fn wrong_credentials(&mut self) {
-        let dir = self.setup.testbed.folder("stranger");
-        let configuration = stranger_configuration();
-        let mut swan = StrongSwan::start(&self.stranger.namespace, &dir, &configuration)
+        let dir = self.setup.testbed.dir("stranger");
+        let configuration = unknown_client_configuration();
+        let mut swan = StrongSwan::start(&self.hostile_host.namespace, &dir, &configuration)
             .expect("a second strongSwan");
         for (child, reason) in
             [("wrong-key", "ike_authentication_failed"), ("unknown", "ike_unknown_identity")]
         {
             let before = self.counts();
-            let up = swan.control(&["--initiate", "--child", child, "--timeout", "10"]);
+            let up = swan.swanctl(&["--initiate", "--child", child, "--timeout", "10"]);
             assert!(up.is_err(), "{child} must not connect");
             self.expect_rise(child, &before, 1, &[reason]);
         }
@@ -194,16 +213,16 @@ impl Fixture {
 
     /// Floods the owner with `IKE_SA_INIT` requests, and checks that it demands cookies.
     fn ike_sa_init_flood(&mut self) {
-        let messages = self.overheard(Kind::Ike);
+        let messages = self.client_capture(Kind::Ike);
         let init = messages.iter().find(|message| message.content.get(18) == Some(&IKE_SA_INIT));
         let init = init.expect("the client sent IKE_SA_INIT").content.clone();
         let beginnings = (0..100u8).map(|number| {
             let mut message = init.clone();
             message[..8].copy_from_slice(&[0xaa, 1, 2, 3, 4, 5, 6, number]);
-            udp(SocketAddrV4::new(STRANGER, 1000 + u16::from(number)), PORT_IKE, &message)
+            udp(SocketAddrV4::new(OUTSIDE_HOST, 1000 + u16::from(number)), PORT_IKE, &message)
         });
         let before = self.counts();
-        self.stranger.send(beginnings.collect()).expect("packets are sent");
+        self.hostile_host.send(beginnings.collect()).expect("packets are sent");
         self.expect_rise("a flood of IKE_SA_INIT", &before, 50, &["ike_cookie_demanded"]);
     }
 
@@ -212,17 +231,17 @@ impl Fixture {
         let newest = self.newest_esp();
         let stumps = || (2..32).map(|length| &newest.content[..length]);
         let bare = stumps().map(|truncated| ipv4(CLIENT_OUTER, PROTOCOL_ESP, truncated));
-        self.inflict("truncated bare ESP", bare, &["esp_malformed"]);
+        self.send_and_expect_drops("truncated bare ESP", bare, &["esp_malformed"]);
         let in_udp = stumps().map(|truncated| udp(CLIENT, PORT_NAT_TRAVERSAL, truncated));
-        self.inflict("truncated ESP in UDP", in_udp, &["esp_malformed"]);
+        self.send_and_expect_drops("truncated ESP in UDP", in_udp, &["esp_malformed"]);
 
         let (spi, _) = newest.spi_and_sequence().expect("ESP");
         for (what, wrong) in [("a wrong SPI", spi ^ 0x0101_0100), ("a reserved SPI", 77)] {
             let other = with_head(&newest.content, wrong, 1);
-            let bare = (0..SOME).map(|_| ipv4(CLIENT_OUTER, PROTOCOL_ESP, &other));
-            self.inflict(&format!("{what}, bare"), bare, &["unknown_spi"]);
-            let in_udp = (0..SOME).map(|_| udp(CLIENT, PORT_NAT_TRAVERSAL, &other));
-            self.inflict(&format!("{what}, in UDP"), in_udp, &["unknown_spi"]);
+            let bare = (0..PACKETS_PER_KIND).map(|_| ipv4(CLIENT_OUTER, PROTOCOL_ESP, &other));
+            self.send_and_expect_drops(&format!("{what}, bare"), bare, &["unknown_spi"]);
+            let in_udp = (0..PACKETS_PER_KIND).map(|_| udp(CLIENT, PORT_NAT_TRAVERSAL, &other));
+            self.send_and_expect_drops(&format!("{what}, in UDP"), in_udp, &["unknown_spi"]);
         }
     }
 
@@ -238,33 +257,33 @@ impl Fixture {
             .map(|number| with_head(&self.random.octets(120), spi, number))
             .collect();
         let bare = forged.iter().map(|esp| ipv4(CLIENT_OUTER, PROTOCOL_ESP, esp));
-        self.inflict("forged bare ESP", bare, &["icv_mismatch"]);
+        self.send_and_expect_drops("forged bare ESP", bare, &["icv_mismatch"]);
         let in_udp = forged.iter().map(|esp| udp(OWN, PORT_NAT_TRAVERSAL, esp));
-        self.inflict("forged ESP in UDP", in_udp, &["icv_mismatch"]);
+        self.send_and_expect_drops("forged ESP in UDP", in_udp, &["icv_mismatch"]);
     }
 
     /// Replays the client's IKE messages and its oldest ESP packets unchanged.
     fn old_replays(&mut self) {
-        let ike = self.overheard(Kind::Ike).into_iter().map(|message| message.packet);
-        self.stranger.send(ike.collect()).expect("packets are sent");
-        let all = self.overheard(Kind::Esp).into_iter();
+        let ike = self.client_capture(Kind::Ike).into_iter().map(|message| message.packet);
+        self.hostile_host.send(ike.collect()).expect("packets are sent");
+        let all = self.client_capture(Kind::Esp).into_iter();
         let oldest = all.take(500).map(|message| message.packet);
-        self.inflict("the oldest ESP again", oldest, &["replayed", "too_old"]);
+        self.send_and_expect_drops("the oldest ESP again", oldest, &["replayed", "too_old"]);
     }
 
     /// Replays the client's newest ESP packets. The client is idle meanwhile, because on a slow
     /// machine its own packets would move the window past the replayed ones.
     fn newest_replays(&mut self) {
-        self.silence();
-        let all = self.overheard(Kind::Esp).into_iter().rev();
+        self.wait_for_idle_client();
+        let all = self.client_capture(Kind::Esp).into_iter().rev();
         let newest = all.take(500).map(|message| message.packet);
-        self.inflict("the newest ESP again", newest, &["replayed"]);
+        self.send_and_expect_drops("the newest ESP again", newest, &["replayed"]);
     }
 
     /// Sends ESP that scapy encrypts with the client's key. Valid packets must be accepted, while
     /// replays and packets outside the SA's selectors must be dropped.
-    fn the_clients_key_in_other_hands(&mut self) {
-        let (spi, last) = self.silence();
+    fn esp_with_client_key(&mut self) {
+        let (spi, last) = self.wait_for_idle_client();
         let key = logged_key(&self.setup.client);
         let mut seal = |number: u32, inner: Vec<u8>| -> Vec<u8> {
             let request = json!({
@@ -275,7 +294,7 @@ impl Fixture {
             hex::decode(answer["esp"].as_str().expect("scapy seals")).expect("hex")
         };
         let rightful: Vec<Vec<u8>> =
-            (1..=20).map(|n| seal(n, inner(CLIENT_INNER, COMMON, RIGHTFUL_PORT, n))).collect();
+            (1..=20).map(|n| seal(n, inner(CLIENT_INNER, COMMON, VALID_PORT, n))).collect();
         let elsewhere = Ipv4Addr::new(192, 0, 2, 11);
         let foreign_address = Ipv4Addr::new(10, 77, 0, 11);
         let to = (21..=30).map(|n| seal(n, inner(CLIENT_INNER, elsewhere, FORBIDDEN_PORT, n)));
@@ -288,18 +307,18 @@ impl Fixture {
         let first_half = rightful[..10].iter().map(|esp| ipv4(CLIENT_OUTER, PROTOCOL_ESP, esp));
         let other_half = rightful[10..].iter().map(|esp| udp(CLIENT, PORT_NAT_TRAVERSAL, esp));
         let answers = self.answers_at_the_client();
-        self.stranger.send(first_half.chain(other_half).collect()).expect("packets are sent");
+        self.hostile_host.send(first_half.chain(other_half).collect()).expect("packets are sent");
         let answers = answers.join().expect("the listener ends").expect("in the namespace");
         assert_eq!(answers, (1..=20).collect(), "the client hears the answers to its double");
         let in_udp = |esp: &Vec<u8>| udp(CLIENT, PORT_NAT_TRAVERSAL, esp);
-        self.inflict("the same again", rightful.iter().map(in_udp), &["replayed"]);
+        self.send_and_expect_drops("the same again", rightful.iter().map(in_udp), &["replayed"]);
         let mut accepted = rise(&before, &self.counts());
         // Hosts send ARP requests at any time, unrelated to this test.
         accepted.remove("arp_ignored");
         assert_eq!(accepted, Counts::from([("replayed".to_owned(), 20)]), "nothing else refused");
         let outside = forbidden.iter().map(in_udp);
-        self.inflict("outside the selectors", outside, &["selector_mismatch"]);
-        self.inflict("changed", [in_udp(&changed)].into_iter(), &["icv_mismatch"]);
+        self.send_and_expect_drops("outside the selectors", outside, &["selector_mismatch"]);
+        self.send_and_expect_drops("changed", [in_udp(&changed)].into_iter(), &["icv_mismatch"]);
 
         // The client loses the few packets whose sequence numbers scapy used, and then continues.
         drop(self.probing());
@@ -310,8 +329,8 @@ impl Fixture {
     fn answers_at_the_client(&self) -> JoinHandle<io::Result<BTreeSet<u32>>> {
         let (ready, listening) = channel();
         let listener = self.setup.testbed.topology.client.spawn("listener", move || {
-            let socket = UdpSocket::bind((CLIENT_INNER, RIGHTFUL_PORT)).expect("a free port");
-            socket.set_read_timeout(Some(ANSWER_LIMIT)).expect("a time limit");
+            let socket = UdpSocket::bind((CLIENT_INNER, VALID_PORT)).expect("a free port");
+            socket.set_read_timeout(Some(REPLY_TIMEOUT)).expect("a time limit");
             ready.send(()).expect("the test waits");
             let mut numbers = BTreeSet::new();
             let mut answer = [0; 4];
@@ -327,7 +346,7 @@ impl Fixture {
     /// Truncates the last write in a member's log, as a power failure would, and checks that the
     /// member recovers.
     fn torn_tail_of(&mut self, member: u8) {
-        let dir = self.setup.testbed.folder(&format!("m{member}")).join("data");
+        let dir = self.setup.testbed.dir(&format!("m{member}")).join("data");
         let segments = fs::read_dir(&dir).expect("a data directory").map(|entry| {
             let path = entry.expect("an entry").path();
             let is_log = path.extension().is_some_and(|extension| extension == "hfl");
@@ -339,9 +358,9 @@ impl Fixture {
         file.set_len(length - 3).expect("the member is partitioned");
         drop(file);
         self.setup.cluster.start(&self.setup.testbed, member).expect("the member starts");
-        let back = self.setup.cluster.wait_until_ready(PATIENCE);
+        let back = self.setup.cluster.wait_until_ready(TIMEOUT);
         if back.is_err() {
-            self.setup.explain();
+            self.setup.print_logs();
         }
         back.expect("the member rejoins the cluster");
         let log = fs::read_to_string(self.setup.cluster.log(member)).expect("its log");
@@ -351,8 +370,8 @@ impl Fixture {
 
     /// Asserts that the targets received no probe twice, all of scapy's valid packets, and none of
     /// the forbidden packets.
-    fn expect_only_rightful_deliveries(mut self) {
-        self.overheard.stop();
+    fn expect_only_valid_deliveries(mut self) {
+        self.client_capture.stop();
         let mut delivered: BTreeMap<(u16, u32), u32> = BTreeMap::new();
         for capture in self.deliveries {
             let file = capture.finish().expect("a complete capture");
@@ -370,13 +389,13 @@ impl Fixture {
         assert!(twice.is_empty(), "delivered more than once: {twice:?}");
         let of_port = |wanted: u16| delivered.keys().filter(|(port, _)| *port == wanted).count();
         assert_eq!(of_port(FORBIDDEN_PORT), 0);
-        assert_eq!(of_port(RIGHTFUL_PORT), 20);
+        assert_eq!(of_port(VALID_PORT), 20);
         println!("{} packets delivered, each once", delivered.len());
     }
 
     /// Sends `packets` and waits until the counters for `reasons` together have risen by their
     /// number.
-    fn inflict(
+    fn send_and_expect_drops(
         &self,
         what: &str,
         packets: impl Iterator<Item = Vec<u8>>,
@@ -385,8 +404,8 @@ impl Fixture {
         let packets: Vec<Vec<u8>> = packets.collect();
         let before = self.counts();
         let mut sent = 0;
-        for some in packets.chunks(AT_ONCE) {
-            self.stranger.send(some.to_vec()).expect("packets are sent");
+        for some in packets.chunks(BATCH_LEN) {
+            self.hostile_host.send(some.to_vec()).expect("packets are sent");
             sent += some.len();
             self.expect_rise(what, &before, sent, reasons);
         }
@@ -395,14 +414,14 @@ impl Fixture {
 
     fn expect_rise(&self, what: &str, before: &Counts, sent: usize, reasons: &[&str]) -> Counts {
         let mut rose = Counts::new();
-        let counted = wait_until(what, PATIENCE, || {
+        let counted = wait_until(what, TIMEOUT, || {
             rose = rise(before, &self.counts());
             let sum: u64 = reasons.iter().filter_map(|reason| rose.get(*reason)).sum();
             Ok((sum >= sent as u64).then_some(()))
         });
         println!("{what}: {sent} sent, counted {rose:?}");
         if counted.is_err() {
-            self.setup.explain();
+            self.setup.print_logs();
         }
         counted.expect("everything sent is counted under its name");
         rose
@@ -410,7 +429,7 @@ impl Fixture {
 
     /// Returns the owner's drop counters from `drop-reasons --all`.
     fn counts(&self) -> Counts {
-        let answer = self.setup.cluster.ask(self.owner, &["drop-reasons", "--all"]);
+        let answer = self.setup.cluster.run_cli(self.owner, &["drop-reasons", "--all"]);
         let answer = answer.expect("drop reasons");
         let reasons = answer["reasons"].as_array().expect("a list");
         let counts: Counts = reasons
@@ -424,21 +443,21 @@ impl Fixture {
         counts
     }
 
-    fn overheard(&self, kind: Kind) -> Vec<Message> {
-        self.overheard.messages(kind).expect("a readable capture")
+    fn client_capture(&self, kind: Kind) -> Vec<Message> {
+        self.client_capture.messages(kind).expect("a readable capture")
     }
 
     fn newest_esp(&self) -> Message {
-        self.overheard(Kind::Esp).pop().expect("the client sends ESP")
+        self.client_capture(Kind::Esp).pop().expect("the client sends ESP")
     }
 
     /// Waits until the client stops sending, and returns the SPI and last sequence number of its
     /// SA.
-    fn silence(&self) -> (u32, u32) {
+    fn wait_for_idle_client(&self) -> (u32, u32) {
         let look = || self.newest_esp().spi_and_sequence().expect("ESP");
         let mut last = look();
-        wait_until("the client's silence", PATIENCE, || {
-            let_pass(Duration::from_millis(100))?;
+        wait_until("the client's silence", TIMEOUT, || {
+            sleep_for(Duration::from_millis(100))?;
             let quiet = look() == last;
             last = look();
             Ok(quiet.then_some(last))
@@ -455,17 +474,17 @@ impl Fixture {
 
     fn wait_for_answers(&self, prober: &Prober) {
         let wanted = prober.answered() + 200;
-        let answered = wait_until("answers to the probes", PATIENCE, || {
+        let answered = wait_until("answers to the probes", TIMEOUT, || {
             Ok((prober.answered() >= wanted).then_some(()))
         });
         if answered.is_err() {
-            self.setup.explain();
+            self.setup.print_logs();
         }
         answered.expect("the tunnel works");
     }
 
-    fn expect_undisturbed(&self, prober: Prober, from: Wall) {
-        let to = Wall::now();
+    fn expect_undisturbed(&self, prober: Prober, from: Timestamp) {
+        let to = Timestamp::now();
         self.wait_for_answers(&prober);
         let seen = prober.finish().expect("a log").outage(from, to);
         println!("under attack: {seen:?}");
@@ -475,7 +494,7 @@ impl Fixture {
     }
 
     /// Returns the client's IKE and ESP SPIs.
-    fn associations(&self) -> Vec<String> {
+    fn client_spis(&self) -> Vec<String> {
         let list = self.setup.client.list().expect("swanctl lists");
         let spis = list.lines().filter_map(|line| {
             let line = line.trim();
@@ -492,10 +511,10 @@ impl Fixture {
 }
 
 /// Starts a capture of the real and forged probes that reach a target.
-fn deliveries(setup: &Scene, target: u8) -> Capture {
+fn deliveries(setup: &TestSetup, target: u8) -> Capture {
     let file = setup.testbed.memory_path(&format!("delivered-{target}.pcap"));
     let filter = format!("udp and dst port {ECHO_PORT}");
-    let wires = &setup.testbed.topology.wires;
+    let wires = &setup.testbed.topology.bridges;
     Capture::start(wires, &format!("t{target}-in"), Direction::Both, &filter, &file)
         .expect("a capture")
 }
@@ -509,7 +528,7 @@ fn rise(before: &Counts, after: &Counts) -> Counts {
     after.iter().filter_map(difference).collect()
 }
 
-fn stranger_configuration() -> String {
+fn unknown_client_configuration() -> String {
     let connection = |name: &str, identity: &str| {
         format!(
             "{name} {{

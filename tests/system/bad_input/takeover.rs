@@ -1,6 +1,6 @@
 //! Replays recorded packets during and after a failover.
 
-use super::{Fixture, Kind, PATIENCE, wait_until};
+use super::{Fixture, Kind, TIMEOUT, wait_until};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -11,15 +11,15 @@ impl Fixture {
         // The prober is stopped again, so that the replayed packets are the first to reach the new
         // owner.
         drop(self.probing());
-        let all = self.overheard(Kind::Esp);
+        let all = self.client_capture(Kind::Esp);
         let newest: Vec<Vec<u8>> =
             all.into_iter().rev().take(2_000).map(|message| message.packet).collect();
         let fallen = self.owner;
-        self.taken_over_under(&newest[..100]);
+        self.fail_over_during_replay(&newest[..100]);
         let refusals = ["replayed", "too_old", "ambiguous", "unknown_spi"];
-        self.inflict("ESP again after a takeover", newest.into_iter(), &refusals);
-        let ike = self.overheard(Kind::Ike).into_iter().map(|message| message.packet);
-        self.stranger.send(ike.collect()).expect("packets are sent");
+        self.send_and_expect_drops("ESP again after a takeover", newest.into_iter(), &refusals);
+        let ike = self.client_capture(Kind::Ike).into_iter().map(|message| message.packet);
+        self.hostile_host.send(ike.collect()).expect("packets are sent");
         drop(self.probing());
         fallen
     }
@@ -27,22 +27,22 @@ impl Fixture {
     /// Kills the owner while `packets` are replayed continuously. The new owner rekeys its SAs
     /// within 100 ms and must receive the packets before that. They are authentic, so it can only
     /// count them as `ambiguous`.
-    fn taken_over_under(&mut self, packets: &[Vec<u8>]) {
-        let Self { setup, stranger: hostile_host, owner, .. } = self;
+    fn fail_over_during_replay(&mut self, packets: &[Vec<u8>]) {
+        let Self { setup, hostile_host, owner, .. } = self;
         let stop = AtomicBool::new(false);
         thread::scope(|scope| {
             // The guard stops the sender if the code below panics, because the scope waits for that
             // thread before it propagates the panic.
-            let _ending = Ending(&stop);
+            let _ending = StopGuard(&stop);
             scope.spawn(|| {
                 while !stop.load(Ordering::Relaxed) {
                     hostile_host.send(packets.to_vec()).expect("packets are sent");
                 }
             });
             let next = setup.cluster.kill(*owner).and_then(|_| {
-                setup.cluster.bury(*owner)?;
-                let next = setup.cluster.wait_for_owner(PATIENCE)?;
-                wait_until("packets that are ambiguous", PATIENCE, || {
+                setup.cluster.reap(*owner)?;
+                let next = setup.cluster.wait_for_owner(TIMEOUT)?;
+                wait_until("packets that are ambiguous", TIMEOUT, || {
                     Ok((setup.dropped(next, "ambiguous") > 0).then_some(next))
                 })
             });
@@ -52,9 +52,9 @@ impl Fixture {
 }
 
 /// A guard that sets its flag when it is dropped, even during a panic.
-struct Ending<'a>(&'a AtomicBool);
+struct StopGuard<'a>(&'a AtomicBool);
 
-impl Drop for Ending<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }

@@ -13,7 +13,7 @@ mod restart;
 mod store;
 mod targets;
 
-use crate::common::{Plan, Scene, Store};
+use crate::common::{Store, TestPlan, TestSetup};
 use holdfast_testbed::fetch::{Download, DownloadLog};
 use holdfast_testbed::topology::Size;
 use std::collections::BTreeSet;
@@ -23,36 +23,36 @@ use std::collections::BTreeSet;
 const REESTABLISH: &str = "policy = \"reestablish\"\nliveness_s = 0\n";
 
 /// Returns a plan with three members, two targets, one client and captures on every link.
-fn plan() -> Plan {
-    Plan {
+fn plan() -> TestPlan {
+    TestPlan {
         size: Size { members: 3, targets: 2 },
         large_file_bytes: 5 << 20,
         limit_bytes_per_s: 1 << 20,
         settings: REESTABLISH.to_owned(),
         captured: true,
-        ..Plan::default()
+        ..TestPlan::default()
     }
 }
 
 /// Starts flow "c1", a download by the first client from the first target, and waits until it is
 /// running.
-fn c1(setup: &Scene) -> Download {
+fn c1(setup: &TestSetup) -> Download {
     let download = setup.testbed.start_download_from("target1").expect("a download");
     setup.wait_for("the download to run", |_| download.bytes() > 256 << 10);
     download
 }
 
 /// Waits until the download makes progress.
-fn expect_progress(setup: &Scene, download: &Download) {
+fn expect_progress(setup: &TestSetup, download: &Download) {
     let goal = download.bytes() + (256 << 10);
     setup.wait_for("the download to go on", |_| download.bytes() > goal);
 }
 
 /// Waits for the download to end, and asserts that it is complete and correct.
-fn expect_whole(setup: &Scene, download: Download) -> DownloadLog {
+fn expect_complete_download(setup: &TestSetup, download: Download) -> DownloadLog {
     let log = download.finish().expect("the download ends");
     if log.failure.is_some() {
-        setup.explain();
+        setup.print_logs();
     }
     assert_eq!(log.failure, None, "the connection was never reset");
     assert_eq!(log.sha256, setup.testbed.content.sha256);
@@ -61,7 +61,7 @@ fn expect_whole(setup: &Scene, download: Download) -> DownloadLog {
 
 /// Asserts that the store has exactly the active Child SAs of `owner`, each with its relation and
 /// its IKE SA.
-fn expect_one_record_for_each_sa(setup: &Scene, owner: u8, store: &Store) {
+fn expect_one_record_for_each_sa(setup: &TestSetup, owner: u8, store: &Store) {
     let running = setup.running_sas(owner);
     for kind in ["child_sa", "relation"] {
         let recorded: BTreeSet<(String, String)> =

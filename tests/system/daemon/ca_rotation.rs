@@ -19,12 +19,12 @@ impl Cluster {
 
     fn renew(&self, member: u8, how: &str) -> (Option<i32>, String) {
         let config = self.config(member).display().to_string();
-        self.tool(member, &["cluster", "renew", how, "--config", &config])
+        self.run_cli(member, &["cluster", "renew", how, "--config", &config])
     }
 
     /// Waits until `member` reports that `left` other members still use certificates of the
     /// previous CA.
-    fn wait_for_former(&self, member: u8, left: usize) {
+    fn wait_for_previous_ca_count(&self, member: u8, left: usize) {
         self.wait("certificates of the new authority", || {
             let status = self.cluster_status(member)?;
             (status.of_former_authority.len() == left).then_some(())
@@ -42,21 +42,21 @@ fn cluster_ca_is_rotated_without_a_restart_or_a_lost_connection() {
     let (old, new) = (cluster.path("pki"), cluster.path("new"));
     let [old, new] = [&old, &new].map(|path| path.to_str().unwrap());
     let words = ["cluster", "init", "--dir", new, "--after", old, "--members", "3"];
-    let (code, output) = cluster.tool(owner, &words);
+    let (code, output) = cluster.run_cli(owner, &words);
     assert_eq!(code, Some(0), "{output}");
 
     let [second, third] = others(owner)[..] else { panic!("three members") };
     for (done, member) in [owner, second, third].into_iter().enumerate() {
         let (code, output) = cluster.renew(member, new);
         assert!(code == Some(0) && output.contains("are in use"), "{code:?} {output}");
-        cluster.wait_for_former(owner, 2 - done);
+        cluster.wait_for_previous_ca_count(owner, 2 - done);
         if member != third {
             let (code, output) = cluster.renew(owner, "--conclude");
             assert!(code == Some(3) && output.contains(&format!("member {third}")), "{output}");
         }
     }
     for member in [third, owner, second] {
-        cluster.wait_for_former(member, 0);
+        cluster.wait_for_previous_ca_count(member, 0);
         let (code, output) = cluster.renew(member, "--conclude");
         assert!(code == Some(0) && output.contains("are in use"), "{code:?} {output}");
     }

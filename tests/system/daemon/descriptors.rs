@@ -7,7 +7,7 @@ fn member_without_free_file_descriptors_keeps_answering_status_requests() {
     let mut cluster = Cluster::new(91);
     cluster.start(1);
     // This client stays connected, so that its descriptor does not become free later.
-    let connect = || Client::connect(&cluster.path("socket-1"), PATIENCE).ok();
+    let connect = || Client::connect(&cluster.path("socket-1"), TIMEOUT).ok();
     let _client = cluster.wait("a first answer", || {
         let mut client = connect()?;
         client.call(RequestKind::Status(StatusRequest {})).is_ok().then_some(client)

@@ -1,6 +1,6 @@
 //! The hook runner as a separate process, while the daemon starts and stops.
 
-use super::{Cluster, TOOL};
+use super::{CLI, Cluster};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -13,7 +13,7 @@ fn hooks_that_start_before_the_daemon_follow_it_across_a_restart() {
     fs::create_dir(cluster.path("hooks")).unwrap();
     fs::write(&hook, format!("#!/bin/sh\necho $HOLDFAST_EVENT >>{}\n", events.display())).unwrap();
     fs::set_permissions(&hook, fs::Permissions::from_mode(0o755)).unwrap();
-    let mut runner = Command::new(TOOL);
+    let mut runner = Command::new(CLI);
     runner.arg("--socket").arg(cluster.path("socket-1"));
     runner.args(["hooks", "--dir"]).arg(cluster.path("hooks"));
     // The cluster ends this process together with its daemons.

@@ -34,14 +34,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 const DAEMON: &str = env!("CARGO_BIN_EXE_holdfastd");
-const TOOL: &str = env!("CARGO_BIN_EXE_holdfast");
+const CLI: &str = env!("CARGO_BIN_EXE_holdfast");
 /// A timeout that is long enough for any machine. Only a failing test reaches it.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const KEY: &str = "swordfish-swordfish";
 
 /// Three members and an optional fourth, which share a directory and each have a loopback address.
 struct Cluster {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     network: u8,
     daemons: [Option<Child>; 4],
 }
@@ -52,7 +52,7 @@ impl Cluster {
     fn new(network: u8) -> Self {
         let dir = tempfile::tempdir().unwrap();
         holdfast::common::pki::init(&dir.path().join("pki"), "test", &[1, 2, 3]).unwrap();
-        let cluster = Self { folder: dir, network, daemons: [None, None, None, None] };
+        let cluster = Self { dir, network, daemons: [None, None, None, None] };
         for member in 1..=3 {
             fs::write(cluster.config(member), cluster.configuration(member, "pki")).unwrap();
         }
@@ -72,10 +72,10 @@ impl Cluster {
 
     /// Runs the `holdfast` CLI against a member. Returns the exit code, and stdout followed by
     /// stderr.
-    fn tool(&self, member: u8, arguments: &[&str]) -> (Option<i32>, String) {
+    fn run_cli(&self, member: u8, arguments: &[&str]) -> (Option<i32>, String) {
         let socket = self.path(&format!("socket-{member}"));
         let output =
-            Command::new(TOOL).arg("--socket").arg(socket).args(arguments).output().unwrap();
+            Command::new(CLI).arg("--socket").arg(socket).args(arguments).output().unwrap();
         let said = [output.stdout, output.stderr].concat();
         (output.status.code(), String::from_utf8(said).unwrap())
     }
@@ -89,7 +89,7 @@ impl Cluster {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn config(&self, member: u8) -> PathBuf {
@@ -187,7 +187,7 @@ address = "192.0.2.11"
 
     fn ask(&self, member: u8, request: RequestKind) -> Option<ResponseKind> {
         let socket = self.path(&format!("socket-{member}"));
-        Client::connect(&socket, PATIENCE).ok()?.call(request).ok()
+        Client::connect(&socket, TIMEOUT).ok()?.call(request).ok()
     }
 
     fn cluster_status(&self, member: u8) -> Option<ClusterStatus> {
@@ -222,7 +222,7 @@ address = "192.0.2.11"
                 return found;
             }
             assert!(
-                start.elapsed() < PATIENCE,
+                start.elapsed() < TIMEOUT,
                 "never saw {what}\n{}\n{}\n{}",
                 self.log(1),
                 self.log(2),
@@ -260,7 +260,7 @@ fn refused_with(arguments: &[&str], config: &Path) -> (Option<i32>, String) {
         .spawn()
         .unwrap();
     let start = Instant::now();
-    while daemon.try_wait().unwrap().is_none() && start.elapsed() < PATIENCE {
+    while daemon.try_wait().unwrap().is_none() && start.elapsed() < TIMEOUT {
         std::thread::park_timeout(Duration::from_millis(20));
     }
     daemon.kill().ok();
@@ -339,13 +339,13 @@ fn explain_works_on_the_owner_and_a_standby_names_the_owner() {
     let cluster = Cluster::started(80);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let words = ["explain", "tcp", "10.77.0.5:40000", "198.51.100.100:443"];
-    let (code, output) = cluster.tool(owner, &words);
+    let (code, output) = cluster.run_cli(owner, &words);
     assert_eq!(code, Some(3), "no peer is connected: {output}");
     assert!(
         output.contains("Dropped with reason no_policy") && output.contains("NEXT ACTION"),
         "{output}"
     );
-    let (code, output) = cluster.tool(others(owner)[0], &words);
+    let (code, output) = cluster.run_cli(others(owner)[0], &words);
     assert_eq!(code, Some(4), "{output}");
     assert!(output.contains(&format!("run the command on member {owner}")), "{output}");
 }
@@ -380,7 +380,7 @@ fn capture_survives_a_switchover_and_exits_cleanly_on_sigint_or_closed_pipe() {
     let socket = cluster.path(&format!("socket-{owner}"));
     let errors = cluster.path("complaints");
     // The owner sends ARP requests for its target, and gratuitous ARP for itself.
-    let mut capture = Command::new(TOOL)
+    let mut capture = Command::new(CLI)
         .arg("--socket")
         .arg(&socket)
         .args(["capture", "--filter", "arp", "--write"])
@@ -391,10 +391,11 @@ fn capture_survives_a_switchover_and_exits_cleanly_on_sigint_or_closed_pipe() {
         .unwrap();
     let packets = || fs::metadata(&file).ok().filter(|file| file.len() > 400);
     cluster.wait("captured packets", packets);
-    let (code, output) = cluster.tool(owner, &["capture", "--write", "/dev/null"]);
+    let (code, output) = cluster.run_cli(owner, &["capture", "--write", "/dev/null"]);
     assert_eq!(code, Some(3), "one at a time: {output}");
 
-    cluster.wait("a handover", || (cluster.tool(owner, &["handover"]).0 == Some(0)).then_some(()));
+    cluster
+        .wait("a handover", || (cluster.run_cli(owner, &["handover"]).0 == Some(0)).then_some(()));
     cluster.wait("word of it", || {
         let output = fs::read_to_string(&errors).unwrap();
         output.contains("no longer the owner").then_some(())
@@ -408,7 +409,7 @@ fn capture_survives_a_switchover_and_exits_cleanly_on_sigint_or_closed_pipe() {
     // The reader closes the pipe, which the capture notices at the next packet. A new capture can
     // then start.
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
-    let mut piped = Command::new(TOOL)
+    let mut piped = Command::new(CLI)
         .arg("--socket")
         .arg(cluster.path(&format!("socket-{owner}")))
         .args(["capture", "--write", "-"])
@@ -419,7 +420,8 @@ fn capture_survives_a_switchover_and_exits_cleanly_on_sigint_or_closed_pipe() {
     piped.stdout.take().unwrap().read_exact(&mut [0; 4]).unwrap();
     assert_eq!(piped.wait().unwrap().code(), Some(0));
     let again = ["capture", "--seconds", "1", "--write", "/dev/null"];
-    cluster.wait("the next capture", || (cluster.tool(owner, &again).0 == Some(0)).then_some(()));
+    cluster
+        .wait("the next capture", || (cluster.run_cli(owner, &again).0 == Some(0)).then_some(()));
 }
 
 /// Returns a full pipe, on which writes block for as long as the read end is kept open.
@@ -480,14 +482,14 @@ fn port_drop_appears_in_status_drop_reasons_and_the_statistics_segment() {
     fs::write(cluster.config(1), text).unwrap();
     cluster.start(1);
     let reported = |arguments: &[&str]| {
-        let (_, output) = cluster.tool(1, arguments);
+        let (_, output) = cluster.run_cli(1, arguments);
         let answer: serde_json::Value = serde_json::from_str(&output).ok()?;
         let drops = answer["drops"].as_array().or(answer["reasons"].as_array())?;
         drops.iter().find(|drop| drop["name"] == LOST).map(|drop| drop["packets"].clone())
     };
     cluster.wait("the loss", || reported(&["drop-reasons", "--json"]).filter(|lost| *lost == 1));
     assert_eq!(reported(&["status", "--json"]), Some(1.into()));
-    let (_, sheet) = cluster.tool(1, &["status"]);
+    let (_, sheet) = cluster.run_cli(1, &["status"]);
     assert!(sheet.contains(&format!("Drops           1 {LOST}")), "{sheet}");
 
     let path = holdfast::common::stats::path_beside(&cluster.path("socket-1"));
@@ -543,7 +545,7 @@ fn garbage_on_the_cluster_port_is_counted_and_causes_no_failover() {
     let epoch = cluster.cluster_status(owner).unwrap().owner.unwrap().epoch;
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 2_000], &[0x16, 3, 1, 0, 5, 1, 2]] {
         let mut stream = TcpStream::connect(cluster.address(owner)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(garbage).unwrap();
         // The member closes or resets the connection. The last input looks like an incomplete TLS
         // record.
@@ -607,7 +609,7 @@ fn crash_writes_no_core_dump_by_default() {
             .args(arguments)
             .arg("--config")
             .arg(cluster.config(1))
-            .current_dir(cluster.folder.path())
+            .current_dir(cluster.dir.path())
             .stderr(fs::File::create(cluster.path("log-1")).unwrap())
             .spawn()
             .unwrap();
@@ -640,7 +642,7 @@ fn member_notifies_systemd_of_readiness_only_after_joining_the_cluster() {
         fs::write(own, if member == 3 { of_witness } else { witness.clone() }).unwrap();
     }
     let manager = UnixDatagram::bind(cluster.path("manager")).unwrap();
-    manager.set_read_timeout(Some(PATIENCE)).unwrap();
+    manager.set_read_timeout(Some(TIMEOUT)).unwrap();
     let hear = || {
         let mut word = [0; 64];
         let length = manager.recv(&mut word).expect("a report in time");
@@ -690,7 +692,7 @@ fn permanently_lost_member_is_replaced_under_a_new_id() {
     cluster.start_fourth();
     let replacement = format!("4={}", cluster.address(4));
     let (code, output) =
-        cluster.tool(owner, &["cluster", "replace", &lost.to_string(), &replacement, "--wait"]);
+        cluster.run_cli(owner, &["cluster", "replace", &lost.to_string(), &replacement, "--wait"]);
     assert_eq!(code, Some(0), "{output}");
     assert!(output.contains(&format!("holdfast: member 4 replaces member {lost}: ")), "{output}");
     let status = cluster.cluster_status(owner).unwrap();
@@ -711,7 +713,7 @@ fn permanently_lost_member_is_replaced_under_a_new_id() {
         let log = cluster.log(left) + &cluster.log(4);
         log.contains("which was removed from the cluster; to use that machine again").then_some(())
     });
-    let (code, output) = cluster.tool(next, &["cluster", "add", &format!("{lost}=127.0.0.1:1")]);
+    let (code, output) = cluster.run_cli(next, &["cluster", "add", &format!("{lost}=127.0.0.1:1")]);
     assert_eq!(code, Some(2), "{output}");
     assert!(output.contains("was used before"), "{output}");
 }
@@ -722,10 +724,10 @@ fn lone_survivor_becomes_the_owner_only_after_force_quorum() {
     cluster.wait_for_owner(&[1, 2, 3]);
     let config = cluster.config(2).display().to_string();
     let force = ["cluster", "force-quorum", "--config", &config, "--survivor", "2"];
-    let (code, output) = cluster.tool(2, &force);
+    let (code, output) = cluster.run_cli(2, &force);
     assert_eq!(code, Some(2), "without the confirmation: {output}");
     let sure = [&force[..], &["--i-know-the-others-are-dead"]].concat();
-    let (code, output) = cluster.tool(2, &sure);
+    let (code, output) = cluster.run_cli(2, &sure);
     assert_eq!(code, Some(1), "it runs: {output}");
     assert!(output.contains("is in use by another process"), "{output}");
     for member in 1..=3 {
@@ -735,7 +737,7 @@ fn lone_survivor_becomes_the_owner_only_after_force_quorum() {
     let alone = cluster.wait("an answer", || cluster.cluster_status(2));
     assert_eq!(alone.leader, None, "one of three is fenced");
     cluster.kill(2);
-    let (code, output) = cluster.tool(2, &sure);
+    let (code, output) = cluster.run_cli(2, &sure);
     assert_eq!(code, Some(0), "{output}");
     cluster.start(2);
     assert_eq!(cluster.wait_for_owner(&[2]), 2);

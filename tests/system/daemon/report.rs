@@ -32,7 +32,7 @@ fn support_report_covers_several_members_and_contains_no_secret() {
     let file = cluster.path("report.json");
     let file = file.to_str().unwrap();
     let second = cluster.path("socket-2");
-    let (code, output) = cluster.tool(1, &["report", file, "--also", second.to_str().unwrap()]);
+    let (code, output) = cluster.run_cli(1, &["report", file, "--also", second.to_str().unwrap()]);
     assert_eq!(code, Some(0), "{output}");
     let run = "ssh root@127.78.7.3 holdfast report - > report-3.json";
     assert!(output.contains("Wrote a report on 2 members to") && output.contains(run), "{output}");

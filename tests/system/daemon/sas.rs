@@ -1,6 +1,6 @@
 //! The `sa close` command, and list output in pipes.
 
-use super::{Cluster, TOOL, others};
+use super::{CLI, Cluster, others};
 use std::process::{Command, Stdio};
 
 #[test]
@@ -8,12 +8,12 @@ fn sa_close_names_the_owner_and_reports_that_no_sa_matches() {
     let cluster = Cluster::started(87);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let words = ["sa", "close", "--connection", "road"];
-    let (code, output) = cluster.tool(others(owner)[0], &words);
+    let (code, output) = cluster.run_cli(others(owner)[0], &words);
     assert_eq!(code, Some(4), "{output}");
     assert!(output.contains(&format!("run the command on member {owner}")), "{output}");
     let (code, output) = cluster.wait("an answer of the owner", || {
         // Exit code 3 means that the member has only just become the owner.
-        Some(cluster.tool(owner, &words)).filter(|(code, _)| *code != Some(3))
+        Some(cluster.run_cli(owner, &words)).filter(|(code, _)| *code != Some(3))
     });
     assert_eq!(code, Some(1), "{output}");
     assert!(output.contains("no established SA with connection road"), "{output}");
@@ -24,10 +24,10 @@ fn sa_close_names_the_owner_and_reports_that_no_sa_matches() {
 fn piped_list_has_all_columns_and_watch_exits_when_the_pipe_closes() {
     let cluster = Cluster::started(88);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
-    let (_, said) = cluster.tool(owner, &["target", "list"]);
+    let (_, said) = cluster.run_cli(owner, &["target", "list"]);
     assert!(said.contains("MAC"), "{said}");
 
-    let mut watching = Command::new(TOOL)
+    let mut watching = Command::new(CLI)
         .arg("--socket")
         .arg(cluster.path(&format!("socket-{owner}")))
         .args(["target", "list", "--json", "--watch", "1"])

@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 
 impl Cluster {
     /// Runs a command with `--json` against a member and returns the parsed output.
-    pub(super) fn told(&self, member: u8, words: &[&str]) -> Option<serde_json::Value> {
-        let (_, output) = self.tool(member, &[words, &["--json"]].concat());
+    pub(super) fn run_json(&self, member: u8, words: &[&str]) -> Option<serde_json::Value> {
+        let (_, output) = self.run_cli(member, &[words, &["--json"]].concat());
         // Human-readable notes may follow the JSON value.
         serde_json::Deserializer::from_str(&output).into_iter().next()?.ok()
     }
 
     /// Returns the revision that a member uses and the cluster's current revision.
     fn revisions(&self, member: u8) -> Option<(u64, u64)> {
-        let shown = self.told(member, &["config", "show"])?;
+        let shown = self.run_json(member, &["config", "show"])?;
         Some((shown["used_revision"].as_u64()?, shown["revision"].as_u64()?))
     }
 
@@ -27,12 +27,12 @@ impl Cluster {
     }
 
     fn weight(&self, member: u8) -> Option<u64> {
-        self.told(member, &["target", "list"])?["targets"][0]["weight"].as_u64()
+        self.run_json(member, &["target", "list"])?["targets"][0]["weight"].as_u64()
     }
 
     /// Writes a member's `config show` output, without the human-readable notes, to a file.
     pub(super) fn write_shown(&self, member: u8) -> PathBuf {
-        let (_, shown) = self.tool(member, &["config", "show"]);
+        let (_, shown) = self.run_cli(member, &["config", "show"]);
         let lines = shown.lines().filter(|line| !line.starts_with("holdfast: "));
         let file = self.path("shown.toml");
         fs::write(&file, lines.collect::<Vec<_>>().join("\n")).unwrap();
@@ -42,13 +42,13 @@ impl Cluster {
     /// Returns the whole configuration, including secrets.
     fn export(&self, member: u8, name: &str) -> String {
         let file = self.path(name);
-        let (code, output) = self.tool(member, &["config", "export", file.to_str().unwrap()]);
+        let (code, output) = self.run_cli(member, &["config", "export", file.to_str().unwrap()]);
         assert_eq!(code, Some(0), "{output}");
         fs::read_to_string(file).unwrap()
     }
 
     /// Installs the files that `cluster new` wrote for `member` in `lab` into this test cluster.
-    fn move_in(&self, lab: &Path, member: u8) {
+    fn install_generated_files(&self, lab: &Path, member: u8) {
         for entry in fs::read_dir(lab.join(format!("m{member}"))).unwrap() {
             let from = entry.unwrap().path();
             fs::copy(&from, self.path(from.file_name().unwrap().to_str().unwrap())).unwrap();
@@ -75,14 +75,14 @@ fn commands_and_file_reloads_change_the_configuration_on_all_members() {
     let [other, third] = others(owner)[..] else { panic!("three members") };
     cluster.wait_for_revision(1);
 
-    let (code, output) = cluster.tool(other, &["target", "weight", "web1", "3"]);
+    let (code, output) = cluster.run_cli(other, &["target", "weight", "web1", "3"]);
     assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_revision(2);
     assert_eq!([1, 2, 3].map(|member| cluster.weight(member)), [Some(3); 3]);
 
     // The file still has weight 1. That line was not edited, so a reload must not restore it.
     let file = cluster.config(third).display().to_string();
-    let (code, output) = cluster.tool(third, &["config", "diff", &file]);
+    let (code, output) = cluster.run_cli(third, &["config", "diff", &file]);
     assert_eq!(code, Some(5), "{output}");
     assert!(output.contains("~ target.web1: takes effect now"), "{output}");
     let lease = "[[connection]]\nname = \"new \\\"office\\\"\"\npsk = \"hush-hush-hush\"\n\
@@ -91,17 +91,17 @@ fn commands_and_file_reloads_change_the_configuration_on_all_members() {
     cluster.signal(third, Signal::HUP);
     cluster.wait_for_revision(3);
     assert_eq!(cluster.weight(owner), Some(3));
-    let (_, shown) = cluster.tool(owner, &["config", "show"]);
+    let (_, shown) = cluster.run_cli(owner, &["config", "show"]);
     assert!(shown.contains("new \"office\"") && shown.contains("psk_digest"), "{shown}");
     assert!(!shown.contains("hush-hush"), "{shown}");
 
     // The output of `config show` is the current configuration, and can be edited and applied.
     let file = cluster.write_shown(owner);
     let words = ["config", "apply", file.to_str().unwrap()];
-    assert_eq!(cluster.told(other, &words).unwrap()["changed"], false);
+    assert_eq!(cluster.run_json(other, &words).unwrap()["changed"], false);
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("weight = 3", "weight = 0")).unwrap();
-    let (code, output) = cluster.tool(other, &words);
+    let (code, output) = cluster.run_cli(other, &words);
     assert!(code == Some(1) && output.contains("weight"), "{code:?} {output}");
 
     // A member that starts with its old file takes the cluster's configuration.
@@ -122,8 +122,9 @@ fn a_damaged_file_is_reported_and_only_a_reload_removes(
     lease: &str,
 ) {
     let whole = fs::read_to_string(cluster.config(member)).unwrap();
-    let status =
-        |cluster: &Cluster| cluster.told(member, &["status"]).map(|it| it["problems"].to_string());
+    let status = |cluster: &Cluster| {
+        cluster.run_json(member, &["status"]).map(|it| it["problems"].to_string())
+    };
     let restart_until = |cluster: &mut Cluster, text: &str, problem: &str| {
         fs::write(cluster.config(member), text).unwrap();
         cluster.stop(member);
@@ -133,16 +134,16 @@ fn a_damaged_file_is_reported_and_only_a_reload_removes(
     };
     let leftover = whole.replace("psk = \"hush-hush-hush\"", "psk_file = \"deleted.psk\"");
     restart_until(cluster, &leftover, "deleted.psk");
-    let (code, output) = cluster.tool(member, &["config", "reload"]);
+    let (code, output) = cluster.run_cli(member, &["config", "reload"]);
     assert!(code == Some(1) && output.contains("deleted.psk"), "{code:?} {output}");
     fs::write(cluster.config(member), &whole).unwrap();
-    assert_eq!(cluster.tool(member, &["config", "reload"]).0, Some(0));
+    assert_eq!(cluster.run_cli(member, &["config", "reload"]).0, Some(0));
     assert!(!status(cluster).unwrap().contains("deleted.psk"));
 
     restart_until(cluster, &whole.replace(lease, "[[target]]"), "connection.new");
-    let (code, output) = cluster.tool(member, &["config", "reload"]);
+    let (code, output) = cluster.run_cli(member, &["config", "reload"]);
     assert!(code == Some(0) && output.contains("revision 4 is in force"), "{code:?} {output}");
-    assert!(!cluster.tool(member, &["config", "show"]).1.contains("office"));
+    assert!(!cluster.run_cli(member, &["config", "show"]).1.contains("office"));
     assert!(!status(cluster).unwrap().contains("connection.new"));
 }
 
@@ -153,13 +154,13 @@ fn edits_of_own_sections_wait_for_a_restart(cluster: &Cluster, member: u8) {
     );
     for each in 1..=3 {
         cluster.edit(each, "[dpdk]", &listen);
-        let (code, output) = cluster.tool(each, &["config", "reload"]);
+        let (code, output) = cluster.run_cli(each, &["config", "reload"]);
         assert!(code == Some(0) && output.contains("[targets]"), "{code:?} {output}");
     }
-    let shown = cluster.told(member, &["config", "show"]).unwrap();
+    let shown = cluster.run_json(member, &["config", "show"]).unwrap();
     assert_eq!(shown["at_next_start"], serde_json::json!(["[targets]"]));
     let add = ["target", "add", "web2", "192.0.2.12", "--set", "delivery=marked"];
-    let (code, output) = cluster.tool(member, &add);
+    let (code, output) = cluster.run_cli(member, &add);
     assert!(
         code == Some(2) && output.contains("does not listen for that agent"),
         "{code:?} {output}"
@@ -177,23 +178,23 @@ fn unconfirmed_configuration_change_is_rolled_back() {
     // accepts.
     fs::write(&file, text.replace("10.77.0.0/16", "192.0.2.0/24")).unwrap();
     let has_fault =
-        || cluster.tool(owner, &["status", "--json"]).1.contains("remote_ts 192.0.2.0/24");
+        || cluster.run_cli(owner, &["status", "--json"]).1.contains("remote_ts 192.0.2.0/24");
     let words = ["config", "apply", file.to_str().unwrap(), "--confirm-within", "1s"];
-    let (code, output) = cluster.tool(others(owner)[0], &words);
+    let (code, output) = cluster.run_cli(others(owner)[0], &words);
     assert!(
         code == Some(0) && output.contains("unless you run `holdfast config confirm`"),
         "{output}"
     );
     cluster.wait_for_revision(3);
-    let (_, shown) = cluster.tool(owner, &["config", "show"]);
+    let (_, shown) = cluster.run_cli(owner, &["config", "show"]);
     assert!(shown.contains("10.77.0.0/16"), "{shown}");
-    let (_, log) = cluster.tool(owner, &["config", "log"]);
+    let (_, log) = cluster.run_cli(owner, &["config", "log"]);
     assert!(log.contains("revision 2 was not confirmed"), "{log}");
     cluster.wait("a status without the fault", || (!has_fault()).then_some(()));
 
     let words = ["config", "apply", file.to_str().unwrap(), "--confirm-within", "1h"];
-    assert_eq!(cluster.tool(owner, &words).0, Some(0));
-    let (code, output) = cluster.tool(owner, &words[..3]);
+    assert_eq!(cluster.run_cli(owner, &words).0, Some(0));
+    let (code, output) = cluster.run_cli(owner, &words[..3]);
     assert!(code == Some(0) && output.contains("Revision 4 is still on trial"), "{output}");
     cluster.wait("the fault in the status", || has_fault().then_some(()));
 }
@@ -208,24 +209,24 @@ fn connection_in_only_one_file_is_replicated_and_flagged_until_confirmed() {
     cluster.wait("member 1 as the owner", || {
         let owner = cluster.agreed_owner(&[1, 2, 3])?;
         if owner != 1 {
-            cluster.tool(owner, &["handover", "--to", "1"]);
+            cluster.run_cli(owner, &["handover", "--to", "1"]);
         }
         (owner == 1).then_some(())
     });
     cluster.wait_for_revision(1);
-    let (code, output) = cluster.tool(1, &["status"]);
+    let (code, output) = cluster.run_cli(1, &["status"]);
     assert_eq!(code, Some(3), "{output}");
     assert!(
         output.contains("connection office is missing from the configuration of member 2"),
         "{output}"
     );
     for member in [2, 3] {
-        assert!(cluster.tool(member, &["config", "show"]).1.contains("\"office\""));
+        assert!(cluster.run_cli(member, &["config", "show"]).1.contains("\"office\""));
     }
-    let (code, output) = cluster.tool(2, &["config", "confirm"]);
+    let (code, output) = cluster.run_cli(2, &["config", "confirm"]);
     assert_eq!(code, Some(0), "{output}");
     cluster.wait("no more question", || {
-        (!cluster.tool(1, &["status"]).1.contains("is missing from the configuration"))
+        (!cluster.run_cli(1, &["status"]).1.contains("is missing from the configuration"))
             .then_some(())
     });
 }
@@ -239,39 +240,39 @@ fn psk_rotation_keeps_the_previous_key_until_it_is_forgotten() {
     let file = cluster.path("new.psk");
     fs::write(&file, "marlin-marlin\n").unwrap();
     let change = ["connection", "key", "road", "--psk-file", file.to_str().unwrap()];
-    let (code, output) = cluster.tool(other, &change);
+    let (code, output) = cluster.run_cli(other, &change);
     assert!(code == Some(0) && output.contains("--forget-previous"), "{output}");
     cluster.wait_for_revision(2);
     let both = cluster.export(owner, "both");
     assert!(both.contains(&format!("\nformer_psk = \"{KEY}\"\n")), "{both}");
     // Scripts and older releases need the released option names, so the new names appear only on
     // request.
-    let (_, piped) = cluster.tool(owner, &["config", "show"]);
+    let (_, piped) = cluster.run_cli(owner, &["config", "show"]);
     assert!(piped.contains("\nformer_psk_digest = "), "{piped}");
-    let (_, renamed) = cluster.tool(owner, &["config", "show", "--new-names"]);
+    let (_, renamed) = cluster.run_cli(owner, &["config", "show", "--new-names"]);
     assert!(
         renamed.contains("\nprevious_psk_digest = ") && !renamed.contains("former"),
         "{renamed}"
     );
 
     // Repeating the command changes nothing, and a third key is refused, so no key is lost.
-    assert_eq!(cluster.told(other, &change).unwrap()["changed"], false);
+    assert_eq!(cluster.run_json(other, &change).unwrap()["changed"], false);
     fs::write(&file, "a third one").unwrap();
-    let (code, output) = cluster.tool(other, &change);
+    let (code, output) = cluster.run_cli(other, &change);
     assert!(code == Some(2) && output.contains("still has a previous key"), "{output}");
-    let (_, list) = cluster.tool(owner, &["connection", "list"]);
+    let (_, list) = cluster.run_cli(owner, &["connection", "list"]);
     assert!(list.contains("previous pre-shared key is still valid for: road"), "{list}");
 
     // The output of `config show` contains neither key, but applying it keeps both.
-    let shown = cluster.told(owner, &["config", "show"]).unwrap().to_string();
+    let shown = cluster.run_json(owner, &["config", "show"]).unwrap().to_string();
     let hex = hex::encode("marlin");
     assert!(shown.contains("former_psk_digest"), "{shown}");
     assert!(!shown.contains(KEY) && !shown.contains(&hex), "{shown}");
     let shown = cluster.write_shown(owner);
     let apply = ["config", "apply", shown.to_str().unwrap()];
-    assert_eq!(cluster.told(other, &apply).unwrap()["changed"], false);
+    assert_eq!(cluster.run_json(other, &apply).unwrap()["changed"], false);
 
-    let (code, output) = cluster.tool(other, &["connection", "key", "road", "--forget-former"]);
+    let (code, output) = cluster.run_cli(other, &["connection", "key", "road", "--forget-former"]);
     assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_revision(3);
     let one = cluster.export(owner, "one");
@@ -283,7 +284,7 @@ fn cluster_is_rebuilt_from_its_export_after_losing_every_member() {
     let mut cluster = Cluster::started(90);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     cluster.wait_for_revision(1);
-    let (code, output) = cluster.tool(owner, &["target", "weight", "web1", "3"]);
+    let (code, output) = cluster.run_cli(owner, &["target", "weight", "web1", "3"]);
     assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_revision(2);
     let before = cluster.export(owner, "export.toml");
@@ -300,10 +301,10 @@ fn cluster_is_rebuilt_from_its_export_after_losing_every_member() {
     words.extend(["--from", export.to_str().unwrap()]);
     words.extend(["--ports", "net_null0,no-rx=1,net_null1,no-rx=1"]);
     words.extend(members.iter().flat_map(|member| ["--member", member]));
-    let (code, output) = cluster.tool(1, &words);
+    let (code, output) = cluster.run_cli(1, &words);
     assert_eq!(code, Some(0), "{output}");
     for member in 1..=3 {
-        cluster.move_in(&lab, member);
+        cluster.install_generated_files(&lab, member);
         cluster.start(member);
     }
     cluster.wait_for_owner(&[1, 2, 3]);

@@ -11,31 +11,31 @@ fn user_commands_apply_to_all_members_and_never_show_passwords() {
     let file = file.to_str().unwrap();
     fs::write(file, "hush hush\n").unwrap();
     let words = |verb| ["user", verb, "alice", "--password-file", file];
-    let (code, output) = cluster.tool(owner, &words("passwd"));
+    let (code, output) = cluster.run_cli(owner, &words("passwd"));
     assert!(code == Some(2) && output.contains("there is no user \"alice\""), "{output}");
-    let (code, output) = cluster.tool(owner, &words("add"));
+    let (code, output) = cluster.run_cli(owner, &words("add"));
     assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_revision(2);
-    let (code, output) = cluster.tool(owner, &words("add"));
+    let (code, output) = cluster.run_cli(owner, &words("add"));
     assert!(code == Some(2) && output.contains("holdfast user passwd"), "{output}");
 
-    let (_, shown) = cluster.tool(owner, &["config", "show"]);
+    let (_, shown) = cluster.run_cli(owner, &["config", "show"]);
     assert!(shown.contains("password_digest") && !shown.contains("hush"), "{shown}");
     let shown = cluster.write_shown(owner);
     let apply = ["config", "apply", shown.to_str().unwrap()];
     for member in 1..=3 {
-        assert_eq!(cluster.told(member, &apply).unwrap()["changed"], false);
+        assert_eq!(cluster.run_json(member, &apply).unwrap()["changed"], false);
     }
 
     fs::write(file, "another one\n").unwrap();
-    let (code, output) = cluster.tool(owner, &words("passwd"));
+    let (code, output) = cluster.run_cli(owner, &words("passwd"));
     assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_revision(3);
-    let users = cluster.told(owner, &["user", "list"]).unwrap();
+    let users = cluster.run_json(owner, &["user", "list"]).unwrap();
     assert_eq!(users["users"][0]["name"], "alice");
-    let (code, output) = cluster.tool(owner, &["user", "remove", "alice"]);
+    let (code, output) = cluster.run_cli(owner, &["user", "remove", "alice"]);
     assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_revision(4);
-    let (_, output) = cluster.tool(owner, &["user", "list"]);
+    let (_, output) = cluster.run_cli(owner, &["user", "list"]);
     assert!(output.contains("No user is configured."), "{output}");
 }

@@ -10,9 +10,9 @@
 #[path = "../../support/common/mod.rs"]
 mod common;
 
-use common::{PATIENCE, programs};
+use common::{TIMEOUT, programs};
 use holdfast_testbed::member::Profile;
-use holdfast_testbed::monitored::{Watched, WatchedOptions};
+use holdfast_testbed::monitored::{MonitoredCluster, MonitoredOptions};
 use holdfast_testbed::process::{Process, run};
 use holdfast_testbed::wait::wait_until;
 use serde_json::Value;
@@ -70,8 +70,8 @@ fn queries_of_alerts() -> Vec<(String, String)> {
 }
 
 /// Starts Prometheus with the rules, for the exporters of all members.
-fn start_prometheus(watched: &Watched) -> Process {
-    let dir = watched.testbed.folder("prometheus");
+fn start_prometheus(watched: &MonitoredCluster) -> Process {
+    let dir = watched.testbed.dir("prometheus");
     fs::create_dir_all(&dir).expect("a directory");
     let members = watched.cluster.numbers().into_iter().map(|it| watched.address(it));
     let members: Vec<String> = members.collect();
@@ -89,7 +89,7 @@ fn start_prometheus(watched: &Watched) -> Process {
         format!("--storage.tsdb.path={}", dir.join("data").display()),
         format!("--web.listen-address={PROMETHEUS}"),
     ];
-    let place = watched.place().expect("a place");
+    let place = watched.exporter_namespace().expect("a place");
     Process::start(place, "prometheus", &dir.join("log"), &[], &words).expect("the program starts")
 }
 
@@ -107,10 +107,10 @@ fn every_dashboard_and_alert_query_returns_data_from_a_real_scrape() {
         run("promtool", &["check", "rules", "--lint-fatal", &rules]).expect("valid rules")
     );
 
-    let options = WatchedOptions { programs: programs(), profile: Profile::Relaxed, tunnels: 20 };
-    let mut watched = Watched::build(&options).expect("a cluster with traffic");
+    let options = MonitoredOptions { programs: programs(), profile: Profile::Relaxed, tunnels: 20 };
+    let mut watched = MonitoredCluster::build(&options).expect("a cluster with traffic");
     let mut prometheus = start_prometheus(&watched);
-    watched.be_busy(Duration::from_secs(5)).expect("there is traffic");
+    watched.generate_traffic(Duration::from_secs(5)).expect("there is traffic");
     let owner = watched.fail_owner().expect("a member takes over");
     println!("member {owner} owns");
 
@@ -118,14 +118,16 @@ fn every_dashboard_and_alert_query_returns_data_from_a_real_scrape() {
     assert!(dashboard.len() > 10 && alerts.len() > 9, "{dashboard:?} {alerts:?}");
     let url = format!("http://{PROMETHEUS}");
     for (name, query) in dashboard.into_iter().chain(alerts) {
-        wait_until(&format!("data for {name}: {query}"), PATIENCE, || {
+        wait_until(&format!("data for {name}: {query}"), TIMEOUT, || {
             prometheus.expect_running()?;
-            watched.be_busy(Duration::from_millis(1))?;
-            let found = watched.place()?.run(&["promtool", "query", "instant", &url, &query])?;
+            watched.generate_traffic(Duration::from_millis(1))?;
+            let found = watched
+                .exporter_namespace()?
+                .run(&["promtool", "query", "instant", &url, &query])?;
             let has_data = found.lines().any(|it| it.contains("=> ") && !it.contains("=> NaN"));
             Ok(has_data.then(|| println!("{name}: {}", found.trim())))
         })
-        .inspect_err(|_| println!("{}\n{}", prometheus.last_words(20), watched.last_words()))
+        .inspect_err(|_| println!("{}\n{}", prometheus.log_tail(20), watched.log_tail()))
         .expect("every query has data");
     }
 }

@@ -1,6 +1,6 @@
 //! Runs FRR on testbed hosts, with one set of daemons per namespace.
 
-use crate::common::PATIENCE;
+use crate::common::TIMEOUT;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::namespace::Namespace;
 use holdfast_testbed::process::{Process, run};
@@ -19,7 +19,7 @@ const SETTLED_AFTER_MS: u64 = 2_000;
 /// The FRR daemons of one host.
 pub(crate) struct Frr {
     _daemons: Vec<Process>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Frr {
@@ -55,14 +55,14 @@ impl Frr {
             daemons.push(Process::start(host, daemon, &log, &[], &words)?);
             // If zebra is not listening yet, the other daemons retry only after ten seconds.
             let zebra = dir.join("zserv.api");
-            wait_until("zebra to listen", PATIENCE, || Ok(zebra.exists().then_some(())))?;
+            wait_until("zebra to listen", TIMEOUT, || Ok(zebra.exists().then_some(())))?;
         }
-        Ok(Self { _daemons: daemons, folder: whole })
+        Ok(Self { _daemons: daemons, dir: whole })
     }
 
     /// Returns the output of a `show` command, or the reason why there is none.
     fn show(&self, what: &str) -> String {
-        let sockets = self.folder.path().join("frr").display().to_string();
+        let sockets = self.dir.path().join("frr").display().to_string();
         let shown = run("vtysh", &["--vty_socket", &sockets, "-c", &format!("show {what}")]);
         shown.unwrap_or_else(|error| error.to_string())
     }

@@ -11,7 +11,7 @@ mod common;
 mod frr;
 mod routed;
 
-use common::{PATIENCE, Plan, Scene, assert_wire_invariants};
+use common::{TIMEOUT, TestPlan, TestSetup, assert_wire_invariants};
 use frr::Frr;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::fetch::{Download, short_connections};
@@ -20,7 +20,7 @@ use holdfast_testbed::namespace::Namespace;
 use holdfast_testbed::peer::Connection;
 use holdfast_testbed::process::Process;
 use holdfast_testbed::testbed::Testbed;
-use holdfast_testbed::time::Wall;
+use holdfast_testbed::time::Timestamp;
 use holdfast_testbed::topology::{
     COMMON, HTTP_PORT, INSIDE, RAFT_PORT, management_address, member_outside_mac,
 };
@@ -44,7 +44,7 @@ impl Trunk {
     /// Connects a member to a switch that carries the networks in `vlans`, each given as
     /// `ID=DEVICE`, on one port.
     fn plug_in(testbed: &Testbed, member: u8, vlans: &[&str]) -> Result<Self, TestbedError> {
-        let log = testbed.folder(&format!("trunk{member}.log"));
+        let log = testbed.dir(&format!("trunk{member}.log"));
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/networks/trunk.py");
         let mac = member_outside_mac(member).map(|byte| format!("{byte:02x}")).join(":");
         let words = [&["/usr/bin/python3", script, TRUNK, &mac], vlans].concat();
@@ -68,7 +68,7 @@ fn start_ready(
     words: &[&str],
 ) -> Result<Process, TestbedError> {
     let process = Process::start(host, name, log, &[], words)?;
-    wait_until(name, PATIENCE, || {
+    wait_until(name, TIMEOUT, || {
         let output = fs::read_to_string(log).unwrap_or_default();
         Ok(output.contains("ready").then_some(()))
     })?;
@@ -81,7 +81,7 @@ fn change_settings(
     member: u8,
     changes: &[(&str, &str)],
 ) -> Result<(), TestbedError> {
-    let path = cluster.settings(member).expect("a member");
+    let path = cluster.config_path(member).expect("a member");
     let text = fs::read_to_string(path).map_err(|e| TestbedError::file("read", path, e))?;
     let changed = changes.iter().fold(text, |text, (old, new)| text.replace(old, new));
     fs::write(path, changed).map_err(|e| TestbedError::file("write", path, e))
@@ -95,11 +95,11 @@ fn change_ports(cluster: &Cluster, member: u8, ports: [&str; 2]) -> Result<(), T
 #[test]
 fn members_on_vlan_trunks_serve_and_fail_over() {
     let mut trunks = Vec::new();
-    let plan = Plan {
+    let plan = TestPlan {
         captured: true,
         large_file_bytes: 6 << 20,
         limit_bytes_per_s: 1 << 20,
-        ..Plan::default()
+        ..TestPlan::default()
     };
     let setup = plan.build_with(|cluster, testbed| {
         // Member 1 has both networks on one trunk, member 2 has a trunk on the outside only, and
@@ -116,12 +116,12 @@ fn members_on_vlan_trunks_serve_and_fail_over() {
     let download = setup.testbed.start_download().expect("the download starts");
     let mut owners = Vec::new();
     for _ in 0..3 {
-        let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        let owner = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
         setup.expect_traffic();
         owners.push(owner);
         setup.cluster.kill(owner).expect("the member is killed");
         setup.wait_for_new_owner(owner);
-        setup.cluster.bury(owner).expect("the killed member is reaped");
+        setup.cluster.reap(owner).expect("the killed member is reaped");
         setup.cluster.start(&setup.testbed, owner).expect("the member starts");
     }
     setup.wait_for("the end of the download", |_| download.is_done());
@@ -140,16 +140,16 @@ const SECOND: &str = "mgmt2";
 
 /// Connects all members with a second management network and configures them to use it.
 fn connect_twice(cluster: &Cluster, testbed: &Testbed) -> Result<(), TestbedError> {
-    let wires = &testbed.topology.wires;
-    wires.links("link add second type bridge forward_delay 0 stp_state 0 mcast_snooping 0\nlink set second up\n")?;
+    let wires = &testbed.topology.bridges;
+    wires.ip_batch("link add second type bridge forward_delay 0 stp_state 0 mcast_snooping 0\nlink set second up\n")?;
     for (host, number) in testbed.topology.members.iter().zip(1..) {
         let end = format!("m{number}-second");
-        host.links(&format!(
+        host.ip_batch(&format!(
             "link add {SECOND} type veth peer name {end} netns {}\nlink set {SECOND} up\n\
              addr add 10.98.0.{number}/24 dev {SECOND}\n",
             wires.name()
         ))?;
-        wires.links(&format!("link set {end} master second\nlink set {end} up\n"))?;
+        wires.ip_batch(&format!("link set {end} master second\nlink set {end} up\n"))?;
     }
     cluster.change_settings(|text| {
         let line = |number: u8| {
@@ -162,14 +162,14 @@ fn connect_twice(cluster: &Cluster, testbed: &Testbed) -> Result<(), TestbedErro
 }
 
 /// Returns the problems in a member's status.
-fn problems(setup: &Scene, member: u8) -> String {
+fn problems(setup: &TestSetup, member: u8) -> String {
     let status = setup.cluster.status(member).expect("a status");
     status.0["problems"].to_string()
 }
 
 #[test]
 fn loss_of_either_management_network_causes_no_failover() {
-    let plan = Plan { captured: true, ..Plan::default() };
+    let plan = TestPlan { captured: true, ..TestPlan::default() };
     let setup = plan.build_with(|cluster, testbed| {
         connect_twice(cluster, testbed)?;
         cluster.start_all(testbed)
@@ -179,13 +179,13 @@ fn loss_of_either_management_network_causes_no_failover() {
     for (bridge, failed) in
         [("management", "the first management link"), ("second", "the second management link")]
     {
-        let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
         setup.wait_for("both ways", |setup| {
             !problems(setup, before).contains("management link to member")
         });
         let epoch = setup.owner().1;
-        let wires = &setup.testbed.topology.wires;
-        wires.links(&format!("link set {bridge} down\n")).expect("the switch fails");
+        let wires = &setup.testbed.topology.bridges;
+        wires.ip_batch(&format!("link set {bridge} down\n")).expect("the switch fails");
         // By the time the failure is reported, no connection over that network is left.
         setup.wait_for("the failure to be told", |setup| problems(setup, before).contains(failed));
         setup.expect_traffic();
@@ -194,9 +194,9 @@ fn loss_of_either_management_network_causes_no_failover() {
         let next = setup.wait_for_new_owner(before);
         println!("{bridge} down: member {next} follows member {before}");
         setup.expect_traffic();
-        let wires = &setup.testbed.topology.wires;
-        wires.links(&format!("link set {bridge} up\n")).expect("the switch is back");
-        setup.cluster.bury(before).expect("the killed member is reaped");
+        let wires = &setup.testbed.topology.bridges;
+        wires.ip_batch(&format!("link set {bridge} up\n")).expect("the switch is back");
+        setup.cluster.reap(before).expect("the killed member is reaped");
         setup.cluster.start(&setup.testbed, before).expect("the member starts");
     }
     assert_wire_invariants(&setup.captured().outside().expect("captures are readable"));
@@ -204,7 +204,7 @@ fn loss_of_either_management_network_causes_no_failover() {
 
 #[test]
 fn each_member_answers_pings_to_its_own_address_across_a_switchover() {
-    let setup = Plan::default().build_with(|cluster, testbed| {
+    let setup = TestPlan::default().build_with(|cluster, testbed| {
         for member in 1..=3 {
             let ports = [("198.51.100", PORTS[0]), ("192.0.2", PORTS[1])];
             let ports =
@@ -215,30 +215,30 @@ fn each_member_answers_pings_to_its_own_address_across_a_switchover() {
     });
     let mut setup = setup.expect("the members start");
     setup.connect_all().expect("the tunnel comes up");
-    let ping = |setup: &Scene| {
+    let ping = |setup: &TestSetup| {
         let target = setup.testbed.topology.target(1).expect("a target");
         for member in 1..=3 {
             for (host, net) in [(&setup.testbed.topology.client, "198.51.100"), (target, "192.0.2")]
             {
                 let address = format!("{net}.{}", 200 + member);
                 let answered = host.run(&["ping", "-c", "2", "-i", "0.2", "-w", "5", &address]);
-                answered.inspect_err(|_| setup.explain()).expect("it answers");
+                answered.inspect_err(|_| setup.print_logs()).expect("it answers");
             }
         }
     };
     ping(&setup);
-    let before = setup.cluster.wait_until_warm(PATIENCE).expect("every member is healthy");
-    setup.cluster.ask(before, &["handover"]).expect("the switchover succeeds");
+    let before = setup.cluster.wait_until_warm(TIMEOUT).expect("every member is healthy");
+    setup.cluster.run_cli(before, &["handover"]).expect("the switchover succeeds");
     ping(&setup);
     setup.expect_traffic();
 }
 
 #[test]
 fn cluster_forms_and_fails_over_on_an_ipv6_management_network() {
-    let setup = Plan::default().build_with(|cluster, testbed| {
+    let setup = TestPlan::default().build_with(|cluster, testbed| {
         for (host, number) in testbed.topology.members.iter().zip(1..) {
             host.run(&["sysctl", "-qw", "net.ipv6.conf.mgmt.disable_ipv6=0"])?;
-            host.links(&format!("addr add fd99::{number}/64 dev mgmt nodad\n"))?;
+            host.ip_batch(&format!("addr add fd99::{number}/64 dev mgmt nodad\n"))?;
         }
         cluster.change_settings(|text| {
             (1..=3).fold(text.to_owned(), |text, number| {
@@ -250,10 +250,11 @@ fn cluster_forms_and_fails_over_on_an_ipv6_management_network() {
     });
     let mut setup = setup.expect("the members start");
     setup.connect_all().expect("the tunnel comes up");
-    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-    let output = setup.cluster.ask(owner, &["cluster", "status"]).expect("a status").to_string();
+    let owner = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
+    let output =
+        setup.cluster.run_cli(owner, &["cluster", "status"]).expect("a status").to_string();
     assert!(output.contains("[fd99::2]") && !output.contains("10.99.0."), "{output}");
-    setup.lose(owner);
+    setup.fail_over_from(owner);
     setup.expect_traffic();
 }
 
@@ -261,40 +262,41 @@ fn cluster_forms_and_fails_over_on_an_ipv6_management_network() {
 /// gratuitous ARP.
 #[test]
 fn virtual_mac_keeps_static_neighbors_working_after_a_failover() {
-    let setup = Plan { captured: true, ..Plan::default() }.build_with(|cluster, testbed| {
-        let named = "[addresses]\nvirtual_router_id = 51\n";
-        for member in 1..=3 {
-            change_settings(cluster, member, &[("[addresses]\n", named)])?;
-        }
-        let keep = |host: &Namespace, address: Ipv4Addr, device: &str| {
-            let (address, mac) = (address.to_string(), "00:00:5e:00:01:33");
-            let words = ["ip", "neigh", "replace", &address, "lladdr", mac, "dev", device];
-            host.run(&[&words[..], &["nud", "permanent"]].concat()).map(drop)
-        };
-        keep(&testbed.topology.client, COMMON, "outside")?;
-        for target in 1..=3 {
-            keep(testbed.topology.target(target)?, INSIDE, "inside")?;
-        }
-        cluster.start_all(testbed)
-    });
+    let setup =
+        TestPlan { captured: true, ..TestPlan::default() }.build_with(|cluster, testbed| {
+            let named = "[addresses]\nvirtual_router_id = 51\n";
+            for member in 1..=3 {
+                change_settings(cluster, member, &[("[addresses]\n", named)])?;
+            }
+            let keep = |host: &Namespace, address: Ipv4Addr, device: &str| {
+                let (address, mac) = (address.to_string(), "00:00:5e:00:01:33");
+                let words = ["ip", "neigh", "replace", &address, "lladdr", mac, "dev", device];
+                host.run(&[&words[..], &["nud", "permanent"]].concat()).map(drop)
+            };
+            keep(&testbed.topology.client, COMMON, "outside")?;
+            for target in 1..=3 {
+                keep(testbed.topology.target(target)?, INSIDE, "inside")?;
+            }
+            cluster.start_all(testbed)
+        });
     let mut setup = setup.expect("the members start");
     setup.connect_all().expect("the tunnel comes up");
     setup.expect_traffic();
-    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-    setup.lose(owner);
+    let owner = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
+    setup.fail_over_from(owner);
     setup.expect_traffic();
     assert_wire_invariants(&setup.captured().outside().expect("captures are readable"));
 }
 
 /// Starts an HTTP server for the members' health checks on a target.
 fn serve_health(testbed: &Testbed, target: u8) -> Result<Process, TestbedError> {
-    let log = testbed.folder(&format!("health{target}.log"));
+    let log = testbed.dir(&format!("health{target}.log"));
     let words =
         ["/usr/bin/python3", "-u", "-m", "http.server", "8099", "--directory", "/proc/self/ns"];
     let server = Process::start(testbed.topology.target(target)?, "health", &log, &[], &words)?;
     // A server that is slow to start would fail its checks like the one that the test stops.
-    wait_until("the health server", PATIENCE, || {
-        Ok(server.last_words(usize::MAX).contains("Serving HTTP").then_some(()))
+    wait_until("the health server", TIMEOUT, || {
+        Ok(server.log_tail(usize::MAX).contains("Serving HTTP").then_some(()))
     })?;
     Ok(server)
 }
@@ -302,7 +304,7 @@ fn serve_health(testbed: &Testbed, target: u8) -> Result<Process, TestbedError> 
 #[test]
 fn target_that_fails_its_health_check_gets_no_new_flows_until_it_recovers() {
     let mut health = Vec::new();
-    let setup = Plan::default().build_with(|cluster, testbed| {
+    let setup = TestPlan::default().build_with(|cluster, testbed| {
         health = (1..=3).map(|target| serve_health(testbed, target)).collect::<Result<_, _>>()?;
         for member in 1..=3 {
             let own = format!("\naddress = \"192.0.2.{}\"\nkernel = \"hfinside\"", 200 + member);
@@ -314,9 +316,9 @@ fn target_that_fails_its_health_check_gets_no_new_flows_until_it_recovers() {
     });
     let mut setup = setup.expect("the members start");
     setup.connect_all().expect("the tunnel comes up");
-    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-    let healthy = |setup: &Scene, member: u8| {
-        let list = setup.cluster.ask(member, &["target", "list"]).expect("a list");
+    let owner = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
+    let healthy = |setup: &TestSetup, member: u8| {
+        let list = setup.cluster.run_cli(member, &["target", "list"]).expect("a list");
         list["targets"][0]["healthy"].clone()
     };
     setup.wait_for("the first target to be well", |setup| healthy(setup, owner) == true);
@@ -337,7 +339,8 @@ fn target_that_fails_its_health_check_gets_no_new_flows_until_it_recovers() {
 
 #[test]
 fn flow_to_a_mapped_port_survives_a_failover() {
-    let plan = Plan { large_file_bytes: 8 << 20, limit_bytes_per_s: 1 << 20, ..Plan::default() };
+    let plan =
+        TestPlan { large_file_bytes: 8 << 20, limit_bytes_per_s: 1 << 20, ..TestPlan::default() };
     let setup = plan.build_with(|cluster, testbed| {
         let mapped = format!("\nmapped_ports = [\"8443 -> {HTTP_PORT}\"]\ninside_prefix");
         cluster.change_settings(|text| text.replace("\ninside_prefix", &mapped))?;
@@ -345,12 +348,12 @@ fn flow_to_a_mapped_port_survives_a_failover() {
     });
     let mut setup = setup.expect("the members start");
     setup.connect_all().expect("the tunnel comes up");
-    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let owner = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
     let mapped = SocketAddrV4::new(COMMON, 8443);
     let download =
         Download::start_at(&setup.testbed.topology.client, mapped).expect("the download starts");
     setup.wait_for("its first octets", |_| download.bytes() > 0);
-    setup.lose(owner);
+    setup.fail_over_from(owner);
     setup.wait_for("its end", |_| download.is_done());
     let log = download.finish().expect("the download is known");
     assert_eq!(log.sha256, setup.testbed.content.sha256, "{:?}", log.failure);
@@ -361,7 +364,7 @@ fn add_uplinks(cluster: &Cluster, testbed: &Testbed) -> Result<Namespace, Testbe
     let mac = [2, 0x68, 0x66, 0x0c, 0, 3];
     let router = testbed.topology.join_outside("uplinks", Ipv4Addr::new(198, 51, 100, 1), mac)?;
     let networks = (1..=8).map(|third| format!("addr add 203.0.{third}.1/24 dev outside\n"));
-    router.links(&networks.collect::<String>())?;
+    router.ip_batch(&networks.collect::<String>())?;
     for setting in ["ip_forward=1", "conf.all.rp_filter=0", "conf.outside.rp_filter=0"] {
         router.run(&["sysctl", "-qw", &format!("net.ipv4.{setting}")])?;
     }
@@ -380,26 +383,26 @@ fn add_uplinks(cluster: &Cluster, testbed: &Testbed) -> Result<Namespace, Testbe
 fn additional_common_address_uses_its_own_gateway_and_survives_a_failover() {
     let mut router = None;
     let additional = |third| Ipv4Addr::new(203, 0, third, 100);
-    let plan = Plan {
+    let plan = TestPlan {
         connection: Connection { gateway: additional(1), ..Connection::default() },
         settings: format!("common = \"{}\"", additional(1)),
         captured: true,
         large_file_bytes: 8 << 20,
         limit_bytes_per_s: 1 << 20,
-        ..Plan::default()
+        ..TestPlan::default()
     };
     let setup = plan.build_with(|cluster, testbed| {
         router = Some(add_uplinks(cluster, testbed)?);
-        testbed.topology.client.links("route add 203.0.0.0/16 via 198.51.100.1\n")?;
+        testbed.topology.client.ip_batch("route add 203.0.0.0/16 via 198.51.100.1\n")?;
         cluster.start_all(testbed)
     });
     let mut setup = setup.expect("the members start");
     setup.connect_all().expect("the tunnel comes up");
     let download = setup.testbed.start_download().expect("the download starts");
-    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let owner = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
     setup.cluster.kill(owner).expect("the member is killed");
     setup.wait_for_new_owner(owner);
-    setup.cluster.bury(owner).expect("the killed member is reaped");
+    setup.cluster.reap(owner).expect("the killed member is reaped");
     setup.wait_for("the end of the download", |_| download.is_done());
     let log = download.finish().expect("the download is known");
     assert_eq!(log.sha256, setup.testbed.content.sha256, "{:?}", log.failure);
@@ -423,14 +426,14 @@ fn start_with_bond(cluster: &mut Cluster, testbed: &Testbed) -> Result<Process, 
     change_settings(cluster, 1, &[("[dpdk]\n", &devices)])?;
     cluster.start_all(testbed)?;
     let host = testbed.topology.member(1)?;
-    wait_until("the links of the bond", PATIENCE, || {
+    wait_until("the links of the bond", TIMEOUT, || {
         Ok(CABLES
             .iter()
             .all(|cable| host.run(&["ip", "link", "show", cable]).is_ok())
             .then_some(()))
     })?;
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/networks/hub.py");
-    let log = testbed.folder("hub.log");
+    let log = testbed.dir("hub.log");
     let words = [&["/usr/bin/python3", script, "outside"][..], &CABLES].concat();
     start_ready(host, "hub", &log, &words)
 }
@@ -438,15 +441,15 @@ fn start_with_bond(cluster: &mut Cluster, testbed: &Testbed) -> Result<Process, 
 #[test]
 fn member_serves_traffic_through_a_bonded_port() {
     let mut hub = None;
-    let setup = Plan::default().build_with(|cluster, testbed| {
+    let setup = TestPlan::default().build_with(|cluster, testbed| {
         hub = Some(start_with_bond(cluster, testbed)?);
         Ok(())
     });
     let mut setup = setup.expect("the members start");
     setup.connect_all().expect("the tunnel comes up");
-    let owner = setup.cluster.wait_until_warm(PATIENCE).expect("every member is healthy");
+    let owner = setup.cluster.wait_until_warm(TIMEOUT).expect("every member is healthy");
     if owner != 1 {
-        setup.cluster.ask(owner, &["handover", "--to", "1"]).expect("the switchover succeeds");
+        setup.cluster.run_cli(owner, &["handover", "--to", "1"]).expect("the switchover succeeds");
     }
     setup.expect_traffic();
     assert_eq!(setup.owner().0, 1);
@@ -456,7 +459,7 @@ fn member_serves_traffic_through_a_bonded_port() {
 /// Puts each member in its own outside network, behind a router that provides the only route to the
 /// clients.
 fn separate(cluster: &Cluster, testbed: &Testbed) -> Result<Namespace, TestbedError> {
-    let wires = &testbed.topology.wires;
+    let wires = &testbed.topology.bridges;
     let mac = [2, 0x68, 0x66, 0x0c, 0, 2];
     let router = testbed.topology.join_outside("spine", Ipv4Addr::new(198, 51, 100, 1), mac)?;
     // Clients send ARP requests for the common address on their own network, so the router needs
@@ -471,16 +474,16 @@ fn separate(cluster: &Cluster, testbed: &Testbed) -> Result<Namespace, TestbedEr
     }
     for member in 1..=3 {
         let (leaf, end) = (format!("leaf{member}"), format!("spine{member}"));
-        wires.links(&format!(
+        wires.ip_batch(&format!(
             "link add {leaf} type bridge forward_delay 0 stp_state 0 mcast_snooping 0\nlink set {leaf} up\n\
              link set m{member}-out master {leaf}\n"
         ))?;
-        router.links(&format!(
+        router.ip_batch(&format!(
             "link add {leaf} type veth peer name {end} netns {}\nlink set {leaf} up\n\
              addr add 10.1.{member}.1/24 dev {leaf}\n",
             wires.name()
         ))?;
-        wires.links(&format!("link set {end} master {leaf}\nlink set {end} up\n"))?;
+        wires.ip_batch(&format!("link set {end} master {leaf}\nlink set {end} up\n"))?;
         let outside = format!(
             "{}\naddress = \"10.1.{member}.2\"\nkernel = \"hfoutside\"\n\
              network = \"10.1.{member}.0/24\"\ngateway = \"10.1.{member}.1\"",
@@ -530,7 +533,8 @@ fn route(testbed: &Testbed, router: &Namespace) -> Result<Vec<Frr>, TestbedError
 #[test]
 fn bgp_route_to_the_common_address_follows_the_owner() {
     let mut routers = None;
-    let plan = Plan { large_file_bytes: 12 << 20, limit_bytes_per_s: 1 << 20, ..Plan::default() };
+    let plan =
+        TestPlan { large_file_bytes: 12 << 20, limit_bytes_per_s: 1 << 20, ..TestPlan::default() };
     let setup = plan.build_with(|cluster, testbed| {
         let router = separate(cluster, testbed)?;
         cluster.start_all(testbed)?;
@@ -545,26 +549,26 @@ fn bgp_route_to_the_common_address_follows_the_owner() {
         routes.contains(&format!("via 10.1.{member}.2"))
     };
     let wait_for_frr = |what: &str, condition: &dyn Fn() -> bool| {
-        let met = wait_until(what, PATIENCE, || Ok(condition().then_some(())));
+        let met = wait_until(what, TIMEOUT, || Ok(condition().then_some(())));
         let describe = |frr: &Frr| println!("{}", frr.describe());
         met.inspect_err(|_| daemons.iter().for_each(describe)).expect("in time");
     };
     let first = setup.owner().0;
     // FRR only sometimes misses the address of a new interface, so check directly that the member
     // repeats it.
-    let notifications = setup.testbed.folder("addresses.log");
+    let notifications = setup.testbed.dir("addresses.log");
     let host = setup.testbed.topology.member(first).expect("a member");
     let monitor = Process::start(host, "ip", &notifications, &[], &["ip", "monitor", "address"]);
     let monitor = monitor.expect("the monitor starts");
     wait_for_frr("a route to the owner", &|| leads_to(first));
     setup.connect_all().expect("the tunnel comes up");
     setup.wait_for("a repeated address notification", |_| {
-        monitor.last_words(10).contains(&format!("inet 10.1.{first}.2/24"))
+        monitor.log_tail(10).contains(&format!("inet 10.1.{first}.2/24"))
     });
     drop(monitor);
     let download = setup.testbed.start_download().expect("the download starts");
     for _ in 0..2 {
-        let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
         // Ask the members' daemons, because the router takes a moment to notice that a member was
         // killed.
         wait_for_frr("every member's BGP session", &|| daemons[1..].iter().all(Frr::is_settled));
@@ -573,9 +577,9 @@ fn bgp_route_to_the_common_address_follows_the_owner() {
         wait_for_frr("a route to the next owner", &|| leads_to(next));
         println!(
             "{next} after {before}: its route stands {:.0} ms after the kill",
-            Wall::now().ms_since(at)
+            Timestamp::now().ms_since(at)
         );
-        setup.cluster.bury(before).expect("the killed member is reaped");
+        setup.cluster.reap(before).expect("the killed member is reaped");
         setup.cluster.start(&setup.testbed, before).expect("the member starts");
     }
     setup.wait_for("the end of the download", |_| download.is_done());

@@ -3,7 +3,7 @@
 use super::NamedMember;
 use crate::cli::answer::{Answer, Exit, Fault};
 use crate::cli::commands::CONFIG_DEFAULT;
-use crate::cli::request::{call, misunderstood};
+use crate::cli::request::{call, unexpected_response};
 use crate::common::pki::{self, CredentialFiles, PkiError};
 use crate::config::Config;
 use clap::Args;
@@ -67,7 +67,7 @@ pub(super) fn init(arguments: &InitArguments) -> Result<Answer, Fault> {
     let ids = members_of(arguments)?;
     let made = match &arguments.after {
         None => pki::init(&arguments.dir, &arguments.name, &ids),
-        Some(before) => pki::init_after(&arguments.dir, &arguments.name, &ids, before),
+        Some(before) => pki::init_successor(&arguments.dir, &arguments.name, &ids, before),
     };
     let files = made.map_err(|error| {
         let exists =
@@ -171,19 +171,22 @@ pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer,
     };
     let (outcome, next_action) = match &arguments.folder {
         Some(folder) => (
-            files.take(folder, &format!("member-{}", config.member.id)),
+            files.begin_rotation(folder, &format!("member-{}", config.member.id)),
             "give the directory that contains ca.pem and this member's new certificate and key",
         ),
         None => {
             check_all_use_new_ca(socket)?;
-            (files.conclude(), "check the files named by ca, certificate and key in [cluster]")
+            (
+                files.finish_rotation(),
+                "check the files named by ca, certificate and key in [cluster]",
+            )
         }
     };
     let is_new = outcome.map_err(|error| Fault::failure(error, next_action))?;
     let ResponseKind::Done(done) =
         call(socket, RequestKind::TakeCertificates(TakeCertificates {}))?
     else {
-        return Err(misunderstood());
+        return Err(unexpected_response());
     };
     let text = format!("Member {}: {}.", config.member.id, done.text);
     Answer::new(text, &json!({ "member": config.member.id, "changed": is_new }))
@@ -193,7 +196,7 @@ pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer,
 /// Removing that CA would lock them out.
 fn check_all_use_new_ca(socket: &Path) -> Result<(), Fault> {
     let answer = call(socket, RequestKind::ClusterStatus(ClusterStatusRequest {}))?;
-    let ResponseKind::ClusterStatus(status) = answer else { return Err(misunderstood()) };
+    let ResponseKind::ClusterStatus(status) = answer else { return Err(unexpected_response()) };
     let away = status.members.iter().filter(|member| !member.this && !member.connected);
     let away = away.map(|member| format!("member {} (not connected)", member.member));
     let left: Vec<String> = status.of_former_authority.iter().cloned().chain(away).collect();

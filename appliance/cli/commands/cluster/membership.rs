@@ -3,8 +3,8 @@
 use super::NamedMember;
 use crate::cli::answer::{Answer, Fault};
 use crate::cli::lists::Screen;
-use crate::cli::render::{clean, fitness};
-use crate::cli::request::{self, call, misunderstood};
+use crate::cli::render::{escape, fitness};
+use crate::cli::request::{self, call, unexpected_response};
 use crate::common::store;
 use crate::config::Config;
 use clap::Args;
@@ -77,7 +77,7 @@ pub(super) fn change(
         let question = RequestKind::ClusterStatus(ClusterStatusRequest {});
         let cluster = match call(socket, question) {
             Ok(ResponseKind::ClusterStatus(cluster)) => cluster,
-            Ok(_) => return Err(misunderstood()),
+            Ok(_) => return Err(unexpected_response()),
             // The daemon of a removed member exits.
             Err(_) if own.is_some() && own == leaving => return Ok(answer),
             Err(fault) => return Err(fault),
@@ -85,7 +85,7 @@ pub(super) fn change(
         own = Some(cluster.member);
         let Some(step) = step(&cluster, new) else { return Ok(answer) };
         if step != reported {
-            let _closed = writeln!(screen.stderr, "holdfast: {}", clean(&step));
+            let _closed = writeln!(screen.stderr, "holdfast: {}", escape(&step));
             reported = step;
         }
         thread::sleep(POLL_INTERVAL);

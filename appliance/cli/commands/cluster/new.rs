@@ -109,7 +109,7 @@ pub(super) fn run(arguments: &NewArguments) -> Result<Answer, Fault> {
     let doubts = bootstrap::write(&plan, &arguments.folder).map_err(explain)?;
     let folder = &arguments.folder;
     let mut answer = Answer::new(next_steps(&plan, folder), &summary(&plan, folder))?;
-    answer.notes.extend(doubts.iter().map(|doubt| render::clean(doubt)));
+    answer.notes.extend(doubts.iter().map(|doubt| render::escape(doubt)));
     if let Shared::First(Service { gateway: None, common, .. }) = &plan.shared {
         let network = common.network;
         answer.notes.push(format!("without --gateway only peers in {network} can connect"));
@@ -215,14 +215,14 @@ impl<'a> Validator<'a> {
         let name = self.name();
         let members = self.members();
         let shared = match &self.words.from {
-            Some(file) => self.former(file).map(Shared::Former),
+            Some(file) => self.load_export(file).map(Shared::Former),
             None => self.service().map(Shared::First),
         };
         Some(Plan { name: name?, members, shared: shared? })
     }
 
     /// Loads the settings of a lost cluster from the export given with `--from`.
-    fn former(&mut self, file: &Path) -> Option<SettingMap> {
+    fn load_export(&mut self, file: &Path) -> Option<SettingMap> {
         let settings = match Document::load_proposed(file) {
             Ok(settings) => settings,
             Err(error) => {

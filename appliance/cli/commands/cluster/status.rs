@@ -1,11 +1,11 @@
 //! `holdfast cluster status`: shows the members and the state of the replication.
 
 use crate::cli::answer::{Answer, Fault};
-use crate::cli::lists::View;
+use crate::cli::lists::ListOptions;
 use crate::cli::render::{
-    Column, Table, Width, clean, dash, fitness, rfc3339, role_name, wrap, yes_no,
+    Column, Table, Width, dash, escape, fitness, rfc3339, role_name, wrap, yes_no,
 };
-use crate::cli::request::{call, misunderstood};
+use crate::cli::request::{call, unexpected_response};
 use crate::common::plural::counted;
 use holdfast_api::{
     ClusterStatus, ClusterStatusRequest, MemberInfo, RequestKind, ResponseKind, Role,
@@ -16,16 +16,16 @@ use std::path::Path;
 const LABEL_COLUMNS: usize = 14;
 
 /// Shows the status. The exit code says whether the cluster is healthy.
-pub(super) fn run(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault> {
     let ResponseKind::ClusterStatus(mut cluster) =
         call(socket, RequestKind::ClusterStatus(ClusterStatusRequest {}))?
     else {
-        return Err(misunderstood());
+        return Err(unexpected_response());
     };
     let is_healthy = is_healthy(&cluster);
     let mut picked = view.pick_rows(&mut cluster.members, "member");
     // The output has more than the member table, so it is kept even if no row matches.
-    picked.nothing = None;
+    picked.no_match = None;
     let answer = Answer::new(cluster_status(&cluster, width), &cluster)?;
     Ok(picked.complete(answer).degraded_unless(is_healthy))
 }
@@ -75,7 +75,7 @@ fn cluster_status(cluster: &ClusterStatus, width: Width) -> String {
         text.push('\n');
         text.push_str(&table.render());
         for refusal in cluster.refusals.iter().filter(|refusal| !refusal.next_action.is_empty()) {
-            let (reason, next_action) = (clean(&refusal.reason), clean(&refusal.next_action));
+            let (reason, next_action) = (escape(&refusal.reason), escape(&refusal.next_action));
             text.push_str(&format!("\n{reason}: {next_action}\n"));
         }
     }
@@ -90,7 +90,7 @@ fn field(label: &str, value: &str, width: Width) -> String {
     if value.is_empty() {
         return String::new();
     }
-    let lines = wrap(&clean(value), width.room(LABEL_COLUMNS), usize::MAX);
+    let lines = wrap(&escape(value), width.room(LABEL_COLUMNS), usize::MAX);
     format!("{label:<LABEL_COLUMNS$}{}\n", lines.join(&format!("\n{:LABEL_COLUMNS$}", "")))
 }
 

@@ -16,7 +16,7 @@ use crate::cli::answer::{Answer, Exit, Fault};
 use crate::cli::lists::Screen;
 use crate::cli::stopping::may_stop;
 use clap::Args;
-use remote::{QUICK, Remote, SLOW};
+use remote::{LONG_TIMEOUT, Remote, SHORT_TIMEOUT};
 use serde_json::{Value, json};
 use std::fs::File;
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 const PAUSE: Duration = Duration::from_secs(5);
 /// The timeout for a member to become ready. An appliance gives a new release 15 minutes, may boot
 /// twice, and may have slow firmware.
-const PATIENCE: Duration = Duration::from_secs(45 * 60);
+const READY_TIMEOUT: Duration = Duration::from_secs(45 * 60);
 
 /// After a restart or a handover, the members' views of each other may need this long to settle.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -134,7 +134,7 @@ fn upgrade_all(
     }
     let (user, _) = wanted.at.rsplit_once('@').unwrap_or(("root", ""));
     let first = Remote { ssh: &wanted.ssh, login: wanted.at.clone() };
-    let members = order(&first.ask("holdfast cluster status --json", QUICK)?);
+    let members = order(&first.ask("holdfast cluster status --json", SHORT_TIMEOUT)?);
     let members = members.filter(|members| !members.is_empty()).ok_or_else(|| {
         Fault::failure(
             "the cluster has no owner",
@@ -191,12 +191,12 @@ impl Upgrade<'_> {
     /// Returns the member's status if the member may stop. The owner is asked too, because a third
     /// member may be reachable from this member but not from the owner.
     fn status_if_it_may_stop(&self, member: &Member) -> Result<Value, Fault> {
-        let status = self.reach(member).ask(STATUS, QUICK)?;
+        let status = self.reach(member).ask(STATUS, SHORT_TIMEOUT)?;
         may_stop(&status, member.id)?;
         let owner = self.members.iter().find(|it| status["cluster"]["owner"]["member"] == it.id);
         let owner = owner.ok_or_else(|| Fault::failure("the cluster has no owner", ""))?;
         if owner != member {
-            may_stop(&self.reach(owner).ask(STATUS, QUICK)?, member.id)?;
+            may_stop(&self.reach(owner).ask(STATUS, SHORT_TIMEOUT)?, member.id)?;
         }
         Ok(status)
     }
@@ -222,7 +222,7 @@ impl Upgrade<'_> {
             self.wait_until_it_may_stop(member)
         }?;
         if !is_package {
-            refuse_trial(&remote.ask(SYSTEM_STATUS, QUICK)?)?;
+            refuse_trial(&remote.ask(SYSTEM_STATUS, SHORT_TIMEOUT)?)?;
         }
         let content = File::open(file).map_err(|error| {
             Fault::failure(
@@ -231,7 +231,7 @@ impl Upgrade<'_> {
             )
         })?;
         let there = format!("/var/tmp/{}", self.name);
-        remote.output(&format!("cat >{there}"), content.into(), &[Exit::Ok], SLOW)?;
+        remote.output(&format!("cat >{there}"), content.into(), &[Exit::Ok], LONG_TIMEOUT)?;
         let mut before = self.wait_until_it_may_stop(member)?;
         // The owner may change at any moment, also between the status and the command.
         if before["role"] == "owner" {
@@ -240,23 +240,23 @@ impl Upgrade<'_> {
                 "holdfast handover",
                 Stdio::null(),
                 &[Exit::Ok, Exit::NotOwner],
-                QUICK,
+                SHORT_TIMEOUT,
             )?;
             before = self.wait_until_it_may_stop(member)?;
         }
         let package = if is_package {
-            let package = remote.run(&format!("dpkg-deb --show {there}"), QUICK)?;
+            let package = remote.run(&format!("dpkg-deb --show {there}"), SHORT_TIMEOUT)?;
             let install = "DEBIAN_FRONTEND=noninteractive apt-get install -q -y";
-            remote.run(&format!("{install} {there} && rm {there}"), SLOW)?;
+            remote.run(&format!("{install} {there} && rm {there}"), LONG_TIMEOUT)?;
             before = self.wait_until_it_may_stop(member)?;
-            remote.run(RESTART, SLOW)?;
+            remote.run(RESTART, LONG_TIMEOUT)?;
             Some(package)
         } else {
             install_system(&remote, &there)?;
             None
         };
         let started = before["started_unix_ms"].as_u64().unwrap_or(0);
-        let back = || remote.ask(STATUS, QUICK).ok().filter(|it| is_back(it, started));
+        let back = || remote.ask(STATUS, SHORT_TIMEOUT).ok().filter(|it| is_back(it, started));
         let after = wait_for(back).ok_or_else(|| {
             Fault::failure("the member did not become ready in time after its restart", "")
         })?;
@@ -290,25 +290,25 @@ fn refuse_trial(status: &Value) -> Result<(), Fault> {
 
 /// Installs a system on an appliance, and waits until that system has passed its trial.
 fn install_system(remote: &Remote<'_>, file: &str) -> Result<(), Fault> {
-    let new = remote.ask(&format!("holdfast system upgrade --json {file}"), SLOW)?;
+    let new = remote.ask(&format!("holdfast system upgrade --json {file}"), LONG_TIMEOUT)?;
     // A refused handover has the same exit code as a degraded cluster.
     let version = new["version"].as_u64().ok_or_else(|| {
         Fault::failure(format!("nothing was installed: {}", new["error"]["message"]), "")
     })?;
-    let decided = || outcome(&remote.ask(SYSTEM_STATUS, QUICK).ok()?, version);
+    let decided = || outcome(&remote.ask(SYSTEM_STATUS, SHORT_TIMEOUT).ok()?, version);
     if !wait_for(decided).unwrap_or(false) {
         let what = "the member did not become ready with the new release, or rolled back to the previous release";
         return Err(Fault::failure(what, ""));
     }
-    remote.run(&format!("rm -f {file}"), QUICK).map(drop)
+    remote.run(&format!("rm -f {file}"), SHORT_TIMEOUT).map(drop)
 }
 
-/// Polls `look` until it returns a value or `PATIENCE` has elapsed.
+/// Polls `look` until it returns a value or `READY_TIMEOUT` has elapsed.
 fn wait_for<T>(look: impl Fn() -> Option<T>) -> Option<T> {
     let start = Instant::now();
     loop {
         let found = look();
-        if found.is_some() || start.elapsed() >= PATIENCE {
+        if found.is_some() || start.elapsed() >= READY_TIMEOUT {
             return found;
         }
         thread::sleep(PAUSE);

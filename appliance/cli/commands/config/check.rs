@@ -1,7 +1,7 @@
 //! `holdfast config check`: reports the problems in a configuration file.
 
-use crate::cli::answer::{Answer, Exit, Fault, unsound};
-use crate::cli::render::{clean, clean_lines};
+use crate::cli::answer::{Answer, Exit, Fault, config_error};
+use crate::cli::render::{escape, escape_lines};
 use crate::common::plural::counted;
 use crate::common::preflight::{self, Checked};
 use crate::config::{ConfigError, Problem, Warning};
@@ -19,9 +19,9 @@ pub(super) fn run(path: &Path) -> Result<Answer, Fault> {
         Ok(checked) => checked,
         Err(ConfigError::Invalid { problems, .. }) => {
             let value = verdict(path, &problems, &[]);
-            return Ok(Answer::new(lines(path, &problems), &value)?.ending(Exit::Failure));
+            return Ok(Answer::new(lines(path, &problems), &value)?.with_exit(Exit::Failure));
         }
-        Err(error @ ConfigError::Unreadable { .. }) => return Err(unsound(&error)),
+        Err(error @ ConfigError::Unreadable { .. }) => return Err(config_error(&error)),
     };
     let (faults, warnings): (Vec<&Warning>, Vec<&Warning>) =
         findings.iter().partition(|finding| finding.is_fault);
@@ -35,10 +35,10 @@ pub(super) fn run(path: &Path) -> Result<Answer, Fault> {
         let _infallible = write!(text, "\nUse --json to see {}.", counted(omitted, "more finding"));
     }
     if !faults.is_empty() {
-        return Ok(Answer::new(text, &value)?.ending(Exit::Failure));
+        return Ok(Answer::new(text, &value)?.with_exit(Exit::Failure));
     }
     for what in &unchecked {
-        let _infallible = write!(text, "\n{}: not checked: {}", path.display(), clean(what));
+        let _infallible = write!(text, "\n{}: not checked: {}", path.display(), escape(what));
     }
     let sound =
         if unchecked.is_empty() { "sound" } else { "sound as far as this machine can check" };
@@ -62,7 +62,7 @@ pub(super) fn run(path: &Path) -> Result<Answer, Fault> {
 
 fn lines(path: &Path, findings: &[impl Display]) -> String {
     let lines = findings.iter().map(|finding| format!("{}:{finding}\n", path.display()));
-    clean_lines(&lines.collect::<String>())
+    escape_lines(&lines.collect::<String>())
 }
 
 /// Builds the JSON result of `config check`. The `warnings` field is omitted if there are no

@@ -1,11 +1,11 @@
 //! The warnings about a configuration change that takes back revocations.
 
 use crate::cli::answer::Fault;
-use crate::cli::render::clean;
+use crate::cli::render::escape;
 use crate::cli::settings::{as_map, fetch};
 use crate::config::shared::text_of;
 use holdfast_cluster::SettingMap;
-use holdfast_pki::{CrlLoss, NewCrls, Trust, Wanted, plain_pem};
+use holdfast_pki::{CrlLoss, ItemKind, NewCrls, Trust, plain_pem};
 use std::collections::BTreeSet;
 use std::path::Path;
 use toml::Table;
@@ -57,7 +57,7 @@ fn warnings(in_force: &SettingMap, desired: &SettingMap) -> Vec<String> {
             // The CA is removed together with its CRL.
             CrlLoss::Removed => return None,
         };
-        Some(format!("warning: CA \"{}\": {what}", clean(name)))
+        Some(format!("warning: CA \"{}\": {what}", escape(name)))
     });
     found.collect()
 }
@@ -81,7 +81,7 @@ fn crls(settings: &SettingMap) -> impl Iterator<Item = (&str, Table, String)> {
 /// any name.
 fn ca_keys(entry: &Table) -> Vec<[u8; 20]> {
     let text = entry.get("certificate").and_then(toml::Value::as_str).unwrap_or_default();
-    let pem = plain_pem(text.as_bytes(), Wanted::Certificates, None);
+    let pem = plain_pem(text.as_bytes(), ItemKind::Certificates, None);
     let trust = pem.and_then(|pem| Trust::new(&[pem.as_bytes()], &[]));
     trust.map(|trust| trust.key_hashes()).unwrap_or_default()
 }
@@ -90,7 +90,7 @@ fn ca_keys(entry: &Table) -> Vec<[u8; 20]> {
 mod tests {
     use super::*;
     use crate::config::shared::Document;
-    use holdfast_ike::testing::certificates::{AUTHORITY, OTHER_AUTHORITY};
+    use holdfast_ike::testing::certificates::{CA, OTHER_CA};
     use rcgen::{CertificateParams, Issuer, KeyPair, date_time_ymd};
 
     #[test]
@@ -111,9 +111,8 @@ mod tests {
             let text = format!("[[authority]]\nname = {name:?}\ncertificate = {ca:?}\n{line}\n");
             Document::parse(&text, Path::new("/")).unwrap().settings().clone()
         };
-        let settings = |line: &str| entry("company", AUTHORITY, line);
-        let (renamed, replaced) =
-            (entry("office", AUTHORITY, ""), entry("company", OTHER_AUTHORITY, ""));
+        let settings = |line: &str| entry("company", CA, line);
+        let (renamed, replaced) = (entry("office", CA, ""), entry("company", OTHER_CA, ""));
         let both = format!("{first}{fourth}");
         let [first, fourth, both] =
             [first, fourth, both].map(|pem| settings(&format!("crl = {pem:?}")));

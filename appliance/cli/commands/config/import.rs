@@ -2,10 +2,10 @@
 //! configuration format.
 
 use crate::cli::answer::{Answer, Exit, Fault};
-use crate::cli::render::clean;
+use crate::cli::render::escape;
 use crate::common::pki::write_private;
 use crate::common::plural::counted;
-use crate::convert::import::{self, Choices, Dialect, Import, ImportError};
+use crate::convert::import::{self, Dialect, Import, ImportError, ImportOptions};
 use clap::Args;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ pub(crate) struct ImportArguments {
 /// Converts the file and writes the result to standard output or to `--output`.
 pub(super) fn run(arguments: &ImportArguments) -> Result<Answer, Fault> {
     let ImportArguments { file, output, from_peer, local, dialect } = arguments;
-    let choices = Choices { from_peer: *from_peer, dialect: *dialect, local: local.clone() };
+    let choices = ImportOptions { from_peer: *from_peer, dialect: *dialect, local: local.clone() };
     let import = import::import(file, &choices).map_err(|error| import_error(&error))?;
     if let Some(output) = output {
         write(output, &import.text)?;
@@ -54,18 +54,18 @@ pub(super) fn run(arguments: &ImportArguments) -> Result<Answer, Fault> {
         object.insert(name.to_owned(), result);
     }
     let text = match output {
-        Some(output) => format!("Wrote {}", clean(&output.display().to_string())),
+        Some(output) => format!("Wrote {}", escape(&output.display().to_string())),
         None => import.text.to_string(),
     };
     let mut answer = Answer::new(text, &value)?;
     answer.notes = notes(&import, output.is_none());
     // The command fails if no connection is usable, even though it produced output.
-    Ok(if import.usable() == 0 { answer.ending(Exit::Failure) } else { answer })
+    Ok(if import.usable() == 0 { answer.with_exit(Exit::Failure) } else { answer })
 }
 
 fn notes(import: &Import, shows_keys: bool) -> Vec<String> {
     let mut notes: Vec<String> =
-        import.left_out.iter().map(|what| format!("not imported: {}", clean(what))).collect();
+        import.left_out.iter().map(|what| format!("not imported: {}", escape(what))).collect();
     let has_key = |line: &str| {
         let line = line.trim_start_matches("# ");
         ["psk = ", "password = ", "secret = "].iter().any(|key| line.starts_with(key))

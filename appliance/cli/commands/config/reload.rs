@@ -2,8 +2,8 @@
 //! `ExecReload`.
 
 use crate::cli::answer::{Answer, Exit, Fault};
-use crate::cli::render::clean;
-use crate::cli::settings::{as_map, fetch, order};
+use crate::cli::render::escape;
+use crate::cli::settings::{as_map, fetch, send_change};
 use crate::config::{Config, SOCKET_DEFAULT};
 use holdfast_api::{ReloadSettings, RequestKind, TakeCertificates};
 use rustix::process::{Pid, Signal, kill_process};
@@ -19,8 +19,8 @@ pub(super) fn run(socket: &Path) -> Result<Answer, Fault> {
     let socket = &unit_socket(socket).unwrap_or_else(|| socket.to_owned());
     // A member that cannot show its configuration can still be reloaded.
     let before = fetch(socket, false);
-    let certificates = order(socket, RequestKind::TakeCertificates(TakeCertificates {}));
-    let file = match order(socket, RequestKind::ReloadSettings(ReloadSettings {})) {
+    let certificates = send_change(socket, RequestKind::TakeCertificates(TakeCertificates {}));
+    let file = match send_change(socket, RequestKind::ReloadSettings(ReloadSettings {})) {
         // Only a daemon that does not know the request answers with a usage error.
         Err(fault) if fault.exit == Exit::Usage => return signal_earlier_release(fault),
         outcome => outcome?,
@@ -31,11 +31,11 @@ pub(super) fn run(socket: &Path) -> Result<Answer, Fault> {
     };
     let certificates = certificates.map_err(|fault| {
         let warnings: String = notes.iter().map(|note| format!("; {note}")).collect();
-        let (file, reason) = (clean(&file.text), &fault.message);
+        let (file, reason) = (escape(&file.text), &fault.message);
         let message = format!("{file}, but the certificates were refused: {reason}{warnings}");
         Fault { message, ..fault }
     })?;
-    let text = format!("{}\n{}", clean(&file.text), clean(&certificates.text));
+    let text = format!("{}\n{}", escape(&file.text), escape(&certificates.text));
     let value =
         json!({ "revision": file.operation, "file": file.text, "certificates": certificates.text });
     Ok(Answer { notes, ..Answer::new(text, &value)? })

@@ -9,8 +9,8 @@
 
 use crate::cli::answer::{Answer, Exit, Fault};
 use crate::cli::render::shell_word;
-use crate::cli::request::misunderstood;
-use crate::cli::settings::{Trial, entry_of, fetch, is_in_force, put, read_key};
+use crate::cli::request::unexpected_response;
+use crate::cli::settings::{ChangeOptions, entry_of, fetch, is_applied, put, read_key};
 use clap::Args;
 use std::path::{Path, PathBuf};
 use toml::Table;
@@ -30,7 +30,7 @@ pub(crate) struct KeyArguments {
     #[arg(long = "forget-previous", alias = "forget-former")]
     forget_former: bool,
     #[command(flatten)]
-    trial: Trial,
+    trial: ChangeOptions,
 }
 
 /// Sets a connection's new key, or removes its previous key.
@@ -56,7 +56,7 @@ pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Answer, Fau
     }
     // Running the command twice with the same key must not drop the previous key, which peers still
     // use.
-    if is_in_force(socket, "connection", name, &replaced)? {
+    if is_applied(socket, "connection", name, &replaced)? {
         return put(socket, "connection", name, replaced, trial);
     }
     let mut answer = put(socket, "connection", name, rotate_key(present, name, &key)?, trial)?;
@@ -92,7 +92,7 @@ fn rotate_key(entry: Table, name: &str, key: &str) -> Result<Table, Fault> {
             next_action: format!("once all peers use the current key, run: {command}"),
         });
     }
-    let present = entry.get(CURRENT_DIGEST).cloned().ok_or_else(misunderstood)?;
+    let present = entry.get(CURRENT_DIGEST).cloned().ok_or_else(unexpected_response)?;
     let mut entry = with_key(entry, key);
     entry.insert(PREVIOUS_DIGEST.to_owned(), present);
     Ok(entry)

@@ -1,5 +1,5 @@
 use super::queue::{Lane, Queue, WAITING_MAX};
-use super::watch::Seen;
+use super::watch::EventPosition;
 use super::*;
 use crate::cli::tests::samples;
 use crossbeam::channel::{Receiver, Sender, unbounded};
@@ -133,7 +133,7 @@ fn a_lost_ownership_event_is_replaced_by_the_state() {
     let state =
         |role: &str| Event { fields: [("role".into(), role.into())].into(), ..event("state") };
     let numbered = |name, number| Event { number, ..event(name) };
-    let mut seen = Seen::default();
+    let mut seen = EventPosition::default();
     let mut events = vec![state("standby"), numbered("ownership_taken", 5)];
     assert_eq!((seen.complete(&mut events, Some(state("standby"))), events.len()), (0, 2));
     let mut events = Vec::new();

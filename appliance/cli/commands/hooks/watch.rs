@@ -6,7 +6,7 @@ use super::queue::ownership;
 use super::runner::Message;
 use crate::cli::answer::Fault;
 use crate::cli::commands::events::Follower;
-use crate::cli::request::{self, STATUS, misunderstood};
+use crate::cli::request::{self, STATUS, unexpected_response};
 use crate::common::plural::counted;
 use crossbeam::channel::Sender;
 use holdfast_api::{
@@ -52,7 +52,8 @@ fn follow(
     let mut follower = Follower::since(socket, crate::common::clock::unix_ms())?;
     let mut events = vec![state(socket)?];
     logged.clear();
-    let (mut seen, mut checked, mut reported) = (Seen::default(), Instant::now(), Vec::new());
+    let (mut seen, mut checked, mut reported) =
+        (EventPosition::default(), Instant::now(), Vec::new());
     loop {
         let is_check_due = checked.elapsed() >= CHECK_INTERVAL;
         // The role is read before the events, so any ownership event among them is at least as new.
@@ -90,12 +91,12 @@ fn follow(
 
 /// The position in the daemon's events, and the role that they have named so far.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct EventPosition {
     number: u64,
     owns: Option<bool>,
 }
 
-impl Seen {
+impl EventPosition {
     /// Adds the `state` event to a batch if the event for a change of role was lost. Returns the
     /// number of events that are missing in or before the batch.
     pub(super) fn complete(&mut self, events: &mut Vec<Event>, state: Option<Event>) -> u64 {
@@ -119,7 +120,7 @@ impl Seen {
 /// Returns the current role as an event, for hooks that have missed the events that led to it.
 fn state(socket: &Path) -> Result<Event, Fault> {
     let ResponseKind::Status(status) = request::call(socket, STATUS)? else {
-        return Err(misunderstood());
+        return Err(unexpected_response());
     };
     let owner = status.cluster.as_ref().and_then(|cluster| cluster.owner.clone());
     let role = Role::try_from(status.role).map_or("unknown", Role::name);

@@ -16,21 +16,21 @@ use rustls::{
 use std::sync::Arc;
 
 /// Builds the TLS server configuration for EAP-TLS.
-pub(super) fn terms(
+pub(super) fn build(
     trust: &Arc<Trust>,
     credentials: &[Arc<Credential>],
     identities: &[Identity],
 ) -> Result<ServerConfig, Error> {
     let provider = Arc::new(ring::default_provider());
     let subjects = trust.subjects().map(|subject| DistinguishedName::from(subject.to_vec()));
-    let peers = Arc::new(Peers {
+    let peers = Arc::new(ClientVerifier {
         trust: Arc::clone(trust),
         subjects: subjects.collect(),
         provider: Arc::clone(&provider),
     });
     let versions = &[&rustls::version::TLS13, &rustls::version::TLS12];
     let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
-    let own = Own::new(credentials, identities);
+    let own = CertResolver::new(credentials, identities);
     let mut terms = builder.with_client_cert_verifier(peers).with_cert_resolver(Arc::new(own));
     // Disable resumption, so that every login checks whether the certificate has been revoked.
     terms.session_storage = Arc::new(NoServerSessionStorage {});
@@ -41,9 +41,9 @@ pub(super) fn terms(
 /// The gateway's certificates for EAP-TLS. Certificates that match an earlier gateway identity come
 /// first, and ties keep the order of the configuration.
 #[derive(Debug)]
-struct Own(Vec<(Arc<Credential>, Arc<CertifiedKey>)>);
+struct CertResolver(Vec<(Arc<Credential>, Arc<CertifiedKey>)>);
 
-impl Own {
+impl CertResolver {
     fn new(credentials: &[Arc<Credential>], identities: &[Identity]) -> Self {
         let mut all: Vec<_> =
             credentials.iter().map(|it| (Arc::clone(it), certified(it))).collect();
@@ -55,7 +55,7 @@ impl Own {
     }
 }
 
-impl ResolvesServerCert for Own {
+impl ResolvesServerCert for CertResolver {
     /// Chooses the gateway's certificate by the same ranking as IKE: the name that the client asks
     /// for comes first, then validity, then our own identities.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
@@ -85,7 +85,7 @@ impl SigningKey for Key {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
         let own = self.0.tls_schemes().iter().map(|number| SignatureScheme::from(*number));
         let scheme = own.into_iter().find(|scheme| offered.contains(scheme))?;
-        Some(Box::new(KeyInUse { credential: Arc::clone(&self.0), scheme }))
+        Some(Box::new(SchemeSigner { credential: Arc::clone(&self.0), scheme }))
     }
 
     fn algorithm(&self) -> SignatureAlgorithm {
@@ -99,12 +99,12 @@ impl SigningKey for Key {
 
 /// A signing key with the negotiated signature scheme.
 #[derive(Debug)]
-struct KeyInUse {
+struct SchemeSigner {
     credential: Arc<Credential>,
     scheme: SignatureScheme,
 }
 
-impl Signer for KeyInUse {
+impl Signer for SchemeSigner {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         let signature = self.credential.sign_for_tls(self.scheme.into(), message);
         signature.map_err(|error| Error::General(error.to_string()))
@@ -118,13 +118,13 @@ impl Signer for KeyInUse {
 /// A verifier that applies the same rules to users' certificates as to the certificates of IKE
 /// peers.
 #[derive(Debug)]
-struct Peers {
+struct ClientVerifier {
     trust: Arc<Trust>,
     subjects: Vec<DistinguishedName>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ClientCertVerifier for Peers {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.subjects
     }
@@ -137,7 +137,7 @@ impl ClientCertVerifier for Peers {
     ) -> Result<ClientCertVerified, Error> {
         let chain = std::iter::once(own).chain(others).map(|it| it.as_ref());
         let name = self.trust.identify(now.as_secs(), &chain.collect::<Vec<_>>(), "");
-        name.map(|_| ClientCertVerified::assertion()).map_err(refusal)
+        name.map(|_| ClientCertVerified::assertion()).map_err(to_tls_error)
     }
 
     fn verify_tls12_signature(
@@ -166,7 +166,7 @@ impl ClientCertVerifier for Peers {
 }
 
 /// Converts a certificate error to the rustls error that determines the alert sent to the peer.
-pub(super) fn refusal(error: PkiError) -> Error {
+pub(super) fn to_tls_error(error: PkiError) -> Error {
     Error::InvalidCertificate(match error {
         PkiError::Missing => return Error::NoCertificatesPresented,
         PkiError::Untrusted => CertificateError::UnknownIssuer,

@@ -4,8 +4,7 @@ use super::*;
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::{Authenticator, Offer, Proof, Reply, Success};
 use holdfast_ike::testing::certificates::{
-    AUTHORITY, CLIENT, CLIENT_RSA, GATEWAY, GATEWAY_RSA, OTHER_AUTHORITY, STRANGER, credential,
-    trust,
+    CA, CLIENT, CLIENT_RSA, GATEWAY, GATEWAY_RSA, OTHER_CA, UNTRUSTED_CLIENT, credential, trust,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -28,7 +27,7 @@ fn server(gateway: &str, ca: &str) -> TlsServer {
 struct User {
     name: &'static str,
     tls: ClientConnection,
-    pieces: Pieces,
+    fragments: TlsFragments,
 }
 
 impl User {
@@ -62,7 +61,7 @@ impl User {
         };
         let name = server_name.try_into().unwrap();
         let tls = ClientConnection::new(Arc::new(config), name).unwrap();
-        Self { name: "client@example.org", tls, pieces: Pieces::default() }
+        Self { name: "client@example.org", tls, fragments: TlsFragments::default() }
     }
 
     fn answer(&mut self, request: &[u8]) -> Vec<u8> {
@@ -72,23 +71,23 @@ impl User {
         }
         // The first request has only the Start flag and no TLS data.
         if request[5] != 0x20 {
-            match self.pieces.receive_request(request).unwrap() {
-                Heard::Whole(octets) => {
+            match self.fragments.receive_request(request).unwrap() {
+                Received::Complete(octets) => {
                     let mut rest = octets.as_slice();
                     while !rest.is_empty() {
                         self.tls.read_tls(&mut rest).unwrap();
                         let _refused = self.tls.process_new_packets();
                     }
                 }
-                Heard::Nothing | Heard::Piece => return self.pieces.response(request),
+                Received::Empty | Received::Fragment => return self.fragments.response(request),
             }
         }
         let mut output = Vec::new();
         while self.tls.wants_write() {
             self.tls.write_tls(&mut output).unwrap();
         }
-        self.pieces.say(output);
-        self.pieces.response(request)
+        self.fragments.send(output);
+        self.fragments.response(request)
     }
 
     fn msk(&self) -> Vec<u8> {
@@ -117,10 +116,10 @@ fn log_in(
         let mut reply = ours.handle(&user.answer(&request), |_| None, [0; 16]);
         if let Reply::Ask(question) = reply {
             assert!(question.is_for_tls);
-            server.ask(Nanos::from_ms(1), IKE, peer(), &question);
+            server.submit(Nanos::from_ms(1), IKE, peer(), &question);
             let (ike, answer) = server.poll_answer().unwrap();
             assert_eq!(ike, IKE);
-            reply = ours.answered(answer);
+            reply = ours.handle_answer(answer);
         }
         match reply {
             Reply::Request { packet, .. } => request = packet,
@@ -143,13 +142,13 @@ fn log_in(
 fn eap_tls_login_succeeds_with_tls_1_2_and_1_3() {
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         for (gateway, client) in [(GATEWAY, CLIENT), (GATEWAY_RSA, CLIENT_RSA)] {
-            let mut user = User::new(Some(client), AUTHORITY, version);
-            let mut server = server(gateway, AUTHORITY);
+            let mut user = User::new(Some(client), CA, version);
+            let mut server = server(gateway, CA);
             let (outcome, _) = log_in(&mut server, &mut user, 0);
             let success = outcome.unwrap();
             assert_eq!(success.identity, "client@example.org");
             let path = holdfast_pki::CertificatePath::from_bytes(&success.terms.certificate_path);
-            assert!(trust(AUTHORITY).unwrap().still_trusts(&path.unwrap()));
+            assert!(trust(CA).unwrap().still_trusts(&path.unwrap()));
             assert_eq!(success.msk.as_bytes(), user.msk(), "{version:?}");
             assert!(success.proof == Proof::Certificate && server.handshakes.is_empty());
         }
@@ -161,9 +160,9 @@ fn eap_tls_login_with_a_missing_or_untrusted_certificate_fails_with_the_reason()
     use CertificateFault as Fault;
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         for (client, believes, ca, expected) in [
-            (None, AUTHORITY, AUTHORITY, Fault::Missing),
-            (Some(STRANGER), AUTHORITY, AUTHORITY, Fault::Untrusted),
-            (Some(CLIENT), OTHER_AUTHORITY, AUTHORITY, Fault::Refused),
+            (None, CA, CA, Fault::Missing),
+            (Some(UNTRUSTED_CLIENT), CA, CA, Fault::Untrusted),
+            (Some(CLIENT), OTHER_CA, CA, Fault::Refused),
         ] {
             let mut user = User::new(client, believes, version);
             let mut server = server(GATEWAY, ca);
@@ -177,8 +176,8 @@ fn eap_tls_login_with_a_missing_or_untrusted_certificate_fails_with_the_reason()
 
 #[test]
 fn eap_tls_handshake_interrupted_by_a_failover_is_refused() {
-    let new = || User::new(Some(CLIENT_RSA), AUTHORITY, &rustls::version::TLS12);
-    let mut server = server(GATEWAY_RSA, AUTHORITY);
+    let new = || User::new(Some(CLIENT_RSA), CA, &rustls::version::TLS12);
+    let mut server = server(GATEWAY_RSA, CA);
     let (outcome, requests) = log_in(&mut server, &mut new(), 0);
     assert!(outcome.is_ok() && requests > 4, "{outcome:?}");
     // No handshake state exists yet before the identity or the first TLS message.
@@ -194,13 +193,13 @@ fn eap_tls_handshake_interrupted_by_a_failover_is_refused() {
 
 #[test]
 fn abandoned_eap_tls_handshakes_expire_and_free_their_slots() {
-    let mut server = server(GATEWAY, AUTHORITY);
+    let mut server = server(GATEWAY, CA);
     let begin = |server: &mut TlsServer, ms: u64, ike: u64| {
-        let mut user = User::new(Some(CLIENT), AUTHORITY, &rustls::version::TLS13);
+        let mut user = User::new(Some(CLIENT), CA, &rustls::version::TLS13);
         let eap = user.answer(&[1, 1, 0, 6, TLS, 0x20]);
         let user_name = String::new();
         let request = Question { user_name, eap, conversation: None, is_for_tls: true };
-        server.ask(Nanos::from_ms(ms), IkeSpi(ike), peer(), &request);
+        server.submit(Nanos::from_ms(ms), IkeSpi(ike), peer(), &request);
         matches!(server.poll_answer(), Some((_, Answer::Challenge { .. })))
     };
     assert!((0..500).all(|ike| begin(&mut server, 1, ike)));
@@ -214,7 +213,7 @@ fn abandoned_eap_tls_handshakes_expire_and_free_their_slots() {
 fn start(server: &mut TlsServer, ike: u64, host: u8) {
     let eap = vec![2, 1, 0, 11, TLS, 0xc0, 0, 0, 0, 200, 0x16];
     let request = Question { user_name: String::new(), eap, conversation: None, is_for_tls: true };
-    server.ask(Nanos::from_ms(1), IkeSpi(ike), ([192, 0, 2, host], 4500).into(), &request);
+    server.submit(Nanos::from_ms(1), IkeSpi(ike), ([192, 0, 2, host], 4500).into(), &request);
 }
 
 /// Returns the logins that are answered with a challenge, in order.
@@ -225,19 +224,19 @@ fn challenged(server: &mut TlsServer) -> Vec<u64> {
 
 #[test]
 fn a_user_logs_in_while_other_sources_fill_the_table_of_handshakes() {
-    let mut server = server(GATEWAY, AUTHORITY);
+    let mut server = server(GATEWAY, CA);
     for ike in 0..1_000 {
         start(&mut server, 1_000 + ike, u8::try_from(ike % 100).unwrap());
     }
     assert_eq!((challenged(&mut server).len(), server.handshakes.len()), (1_000, HANDSHAKES_MAX));
-    let mut user = User::new(Some(CLIENT), AUTHORITY, &rustls::version::TLS13);
+    let mut user = User::new(Some(CLIENT), CA, &rustls::version::TLS13);
     assert!(log_in(&mut server, &mut user, 0).0.is_ok());
     assert_eq!(server.handshakes.len(), HANDSHAKES_MAX - 1, "one handshake was evicted");
 }
 
 #[test]
 fn eap_tls_logins_over_a_sources_limit_wait_without_delaying_other_sources() {
-    let mut server = server(GATEWAY, AUTHORITY);
+    let mut server = server(GATEWAY, CA);
     (0..1_000).for_each(|ike| start(&mut server, ike, 1));
     start(&mut server, 5_000, 2);
     let first = challenged(&mut server);
@@ -260,13 +259,13 @@ fn eap_tls_server_picks_an_unexpired_certificate_for_its_own_name() {
         credential(GATEWAY).unwrap(),
     ];
     let mut connection = Connection::new("people", SecretBytes::new(Vec::new()));
-    connection.remote_auth = RemoteAuth::EapTls(trust(AUTHORITY).unwrap());
+    connection.remote_auth = RemoteAuth::EapTls(trust(CA).unwrap());
     let ours = vec![Identity::Fqdn("gateway.example.org".to_owned())];
     // A client sends the server's name in TLS only if that is a domain name.
     for (server_name, identities) in [("gateway.example.org", Vec::new()), ("198.51.100.100", ours)]
     {
         let mut server = TlsServer::new(std::slice::from_ref(&connection), &all, identities);
-        let mut user = User::of(server_name, Some(CLIENT), AUTHORITY, &rustls::version::TLS13);
+        let mut user = User::of(server_name, Some(CLIENT), CA, &rustls::version::TLS13);
         assert_eq!(log_in(&mut server, &mut user, 0).0.err(), None, "{server_name}");
     }
 }
@@ -274,14 +273,14 @@ fn eap_tls_server_picks_an_unexpired_certificate_for_its_own_name() {
 #[test]
 fn eap_tls_refusal_reason_is_reported_together_with_the_tls_alert() {
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
-        let mut server = server(GATEWAY, AUTHORITY);
-        let mut user = User::new(Some(STRANGER), AUTHORITY, version);
+        let mut server = server(GATEWAY, CA);
+        let mut user = User::new(Some(UNTRUSTED_CLIENT), CA, version);
         let (mut request, mut conversation) = (vec![1, 1, 0, 6, TLS, 0x20], None);
         let step = |_| {
             let (user_name, eap) = (String::new(), user.answer(&request));
             let question =
                 Question { user_name, eap, conversation: conversation.take(), is_for_tls: true };
-            server.ask(Nanos::from_ms(1), IKE, peer(), &question);
+            server.submit(Nanos::from_ms(1), IKE, peer(), &question);
             match server.poll_answer().unwrap().1 {
                 Answer::Challenge { eap, conversation: next } => {
                     (request, conversation) = (eap, Some(next));

@@ -10,14 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The first ticket (request ID) for accounting. Other requests use IKE SPIs as tickets, which
 /// rarely fall in this range.
-const TICKETS: u64 = u64::MAX << 40;
+const FIRST_TICKET: u64 = u64::MAX << 40;
 /// The maximum number of queued records: one day of a busy gateway, or some tens of megabytes.
 const MESSAGES_MAX: usize = 50_000;
 /// The maximum number of outstanding records, which leaves RADIUS identifiers free for logins.
-const UNDER_WAY_MAX: usize = 256;
+const OUTSTANDING_MAX: usize = 256;
 /// The delay in milliseconds before an unanswered record is sent again. The previous attempt has
 /// already tried both servers for 8 s.
-const PAUSE_MS: u64 = 30_000;
+const RETRY_DELAY_MS: u64 = 30_000;
 
 /// The unacknowledged accounting records, in the order in which they were queued.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ const fn is_interim(accounting: &Accounting) -> bool {
 
 impl AccountingQueue {
     /// Queues an accounting record.
-    pub(super) fn write(&mut self, now: Nanos, accounting: Accounting) {
+    pub(super) fn push(&mut self, now: Nanos, accounting: Accounting) {
         let session = accounting.session_id.clone();
         // A new record supersedes the session's waiting interim update.
         if let Some(older) = self.interims.remove(&session)
@@ -57,7 +57,7 @@ impl AccountingQueue {
             return;
         }
         self.last = self.last.wrapping_add(1);
-        let ticket = TICKETS | self.last;
+        let ticket = FIRST_TICKET | self.last;
         if is_interim(&accounting) {
             self.interims.insert(session, ticket);
         }
@@ -66,7 +66,7 @@ impl AccountingQueue {
     }
 
     /// Returns whether `ticket` belongs to an accounting record.
-    pub(super) fn has(&self, ticket: u64) -> bool {
+    pub(super) fn contains(&self, ticket: u64) -> bool {
         self.messages.contains_key(&ticket)
     }
 
@@ -94,7 +94,7 @@ impl AccountingQueue {
         if is_interim(&message.accounting) {
             self.interims.insert(session.clone(), ticket);
         }
-        message.due = now.plus_ms(PAUSE_MS);
+        message.due = now.plus_ms(RETRY_DELAY_MS);
         self.due.insert((message.due, ticket));
         self.messages.insert(ticket, message);
     }
@@ -102,7 +102,7 @@ impl AccountingQueue {
     /// Returns the time at which the next record can be sent.
     pub(super) fn due(&self) -> Option<Nanos> {
         let in_progress = self.messages.len().saturating_sub(self.due.len());
-        self.due.first().map(|(due, _)| *due).filter(|_| in_progress < UNDER_WAY_MAX)
+        self.due.first().map(|(due, _)| *due).filter(|_| in_progress < OUTSTANDING_MAX)
     }
 }
 
@@ -132,19 +132,19 @@ mod tests {
     #[test]
     fn accounting_records_carry_their_delay_and_supersede_interim_updates() {
         let mut queue = AccountingQueue::default();
-        queue.write(Nanos::ZERO, accounting("a", Status::Start));
+        queue.push(Nanos::ZERO, accounting("a", Status::Start));
         for (s, interim_s) in [(10, 10), (20, 20)] {
-            queue.write(Nanos::from_secs(s), accounting("a", Status::Interim(interim_s)));
+            queue.push(Nanos::from_secs(s), accounting("a", Status::Interim(interim_s)));
         }
         let first = sent(&mut queue, 20);
         let reported: Vec<_> = first.iter().map(|(_, it)| (it.status, it.delay_s)).collect();
         assert_eq!(reported, [(Status::Start, 20), (Status::Interim(20), 0)]);
-        assert!(queue.has(first[0].0) && !queue.has(1) && queue.due().is_none());
+        assert!(queue.contains(first[0].0) && !queue.contains(1) && queue.due().is_none());
         queue.answered(Nanos::from_secs(28), first[0].0, true);
         // The Stop record supersedes the unanswered interim update, which is not sent again.
         let end = Status::Stop(25, Cause::UserRequest);
         queue.answered(Nanos::from_secs(28), first[1].0, false);
-        queue.write(Nanos::from_secs(29), accounting("a", end));
+        queue.push(Nanos::from_secs(29), accounting("a", end));
         let last = sent(&mut queue, 60);
         let reported: Vec<_> = last.iter().map(|(_, it)| (it.status, it.delay_s)).collect();
         assert_eq!(reported, [(end, 31)]);
@@ -156,11 +156,11 @@ mod tests {
     fn queued_and_outstanding_accounting_records_are_bounded() {
         let mut queue = AccountingQueue::default();
         for number in 0..60_000 {
-            queue.write(Nanos::ZERO, accounting(&number.to_string(), Status::Start));
+            queue.push(Nanos::ZERO, accounting(&number.to_string(), Status::Start));
         }
         assert_eq!(queue.messages.len(), MESSAGES_MAX);
         let in_progress = sent(&mut queue, 1);
-        assert_eq!(in_progress.len(), UNDER_WAY_MAX);
+        assert_eq!(in_progress.len(), OUTSTANDING_MAX);
         queue.answered(Nanos::from_secs(2), in_progress[0].0, true);
         assert_eq!(sent(&mut queue, 2).len(), 1);
     }

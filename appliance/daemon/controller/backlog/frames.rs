@@ -38,17 +38,17 @@ impl Lane {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Frames {
+pub(super) struct FrameQueues {
     lanes: [VecDeque<WorkerCommand>; 3],
     next_lane: usize,
     /// The number of commands of any kind that the worker was given.
-    given: usize,
+    commands_sent: usize,
     /// For each frame that may still be in the worker's command ring, the number of commands sent
     /// up to and including that frame.
     in_ring: VecDeque<usize>,
 }
 
-impl Frames {
+impl FrameQueues {
     /// Queues a frame. Returns whether the oldest frame of the lane was dropped to make room.
     pub(super) fn push(&mut self, lane: Lane, transmit: WorkerCommand) -> bool {
         let lane = &mut self.lanes[lane as usize];
@@ -66,8 +66,8 @@ impl Frames {
     }
 
     /// Records that the worker was given a command other than a frame.
-    pub(super) const fn note_command(&mut self) {
-        self.given += 1;
+    pub(super) const fn record_command(&mut self) {
+        self.commands_sent += 1;
     }
 
     /// Passes waiting frames to a worker until the limit on frames in its command ring is reached.
@@ -77,7 +77,7 @@ impl Frames {
         untaken: usize,
         mut give: impl FnMut(WorkerCommand) -> Result<(), WorkerCommand>,
     ) {
-        let taken = self.given.saturating_sub(untaken);
+        let taken = self.commands_sent.saturating_sub(untaken);
         self.in_ring.drain(..self.in_ring.partition_point(|given| *given <= taken));
         while self.in_ring.len() < IN_RING_MAX && !self.is_empty() {
             let at = self.next_lane;
@@ -85,8 +85,8 @@ impl Frames {
                 if let Err(frame) = give(frame) {
                     return self.lanes[at].push_front(frame);
                 }
-                self.given += 1;
-                self.in_ring.push_back(self.given);
+                self.commands_sent += 1;
+                self.in_ring.push_back(self.commands_sent);
             }
             self.next_lane = (at + 1) % self.lanes.len();
         }

@@ -14,12 +14,12 @@ fn flush(backlog: &mut Backlog, room: usize) -> Vec<String> {
     backlog.flush(
         |_| 0,
         |command| match command {
-            Order::Command(worker, _) if room > 0 => {
+            PendingCommand::Command(worker, _) if room > 0 => {
                 room -= 1;
                 given.push(format!("worker {worker}"));
                 Ok(())
             }
-            Order::Lease(end) => {
+            PendingCommand::Lease(end) => {
                 given.push(format!("lease {}", end.0));
                 Ok(())
             }
@@ -30,7 +30,7 @@ fn flush(backlog: &mut Backlog, room: usize) -> Vec<String> {
 }
 
 fn clear(backlog: &mut Backlog, worker: u32) {
-    backlog.push(Order::Command(worker, WorkerCommand::Clear));
+    backlog.push(PendingCommand::Command(worker, WorkerCommand::Clear));
 }
 
 #[test]
@@ -66,7 +66,7 @@ impl Rings {
     fn fill_from(&self, backlog: &mut Backlog) {
         let untaken = |worker| self.0.borrow()[worker as usize].len();
         backlog.flush(untaken, |order| match order {
-            Order::Command(worker, command) if untaken(worker) < COMMAND_RING => {
+            PendingCommand::Command(worker, command) if untaken(worker) < COMMAND_RING => {
                 self.0.borrow_mut()[worker as usize].push(command);
                 Ok(())
             }
@@ -88,7 +88,8 @@ const IKE_LEN: usize = 20;
 
 fn transmit(backlog: &mut Backlog, frame: &[u8]) {
     let frame = frame.into();
-    backlog.push(Order::Command(0, WorkerCommand::Transmit { side: Side::Outside, frame }));
+    backlog
+        .push(PendingCommand::Command(0, WorkerCommand::Transmit { side: Side::Outside, frame }));
 }
 
 #[test]
@@ -133,6 +134,6 @@ fn frames_behind_a_stuck_worker_never_end_the_daemon() {
     let mut backlog = Backlog::default();
     clear(&mut backlog, 1);
     (0..=WAITING_MAX).for_each(|_| transmit(&mut backlog, &[]));
-    assert!(!backlog.is_hopeless());
+    assert!(!backlog.has_overflowed());
     assert_eq!(backlog.dropped_frames(), (WAITING_MAX + 1 - LANE_MAX) as u64);
 }

@@ -3,13 +3,13 @@
 
 use super::Work;
 use crate::common::clock;
-use crate::daemon::controller::stopwatch::processor_time;
+use crate::daemon::controller::stopwatch::thread_cpu_time;
 use crate::daemon::controller::{Controller, ControllerError};
 use holdfast_datapath::{PuntClass, Retired, WorkerEvent};
 use holdfast_member::{Discarded, Input};
 use holdfast_packet::Nanos;
 
-struct Shell<'a> {
+struct Adapter<'a> {
     controller: &'a mut Controller,
     /// SAs that the storage thread frees, because wiping their keys takes time.
     retired: Vec<Retired>,
@@ -18,11 +18,11 @@ struct Shell<'a> {
 impl Controller {
     /// Handles the workers' events, the frames that they pass up and the kernel's frames, within
     /// the time budget of one event loop iteration.
-    pub(in crate::daemon::controller) fn take_worker_events(
+    pub(in crate::daemon::controller) fn handle_worker_events(
         &mut self,
     ) -> Result<(), ControllerError> {
         let mut intake = self.intake;
-        let mut shell = Shell { controller: self, retired: Vec::new() };
+        let mut shell = Adapter { controller: self, retired: Vec::new() };
         intake.turn(&mut shell)?;
         let retired = shell.retired;
         self.intake = intake;
@@ -33,7 +33,7 @@ impl Controller {
     }
 }
 
-impl Work for Shell<'_> {
+impl Work for Adapter<'_> {
     type Error = ControllerError;
 
     fn now(&self) -> Nanos {
@@ -41,7 +41,7 @@ impl Work for Shell<'_> {
     }
 
     fn cpu_time(&self) -> Nanos {
-        processor_time()
+        thread_cpu_time()
     }
 
     fn workers(&self) -> u32 {
@@ -80,7 +80,7 @@ impl Work for Shell<'_> {
             return Ok(false);
         };
         let side = class.side();
-        if !controller.parts.kernel_ports.take(side, &frame) {
+        if !controller.parts.kernel_ports.deliver(side, &frame) {
             controller
                 .handle(Input::Worker { worker, event: WorkerEvent::Punt { side, frame } })?;
         }

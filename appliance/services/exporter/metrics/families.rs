@@ -239,7 +239,7 @@ pub(super) const FAMILIES: &[Family] = &[
         "connection",
         "Bytes that the tunnels of a connection carried while this member was the owner. Only \
          the owner exports this metric.",
-        |it| by_direction(it, |connection| [connection.octets_in, connection.octets_out]),
+        |it| by_direction(it, |connection| [connection.bytes_in, connection.bytes_out]),
     )
     .unit(BYTES)
     .labels(&["connection", "direction"]),

@@ -1,6 +1,6 @@
 //! The encoded form of [`Membership`] and its commands.
 
-use super::{MemberChange, MemberCommand, MemberRecord, Membership, Start};
+use super::{MemberChange, MemberCommand, MemberRecord, Membership, ProcessIdentity};
 use crate::codec::CodecError;
 use crate::codec::check_level;
 use crate::{Configuration, Incarnation, MemberId, wire};
@@ -20,7 +20,7 @@ impl MemberCommand {
             Self::Cancel => wire::MembersBody::Cancel(wire::Noop {}),
             Self::Started(starts) => {
                 let starts = starts.iter().map(start_to_wire).collect();
-                wire::MembersBody::Started(wire::Starts { starts })
+                wire::MembersBody::Started(wire::ProcessIdentities { starts })
             }
         };
         wire::Members { body: Some(change) }
@@ -57,14 +57,14 @@ fn record_from_wire(record: wire::MemberRecord) -> (MemberId, MemberRecord) {
     (MemberId(id), MemberRecord { address, witness })
 }
 
-fn start_to_wire((member, start): &(MemberId, Start)) -> wire::Start {
-    let Start { incarnation, process } = *start;
-    wire::Start { member: member.0, incarnation: incarnation.0, process }
+fn start_to_wire((member, start): &(MemberId, ProcessIdentity)) -> wire::ProcessIdentity {
+    let ProcessIdentity { incarnation, process } = *start;
+    wire::ProcessIdentity { member: member.0, incarnation: incarnation.0, process }
 }
 
-fn start_from_wire(start: &wire::Start) -> (MemberId, Start) {
+fn start_from_wire(start: &wire::ProcessIdentity) -> (MemberId, ProcessIdentity) {
     let incarnation = Incarnation(start.incarnation);
-    (MemberId(start.member), Start { incarnation, process: start.process })
+    (MemberId(start.member), ProcessIdentity { incarnation, process: start.process })
 }
 
 fn ids(ids: &BTreeSet<MemberId>) -> Vec<u64> {
@@ -99,7 +99,11 @@ impl Membership {
                 add: change.add.map(|id| id.0),
                 remove: change.remove.map(|id| id.0),
             }),
-            starts: self.starts.iter().map(|(id, start)| start_to_wire(&(*id, *start))).collect(),
+            starts: self
+                .processes
+                .iter()
+                .map(|(id, start)| start_to_wire(&(*id, *start)))
+                .collect(),
         })
     }
 
@@ -122,7 +126,7 @@ impl Membership {
                 add: change.add.map(MemberId),
                 remove: change.remove.map(MemberId),
             }),
-            starts: wire.starts.iter().map(start_from_wire).collect(),
+            processes: wire.starts.iter().map(start_from_wire).collect(),
         }
     }
 }

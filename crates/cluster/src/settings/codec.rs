@@ -1,7 +1,7 @@
 //! The encoded form of [`Settings`] and its commands.
 
 use super::{
-    EarlierTrial, Occasion, Proposal, Revision, Setting, SettingEdit, SettingMap, Settings,
+    ChangeMetadata, EarlierTrial, Proposal, Revision, Setting, SettingEdit, SettingMap, Settings,
     SettingsCommand,
 };
 use crate::codec::{CodecError, owner_from_wire};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 impl SettingsCommand {
     pub(crate) fn to_wire(&self) -> wire::SettingsStep {
         match self {
-            Self::Propose { generation, edits, is_last, occasion } => {
+            Self::Propose { generation, edits, is_last, metadata: occasion } => {
                 wire::SettingsStep::Propose(wire::SettingsChange {
                     generation: *generation,
                     edits: edits.iter().map(edit_to_wire).collect(),
@@ -38,7 +38,7 @@ impl SettingsCommand {
                 generation: change.generation,
                 edits: change.edits.into_iter().map(edit_from_wire).collect(),
                 is_last: change.is_whole,
-                occasion: metadata_from_wire(change.occasion)?,
+                metadata: metadata_from_wire(change.occasion)?,
             },
             wire::SettingsStep::Activate(generation) => Self::Activate(generation),
             wire::SettingsStep::Withdraw(generation) => Self::Withdraw(generation),
@@ -73,7 +73,9 @@ impl Settings {
             let command = Command::decode(bytes)?;
             let matters = matches!(
                 command,
-                Command::TakeOwnership { .. } | Command::TakeAnew { .. } | Command::Settings { .. }
+                Command::TakeOwnership { .. }
+                    | Command::TakeOwnershipAndRetireKeys { .. }
+                    | Command::Settings { .. }
             );
             if matters {
                 state.apply(index, &command);
@@ -89,18 +91,18 @@ impl Settings {
             generation: proposal.generation,
             edits: proposal.edits.iter().map(edit_to_wire).collect(),
             is_whole: proposal.number.is_some(),
-            occasion: Some(metadata_to_wire(&proposal.occasion)),
+            occasion: Some(metadata_to_wire(&proposal.metadata)),
             number: proposal.number.unwrap_or(0),
         });
         let in_force =
             |(name, setting): (&String, &Setting)| wire::Setting::from_parts(name, Some(setting));
-        let withdrawal = |(user, generation): (&String, &u64)| wire::Withdrawal {
+        let withdrawal = |(user, generation): (&String, &u64)| wire::Revocation {
             user: user.clone(),
             generation: *generation,
         };
         (*self != Self::default()).then(|| wire::Settings {
             generation: self.generation,
-            in_force: self.in_force.iter().map(in_force).collect(),
+            in_force: self.active.iter().map(in_force).collect(),
             proposal,
             is_on_trial: self.is_on_trial,
             revisions: self.revisions.iter().map(revision_to_wire).collect(),
@@ -108,7 +110,7 @@ impl Settings {
                 first: earlier.first,
                 undo: earlier.undo.iter().map(edit_to_wire).collect(),
             }),
-            withdrawals: self.withdrawals.iter().map(withdrawal).collect(),
+            withdrawals: self.revocations.iter().map(withdrawal).collect(),
         })
     }
 
@@ -124,12 +126,12 @@ impl Settings {
                 generation: change.generation,
                 edits: change.edits.into_iter().map(edit_from_wire).collect(),
                 number: change.is_whole.then_some(change.number),
-                occasion: metadata_from_wire(change.occasion)?,
+                metadata: metadata_from_wire(change.occasion)?,
             })
         });
         Ok(Self {
             generation: settings.generation,
-            in_force: in_force.ok_or(CodecError::Invalid("a configuration entry"))?,
+            active: in_force.ok_or(CodecError::Invalid("a configuration entry"))?,
             proposal: proposal.transpose()?,
             is_on_trial: settings.is_on_trial,
             revisions: settings
@@ -141,7 +143,7 @@ impl Settings {
                 first: earlier.first,
                 undo: earlier.undo.into_iter().map(edit_from_wire).collect(),
             }),
-            withdrawals: settings
+            revocations: settings
                 .withdrawals
                 .into_iter()
                 .map(|it| (it.user, it.generation))
@@ -171,9 +173,10 @@ fn edit_from_wire(setting: wire::Setting) -> SettingEdit {
     SettingEdit { name, to: text.map(|text| Setting::new(rank, text)) }
 }
 
-fn metadata_to_wire(occasion: &Occasion) -> wire::Occasion {
-    let Occasion { note, unix_s, confirm_within_s, spares_users, is_tracked } = occasion;
-    wire::Occasion {
+fn metadata_to_wire(occasion: &ChangeMetadata) -> wire::ChangeMetadata {
+    let ChangeMetadata { note, unix_s, confirm_within_s, keep_connected: spares_users, is_tracked } =
+        occasion;
+    wire::ChangeMetadata {
         note: note.clone(),
         unix_s: *unix_s,
         confirm_within_s: *confirm_within_s,
@@ -182,10 +185,12 @@ fn metadata_to_wire(occasion: &Occasion) -> wire::Occasion {
     }
 }
 
-fn metadata_from_wire(occasion: Option<wire::Occasion>) -> Result<Occasion, CodecError> {
-    let wire::Occasion { note, unix_s, confirm_within_s, spares_users, is_tracked } =
+fn metadata_from_wire(
+    occasion: Option<wire::ChangeMetadata>,
+) -> Result<ChangeMetadata, CodecError> {
+    let wire::ChangeMetadata { note, unix_s, confirm_within_s, spares_users, is_tracked } =
         occasion.ok_or(CodecError::Invalid("the description of a configuration change"))?;
-    Ok(Occasion { note, unix_s, confirm_within_s, spares_users, is_tracked })
+    Ok(ChangeMetadata { note, unix_s, confirm_within_s, keep_connected: spares_users, is_tracked })
 }
 
 fn revision_to_wire(revision: &Revision) -> wire::SettingsChange {
@@ -193,7 +198,7 @@ fn revision_to_wire(revision: &Revision) -> wire::SettingsChange {
         generation: revision.generation,
         edits: revision.undo.iter().map(edit_to_wire).collect(),
         is_whole: true,
-        occasion: Some(metadata_to_wire(&revision.occasion)),
+        occasion: Some(metadata_to_wire(&revision.metadata)),
         number: 0,
     }
 }
@@ -201,7 +206,7 @@ fn revision_to_wire(revision: &Revision) -> wire::SettingsChange {
 fn revision_from_wire(change: wire::SettingsChange) -> Result<Revision, CodecError> {
     Ok(Revision {
         generation: change.generation,
-        occasion: metadata_from_wire(change.occasion)?,
+        metadata: metadata_from_wire(change.occasion)?,
         undo: change.edits.into_iter().map(edit_from_wire).collect(),
     })
 }

@@ -11,8 +11,8 @@ impl Settings {
     /// Returns the edits that turn the active settings into `wanted`, including the order of its
     /// lists.
     #[must_use]
-    pub fn towards(&self, wanted: &SettingMap) -> Vec<SettingEdit> {
-        let gone = self.in_force.keys().filter(|name| !wanted.contains_key(*name));
+    pub fn diff_to(&self, wanted: &SettingMap) -> Vec<SettingEdit> {
+        let gone = self.active.keys().filter(|name| !wanted.contains_key(*name));
         let gone = gone.map(|name| SettingEdit { name: name.clone(), to: None });
         let mut edits: Vec<_> = gone.collect();
         let mut kinds: BTreeMap<&str, Vec<(&str, &Setting)>> = BTreeMap::new();
@@ -23,9 +23,9 @@ impl Settings {
             entries.sort_by_key(|(name, setting)| (setting.rank(), *name));
             let names: Vec<&str> = entries.iter().map(|(name, _)| *name).collect();
             let is_list = entries.iter().any(|(_, setting)| setting.rank() > 0);
-            let ranks = if is_list { self.places(&names) } else { vec![0; names.len()] };
+            let ranks = if is_list { self.ranks(&names) } else { vec![0; names.len()] };
             for ((name, setting), rank) in entries.into_iter().zip(ranks) {
-                let known = self.in_force.get(name);
+                let known = self.active.get(name);
                 let stays =
                     known.is_some_and(|it| it.rank() == rank && it.text() == setting.text());
                 if !stays {
@@ -40,19 +40,19 @@ impl Settings {
     /// Returns the edits that set the named settings to these texts, or remove them for `None`. New
     /// list entries are appended.
     #[must_use]
-    pub fn with(
+    pub fn edits_for(
         &self,
         texts: &[(String, Option<SecretBytes>)],
         is_list: fn(&str) -> bool,
     ) -> Vec<SettingEdit> {
         let mut last = BTreeMap::new();
-        for (name, setting) in &self.in_force {
+        for (name, setting) in &self.active {
             let rank: &mut u64 = last.entry(kind_of(name)).or_default();
             *rank = setting.rank().max(*rank);
         }
         let mut edits = Vec::new();
         for (name, text) in texts {
-            let known = self.in_force.get(name);
+            let known = self.active.get(name);
             if known.map(Setting::text) == text.as_ref() {
                 continue;
             }
@@ -73,9 +73,9 @@ impl Settings {
     }
 
     /// Returns ascending ranks for the entries of a list, keeping existing ranks where possible.
-    fn places(&self, names: &[&str]) -> Vec<u64> {
+    fn ranks(&self, names: &[&str]) -> Vec<u64> {
         let current: Vec<_> =
-            names.iter().map(|name| self.in_force.get(*name).map(Setting::rank)).collect();
+            names.iter().map(|name| self.active.get(*name).map(Setting::rank)).collect();
         // `last` only grows, so a rank that was passed over once is never a candidate again.
         let mut behind = current.iter().copied().enumerate().peekable();
         let mut ranks = Vec::with_capacity(names.len());
@@ -143,10 +143,10 @@ mod tests {
             ("a b c", "c b a", 2),
         ] {
             let empty = Settings::default();
-            let before = edited(&SettingMap::new(), &empty.towards(&list(from)));
-            let settings = Settings { in_force: before, ..Settings::default() };
-            let edits = settings.towards(&list(to));
-            assert_eq!(order(&edited(&settings.in_force, &edits)), to, "{from} -> {to}");
+            let before = edited(&SettingMap::new(), &empty.diff_to(&list(from)));
+            let settings = Settings { active: before, ..Settings::default() };
+            let edits = settings.diff_to(&list(to));
+            assert_eq!(order(&edited(&settings.active, &edits)), to, "{from} -> {to}");
             assert_eq!(edits.len(), most, "{from} -> {to}");
         }
     }
@@ -158,14 +158,14 @@ mod tests {
         for number in 0..100 {
             names.insert(1, format!("n{number}"));
             let wanted = list(&names.join(" "));
-            settings.in_force = edited(&settings.in_force, &settings.towards(&wanted));
-            assert_eq!(order(&settings.in_force), names.join(" "));
+            settings.active = edited(&settings.active, &settings.diff_to(&wanted));
+            assert_eq!(order(&settings.active), names.join(" "));
         }
     }
 
     #[test]
     fn partial_update_edits_only_the_named_settings_that_differ() {
-        let settings = Settings { in_force: list("a b"), ..Settings::default() };
+        let settings = Settings { active: list("a b"), ..Settings::default() };
         let is_list = |name: &str| name.starts_with("list.");
         let wish = |name: &str, it: Option<&str>| (name.to_owned(), it.map(text));
         let texts = [
@@ -175,10 +175,10 @@ mod tests {
             wish("list.none", None),
             wish("rule.x", Some("1")),
         ];
-        let edits = settings.with(&texts, is_list);
+        let edits = settings.edits_for(&texts, is_list);
         let names: Vec<_> = edits.iter().map(|edit| edit.name.as_str()).collect();
         assert_eq!(names, ["list.b", "list.c", "rule.x"]);
-        let after = edited(&settings.in_force, &edits);
+        let after = edited(&settings.active, &edits);
         assert_eq!(after["rule.x"].rank(), 0);
         assert!(after["list.b"].rank() < after["list.c"].rank());
     }

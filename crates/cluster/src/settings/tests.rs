@@ -37,14 +37,19 @@ impl Log {
     }
 
     fn propose(&mut self, generation: u64, edits: Vec<SettingEdit>, within_s: u32) -> Vec<Effect> {
-        let occasion = Occasion {
+        let occasion = ChangeMetadata {
             note: "test".to_owned(),
             unix_s: 5,
             confirm_within_s: within_s,
-            spares_users: self.spares_users,
+            keep_connected: self.spares_users,
             is_tracked: self.is_tracked,
         };
-        self.apply(SettingsCommand::Propose { generation, edits, is_last: true, occasion })
+        self.apply(SettingsCommand::Propose {
+            generation,
+            edits,
+            is_last: true,
+            metadata: occasion,
+        })
     }
 
     fn change(&mut self, edits: Vec<SettingEdit>, within_s: u32) {
@@ -55,7 +60,7 @@ impl Log {
     }
 
     fn texts(&self) -> Vec<(String, String)> {
-        texts(self.state.settings().in_force())
+        texts(self.state.settings().active())
     }
 }
 
@@ -87,7 +92,7 @@ fn multipart_config_change_is_proposed_only_after_its_last_part() {
         generation: 1,
         edits,
         is_last,
-        occasion: Occasion::default(),
+        metadata: ChangeMetadata::default(),
     };
     assert_eq!(log.apply(part(vec![to("a", "1")], false)), []);
     assert_eq!(log.state.settings().proposed(), None);
@@ -135,18 +140,18 @@ fn unconfirmed_config_change_can_be_reverted_but_a_confirmed_one_cannot() {
 #[test]
 fn config_can_be_rolled_back_to_every_revision_in_the_history() {
     let mut log = Log::new();
-    let mut all = vec![log.state.settings().in_force().clone()];
+    let mut all = vec![log.state.settings().active().clone()];
     for step in 0..limits::REVISIONS_MAX + 3 {
         let name = ["a", "b", "c"][step % 3];
         let edit = if step % 4 == 3 { without(name) } else { to(name, &step.to_string()) };
         log.change(vec![edit], 0);
-        all.push(log.state.settings().in_force().clone());
+        all.push(log.state.settings().active().clone());
     }
     let settings = log.state.settings();
     assert_eq!(settings.revisions().len(), limits::REVISIONS_MAX);
     for (generation, expected) in all.iter().enumerate().take(all.len() - 1) {
-        let back = settings.back_to(generation as u64);
-        let back = back.map(|edits| edited(settings.in_force(), &edits));
+        let back = settings.rollback_edits(generation as u64);
+        let back = back.map(|edits| edited(settings.active(), &edits));
         assert_eq!(back.as_ref(), (generation >= 3).then_some(expected), "{generation}");
     }
 }
@@ -172,14 +177,19 @@ fn the_settings_of_a_stored_log_are_known_without_reading_all_of_it() {
     log.change(vec![to("a", "1")], 0);
     let snapshot = log.state.snapshot();
     let later = Owner { epoch: Epoch(2), ..OWNER };
-    let occasion = Occasion::default();
+    let occasion = ChangeMetadata::default();
     let edits = vec![to("a", "2")];
     let commands = [
         Command::TakeOwnership { owner: later },
         Command::Settings { owner: OWNER, command: SettingsCommand::Withdraw(2) },
         Command::Settings {
             owner: later,
-            command: SettingsCommand::Propose { generation: 2, edits, is_last: true, occasion },
+            command: SettingsCommand::Propose {
+                generation: 2,
+                edits,
+                is_last: true,
+                metadata: occasion,
+            },
         },
         Command::Settings { owner: later, command: SettingsCommand::Activate(2) },
     ];
@@ -239,7 +249,7 @@ fn config_revert_stops_at_a_confirmation_or_a_change_by_an_older_release() {
     let endings: [fn(&mut Log); 4] = [
         |log| drop(log.apply(SettingsCommand::Confirm(2))),
         |log| log.change(vec![to("a", "3")], 0),
-        |log| log.change(vec![to("a", "3")], Occasion::UNTIL_CONFIRMED),
+        |log| log.change(vec![to("a", "3")], ChangeMetadata::UNTIL_CONFIRMED),
         |log| log.is_tracked = false,
     ];
     for ending in endings {
@@ -280,7 +290,7 @@ fn login_is_revoked_only_by_a_later_change_to_its_user() {
 fn oldest_login_revocations_are_forgotten_at_the_limit() {
     let mut log = Log::new();
     for round in 0..3 {
-        let names = (0..limits::WITHDRAWALS_MAX / 2).map(|number| format!("user.{round}-{number}"));
+        let names = (0..limits::REVOCATIONS_MAX / 2).map(|number| format!("user.{round}-{number}"));
         log.change(names.clone().map(|name| to(&name, "1")).collect(), 0);
         log.change(names.map(|name| without(&name)).collect(), 0);
     }

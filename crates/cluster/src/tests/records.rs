@@ -5,12 +5,12 @@ use super::*;
 
 fn carry_on(owner: Owner, from: Owner, ike_sas: &[IkeSpi], children: &[u32]) -> Command {
     let children = children.iter().map(|value| spi(*value)).collect();
-    Command::CarryOn { owner, from, ike_sas: ike_sas.to_vec(), children }
+    Command::AdoptRecords { owner, from, ike_sas: ike_sas.to_vec(), children }
 }
 
 fn standing_owners(state: &State) -> Vec<Owner> {
-    let ike = state.ike_sas().map(|(_, record)| record.standing.owner);
-    ike.chain(state.children().map(|child| child.standing.owner)).collect()
+    let ike = state.ike_sas().map(|(_, record)| record.ownership.owner);
+    ike.chain(state.children().map(|child| child.ownership.owner)).collect()
 }
 
 fn failed(keep_ms: u64) -> Hold {
@@ -30,8 +30,9 @@ pub(super) fn any_hold() -> impl Strategy<Value = Command> {
         any_spi().prop_map(|value| RecordName::Child(spi(value))),
     ];
     let hold = proptest::option::of((0..9u64).prop_map(failed));
-    (any_owner(), any_owner(), record, hold)
-        .prop_map(|(owner, under, record, hold)| Command::Hold { owner, record, under, hold })
+    (any_owner(), any_owner(), record, hold).prop_map(|(owner, under, record, hold)| {
+        Command::Hold { owner, record, expected_owner: under, hold }
+    })
 }
 
 #[test]
@@ -44,15 +45,15 @@ fn records_are_inherited_after_a_takeover_until_the_new_owner_adopts_them() {
     log.take_ownership(second);
     assert_eq!(standing_owners(&log.0), [first; 3], "a copy is there at all times");
     assert_eq!(log.0.inherited(), 3);
-    assert_eq!(log.0.readiness(&log.child(0x1000).standing), Readiness::Inherited);
+    assert_eq!(log.0.readiness(&log.child(0x1000).ownership), Readiness::Inherited);
 
     let effects = log.apply(&carry_on(second, first, &[], &[0x1000]));
-    assert_eq!(effects, [Effect::CarriedOn { from: first, records: 1 }]);
+    assert_eq!(effects, [Effect::RecordsAdopted { from: first, records: 1 }]);
     assert_eq!(log.0.inherited(), 2);
     log.apply(&carry_on(second, first, &[IKE], &[0x1000, 0x2000]));
     assert_eq!(standing_owners(&log.0), [second; 3], "none of the old owner is left");
     assert_eq!(log.0.inherited(), 0);
-    assert_eq!(log.0.readiness(&log.child(0x1000).standing), Readiness::Ready);
+    assert_eq!(log.0.readiness(&log.child(0x1000).ownership), Readiness::Ready);
 }
 
 #[test]
@@ -62,8 +63,8 @@ fn adopting_a_record_changes_only_its_owner() {
     log.take_ownership(second);
     let before = log.child(0x1000).clone();
     log.apply(&carry_on(second, first, &[IKE], &[0x1000]));
-    let standing = Standing::under(second);
-    assert_eq!(log.child(0x1000), &ChildRecord { standing, ..before });
+    let ownership = RecordOwnership::active(second);
+    assert_eq!(log.child(0x1000), &ChildRecord { ownership, ..before });
 }
 
 #[test]
@@ -72,8 +73,8 @@ fn record_rewritten_by_the_new_owner_belongs_to_it_immediately() {
     let second = owner(2, 1, 3);
     log.take_ownership(second);
     log.change(second, vec![put_ike(IKE), put_child(IKE, parameters(0x1000, false))]);
-    assert_eq!(log.0.ike_sa(IKE).unwrap().standing, Standing::under(second));
-    assert_eq!(log.child(0x1000).standing, Standing::under(second));
+    assert_eq!(log.0.ike_sa(IKE).unwrap().ownership, RecordOwnership::active(second));
+    assert_eq!(log.child(0x1000).ownership, RecordOwnership::active(second));
     assert_eq!(log.0.inherited(), 1);
 }
 
@@ -97,8 +98,8 @@ fn concurrent_takeovers_have_one_winner_and_records_are_adopted_once() {
     let lost = Refusal::EpochNotNewer { claimed: rival, current: second };
     assert_eq!(log.take_ownership(rival), [Effect::Refused(lost)]);
     let all = carry_on(second, first, &[IKE], &[0x1000, 0x2000]);
-    assert_eq!(log.apply(&all), [Effect::CarriedOn { from: first, records: 3 }]);
-    assert_eq!(log.apply(&all), [Effect::CarriedOn { from: first, records: 0 }]);
+    assert_eq!(log.apply(&all), [Effect::RecordsAdopted { from: first, records: 3 }]);
+    assert_eq!(log.apply(&all), [Effect::RecordsAdopted { from: first, records: 0 }]);
 }
 
 /// Regression scenario from PI67701: ownership moves from the primary to the backup and back. A
@@ -142,7 +143,7 @@ fn rejected_delete_rolls_back_the_whole_exchange() {
     assert!(matches!(log.change(second, changes)[..], [Effect::Refused(_)]));
     assert_eq!(standing_owners(&log.0), before);
     assert_eq!(log.0.inherited(), 3);
-    assert_eq!(log.child(0x1000).standing.owner, first);
+    assert_eq!(log.child(0x1000).ownership.owner, first);
 }
 
 #[test]
@@ -152,7 +153,8 @@ fn inactive_sa_keeps_its_hold_across_takeovers_until_it_is_cleared() {
     log.take_ownership(second);
     let record = RecordName::Ike(IKE);
     let hold = Some(failed(60_000));
-    let command = Command::Hold { owner: second, record, under: first, hold: hold.clone() };
+    let command =
+        Command::Hold { owner: second, record, expected_owner: first, hold: hold.clone() };
     assert_eq!(log.apply(&command), [Effect::Held { record, hold }]);
     let standing = log.0.standing(record).unwrap().clone();
     assert_eq!(standing.owner, second, "it is the new owner's to clean up");
@@ -164,8 +166,8 @@ fn inactive_sa_keeps_its_hold_across_takeovers_until_it_is_cleared() {
     let standing = log.0.standing(record).unwrap().clone();
     assert_eq!((standing.owner, log.0.readiness(&standing).name()), (third, "failed"));
     assert_eq!(log.0.held().map(|(held, _)| held).collect::<Vec<_>>(), [record]);
-    log.apply(&Command::Hold { owner: third, record, under: third, hold: None });
-    assert_eq!(log.0.standing(record), Some(&Standing::under(third)));
+    log.apply(&Command::Hold { owner: third, record, expected_owner: third, hold: None });
+    assert_eq!(log.0.standing(record), Some(&RecordOwnership::active(third)));
     assert_eq!(log.0.held().count(), 0);
 }
 
@@ -174,7 +176,8 @@ fn hold_on_a_stale_or_unknown_record_is_rejected() {
     let (mut log, first) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
-    let hold = |record, under| Command::Hold { owner: second, record, under, hold: None };
+    let hold =
+        |record, under| Command::Hold { owner: second, record, expected_owner: under, hold: None };
     let child = RecordName::Child(spi(0x1000));
     let stale = Refusal::StaleRecord { record: child, named: second, stands: first };
     assert_eq!(log.apply(&hold(child, second)), [Effect::Refused(stale)]);
@@ -188,7 +191,7 @@ fn adopting_too_many_records_in_one_command_is_rejected() {
     let (mut log, first) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
-    let many = vec![IKE; limits::CARRIED_MAX + 1];
+    let many = vec![IKE; limits::ADOPTED_MAX + 1];
     let effects = log.apply(&carry_on(second, first, &many, &[]));
     assert_eq!(effects, [Effect::Refused(Refusal::TooLarge("the list of SA records"))]);
     assert_eq!(log.0.inherited(), 3);
@@ -207,7 +210,12 @@ fn snapshot_preserves_the_owner_of_each_record() {
     log.take_ownership(second);
     log.apply(&carry_on(second, first, &[IKE], &[0x1000]));
     let record = RecordName::Child(spi(0x2000));
-    log.apply(&Command::Hold { owner: second, record, under: first, hold: Some(failed(7)) });
+    log.apply(&Command::Hold {
+        owner: second,
+        record,
+        expected_owner: first,
+        hold: Some(failed(7)),
+    });
     log.take_ownership(owner(3, 1, 4));
     let restored = State::restore(&log.0.snapshot()).unwrap();
     assert_eq!(restored, log.0);
@@ -234,7 +242,7 @@ fn logs_and_snapshots_without_record_owners_stay_readable() {
     snapshot.extend(IKE.0.to_le_bytes());
     snapshot.extend([0x1a, 0x03, 0x0a, 0x01, 0x77]);
     let state = State::restore(&snapshot).unwrap();
-    assert_eq!(state.ike_sa(IKE).unwrap().standing, Standing::under(owner(1, 1, 2)));
+    assert_eq!(state.ike_sa(IKE).unwrap().ownership, RecordOwnership::active(owner(1, 1, 2)));
     assert_eq!(state.inherited(), 0);
 }
 
@@ -254,7 +262,7 @@ proptest! {
             let failed = state.held().filter(|(_, hold)| hold.kind == HoldKind::Failed).count();
             let pending = state.held().count().saturating_sub(failed);
             prop_assert_eq!(state.held_counts(), (pending, failed));
-            if matches!(command, Command::CarryOn { .. } | Command::Hold { .. } | Command::TakeOwnership { .. }) {
+            if matches!(command, Command::AdoptRecords { .. } | Command::Hold { .. } | Command::TakeOwnership { .. }) {
                 prop_assert_eq!((state.ike_sas().len(), state.children().len()), (ikes, children));
             }
         }

@@ -6,7 +6,7 @@ fn spent() -> (Log, Owner) {
     let (mut log, first) = with_children();
     log.grant(first, spi(0x1000), Direction::Outbound, 5_000);
     let second = owner(2, 4, 7);
-    let effects = log.apply(&Command::TakeAnew { owner: second });
+    let effects = log.apply(&Command::TakeOwnershipAndRetireKeys { owner: second });
     assert_eq!(effects, [Effect::OwnerChanged { owner: second, previous: Some(first) }]);
     (log, second)
 }
@@ -27,7 +27,7 @@ fn takeover_with_an_incomplete_log_retires_child_sa_keys_for_all_owners() {
         log.take_ownership(owner(1, 2, epoch));
         for inbound in [0x1000, 0x2000] {
             let child = log.child(inbound);
-            assert!(child.is_spent() && child.outbound().is_empty(), "{child:?}");
+            assert!(child.has_retired_keys() && child.outbound().is_empty(), "{child:?}");
             assert_eq!(child.floor, child.horizon, "nothing is accepted");
         }
     }
@@ -37,28 +37,30 @@ fn takeover_with_an_incomplete_log_retires_child_sa_keys_for_all_owners() {
 fn sas_recorded_after_keys_were_retired_work_normally() {
     let (mut log, second) = spent();
     log.change(second, vec![put_ike(IKE), put_child(IKE, parameters(0x3000, true))]);
-    assert!(!log.child(0x3000).is_spent());
+    assert!(!log.child(0x3000).has_retired_keys());
     assert_eq!(log.grant(second, spi(0x3000), Direction::Outbound, 10).len(), 1);
-    assert!(!log.0.ike_sa(IKE).unwrap().behind, "it was recorded again");
+    assert!(!log.0.ike_sa(IKE).unwrap().may_be_stale, "it was recorded again");
 }
 
 #[test]
 fn snapshot_preserves_retired_keys_and_registered_processes() {
     let (mut log, _) = spent();
-    let start = Start { incarnation: Incarnation(3), process: 99 };
+    let start = ProcessIdentity { incarnation: Incarnation(3), process: 99 };
     log.apply(&Command::Members(MemberCommand::Started(vec![(MemberId(2), start)])));
-    assert!(log.0.ike_sa(IKE).unwrap().behind);
+    assert!(log.0.ike_sa(IKE).unwrap().may_be_stale);
     let restored = State::restore(&log.0.snapshot()).unwrap();
     assert_eq!((restored.hash(), &restored), (log.0.hash(), &log.0));
-    assert_eq!(restored.membership().start(MemberId(2)), Some(start));
+    assert_eq!(restored.membership().process(MemberId(2)), Some(start));
     assert_eq!(log.0.recomputed_digests(), log.0.record_digests());
 }
 
 #[test]
 fn take_anew_and_started_commands_round_trip_and_need_the_continuity_level() {
-    let start = Start { incarnation: Incarnation(3), process: u64::MAX };
+    let start = ProcessIdentity { incarnation: Incarnation(3), process: u64::MAX };
     let told = MemberCommand::Started(vec![(MemberId(2), start)]);
-    for command in [Command::TakeAnew { owner: owner(2, 4, 7) }, Command::Members(told)] {
+    for command in
+        [Command::TakeOwnershipAndRetireKeys { owner: owner(2, 4, 7) }, Command::Members(told)]
+    {
         assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command.clone()));
         assert_eq!(command.level(), level::CONTINUITY);
     }

@@ -1,10 +1,10 @@
 //! Tests of settlement, in which an owner records its final sequence numbers for a switchover.
 
 use super::*;
-use holdfast_ipsec::ReplayEdge;
+use holdfast_ipsec::ReplaySnapshot;
 
 fn item(of: u32, outbound_next: u64, right_edge: u64, unseen: &[(u64, u64)]) -> SettleItem {
-    let edge = ReplayEdge { right_edge, unseen: unseen.to_vec() };
+    let edge = ReplaySnapshot { right_edge, unseen: unseen.to_vec() };
     SettleItem { spi: spi(of), outbound_next, edge }
 }
 
@@ -49,7 +49,7 @@ fn incomplete_switchover_settlement_is_treated_like_a_crash() {
     log.take_ownership(owner(2, 1, 3));
     let child = log.child(0x1000);
     assert_eq!((child.outbound_start, child.floor), (before.outbound_high, before.horizon));
-    assert_eq!(child.edge, ReplayEdge::at(before.horizon));
+    assert_eq!(child.edge, ReplaySnapshot::at(before.horizon));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests that unknown fields from newer releases are preserved.
 
 use super::*;
-use crate::unknown_fields::{Fields, Kept};
+use crate::unknown_fields::{Fields, WithUnknownFields};
 use crate::wire;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType};
@@ -20,11 +20,11 @@ fn entry_of_a_later_release(owner: Owner) -> Vec<u8> {
     let Some(wire::Body::Ike(ike)) = &mut message.body else { panic!("another command") };
     for change in &mut ike.changes {
         match &mut change.change {
-            Some(wire::Change::PutIke(ike)) => ike.later.bytes.extend_from_slice(NEWS),
+            Some(wire::Change::PutIke(ike)) => ike.unknown_fields.bytes.extend_from_slice(NEWS),
             Some(wire::Change::PutChild(child)) => {
-                child.later.bytes.extend_from_slice(NEWS);
+                child.unknown_fields.bytes.extend_from_slice(NEWS);
                 let parameters = child.message.parameters.as_mut().unwrap();
-                parameters.later.bytes.extend_from_slice(MORE);
+                parameters.unknown_fields.bytes.extend_from_slice(MORE);
             }
             _ => {}
         }
@@ -35,7 +35,8 @@ fn entry_of_a_later_release(owner: Owner) -> Vec<u8> {
 fn later_fields(state: &State) -> [Vec<u8>; 3] {
     let child = state.child(spi(0x1000)).unwrap();
     let ike = state.ike_sa(IKE).unwrap();
-    [ike.later.record(), child.later.record(), child.later.parameters()].map(<[u8]>::to_vec)
+    [ike.unknown_fields.record(), child.unknown_fields.record(), child.unknown_fields.parameters()]
+        .map(<[u8]>::to_vec)
 }
 
 #[test]
@@ -109,5 +110,5 @@ fn known_field_lists_match_the_protobuf_decoders() {
 #[test]
 fn a_field_that_is_longer_than_its_record_is_refused() {
     let octets: &[u8] = &[0xa2, 0x38, 9, b'n'];
-    assert!(Kept::<wire::IkeSa>::decode(octets).is_err());
+    assert!(WithUnknownFields::<wire::IkeSa>::decode(octets).is_err());
 }

@@ -5,7 +5,7 @@ use super::{ALIASES, Alias};
 use crate::shared::{Document, render, set_options, shown_name, text_of, to_released_spelling};
 use crate::{AgentConfig, Config, Problem};
 use holdfast_api::Setting;
-use holdfast_ike::testing::certificates::{AUTHORITY, GATEWAY_RSA, OTHER_AUTHORITY};
+use holdfast_ike::testing::certificates::{CA, GATEWAY_RSA, OTHER_CA};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -42,7 +42,7 @@ fn released_file() -> String {
             .replace("[addresses]\n", addresses)
             .replace("delivery = \"clear\"", "delivery = \"marked\""),
         format!("[[credential]]\nname = \"own\"\ncertificate = '''\n{GATEWAY_RSA}'''\nkey = '''\n{GATEWAY_RSA}'''\n"),
-        ca("authority", "company", AUTHORITY),
+        ca("authority", "company", CA),
         connection("a", "psk_octets = \"6161\"\nformer_psk = \"old\"\ncommon = \"198.51.100.101\""),
         connection("b", "psk = \"b\"\nformer_psk_file = \"old.psk\""),
         connection("c", "psk = \"c\"\nformer_psk_octets = \"6363\""),
@@ -80,7 +80,7 @@ fn of_member() -> impl Iterator<Item = &'static Alias> {
 
 fn meaning(text: &str, folder: &Path) -> String {
     let config = Config::parse(text, folder).unwrap();
-    let connections = config.carrying().connections.iter();
+    let connections = config.expect_traffic().connections.iter();
     let keys = connections.flat_map(|it| it.other_keys.iter().map(|it| &it.psk).chain([&it.psk]));
     let keys: Vec<Vec<u8>> = keys.map(|key| key.as_bytes().to_vec()).collect();
     format!("{keys:?} {:?}", Config { warnings: Vec::new(), ..config })
@@ -119,7 +119,7 @@ fn every_alias_gives_the_same_configuration_and_the_same_replicated_settings() {
 fn the_agent_reads_gue_and_marks_alike_but_not_both() {
     let parse = |text: &str| AgentConfig::parse(text, Path::new("/"));
     let released = parse(RELEASED_TARGET).unwrap();
-    assert!(released.marks.is_some());
+    assert!(released.gue.is_some());
     let new = parse(&RELEASED_TARGET.replace("[marks]", "[gue]")).unwrap();
     assert_eq!(format!("{new:?}"), format!("{released:?}"));
     let both = format!("{RELEASED_TARGET}[gue]\nrequire = true\naddress = \"192.0.2.11\"\n");
@@ -146,9 +146,8 @@ fn both_names_of_an_option_are_an_error_at_the_line_of_the_alias() {
 #[test]
 fn ca_and_authority_entries_can_be_mixed_and_keep_their_order() {
     let files = key_files();
-    let with = |header: &str| {
-        released_file() + &ca(header, "b", OTHER_AUTHORITY) + &ca("authority", "a", AUTHORITY)
-    };
+    let with =
+        |header: &str| released_file() + &ca(header, "b", OTHER_CA) + &ca("authority", "a", CA);
     let (mixed, released) = (with("ca"), with("authority"));
     assert_eq!(meaning(&mixed, files.path()), meaning(&released, files.path()));
     let settings = |text: &str| Document::parse(text, files.path()).unwrap().settings().clone();

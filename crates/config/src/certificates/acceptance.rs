@@ -18,7 +18,8 @@ pub(crate) fn check(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>
         return;
     };
     let named = std::iter::once(&traffic.ike.local_id).chain(&traffic.ike.other_local_ids);
-    let own = named.cloned().chain(traffic.addresses.commons().map(Identity::from)).collect();
+    let own =
+        named.cloned().chain(traffic.addresses.common_addresses().map(Identity::from)).collect();
     let check = Check { traffic, own, problems };
     let has_names = check.identities(**offset);
     check.chains(**offset);
@@ -107,7 +108,8 @@ impl Check<'_, '_> {
         }
         // Further identities may be meant for the connections with pre-shared keys.
         if has_names && self.traffic.connections.iter().all(shows_certificate) {
-            let commons: Vec<_> = self.traffic.addresses.commons().map(Identity::from).collect();
+            let commons: Vec<_> =
+                self.traffic.addresses.common_addresses().map(Identity::from).collect();
             let is_missing = |id: &&Identity| !self.credentials().any(|it| has_identity(it, id));
             for identity in self.own.iter().filter(|id| !commons.contains(id)).filter(is_missing) {
                 let what = format!(

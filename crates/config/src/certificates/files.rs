@@ -10,7 +10,7 @@ use crate::files::{
 };
 use crate::read::{At, Section, text};
 use crate::sections::{Origin, path_in};
-use holdfast_pki::{PkiError, Wanted, plain_pem};
+use holdfast_pki::{ItemKind, PkiError, plain_pem};
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 use zeroize::Zeroizing;
@@ -20,20 +20,24 @@ use zeroize::Zeroizing;
 pub(super) struct Item {
     as_text: &'static str,
     in_file: &'static str,
-    wanted: Wanted,
+    wanted: ItemKind,
     max_bytes: u64,
 }
 
 pub(super) const CERTIFICATE: Item = Item {
     as_text: "certificate",
     in_file: "certificate_file",
-    wanted: Wanted::Certificates,
+    wanted: ItemKind::Certificates,
     max_bytes: CERTIFICATE_BYTES_MAX,
 };
-pub(super) const KEY: Item =
-    Item { as_text: "key", in_file: "key_file", wanted: Wanted::Keys, max_bytes: SECRET_BYTES_MAX };
+pub(super) const KEY: Item = Item {
+    as_text: "key",
+    in_file: "key_file",
+    wanted: ItemKind::Keys,
+    max_bytes: SECRET_BYTES_MAX,
+};
 pub(super) const CRL: Item =
-    Item { as_text: "crl", in_file: "crl_file", wanted: Wanted::Crls, max_bytes: CRL_BYTES_MAX };
+    Item { as_text: "crl", in_file: "crl_file", wanted: ItemKind::Crls, max_bytes: CRL_BYTES_MAX };
 const PASSPHRASE: &str = "passphrase";
 const PASSPHRASE_FILE: &str = "passphrase_file";
 
@@ -72,7 +76,7 @@ impl Item {
         }
         if is_needed && !s.has(as_text) && !s.has(in_file) {
             let remedy = match wanted {
-                Wanted::Keys => "set key_file, which may name the same file as certificate_file",
+                ItemKind::Keys => "set key_file, which may name the same file as certificate_file",
                 _ => "set certificate_file",
             };
             s.problems().add(s.offset(), format!("this entry has no {as_text}"), remedy);

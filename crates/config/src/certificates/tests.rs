@@ -1,8 +1,6 @@
 use crate::shared::{Document, text_of};
 use crate::{Config, Problem};
-use holdfast_ike::testing::certificates::{
-    AUTHORITY, CLIENT, CLIENT_RSA, GATEWAY, GATEWAY_RSA, OTHER_AUTHORITY,
-};
+use holdfast_ike::testing::certificates::{CA, CLIENT, CLIENT_RSA, GATEWAY, GATEWAY_RSA, OTHER_CA};
 use holdfast_ike::{LocalAuth, RemoteAuth};
 use openssl::pkey::PKey;
 use openssl::x509::X509;
@@ -36,7 +34,7 @@ fn example() -> String {
 fn folder() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     for (name, text) in
-        [("gateway.pem", GATEWAY_RSA), ("gateway.key", GATEWAY_RSA), ("company.pem", AUTHORITY)]
+        [("gateway.pem", GATEWAY_RSA), ("gateway.key", GATEWAY_RSA), ("company.pem", CA)]
     {
         let path = folder.path().join(name);
         fs::write(&path, text).unwrap();
@@ -54,11 +52,11 @@ fn problems(text: &str, folder: &Path) -> Vec<String> {
 fn auth_certificate_makes_both_sides_use_certificates_by_default() {
     let folder = folder();
     let config = Config::parse(&example(), folder.path()).unwrap();
-    let connection = &config.carrying().connections[0];
+    let connection = &config.expect_traffic().connections[0];
     assert_eq!(connection.local_auth, LocalAuth::Certificate);
     assert!(matches!(connection.remote_auth, RemoteAuth::Certificate(_)));
     assert!(connection.psk.is_empty());
-    assert_eq!(config.carrying().credentials.len(), 1);
+    assert_eq!(config.expect_traffic().credentials.len(), 1);
     assert!(config.warnings.is_empty(), "{:?}", config.warnings);
 
     // The peer uses a pre-shared key while the gateway uses its certificate.
@@ -68,8 +66,8 @@ fn auth_certificate_makes_both_sides_use_certificates_by_default() {
     assert!(missing.iter().any(|problem| problem.contains("has no pre-shared key")), "{missing:?}");
     let ours = ours.replace("\n[[connection]]\n", "\n[[connection]]\npsk = \"swordfish\"\n");
     let config = Config::parse(&ours, folder.path()).unwrap();
-    assert_eq!(config.carrying().connections[0].local_auth, LocalAuth::Certificate);
-    assert_eq!(config.carrying().connections[0].remote_auth, RemoteAuth::Psk);
+    assert_eq!(config.expect_traffic().connections[0].local_auth, LocalAuth::Certificate);
+    assert_eq!(config.expect_traffic().connections[0].remote_auth, RemoteAuth::Psk);
 }
 
 #[test]
@@ -118,10 +116,10 @@ fn certificate_files_are_embedded_in_the_cluster_wide_configuration() {
         fs::remove_file(folder.path().join(name)).unwrap();
     }
     let again = document.config(document.settings()).unwrap();
-    assert_eq!(again.carrying().credentials, whole.carrying().credentials);
+    assert_eq!(again.expect_traffic().credentials, whole.expect_traffic().credentials);
     assert_eq!(
-        again.carrying().connections[0].remote_auth,
-        whole.carrying().connections[0].remote_auth
+        again.expect_traffic().connections[0].remote_auth,
+        whole.expect_traffic().connections[0].remote_auth
     );
     let text = text_of(&document.settings()["credential.gateway"]);
     assert!(text.lines().any(|line| line.starts_with("key = \"-----BEGIN")), "a line of its own");
@@ -154,7 +152,8 @@ fn an_expiring_certificate_is_a_warning_and_an_expired_one_is_a_fault() {
         let warnings = problems.into_sorted().unwrap();
         warnings.iter().map(|it| (it.is_fault, it.to_string())).collect::<Vec<_>>()
     };
-    let end = Config::parse(&text, folder.path()).unwrap().carrying().credentials[0].validity().1;
+    let end =
+        Config::parse(&text, folder.path()).unwrap().expect_traffic().credentials[0].validity().1;
     assert!(said_at(end - 40 * 86_400).is_empty());
     let soon = said_at(end - 10 * 86_400);
     assert!(soon.iter().any(|(is_fault, said)| !is_fault && said.contains("expires in 10 days")));
@@ -186,7 +185,7 @@ fn all_eap_tls_connections_must_trust_the_same_cas() {
     let folder = folder();
     let users = example().replace("auth = \"certificate\"", "auth = \"eap-tls\"");
     let config = Config::parse(&users, folder.path()).unwrap();
-    let connection = &config.carrying().connections[0];
+    let connection = &config.expect_traffic().connections[0];
     assert!(matches!(connection.remote_auth, RemoteAuth::EapTls(_)), "{connection:?}");
     assert_eq!(connection.local_auth, LocalAuth::Certificate);
     let other = |authorities: &str| {
@@ -231,7 +230,7 @@ fn a_pkcs12_bundle_is_replicated_as_plain_pem_without_its_passphrase() {
         assert_eq!(options, ["certificate", "key", "name"]);
         assert_eq!(shared.matches("BEGIN PRIVATE KEY").count(), 1);
         let again = document.config(document.settings()).unwrap();
-        assert_eq!(again.carrying().credentials, expected.carrying().credentials);
+        assert_eq!(again.expect_traffic().credentials, expected.expect_traffic().credentials);
     }
     for (option, expected) in
         [("", "set passphrase_file"), ("passphrase = \"trout\"", "passphrase is wrong")]
@@ -320,13 +319,13 @@ fn certificates_that_clients_will_reject_are_reported() {
         (&GATEWAY.to_owned(), &by_address, "Ed25519", false),
         (&ours, &second, "are shown the RSA certificate for \"client@example.org\"", false),
         (
-            &[GATEWAY_RSA, OTHER_AUTHORITY].concat(),
+            &[GATEWAY_RSA, OTHER_CA].concat(),
             &offices.replace("\"company.pem\"", "\"other.pem\""),
             "has a gap",
             false,
         ),
     ] {
-        fs::write(folder.path().join("other.pem"), OTHER_AUTHORITY).unwrap();
+        fs::write(folder.path().join("other.pem"), OTHER_CA).unwrap();
         let said = said(pem, text);
         assert!(said.contains(expected) && said.lines().count() == 1, "{expected}: {said}");
         assert_eq!(!said.contains("warning"), is_fault, "{said}");

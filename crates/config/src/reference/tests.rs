@@ -4,7 +4,7 @@ use super::{Chapter, Program, Row, page};
 use crate::aliases::Alias;
 use crate::sections::{self, Origin};
 use crate::{AgentConfig, Config, Problem};
-use holdfast_ike::testing::certificates::{AUTHORITY, GATEWAY};
+use holdfast_ike::testing::certificates::{CA, GATEWAY};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -77,7 +77,7 @@ impl Chapter {
             "credential" => format!(
                 "[[credential]]\nname = 'a'\ncertificate = '''\n{GATEWAY}'''\nkey = '''\n{GATEWAY}'''\n"
             ),
-            "ca" => format!("[[ca]]\nname = 'a'\ncertificate = '''\n{AUTHORITY}'''\n"),
+            "ca" => format!("[[ca]]\nname = 'a'\ncertificate = '''\n{CA}'''\n"),
             _ => String::new(),
         };
         let mut file: Table = toml::from_str(&format!("{sample}{certificates}")).unwrap();

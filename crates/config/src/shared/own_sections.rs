@@ -46,7 +46,7 @@ impl Config {
 
 impl Document {
     /// Reads the own sections of a file, whatever state its shared sections are in. If the file has
-    /// only the beginning of the [kept](Self::keep_own) sections, those are read instead. Returns
+    /// only the beginning of the [kept](Self::save_own_sections) sections, those are read instead. Returns
     /// `None` if the own sections are not valid TOML.
     #[must_use]
     pub fn load_own(path: &Path) -> Option<Self> {
@@ -68,7 +68,7 @@ impl Document {
     ///
     /// # Errors
     /// The system's error if the file cannot be read or the copy cannot be written.
-    pub fn keep_own(path: &Path, data_dir: &Path) -> io::Result<()> {
+    pub fn save_own_sections(path: &Path, data_dir: &Path) -> io::Result<()> {
         let lines = own_lines(&files::read(path, CONFIG_BYTES_MAX)?);
         let copy = data_dir.join(COPY);
         if files::read(&copy, CONFIG_BYTES_MAX).is_ok_and(|kept| kept == lines) {
@@ -191,7 +191,7 @@ mod tests {
         for end in OWN.len()..=whole.len() {
             for zeroes in [&[][..], &[0; 9]] {
                 let config = load(&[&whole[..end], zeroes].concat());
-                assert_eq!(config.unwrap().carrying().inside.device, "net_null1", "{end}");
+                assert_eq!(config.unwrap().expect_traffic().inside.device, "net_null1", "{end}");
             }
         }
     }
@@ -203,7 +203,7 @@ mod tests {
         let whole = [OWN, SHARED, "psk = \"hush\"\n[log]\nlevel = \"debug\"\n"].concat();
         std::fs::create_dir(&data_dir).unwrap();
         std::fs::write(&path, &whole).unwrap();
-        Document::keep_own(&path, &data_dir).unwrap();
+        Document::save_own_sections(&path, &data_dir).unwrap();
         assert!(!std::fs::read_to_string(data_dir.join(COPY)).unwrap().contains("hush"));
         for end in whole.find("[cluster]").unwrap()..whole.len() {
             std::fs::write(&path, &whole.as_bytes()[..end]).unwrap();
@@ -233,6 +233,6 @@ mod tests {
         let edited = joined.replace(":1\"", ":9\"").replace("null1", "null2") + "[log]\n";
         assert_eq!(started.follow(&document(&edited)), ["[cluster]", "[inside]", "[log]"]);
         let config = started.config_with_placeholders().unwrap();
-        assert_eq!(config.carrying().inside.device, "net_null1");
+        assert_eq!(config.expect_traffic().inside.device, "net_null1");
     }
 }

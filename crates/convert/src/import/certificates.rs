@@ -7,7 +7,7 @@ use super::files::Files;
 use super::identity::IdentityMatch;
 use holdfast_config::{AUTHORITIES_MAX, CREDENTIALS_MAX};
 use holdfast_ike::Identity;
-use holdfast_pki::{Credential, DistinguishedName, PkiError, Trust, Wanted, plain_pem};
+use holdfast_pki::{Credential, DistinguishedName, ItemKind, PkiError, Trust, plain_pem};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
 use std::collections::BTreeMap;
@@ -122,7 +122,7 @@ impl Certificates {
             let why = match (Trust::new(&[&bytes], &[]), facts_of(&bytes)) {
                 (Err(error), _) => error.to_string(),
                 (_, None) => "the subject of this CA certificate cannot be read".to_owned(),
-                (Ok(trust), _) if trust.ends().0 < now_unix_s => {
+                (Ok(trust), _) if trust.expiry_times().0 < now_unix_s => {
                     "this CA certificate has expired".to_owned()
                 }
                 _ if found.authorities.len() >= AUTHORITIES_MAX => {
@@ -257,7 +257,7 @@ impl Certificates {
         let bytes = files
             .pem_or_der(certificate)
             .ok_or_else(|| format!("the certificate {place} cannot be read"))?;
-        let mut fault = PkiError::OtherKey;
+        let mut fault = PkiError::KeyMismatch;
         let namesakes = self.keys.iter().filter(|key| key.file_stem() == certificate.file_stem());
         for key in namesakes.chain(&self.keys) {
             self.key_trials = self.key_trials.saturating_add(1);
@@ -268,17 +268,17 @@ impl Certificates {
                 ));
             }
             let Some(private) = files.pem_or_der(key) else { continue };
-            let pem = plain_pem(&private, Wanted::Keys, None);
+            let pem = plain_pem(&private, ItemKind::Keys, None);
             match pem.and_then(|pem| Credential::from_pem(&bytes, pem.as_bytes())) {
                 Ok(_) => return Ok(key.clone()),
                 // An encrypted key cannot be matched without its passphrase, so only other errors
                 // are kept.
-                Err(PkiError::OtherKey | PkiError::NoKey) => {}
+                Err(PkiError::KeyMismatch | PkiError::NoKey) => {}
                 Err(other) => fault = other,
             }
         }
         Err(match fault {
-            PkiError::OtherKey => {
+            PkiError::KeyMismatch => {
                 format!("the private key of the certificate {place} was not found")
             }
             PkiError::Passphrase => {

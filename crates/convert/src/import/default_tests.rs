@@ -103,7 +103,7 @@ fn the_dialect_is_guessed_from_typical_options_and_the_summary_says_so() {
         let guess = format!("the file is assumed to be {name}'s (see --dialect)");
         assert_eq!(import.summary().ends_with(&guess), is_guess, "{lines}");
     }
-    let choices = Choices { dialect: Some(Dialect::StrongSwan), ..Choices::default() };
+    let choices = ImportOptions { dialect: Some(Dialect::StrongSwan), ..ImportOptions::default() };
     let import = try_import(&[("ipsec.conf", &conf(&base))], &choices).unwrap();
     assert_eq!(import.summary(), "1 of 1 connection imported");
 }
@@ -134,7 +134,7 @@ fn attributes_and_scripts_of_strongswan_conf_are_reported() {
         plugins { attr { load = yes\n dns = 10.1.0.53\n 25 = example.org\n } } }";
     let files = [("ipsec.conf", &*conf(PEOPLE)), ("strongswan.conf", daemon)];
     expect(
-        &try_import(&files, &Choices::default()).unwrap(),
+        &try_import(&files, &ImportOptions::default()).unwrap(),
         &[
             "# charon.plugins.attr.25: Holdfast does not send",
             "!# charon.plugins.attr.load",
@@ -205,6 +205,6 @@ fn an_intermediate_ca_that_the_gateway_sent_is_reported() {
         ("ipsec.d/private/leaf.pem", &key.serialize_pem()),
         ("ipsec.d/cacerts/middle.pem", &middle_pem),
     ]);
-    let import = import(&folder.path().join("ipsec.conf"), &Choices::default()).unwrap();
+    let import = import(&folder.path().join("ipsec.conf"), &ImportOptions::default()).unwrap();
     expect(&import, &["# Holdfast sends only the certificates in the [[credential]]; append"]);
 }

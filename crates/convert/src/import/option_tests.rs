@@ -3,7 +3,7 @@
 use super::options::{self, Place};
 use super::tests::configured;
 use super::*;
-use holdfast_ike::testing::certificates::{AUTHORITY, CLIENT, GATEWAY, OTHER_AUTHORITY, STRANGER};
+use holdfast_ike::testing::certificates::{CA, CLIENT, GATEWAY, OTHER_CA, UNTRUSTED_CLIENT};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
@@ -12,7 +12,10 @@ const REFUSED: &str = "# cannot be used yet: ";
 const SECRETS: &str = ": PSK key\nann %any% : EAP a\nbob %any% : XAUTH b\n";
 
 /// Writes the files next to the certificates of a gateway with two CAs, and imports the first file.
-pub(super) fn try_import(files: &[(&str, &str)], choices: &Choices) -> Result<Import, ImportError> {
+pub(super) fn try_import(
+    files: &[(&str, &str)],
+    choices: &ImportOptions,
+) -> Result<Import, ImportError> {
     let folder = gateway_files(files);
     let import = import(&folder.path().join(files[0].0), choices)?;
     if import.usable() > 0 {
@@ -31,10 +34,10 @@ pub(super) fn gateway_files(files: &[(&str, &str)]) -> tempfile::TempDir {
     let usual = [
         (format!("{hosts}/gateway.pem"), GATEWAY),
         (format!("{hosts}/client.pem"), CLIENT),
-        (format!("{hosts}/stranger.pem"), STRANGER),
+        (format!("{hosts}/stranger.pem"), UNTRUSTED_CLIENT),
         (format!("{keys}/gateway.pem"), GATEWAY),
-        (format!("{cas}/ours.pem"), AUTHORITY),
-        (format!("{cas}/other.pem"), OTHER_AUTHORITY),
+        (format!("{cas}/ours.pem"), CA),
+        (format!("{cas}/other.pem"), OTHER_CA),
         ("ipsec.secrets".to_owned(), SECRETS),
     ];
     for (name, text) in
@@ -58,7 +61,7 @@ pub(super) fn conf(lines: &str) -> String {
 }
 
 pub(super) fn ipsec(lines: &str) -> Import {
-    try_import(&[("ipsec.conf", &conf(lines))], &Choices::default()).unwrap()
+    try_import(&[("ipsec.conf", &conf(lines))], &ImportOptions::default()).unwrap()
 }
 
 pub(super) fn swanctl(connections: &str, rest: &str) -> Import {
@@ -66,7 +69,7 @@ pub(super) fn swanctl(connections: &str, rest: &str) -> Import {
         "connections {{ {connections} }}\n{rest}\npools {{ p {{ addrs = 10.9.0.0/24 }} }}\n\
          secrets {{ ike {{ secret = key }}\n eap {{ id = ann\n secret = a }} }}"
     );
-    try_import(&[("swanctl.conf", &text.replace("; ", "\n"))], &Choices::default()).unwrap()
+    try_import(&[("swanctl.conf", &text.replace("; ", "\n"))], &ImportOptions::default()).unwrap()
 }
 
 /// Asserts that the result has a line with each prefix, or has no such line if the prefix starts
@@ -168,7 +171,7 @@ fn source_addresses_at_both_ends_of_a_site_are_a_sign_of_libreswan() {
             remark,
         ],
     );
-    let choices = Choices { dialect: Some(Dialect::StrongSwan), ..Choices::default() };
+    let choices = ImportOptions { dialect: Some(Dialect::StrongSwan), ..ImportOptions::default() };
     expect(&try_import(&[("ipsec.conf", &conf(&lines))], &choices).unwrap(), &["pool = ", remark]);
 }
 
@@ -183,7 +186,7 @@ fn of_two_keys_for_one_peer_the_preferred_one_is_taken_and_the_other_is_reported
         ] {
             let secrets = format!("{owners} : PSK old\n{owners} : PSK {second}\n");
             let files = [("ipsec.conf", text.as_str()), ("ipsec.secrets", &secrets)];
-            let choices = Choices { dialect: Some(dialect), ..Choices::default() };
+            let choices = ImportOptions { dialect: Some(dialect), ..ImportOptions::default() };
             expect(&try_import(&files, &choices).unwrap(), &expected);
         }
     }
@@ -246,7 +249,7 @@ fn the_operator_can_choose_the_side_and_the_dialect() {
         (&["203.0.113.9"], None, SWAPPED),
         (&[], Some(Dialect::Libreswan), SWAPPED),
     ] {
-        let choices = Choices {
+        let choices = ImportOptions {
             local: local.iter().map(|it| (*it).to_owned()).collect(),
             dialect,
             from_peer: false,
@@ -341,7 +344,7 @@ fn libreswan_defaults_and_keywords_keep_their_meaning() {
     let files =
         [("ipsec.conf", text.as_str()), ("ipsec.secrets", "192.0.2.1 203.0.113.77 : PSK other\n")];
     expect(
-        &try_import(&files, &Choices::default()).unwrap(),
+        &try_import(&files, &ImportOptions::default()).unwrap(),
         &["REFUSED no pre-shared key for 203.0.113.9"],
     );
 }
@@ -404,14 +407,14 @@ fn strongswan_conf_supplies_dns_servers_and_its_restrictions_are_marked() {
     ] {
         let files =
             [("ipsec.conf", text.as_str()), ("strongswan.conf", &format!("charon {{ {charon} }}"))];
-        expect(&try_import(&files, &Choices::default()).unwrap(), expected);
+        expect(&try_import(&files, &ImportOptions::default()).unwrap(), expected);
     }
 }
 
 #[test]
 fn a_crl_that_cannot_be_assigned_is_marked() {
     let files = [("ipsec.conf", &*conf(PEOPLE)), ("ipsec.d/crls/broken.crl", "none")];
-    let import = try_import(&files, &Choices::default()).unwrap();
+    let import = try_import(&files, &ImportOptions::default()).unwrap();
     assert!(
         import.connections[0].wider.iter().any(|it| it.contains("broken.crl")),
         "{}",
@@ -474,7 +477,7 @@ fn a_section_that_config_check_refuses_becomes_a_comment() {
         ("ipsec.conf", &*conf(&format!("{PEOPLE}; rightauth=eap-mschapv2"))),
         ("ipsec.secrets", &secrets),
     ];
-    let import = try_import(&files, &Choices::default()).unwrap();
+    let import = try_import(&files, &ImportOptions::default()).unwrap();
     assert_eq!((import.usable(), import.left_out.len()), (1, 2), "{}", *import.text);
 }
 
@@ -497,8 +500,9 @@ fn every_option_is_listed_once_and_each_that_matters_is_reported() {
 
 #[test]
 fn input_above_a_limit_is_refused_with_the_limit() {
-    let error =
-        |files: &[(&str, &str)]| try_import(files, &Choices::default()).unwrap_err().to_string();
+    let error = |files: &[(&str, &str)]| {
+        try_import(files, &ImportOptions::default()).unwrap_err().to_string()
+    };
     let many =
         |line: &dyn Fn(usize) -> String, count: usize| (0..count).map(line).collect::<String>();
     let value = "x".repeat(60_000);
@@ -519,7 +523,7 @@ fn input_above_a_limit_is_refused_with_the_limit() {
     fs::write(&main, "include large.conf").unwrap();
     fs::File::create(&large).unwrap().set_len(files::FILE_BYTES_MAX + 1).unwrap();
     for path in [&main, &large] {
-        let error = import(path, &Choices::default()).unwrap_err().to_string();
+        let error = import(path, &ImportOptions::default()).unwrap_err().to_string();
         assert!(
             error.contains("large.conf: the configuration exceeds the limit of 16 MiB"),
             "{error}"
@@ -539,12 +543,12 @@ fn sql_databases_are_reported_without_their_passwords() {
         for main in [("ipsec.conf", text.as_str()), ("swanctl.conf", "")] {
             let daemon = daemon("mysql://vpn:hunter2@localhost/ipsec");
             let files = [main, ("strongswan.conf", &daemon)];
-            let import = try_import(&files, &Choices::default()).unwrap();
+            let import = try_import(&files, &ImportOptions::default()).unwrap();
             expect(&import, &[&report]);
             assert!(!format!("{}{import:?}", *import.text).contains("hunter2"));
         }
         let files = [("ipsec.conf", text.as_str()), ("strongswan.conf", &daemon(""))];
-        expect(&try_import(&files, &Choices::default()).unwrap(), &[&format!("!{report}")]);
+        expect(&try_import(&files, &ImportOptions::default()).unwrap(), &[&format!("!{report}")]);
     }
 }
 
@@ -561,7 +565,7 @@ fn a_wildcard_name_of_the_certificate_is_never_suggested_as_local_id() {
             ("ipsec.d/certs/wild.pem", &pem),
             ("ipsec.d/private/wild.pem", &pem),
         ]);
-        let import = import(&folder.path().join("ipsec.conf"), &Choices::default()).unwrap();
+        let import = import(&folder.path().join("ipsec.conf"), &ImportOptions::default()).unwrap();
         expect(&import, &["# the gateway's certificate has the wildcard name "]);
         let mut lines = import.text.lines();
         let line = lines.find(|line| line.starts_with("# [ike] needs local_id"));
@@ -575,7 +579,7 @@ fn a_missing_libreswan_certificate_is_reported_with_its_export_command() {
     let text = conf(&format!("{PEOPLE}; left=%defaultroute; right=%any; leftcert=\"Ann's VPN\""));
     let command = "`pk12util -o gateway.p12 -n 'Ann'\\''s VPN' -d sql:/var/lib/ipsec/nss`";
     for dialect in [Dialect::Libreswan, Dialect::StrongSwan] {
-        let choices = Choices { dialect: Some(dialect), ..Choices::default() };
+        let choices = ImportOptions { dialect: Some(dialect), ..ImportOptions::default() };
         let import = try_import(&[("ipsec.conf", &text)], &choices).unwrap();
         assert_eq!(import.connections[0].obstacle(), Some(Obstacle::Certificates));
         let has_command = import.text.contains(command);
@@ -596,7 +600,7 @@ fn a_private_key_is_found_in_der_and_in_pkcs12() {
     let folder = gateway_files(&[("ipsec.conf", &text)]);
     let with = |bytes: Vec<u8>| {
         fs::write(folder.path().join("ipsec.d/private/gateway.pem"), bytes).unwrap();
-        import(&folder.path().join("ipsec.conf"), &Choices::default()).unwrap()
+        import(&folder.path().join("ipsec.conf"), &ImportOptions::default()).unwrap()
     };
     for bytes in
         [key.private_key_to_der().unwrap(), key.private_key_to_pkcs8().unwrap(), bundle("")]
@@ -627,7 +631,7 @@ fn a_passphrase_is_reported_for_a_certificate_that_is_chosen_by_identity() {
                 children { a { } } } }";
     let key = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
     let files = [("swanctl.conf", text), ("private/gateway.pem", key)];
-    let import = try_import(&files, &Choices::default()).unwrap();
+    let import = try_import(&files, &ImportOptions::default()).unwrap();
     expect(&import, &["REFUSED the private key of the certificate ", "!REFUSED no gateway cert"]);
     let fault = "x509/gateway.pem may be one that has a passphrase";
     assert!(import.text.contains(fault), "{}", *import.text);
@@ -637,7 +641,7 @@ fn a_passphrase_is_reported_for_a_certificate_that_is_chosen_by_identity() {
 fn libreswan_accepts_any_identity_for_fromcert_with_a_pre_shared_key() {
     let read = |id: &str, dialect| {
         let text = conf(&format!("{SITE}; left=%defaultroute; right=%any; {id}=%fromcert"));
-        let choices = Choices { dialect: Some(dialect), ..Choices::default() };
+        let choices = ImportOptions { dialect: Some(dialect), ..ImportOptions::default() };
         try_import(&[("ipsec.conf", &text)], &choices).unwrap()
     };
     expect(
@@ -653,7 +657,7 @@ fn a_repeated_user_is_named_and_the_other_users_of_the_entry_are_imported() {
     let text = conf(&format!("{PEOPLE}; rightauth=eap-mschapv2"));
     let secrets = "username phone1 : EAP one\nusername phone2 : EAP two\n";
     let files = [("ipsec.conf", &*text), ("ipsec.secrets", secrets)];
-    let import = try_import(&files, &Choices::default()).unwrap();
+    let import = try_import(&files, &ImportOptions::default()).unwrap();
     expect(&import, &["name = \"phone1\"", "name = \"phone2\""]);
     let why = "ipsec.secrets:2: user \"username\": an earlier user has the same name";
     assert!(matches!(&import.left_out[..], [only] if only.contains(why)), "{:?}", import.left_out);

@@ -2,9 +2,7 @@
 
 use super::*;
 use holdfast_config::{Config, Traffic};
-use holdfast_ike::testing::certificates::{
-    AUTHORITY, CLIENT, GATEWAY, GATEWAY_RSA, OTHER_AUTHORITY,
-};
+use holdfast_ike::testing::certificates::{CA, CLIENT, GATEWAY, GATEWAY_RSA, OTHER_CA};
 use holdfast_ike::{Connection, LocalAuth, RemoteAuth, Start};
 use std::fs;
 
@@ -17,7 +15,11 @@ fn import_of(files: &[(&str, &str)], from_peer: bool) -> Import {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
-    import(&folder.path().join(files[0].0), &Choices { from_peer, ..Choices::default() }).unwrap()
+    import(
+        &folder.path().join(files[0].0),
+        &ImportOptions { from_peer, ..ImportOptions::default() },
+    )
+    .unwrap()
 }
 
 /// Parses the imported sections as part of the example configuration, and returns the connections.
@@ -307,12 +309,12 @@ fn empty_foreign_and_missing_files_are_errors() {
     let path = folder.path().join("some.conf");
     let error = |text: &str| {
         fs::write(&path, text).unwrap();
-        import(&path, &Choices::default()).map(|_| ()).unwrap_err()
+        import(&path, &ImportOptions::default()).map(|_| ()).unwrap_err()
     };
     assert!(matches!(error(""), ImportError::Empty(_)));
     assert!(matches!(error("charon { }"), ImportError::Empty(_)));
     assert!(matches!(error("crypto isakmp policy 10\n"), ImportError::Syntax { line: 1, .. }));
-    let missing = import(&folder.path().join("missing"), &Choices::default());
+    let missing = import(&folder.path().join("missing"), &ImportOptions::default());
     assert!(matches!(missing, Err(ImportError::Unreadable { .. })));
 }
 
@@ -505,7 +507,7 @@ fn encodings_line_endings_and_curly_quotes_do_not_change_the_import() {
     let path = folder.path().join("swanctl.conf");
     let sections = |bytes: &[u8]| {
         fs::write(&path, bytes).unwrap();
-        import(&path, &Choices::default()).unwrap().text.to_string()
+        import(&path, &ImportOptions::default()).unwrap().text.to_string()
     };
     let expected = sections(plain.as_bytes());
     assert!(expected.contains("\n[[connection]]\n"), "{expected}");
@@ -600,8 +602,8 @@ fn people() -> tempfile::TempDir {
         ("swanctl/x509/gateway.pem", GATEWAY),
         ("swanctl/private/another.pem", GATEWAY_RSA),
         ("swanctl/private/gateway.pem", GATEWAY),
-        ("swanctl/x509ca/company.pem", AUTHORITY),
-        ("swanctl/x509ca/other.pem", OTHER_AUTHORITY),
+        ("swanctl/x509ca/company.pem", CA),
+        ("swanctl/x509ca/other.pem", OTHER_CA),
         ("swanctl/x509ca/broken.pem", "none"),
         (
             "strongswan.conf",
@@ -620,7 +622,8 @@ fn people() -> tempfile::TempDir {
 #[test]
 fn certificates_users_and_pools_are_imported_with_their_connections() {
     let folder = people();
-    let import = import(&folder.path().join("swanctl/swanctl.conf"), &Choices::default()).unwrap();
+    let import =
+        import(&folder.path().join("swanctl/swanctl.conf"), &ImportOptions::default()).unwrap();
     assert_eq!(import.summary(), "4 of 4 connections imported");
     let config = configured(&import);
     let [offices, keys, people, directory] = &config.connections[..] else {
@@ -665,7 +668,7 @@ fn certificates_of_an_ipsec_conf_are_found_in_ipsec_d() {
         ("ipsec.secrets", ": ECDSA gateway.pem\ncarol : EAP \"hush\"\n"),
         ("ipsec.d/certs/gateway.pem", GATEWAY),
         ("ipsec.d/private/gateway.pem", GATEWAY),
-        ("ipsec.d/cacerts/company.pem", AUTHORITY),
+        ("ipsec.d/cacerts/company.pem", CA),
     ];
     let folder = tempfile::tempdir().unwrap();
     for (name, text) in files {
@@ -674,7 +677,7 @@ fn certificates_of_an_ipsec_conf_are_found_in_ipsec_d() {
         fs::write(&path, text).unwrap();
         fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     }
-    let import = import(&folder.path().join("ipsec.conf"), &Choices::default()).unwrap();
+    let import = import(&folder.path().join("ipsec.conf"), &ImportOptions::default()).unwrap();
     let config = configured(&import);
     let [offices, people] = &config.connections[..] else { panic!("{}", *import.text) };
     assert!(matches!(people.remote_auth, RemoteAuth::Eap(_)));

@@ -9,14 +9,14 @@ use holdfast_crypto::SecretBytes;
 use holdfast_ike::{Connection, Identity, LocalAuth, RemoteAuth};
 use holdfast_ipsec::AddressRange;
 use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
-use holdfast_pki::{Name, Shown, to_pem};
+use holdfast_pki::{CertificateInfo, Name, to_pem};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use toml::{Table, Value};
 
 /// The operator's choices for a client profile.
 #[derive(Debug, Default)]
-pub struct Wish {
+pub struct ProfileOptions {
     /// The server name or address that clients connect to, instead of the one derived from the
     /// settings.
     pub server: Option<String>,
@@ -43,7 +43,7 @@ pub(super) enum AuthMethod {
 
 /// The settings that a client needs to use a connection.
 #[derive(Debug)]
-pub struct Access {
+pub struct ClientSettings {
     pub(super) connection: Connection,
     pub(super) method: AuthMethod,
     /// The name or address that the client connects to.
@@ -51,7 +51,7 @@ pub struct Access {
     /// The gateway's IKE identity.
     pub(super) identity: Identity,
     /// The certificates that the gateway may present for that identity.
-    shown: Vec<Shown>,
+    shown: Vec<CertificateInfo>,
     /// The UDP port for NAT traversal, if it is not 4500.
     pub(super) port: Option<u16>,
     /// The user's identity as text, if it is known and has a text form.
@@ -66,7 +66,7 @@ pub struct Access {
     common: Vec<IpAddr>,
 }
 
-impl Access {
+impl ClientSettings {
     /// Derives the client settings for the connection `name` from the cluster-wide settings.
     /// Digests may replace secrets in `settings`, unless the profile is to include the pre-shared
     /// key.
@@ -74,7 +74,7 @@ impl Access {
     /// # Errors
     /// Fails if there is no such connection, or if no client could connect with the choices in
     /// `wish`.
-    pub fn new(settings: &SettingMap, name: &str, wish: &Wish) -> Result<Self, Unusable> {
+    pub fn new(settings: &SettingMap, name: &str, wish: &ProfileOptions) -> Result<Self, Unusable> {
         let config = config_of(settings).map_err(|problems| {
             let first = problems.first().map(ToString::to_string).unwrap_or_default();
             Unusable::new(
@@ -111,7 +111,7 @@ impl Access {
             key: wish.with_key.then(|| connection.psk.clone()),
             ike: words(settings, name, "ike_proposals"),
             esp: words(settings, name, "esp_proposals"),
-            common: config.addresses.commons().collect(),
+            common: config.addresses.common_addresses().collect(),
             connection,
         })
     }
@@ -143,7 +143,7 @@ impl Access {
 
     /// Returns the CA certificates that clients must trust, in DER.
     pub(super) fn anchors(&self) -> impl Iterator<Item = &[u8]> {
-        let all: BTreeSet<&[u8]> = self.shown.iter().filter_map(Shown::anchor).collect();
+        let all: BTreeSet<&[u8]> = self.shown.iter().filter_map(CertificateInfo::anchor).collect();
         all.into_iter()
     }
 
@@ -153,7 +153,7 @@ impl Access {
 
     /// Returns the gateway's certificate for clients that support only the classic IKEv2 signature
     /// methods: RSA if available, otherwise ECDSA, and never Ed25519.
-    pub(super) fn certificate_for_old_clients(&self) -> Option<&Shown> {
+    pub(super) fn certificate_for_old_clients(&self) -> Option<&CertificateInfo> {
         let known = self.shown.iter().filter(|it| it.is_rsa() || it.curve_bits().is_some());
         known.min_by_key(|it| !it.is_rsa())
     }
@@ -268,14 +268,14 @@ fn words(settings: &SettingMap, name: &str, key: &str) -> Vec<String> {
 }
 
 /// Returns every certificate that the gateway may present.
-fn shown(settings: &SettingMap, auth: LocalAuth) -> Result<Vec<Shown>, Unusable> {
+fn shown(settings: &SettingMap, auth: LocalAuth) -> Result<Vec<CertificateInfo>, Unusable> {
     if auth == LocalAuth::Psk {
         return Ok(Vec::new());
     }
     let authorities = texts(settings, "authority", "certificate");
     let authorities: Vec<&[u8]> = authorities.iter().map(String::as_bytes).collect();
     let certificates = texts(settings, "credential", "certificate");
-    let all = certificates.iter().map(|text| Shown::new(text.as_bytes(), &authorities));
+    let all = certificates.iter().map(|text| CertificateInfo::new(text.as_bytes(), &authorities));
     all.collect::<Result<_, _>>().map_err(|fault| {
         Unusable::new(
             format!("a certificate of a [[credential]] cannot be used: {fault}"),
@@ -284,7 +284,7 @@ fn shown(settings: &SettingMap, auth: LocalAuth) -> Result<Vec<Shown>, Unusable>
     })
 }
 
-fn has_identity(shown: &Shown, identity: &Identity) -> bool {
+fn has_identity(shown: &CertificateInfo, identity: &Identity) -> bool {
     let name = match identity {
         Identity::Fqdn(name) => Name::Dns(name.clone()),
         Identity::Ipv4(address) => Name::Address((*address).into()),
@@ -298,7 +298,7 @@ fn has_identity(shown: &Shown, identity: &Identity) -> bool {
 fn server(
     config: &Traffic,
     connection: &Connection,
-    shown: &[Shown],
+    shown: &[CertificateInfo],
     requested: Option<&str>,
 ) -> Result<(String, Identity), Unusable> {
     let wished_identity = requested.map(|text| {
@@ -319,10 +319,11 @@ fn server(
     let is_borne = |identity: &&Identity| shown.iter().any(|it| has_identity(it, identity));
     let is_name = |identity: &&Identity| matches!(identity, Identity::Fqdn(_));
     // Skip wildcard names, because no client can request one.
-    let of_certificates = shown.iter().flat_map(Shown::names).find_map(|name| match name {
-        Name::Dns(name) if !name.contains('*') => Some(Identity::Fqdn(name.clone())),
-        _ => None,
-    });
+    let of_certificates =
+        shown.iter().flat_map(CertificateInfo::names).find_map(|name| match name {
+            Name::Dns(name) if !name.contains('*') => Some(Identity::Fqdn(name.clone())),
+            _ => None,
+        });
     let borne = || own.iter().copied().filter(is_borne);
     let identity = wished_identity.as_ref().filter(is_borne).or_else(|| borne().find(is_name));
     let identity = identity.or(of_certificates.as_ref()).or_else(|| borne().next());

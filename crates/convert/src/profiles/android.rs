@@ -1,7 +1,7 @@
 //! Generates the values to enter in Android's built-in VPN client, which cannot import a file.
 
 use super::Unusable;
-use super::access::{Access, AuthMethod};
+use super::access::{AuthMethod, ClientSettings};
 use super::algorithms::{GCM_128, GCM_256, SupportedAlgorithms, cbc};
 use holdfast_crypto::{AeadAlgorithm, BlockMode, Group, IntegrityAlgorithm, PrfAlgorithm};
 use holdfast_ike::IkeEncryption;
@@ -42,7 +42,7 @@ const SUPPORTED: SupportedAlgorithms = SupportedAlgorithms {
 };
 
 /// Returns the instructions and values, in the order of Android's settings form.
-pub(super) fn form(access: &Access) -> Result<Zeroizing<String>, Unusable> {
+pub(super) fn form(access: &ClientSettings) -> Result<Zeroizing<String>, Unusable> {
     SUPPORTED.shared_with(&access.connection)?;
     let server = access.only_name()?;
     let user = access.user_text()?;

@@ -5,7 +5,7 @@
 //! the profile has no routes. The device offers only the algorithms in the profile.
 
 use super::Unusable;
-use super::access::{Access, AuthMethod};
+use super::access::{AuthMethod, ClientSettings};
 use super::algorithms::{GCM_128, GCM_256, SupportedAlgorithms, cbc};
 use super::quote::{certificate, uuid, xml};
 use holdfast_crypto::{AeadAlgorithm, BlockMode, Group, IntegrityAlgorithm, PrfAlgorithm};
@@ -51,7 +51,7 @@ const SUPPORTED: SupportedAlgorithms = SupportedAlgorithms {
 };
 
 /// Returns the profile, with the CA certificates embedded as payloads.
-pub(super) fn profile(access: &Access) -> Result<Zeroizing<String>, Unusable> {
+pub(super) fn profile(access: &ClientSettings) -> Result<Zeroizing<String>, Unusable> {
     let name = &access.connection.name;
     let mut plist = Plist::new();
     plist.open("dict");
@@ -76,7 +76,7 @@ pub(super) fn profile(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     Ok(plist.finish())
 }
 
-fn gateway(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
+fn gateway(access: &ClientSettings, plist: &mut Plist) -> Result<(), Unusable> {
     plist.text("RemoteAddress", &access.server);
     plist.text("RemoteIdentifier", &access.identity.to_string());
     // With an empty identifier, the device uses its IP address as its identity.
@@ -84,7 +84,7 @@ fn gateway(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
     Ok(())
 }
 
-fn user_authentication(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
+fn user_authentication(access: &ClientSettings, plist: &mut Plist) -> Result<(), Unusable> {
     match access.method {
         AuthMethod::Key => {
             plist.text("AuthenticationMethod", "SharedSecret");
@@ -120,7 +120,7 @@ fn user_authentication(access: &Access, plist: &mut Plist) -> Result<(), Unusabl
     Ok(())
 }
 
-fn algorithms(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
+fn algorithms(access: &ClientSettings, plist: &mut Plist) -> Result<(), Unusable> {
     let selected = SUPPORTED.shared_with(&access.connection)?;
     let mut set = |key: &str, [cipher, integrity]: [&str; 2], group: &str| {
         plist.key(key).open("dict");
@@ -179,7 +179,7 @@ impl Plist {
     }
 
     /// Writes the keys that every payload starts with.
-    fn payload(&mut self, access: &Access, kind: &str, part: &str) {
+    fn payload(&mut self, access: &ClientSettings, kind: &str, part: &str) {
         let id = uuid(&["apple", part, &access.server, &access.connection.name]);
         self.text("PayloadType", kind).number("PayloadVersion", "1");
         self.text("PayloadIdentifier", &format!("holdfast.{id}")).text("PayloadUUID", &id);

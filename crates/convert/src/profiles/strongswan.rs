@@ -5,7 +5,7 @@
 //! proposals only if the operator configured some or requires extended sequence numbers.
 
 use super::Unusable;
-use super::access::{Access, AuthMethod};
+use super::access::{AuthMethod, ClientSettings};
 use super::quote::{certificate, key_file, uuid};
 use crate::swanctl::{self, Peer};
 use holdfast_eap::Offer;
@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 const KEY_CHARS_MIN: usize = 20;
 
 /// Returns the installation instructions for the top of a `swanctl.conf`.
-fn about(access: &Access, name: &str) -> String {
+fn about(access: &ClientSettings, name: &str) -> String {
     let mut text = format!(
         "strongSwan configuration for connecting to {}. Save it as \
          /etc/swanctl/conf.d/{name}.conf.\n",
@@ -55,8 +55,8 @@ fn about(access: &Access, name: &str) -> String {
 }
 
 /// Returns the client's `swanctl.conf`.
-pub(super) fn swanctl(access: &Access) -> Zeroizing<String> {
-    let Access { connection, server, identity, .. } = access;
+pub(super) fn swanctl(access: &ClientSettings) -> Zeroizing<String> {
+    let ClientSettings { connection, server, identity, .. } = access;
     let name = swanctl::section(&connection.name);
     let gateway = swanctl::word(&swanctl::identity(identity));
     let own = access
@@ -137,7 +137,7 @@ fn networks(ranges: impl Iterator<Item = AddressRange>) -> String {
 
 /// Returns the client's ESP proposals: the operator's, with `-esn` added if extended sequence
 /// numbers are required. In that case, common proposals are used if the operator listed none.
-fn esp(access: &Access) -> Vec<String> {
+fn esp(access: &ClientSettings) -> Vec<String> {
     if access.connection.esn != EsnPolicy::Require {
         return access.esp.clone();
     }
@@ -159,7 +159,7 @@ fn secret(key: &[u8]) -> Zeroizing<String> {
 }
 
 /// Returns the profile for the strongSwan Android app.
-pub(super) fn app(access: &Access) -> Result<Zeroizing<String>, Unusable> {
+pub(super) fn app(access: &ClientSettings) -> Result<Zeroizing<String>, Unusable> {
     let name = &access.connection.name;
     let mut remote = Map::new();
     remote.insert("addr".to_owned(), json!(access.server));
@@ -203,7 +203,7 @@ pub(super) fn app(access: &Access) -> Result<Zeroizing<String>, Unusable> {
 }
 
 /// Returns a NetworkManager connection file.
-pub(super) fn network_manager(access: &Access) -> Result<Zeroizing<String>, Unusable> {
+pub(super) fn network_manager(access: &ClientSettings) -> Result<Zeroizing<String>, Unusable> {
     let connection = &access.connection;
     let key = access.typed_key()?;
     if key.is_some_and(|key| key.chars().count() < KEY_CHARS_MIN) {
@@ -274,7 +274,7 @@ pub(super) fn network_manager(access: &Access) -> Result<Zeroizing<String>, Unus
 }
 
 /// Returns the installation instructions for the top of a NetworkManager file.
-fn installation(access: &Access, file: &str, authority: Option<&str>) -> String {
+fn installation(access: &ClientSettings, file: &str, authority: Option<&str>) -> String {
     let mut text = format!(
         "# To install, run as root: install -m 600 THIS-FILE \
          /etc/NetworkManager/system-connections/{file}.nmconnection

@@ -4,7 +4,7 @@ use super::*;
 use clap::ValueEnum;
 use holdfast_cluster::SettingMap;
 use holdfast_config::shared::Document;
-use holdfast_ike::testing::certificates::{AUTHORITY, GATEWAY, GATEWAY_RSA};
+use holdfast_ike::testing::certificates::{CA, GATEWAY, GATEWAY_RSA};
 use std::path::Path;
 
 const KEY: &str = "correct horse battery staple";
@@ -34,17 +34,17 @@ fn settings(name: &str, connection: &str, certificate: &str) -> SettingMap {
     let name = toml::Value::from(name);
     let text = format!(
         "{SHARED}\n[[credential]]\nname = \"gateway\"\ncertificate = '''\n{certificate}'''\nkey = '''\n{certificate}'''\n\
-         [[ca]]\nname = \"company\"\ncertificate = '''\n{AUTHORITY}'''\n\
+         [[ca]]\nname = \"company\"\ncertificate = '''\n{CA}'''\n\
          [[connection]]\nname = {name}\n{connection}\n"
     );
     Document::parse(&text, Path::new("/")).unwrap().settings().clone()
 }
 
-fn access(connection: &str, wish: &Wish) -> Result<Access, Unusable> {
-    Access::new(&settings("people", connection, GATEWAY_RSA), "people", wish)
+fn access(connection: &str, wish: &ProfileOptions) -> Result<ClientSettings, Unusable> {
+    ClientSettings::new(&settings("people", connection, GATEWAY_RSA), "people", wish)
 }
 
-fn written(client: Client, connection: &str, wish: &Wish) -> Result<Profile, Unusable> {
+fn written(client: Client, connection: &str, wish: &ProfileOptions) -> Result<Profile, Unusable> {
     profile(client, &access(connection, wish)?)
 }
 
@@ -81,13 +81,13 @@ fn value_of(plist: &str, key: &str) -> Option<String> {
 #[test]
 fn every_eap_profile_has_the_server_and_ca_but_no_private_key() {
     for client in Client::value_variants() {
-        let wish = Wish { user: Some("alice".to_owned()), ..Wish::default() };
+        let wish = ProfileOptions { user: Some("alice".to_owned()), ..ProfileOptions::default() };
         let profile = written(*client, PEOPLE, &wish).unwrap();
         assert!(profile.text.contains("vpn.example.org"), "{}", *profile.text);
         let is_told = *client != Client::Windows;
         assert_eq!(profile.text.contains("alice"), is_told, "{}", *profile.text);
         assert!(!profile.text.contains("PRIVATE") && !profile.authorities.contains("PRIVATE"));
-        let line = AUTHORITY.lines().nth(1).unwrap();
+        let line = CA.lines().nth(1).unwrap();
         let whole = profile.text.replace('\n', "") + &profile.authorities;
         assert!(whole.contains(line), "{client:?} has no authority: {}", *profile.text);
         let key = GATEWAY_RSA.split("PRIVATE KEY-----\n").nth(1).unwrap().lines().next().unwrap();
@@ -99,17 +99,20 @@ fn every_eap_profile_has_the_server_and_ca_but_no_private_key() {
 #[test]
 fn a_profile_contains_the_psk_only_on_request() {
     for client in [Client::Apple, Client::Strongswan, Client::Android, Client::Networkmanager] {
-        let without = written(client, KEYED, &Wish::default()).unwrap();
+        let without = written(client, KEYED, &ProfileOptions::default()).unwrap();
         assert!(!without.text.contains(KEY), "{}", *without.text);
         assert!(
             without.remarks.iter().any(|it| it.contains("--with-key")),
             "{:?}",
             without.remarks
         );
-        let with = written(client, KEYED, &Wish { with_key: true, ..Wish::default() }).unwrap();
+        let with =
+            written(client, KEYED, &ProfileOptions { with_key: true, ..ProfileOptions::default() })
+                .unwrap();
         assert!(with.text.contains(KEY) && with.authorities.is_empty(), "{}", *with.text);
     }
-    let unkeyed = access(PEOPLE, &Wish { with_key: true, ..Wish::default() }).unwrap_err();
+    let unkeyed = access(PEOPLE, &ProfileOptions { with_key: true, ..ProfileOptions::default() })
+        .unwrap_err();
     assert!(unkeyed.what.contains("no pre-shared key"), "{unkeyed:?}");
 }
 
@@ -152,7 +155,7 @@ fn a_client_that_cannot_connect_is_refused_with_the_remedy() {
         ),
         (C::Apple, keyed("remote_id = \"keyid:x\""), "remote_id", "domain"),
     ] {
-        let unusable = written(client, &connection, &Wish::default()).unwrap_err();
+        let unusable = written(client, &connection, &ProfileOptions::default()).unwrap_err();
         assert!(unusable.what.contains(what), "{connection}: {unusable:?}");
         assert!(unusable.remedy.contains(remedy), "{connection}: {unusable:?}");
     }
@@ -161,7 +164,7 @@ fn a_client_that_cannot_connect_is_refused_with_the_remedy() {
 #[test]
 fn apple_and_windows_profiles_select_algorithms_that_the_gateway_accepts() {
     let selected = |client, more: &str| {
-        written(client, &format!("{PEOPLE}\n{more}"), &Wish::default()).unwrap().text
+        written(client, &format!("{PEOPLE}\n{more}"), &ProfileOptions::default()).unwrap().text
     };
     let usual = selected(Client::Apple, "");
     assert_eq!(value_of(&usual, "EncryptionAlgorithm").as_deref(), Some("AES-256-GCM"));
@@ -189,7 +192,9 @@ fn apple_and_windows_profiles_select_algorithms_that_the_gateway_accepts() {
 #[test]
 fn the_windows_script_adds_routes_for_split_and_full_tunnels() {
     let script = |more: &str| {
-        written(Client::Windows, &format!("{PEOPLE}\n{more}"), &Wish::default()).unwrap().text
+        written(Client::Windows, &format!("{PEOPLE}\n{more}"), &ProfileOptions::default())
+            .unwrap()
+            .text
     };
     let split = script("");
     assert!(
@@ -216,7 +221,7 @@ fn malicious_names_are_escaped_in_every_profile_format() {
     for name in NASTY {
         let connection = format!("{PEOPLE}\nremote_id = {}", toml::Value::from(*name));
         let settings = settings(name, &connection, GATEWAY_RSA);
-        let access = Access::new(&settings, name, &Wish::default()).unwrap();
+        let access = ClientSettings::new(&settings, name, &ProfileOptions::default()).unwrap();
         let text = |client| profile(client, &access).unwrap().text;
 
         let apple = text(Client::Apple);
@@ -244,13 +249,16 @@ fn malicious_names_are_escaped_in_every_profile_format() {
         assert!(!swanctl.lines().any(|line| line.trim().starts_with("secrets")), "{}", *swanctl);
     }
     let broken = settings("a\nb", PEOPLE, GATEWAY_RSA);
-    let unusable = Access::new(&broken, "a\nb", &Wish::default()).unwrap_err();
+    let unusable = ClientSettings::new(&broken, "a\nb", &ProfileOptions::default()).unwrap_err();
     assert!(unusable.what.contains("control character"), "{unusable:?}");
 }
 
 #[test]
 fn the_server_name_must_be_in_the_certificate_for_android_and_windows() {
-    let wish = |server: &str| Wish { server: Some(server.to_owned()), ..Wish::default() };
+    let wish = |server: &str| ProfileOptions {
+        server: Some(server.to_owned()),
+        ..ProfileOptions::default()
+    };
     // This name is in the certificate but not in local_id.
     let other = written(Client::Android, PEOPLE, &wish("gateway.example.org")).unwrap();
     assert!(other.text.contains("gateway.example.org"), "{}", *other.text);
@@ -271,7 +279,7 @@ fn the_apple_profile_declares_ecdsa_and_refuses_ed25519_certificates() {
     let ecdsa = parameters.self_signed(&key).unwrap().pem() + &key.serialize_pem();
     let selected = |certificate: &str| {
         let settings = settings("people", PEOPLE, certificate);
-        let access = Access::new(&settings, "people", &Wish::default()).unwrap();
+        let access = ClientSettings::new(&settings, "people", &ProfileOptions::default()).unwrap();
         profile(Client::Apple, &access).map(|profile| profile.text)
     };
     let text = selected(&ecdsa).unwrap();
@@ -287,8 +295,9 @@ fn the_apple_profile_declares_ecdsa_and_refuses_ed25519_certificates() {
 
 #[test]
 fn the_strongswan_profile_requests_a_virtual_ip_only_with_a_pool() {
-    let text =
-        |connection: &str| written(Client::Strongswan, connection, &Wish::default()).unwrap().text;
+    let text = |connection: &str| {
+        written(Client::Strongswan, connection, &ProfileOptions::default()).unwrap().text
+    };
     let leased = text(PEOPLE);
     assert!(leased.contains("vips = 0.0.0.0\n") && !leased.contains("local_ts"), "{}", *leased);
     let own = text("psk = \"abc\"\nremote_ts = [\"10.80.0.0/16\"]\nesn = \"require\"");
@@ -305,14 +314,16 @@ fn the_strongswan_profile_requests_a_virtual_ip_only_with_a_pool() {
 #[test]
 fn the_same_settings_make_the_same_profile() {
     for client in Client::value_variants() {
-        let text = || written(*client, PEOPLE, &Wish::default()).unwrap().text;
+        let text = || written(*client, PEOPLE, &ProfileOptions::default()).unwrap().text;
         assert_eq!(text(), text());
     }
 }
 
 #[test]
 fn eap_tls_has_a_profile_for_every_client_that_can_use_one() {
-    let made = |client| written(client, "auth = \"eap-tls\"\npool = \"people\"", &Wish::default());
+    let made = |client| {
+        written(client, "auth = \"eap-tls\"\npool = \"people\"", &ProfileOptions::default())
+    };
     for (client, expected) in [
         (
             Client::Windows,

@@ -5,7 +5,7 @@
 //! are configured.
 
 use super::Unusable;
-use super::access::{Access, AuthMethod, is_everything};
+use super::access::{AuthMethod, ClientSettings, is_everything};
 use super::algorithms::{GCM_128, GCM_256, SupportedAlgorithms, cbc};
 use super::quote::{certificate, powershell};
 use holdfast_crypto::{AeadAlgorithm, BlockMode, Group, IntegrityAlgorithm, PrfAlgorithm};
@@ -52,7 +52,7 @@ const GLOBAL_V6: &str = "2000::/3";
 const EAP_TLS: &str = " `\n  -EapConfigXmlStream (New-EapConfiguration -Tls -UserCertificate -VerifyServerIdentity).EapConfigXmlStream";
 
 /// Checks the requirements that only Windows has.
-fn check(access: &Access) -> Result<(), Unusable> {
+fn check(access: &ClientSettings) -> Result<(), Unusable> {
     if !access.is_server_named() {
         let what = format!(
             "Windows requires the gateway's certificate to have {:?} as a DNS subjectAltName",
@@ -75,7 +75,7 @@ fn check(access: &Access) -> Result<(), Unusable> {
 }
 
 /// Returns the PowerShell script.
-pub(super) fn script(access: &Access) -> Result<Zeroizing<String>, Unusable> {
+pub(super) fn script(access: &ClientSettings) -> Result<Zeroizing<String>, Unusable> {
     check(access)?;
     let selected = SUPPORTED.shared_with(&access.connection)?;
     let method =
@@ -120,7 +120,7 @@ Set-VpnConnectionIPsecConfiguration -AllUserConnection -ConnectionName $name -Fo
 }
 
 /// Returns the script's header comment, with the steps for a manual setup.
-fn manual_steps(access: &Access, is_split: bool) -> String {
+fn manual_steps(access: &ClientSettings, is_split: bool) -> String {
     let sign_in =
         if access.user_has_certificate() { "Certificate" } else { "User name and password" };
     let mut text = "\
@@ -170,7 +170,7 @@ fn manual_steps(access: &Access, is_split: bool) -> String {
     text
 }
 
-fn authorities(access: &Access, text: &mut String) {
+fn authorities(access: &ClientSettings, text: &mut String) {
     let mut is_first = true;
     for der in access.anchors() {
         if is_first {
@@ -204,7 +204,7 @@ const fn pfs_group(group: Option<Group>) -> &'static str {
     }
 }
 
-fn routes(access: &Access, text: &mut String) {
+fn routes(access: &ClientSettings, text: &mut String) {
     let is_split = !access.is_for_everything();
     let routes: Vec<String> = access
         .networks()

@@ -13,7 +13,7 @@ fn available() -> impl Iterator<Item = Level> {
 }
 
 /// Returns the key as it would be on a CPU without SHA-NI.
-fn without_sha(mut key: ComposedKey) -> ComposedKey {
+fn without_sha(mut key: EtmKey) -> EtmKey {
     #[cfg(target_arch = "x86_64")]
     if let Keys::Vectors(keys) = &mut key.keys {
         keys.forget_sha();
@@ -21,18 +21,18 @@ fn without_sha(mut key: ComposedKey) -> ComposedKey {
     key
 }
 
-fn key(level: Level, composition: Composition) -> ComposedKey {
+fn key(level: Level, composition: Composition) -> EtmKey {
     let bytes: Vec<u8> = (0_u8..).take(composition.key_len()).collect();
-    ComposedKey::new(level, composition, &bytes).expect("the length is right")
+    EtmKey::new(level, composition, &bytes).expect("the length is right")
 }
 
 fn packet<'a>(
-    key: &'a ComposedKey,
+    key: &'a EtmKey,
     number: u64,
-    octets: &'a mut [u8],
-    behind: Option<[u8; 4]>,
+    bytes: &'a mut [u8],
+    implicit_trailer: Option<[u8; 4]>,
 ) -> EtmPacket<'a> {
-    EtmPacket { key, number, octets, iv_at: BEFORE, behind, ok: false }
+    EtmPacket { key, number, bytes, iv_offset: BEFORE, implicit_trailer, ok: false }
 }
 
 fn len_of(composition: Composition, data_len: usize) -> usize {
@@ -62,10 +62,10 @@ fn encrypt_then_mac_round_trips_and_rejects_any_flipped_bit() {
         Engine.open_etm(&mut packets);
         let (authentic, forged) = packets.split_first().expect("one at least");
         assert!(authentic.ok, "{level} {composition:?}");
-        assert_eq!(authentic.octets[data.clone()], plain[data.clone()]);
+        assert_eq!(authentic.bytes[data.clone()], plain[data.clone()]);
         for (bit, packet) in forged.iter().enumerate() {
             assert!(!packet.ok, "{level} {composition:?}, bit {bit}");
-            assert!(packet.octets[BEFORE..].iter().all(|&byte| byte == 0), "bit {bit}: not wiped");
+            assert!(packet.bytes[BEFORE..].iter().all(|&byte| byte == 0), "bit {bit}: not wiped");
         }
         let mut one = [packet(&key, 0, &mut sealed, Some(*b"High"))];
         Engine.open_etm(&mut one);
@@ -75,8 +75,8 @@ fn encrypt_then_mac_round_trips_and_rejects_any_flipped_bit() {
 
 /// The same key expanded for the level under test and for the portable reference implementation.
 struct Pair {
-    tested: ComposedKey,
-    oracle: ComposedKey,
+    tested: EtmKey,
+    oracle: EtmKey,
 }
 
 struct Sample {
@@ -89,7 +89,7 @@ struct Sample {
 fn random_key(rng: &mut ChaCha8Rng, level: Level, composition: Composition) -> Pair {
     let mut key = vec![0; composition.key_len()];
     rng.fill_bytes(&mut key);
-    let at = |level| ComposedKey::new(level, composition, &key).expect("the length is right");
+    let at = |level| EtmKey::new(level, composition, &key).expect("the length is right");
     Pair { tested: at(level), oracle: at(Level::Portable) }
 }
 
@@ -161,7 +161,7 @@ fn encrypt_then_mac_matches_portable_code_at_every_length() {
         .flat_map(|level| Composition::all().map(move |composition| (level, composition)))
     {
         let bytes: Vec<u8> = (3_u8..).take(composition.key_len()).collect();
-        let at = |level| ComposedKey::new(level, composition, &bytes).expect("the length is right");
+        let at = |level| EtmKey::new(level, composition, &bytes).expect("the length is right");
         for tested in [at(level), without_sha(at(level))] {
             let keys = [Pair { tested, oracle: at(Level::Portable) }];
             // Includes lengths that are invalid for the cipher, and packets too short for the IV
@@ -235,7 +235,7 @@ fn cbc_ivs_are_unique_and_differ_from_the_packet_number() {
         let ivs: std::collections::BTreeSet<Vec<u8>> = packets
             .iter()
             .map(|packet| {
-                let iv = &packet.octets[BEFORE..BEFORE + 16];
+                let iv = &packet.bytes[BEFORE..BEFORE + 16];
                 assert_ne!(iv.first_chunk(), Some(&packet.number.to_be_bytes()));
                 iv.to_vec()
             })

@@ -1,7 +1,7 @@
 //! Self-test of AES-CBC with HMAC bursts against the portable crates.
 
 use super::check;
-use crate::encrypt_then_mac::{self, ComposedKey, EtmPacket};
+use crate::encrypt_then_mac::{self, EtmKey, EtmPacket};
 use crate::etm_suite::Composition;
 use crate::{CryptoError, Level};
 
@@ -49,10 +49,10 @@ pub(super) fn etm_suites_work(level: Level) -> Result<(), CryptoError> {
 }
 
 /// Returns two different test keys.
-fn keys(level: Level, composition: Composition) -> Result<[ComposedKey; 2], CryptoError> {
+fn keys(level: Level, composition: Composition) -> Result<[EtmKey; 2], CryptoError> {
     let key = |mask: u8| {
         let bytes: Vec<u8> = (0..).map(|at: u8| at ^ mask).take(composition.key_len()).collect();
-        ComposedKey::new(level, composition, &bytes)
+        EtmKey::new(level, composition, &bytes)
     };
     match (key(0x00), key(0xFF)) {
         (Some(a), Some(b)) => Ok([a, b]),
@@ -61,16 +61,12 @@ fn keys(level: Level, composition: Composition) -> Result<[ComposedKey; 2], Cryp
 }
 
 /// Calls `what` on the packets, alternating between the keys. Returns each packet's `ok` flag.
-fn run(
-    keys: &[ComposedKey; 2],
-    packets: &mut [Vec<u8>],
-    what: fn(&mut [EtmPacket<'_>]),
-) -> Vec<bool> {
+fn run(keys: &[EtmKey; 2], packets: &mut [Vec<u8>], what: fn(&mut [EtmPacket<'_>])) -> Vec<bool> {
     let packets = packets.iter_mut().zip(keys.iter().cycle()).zip(1..);
     let mut packets: Vec<EtmPacket<'_>> = packets
-        .map(|((octets, key), number)| {
-            let behind = (number % 3 == 0).then_some(*b"high");
-            EtmPacket { key, number, octets, iv_at: BEFORE, behind, ok: false }
+        .map(|((bytes, key), number)| {
+            let implicit_trailer = (number % 3 == 0).then_some(*b"high");
+            EtmPacket { key, number, bytes, iv_offset: BEFORE, implicit_trailer, ok: false }
         })
         .collect();
     what(&mut packets);

@@ -262,7 +262,7 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
 
     #[inline(always)]
     fn octets(&self, job: usize) -> &[u8] {
-        self.jobs.get(job).map_or(&[], |job| job.octets)
+        self.jobs.get(job).map_or(&[], |job| job.bytes)
     }
 
     #[inline(always)]
@@ -272,14 +272,14 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
 
     #[inline(always)]
     fn iv_at(&self, job: usize) -> usize {
-        self.jobs.get(job).map_or(0, |job| job.iv_at)
+        self.jobs.get(job).map_or(0, |job| job.iv_offset)
     }
 
     /// Returns the packet's IV field.
     #[inline(always)]
     fn iv_mut(&mut self, job: usize) -> Option<&mut [u8; 16]> {
         let job = self.jobs.get_mut(job)?;
-        job.octets.get_mut(job.iv_at..)?.first_chunk_mut()
+        job.bytes.get_mut(job.iv_offset..)?.first_chunk_mut()
     }
 
     /// Returns the HMAC input of a packet: everything before the ICV, and the `behind` bytes that
@@ -287,16 +287,16 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
     #[inline(always)]
     fn message(&self, job: usize) -> (&[u8], Option<[u8; 4]>) {
         let Some(job) = self.jobs.get(job) else { return (&[], None) };
-        let hashed = job.octets.len().saturating_sub(self.kind.composition.icv_len());
-        (job.octets.get(..hashed).unwrap_or_default(), job.behind)
+        let hashed = job.bytes.len().saturating_sub(self.kind.composition.icv_len());
+        (job.bytes.get(..hashed).unwrap_or_default(), job.implicit_trailer)
     }
 
     /// Writes the ICV, which is a prefix of the HMAC `output`, or verifies the received ICV.
     #[inline(always)]
     fn finish<const SEALS: bool>(&mut self, job: usize, output: &[u8; 64]) {
         let Some(job) = self.jobs.get_mut(job) else { return };
-        let hashed = job.octets.len().saturating_sub(self.kind.composition.icv_len());
-        let icv = job.octets.get_mut(hashed..).unwrap_or_default().as_chunks_mut::<4>().0;
+        let hashed = job.bytes.len().saturating_sub(self.kind.composition.icv_len());
+        let icv = job.bytes.get_mut(hashed..).unwrap_or_default().as_chunks_mut::<4>().0;
         let expected = output.as_chunks::<4>().0;
         if SEALS {
             for (word, expected) in icv.iter_mut().zip(expected) {
@@ -316,7 +316,7 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
     fn take(&mut self, job: usize) -> (&'a mut [u8], usize) {
         let Some(job) = self.jobs.get_mut(job) else { return (&mut [], 0) };
         let blocks = job.data_len(self.kind.composition).unwrap_or_default() / 16;
-        (mem::take(&mut job.octets), blocks)
+        (mem::take(&mut job.bytes), blocks)
     }
 
     #[inline(always)]
@@ -324,7 +324,7 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
         if !bytes.is_empty()
             && let Some(job) = self.jobs.get_mut(job)
         {
-            job.octets = bytes;
+            job.bytes = bytes;
         }
     }
 
@@ -416,7 +416,7 @@ pub(crate) fn run<K: Vectors>(mut packets: &mut [EtmPacket<'_, K>], seals: bool)
 /// Returns the total size in bytes of the packets, plus one key schedule for each change of key.
 fn len_of<K: Vectors>(packets: &[EtmPacket<'_, K>]) -> usize {
     let keys = 1 + packets.windows(2).filter(|two| !std::ptr::eq(two[0].key, two[1].key)).count();
-    packets.iter().map(|packet| packet.octets.len()).sum::<usize>() + keys * size_of::<Schedule>()
+    packets.iter().map(|packet| packet.bytes.len()).sum::<usize>() + keys * size_of::<Schedule>()
 }
 
 /// Prefetches the packets' keys, so that the cache misses for many SAs overlap.
@@ -453,12 +453,12 @@ fn run_batch<K: Vectors>(jobs: &mut [EtmPacket<'_, K>], seals: bool) {
                 order[count] = at as u16;
                 count += 1;
                 done |= 1 << at;
-                is_sorted &= job.octets.len() <= last_len;
-                last_len = job.octets.len();
+                is_sorted &= job.bytes.len() <= last_len;
+                last_len = job.bytes.len();
             }
         }
         if !is_sorted {
-            let len = |at: &u16| jobs.get(usize::from(*at)).map_or(0, |job| job.octets.len());
+            let len = |at: &u16| jobs.get(usize::from(*at)).map_or(0, |job| job.bytes.len());
             order[..count].sort_unstable_by_key(|at| std::cmp::Reverse(len(at)));
         }
         let mut packets = Packets { jobs, kind, order, count };

@@ -40,7 +40,7 @@ impl GcmKey {
 
     /// Drops the higher powers of H to halve the size of a key for the 512-bit kernels. Other keys
     /// are unchanged, because narrower kernels would take too long to recompute the powers.
-    pub(crate) fn halve(&mut self) {
+    pub(crate) fn compact(&mut self) {
         if let Storage::Wide(size, schedule) = &self.0 {
             self.0 = Storage::Half(*size, schedule.half().copy());
         }
@@ -129,13 +129,13 @@ impl GcmKey {
 
     /// Prefetches the part of the key that a short packet needs, for use a few microseconds later.
     #[inline]
-    pub(crate) fn approach(&self) {
+    pub(crate) fn prefetch(&self) {
         let (size, half) = match &self.0 {
             Storage::Wide(size, whole)
             | Storage::Narrow(size, whole)
             | Storage::Single(size, whole) => (size, whole.half()),
             Storage::Half(size, half) => (size, &**half),
         };
-        half.approach(*size);
+        half.prefetch_l2(*size);
     }
 }

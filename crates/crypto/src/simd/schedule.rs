@@ -121,7 +121,7 @@ impl HalfSchedule {
     /// Prefetches the data for a short packet into the L2 cache: two cache lines of powers, and the
     /// round keys.
     #[inline]
-    pub(super) fn approach(&self, size: Size) {
+    pub(super) fn prefetch_l2(&self, size: Size) {
         prefetch_l2(self, 5);
         if size != Size::Aes128 {
             prefetch_l2(&self.blocks[5 * LINE], 1);

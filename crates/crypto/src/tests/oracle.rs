@@ -61,7 +61,7 @@ impl Pair {
         let at = |level| AeadKey::with_level(level, algorithm, &key).expect("available");
         let mut tested = at(level);
         if below(rng, 2) == 0 {
-            tested.halve();
+            tested.compact();
         }
         Self { tested, oracle: at(Level::Portable) }
     }
@@ -314,7 +314,7 @@ fn check_aad_form(
     let at = |level| AeadKey::with_level(level, algorithm, &key).expect("available");
     let mut keys = [Pair { tested: at(level), oracle: at(Level::Portable) }];
     if is_halved {
-        keys[0].tested.halve();
+        keys[0].tested.compact();
     }
     let mut packets: Vec<Packet> =
         (0..5).map(|_| Packet::random(&mut rng, 1, Sizes::One(len))).collect();

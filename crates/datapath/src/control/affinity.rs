@@ -5,7 +5,7 @@ use holdfast_packet::Flow;
 
 /// The affinity mode, which determines the flows that go to the same target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Spread {
+pub enum Affinity {
     /// No affinity: each flow is balanced independently.
     #[default]
     Connection,
@@ -25,7 +25,7 @@ pub struct PeerIdentity {
     pub identity: u32,
 }
 
-impl Spread {
+impl Affinity {
     /// Returns the hash that selects a flow's slot in the Maglev table. `flow` is in the direction
     /// towards the service. Identity affinity falls back to the source address if the peer is not
     /// in `identities`.
@@ -52,7 +52,7 @@ mod tests {
     const ANN: [u8; 4] = [10, 77, 0, 1];
     const BOB: [u8; 4] = [10, 77, 0, 2];
 
-    fn places(spread: Spread, of: [u8; 4], identities: &Spd<PeerIdentity>) -> BTreeSet<u64> {
+    fn places(spread: Affinity, of: [u8; 4], identities: &Spd<PeerIdentity>) -> BTreeSet<u64> {
         let flows = (1_000..1_050).map(|src_port| FlowKey {
             src: of.into(),
             dst: [198, 51, 100, 100].into(),
@@ -66,9 +66,9 @@ mod tests {
     #[test]
     fn peer_affinity_gives_all_flows_of_an_address_the_same_hash() {
         let places = |spread, of| places(spread, of, &Spd::new());
-        assert_eq!(places(Spread::Peer, ANN).len(), 1);
-        assert_ne!(places(Spread::Peer, ANN), places(Spread::Peer, BOB));
-        assert_eq!(places(Spread::Connection, ANN).len(), 50);
+        assert_eq!(places(Affinity::Peer, ANN).len(), 1);
+        assert_ne!(places(Affinity::Peer, ANN), places(Affinity::Peer, BOB));
+        assert_eq!(places(Affinity::Connection, ANN).len(), 50);
     }
 
     #[test]
@@ -81,11 +81,11 @@ mod tests {
             let behind = PeerIdentity { spi: Spi::new(spi).unwrap(), identity };
             identities.insert(Selectors { local, remote }, behind);
         }
-        let of = |address| places(Spread::Identity, address, &identities);
+        let of = |address| places(Affinity::Identity, address, &identities);
         assert_eq!(of(ANN).len(), 1);
         assert_eq!(of(ANN), of(ANNS_OTHER));
         assert_ne!(of(ANN), of(BOB));
         let unknown = [10, 77, 0, 3];
-        assert_eq!(of(unknown), places(Spread::Peer, unknown, &identities));
+        assert_eq!(of(unknown), places(Affinity::Peer, unknown, &identities));
     }
 }

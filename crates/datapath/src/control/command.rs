@@ -5,7 +5,7 @@ use crate::control::explain::Explanation;
 use crate::control::tables::PortMacs;
 use crate::state::flows::{FLOWS_LISTED_MAX, FlowInfo};
 use holdfast_ipsec::{
-    DropReason, Encapsulation, InboundSa, OutboundSa, ReplayEdge, SequenceRange, Spi,
+    DropReason, Encapsulation, InboundSa, OutboundSa, ReplaySnapshot, SequenceRange, Spi,
 };
 use holdfast_packet::{Flow, Nanos, Side};
 use std::net::{IpAddr, SocketAddr};
@@ -112,7 +112,7 @@ pub enum WorkerCommand {
     /// List a part of the flow table in [`WorkerEvent::Flows`]; see [`WorkerCommand::list_flows`].
     ListFlows {
         /// A request ID that the reply echoes.
-        question: u64,
+        request_id: u64,
         /// The table position to start at: 0, or `next` from the previous reply.
         from: u32,
         /// An empty list with capacity for [`FLOWS_LISTED_MAX`] flows. Flows that do not fit are
@@ -126,7 +126,7 @@ pub enum WorkerCommand {
     /// see [`WorkerCommand::explain`].
     Explain {
         /// A request ID that the reply echoes.
-        question: u64,
+        request_id: u64,
         /// The flow, from the peer to the service.
         flow: Flow,
         /// The buffer for the result. Its contents are overwritten.
@@ -135,7 +135,7 @@ pub enum WorkerCommand {
     /// Fill in the traffic counters of these SA pairs and return them in [`WorkerEvent::Counted`].
     CountSas {
         /// A request ID that the reply echoes.
-        question: u64,
+        request_id: u64,
         /// The SA pairs. The list must be short, because packets wait while it is filled in.
         sas: Box<[SaInfo]>,
     },
@@ -146,14 +146,14 @@ impl WorkerCommand {
     /// the reply.
     #[must_use]
     pub fn list_flows(question: u64, from: u32) -> Self {
-        Self::ListFlows { question, from, flows: Vec::with_capacity(FLOWS_LISTED_MAX) }
+        Self::ListFlows { request_id: question, from, flows: Vec::with_capacity(FLOWS_LISTED_MAX) }
     }
 
     /// Creates a command that asks how the packets of `flow` (from the peer to the service) would
     /// be handled, and allocates the reply.
     #[must_use]
     pub fn explain(question: u64, flow: Flow) -> Self {
-        Self::Explain { question, flow, explanation: Box::new(Explanation::BLANK) }
+        Self::Explain { request_id: question, flow, explanation: Box::new(Explanation::BLANK) }
     }
 }
 
@@ -218,15 +218,15 @@ pub enum WorkerEvent {
     /// New packets of a UDP-encapsulated SA come from a different address or port than the SA sends
     /// to: the peer's NAT mapping has changed (RFC 7296, 2.23). Repeated at intervals until the SA
     /// is replaced.
-    Moved {
+    NatRebinding {
         /// The inbound SPI.
         spi: Spi,
         /// The source of the newest packet.
         source: SocketAddr,
     },
     /// A packet from inside has no SA, and one should be negotiated; see
-    /// [`Tables::awaited`](crate::Tables::awaited). This event is rate-limited.
-    Awaited {
+    /// [`Tables::on_demand`](crate::Tables::on_demand). This event is rate-limited.
+    Acquire {
         /// The packet's source address.
         source: IpAddr,
         /// The packet's destination address.
@@ -282,7 +282,7 @@ pub enum WorkerEvent {
     /// The answer to [`WorkerCommand::ListFlows`]: the flows of a small piece of the table.
     Flows {
         /// The request ID from the command.
-        question: u64,
+        request_id: u64,
         /// The listed flows. The list may be empty even if more of the table follows.
         flows: Vec<FlowInfo>,
         /// The table position to continue at, or `None` at the end.
@@ -291,7 +291,7 @@ pub enum WorkerEvent {
     /// The answer to [`WorkerCommand::Explain`].
     Explained {
         /// The request ID from the command.
-        question: u64,
+        request_id: u64,
         /// The predicted handling of the flow's packets.
         explanation: Box<Explanation>,
     },
@@ -299,7 +299,7 @@ pub enum WorkerEvent {
     /// unchanged.
     Counted {
         /// The request ID from the command.
-        question: u64,
+        request_id: u64,
         /// The SA pairs with their counters.
         sas: Box<[SaInfo]>,
     },
@@ -313,7 +313,7 @@ pub struct StoppedSa {
     /// The lowest unused sequence number, or `None` if the outbound SA is not installed.
     pub outbound_next: Option<u64>,
     /// The replay state, or `None` if the inbound SA is not installed.
-    pub edge: Option<ReplayEdge>,
+    pub edge: Option<ReplaySnapshot>,
 }
 
 /// Memory that only the controller may free.

@@ -4,7 +4,7 @@
 //! with the same functions and in the same order as the packet path, and changes no state.
 
 use crate::control::command::SaInfo;
-use crate::control::tables::{SaRef, TargetEntry, Way};
+use crate::control::tables::{SaRef, TargetDelivery, TargetEntry};
 use crate::nodes::too_big::longest_over;
 use crate::state::flows::FlowInfo;
 use crate::state::placement::Arrival;
@@ -116,11 +116,11 @@ impl<P: Port> Nodes<P> {
             return Ok(self.io.mtu(Side::Inside));
         }
         let target = target.ok_or(DropReason::NoTarget)?;
-        match target.way {
-            Way::Local => self.io.local_mac().ok_or(DropReason::NoTarget)?,
+        match target.delivery {
+            TargetDelivery::Local => self.io.local_mac().ok_or(DropReason::NoTarget)?,
             _ => target.mac.ok_or(DropReason::NeighbourUnresolved)?,
         };
-        if matches!(target.way, Way::Unmarked) {
+        if matches!(target.delivery, TargetDelivery::KeyMissing) {
             return Err(DropReason::MarkKeyMissing);
         }
         Ok(match flow {

@@ -19,7 +19,7 @@ impl Siblings {
 
     /// Returns the group of `sa`, including `sa` itself, or an empty slice if it is in no group.
     #[must_use]
-    pub fn family(&self, sa: SaRef) -> &[SaRef] {
+    pub fn group_of(&self, sa: SaRef) -> &[SaRef] {
         self.0.get(&sa.spi).map_or(&[], |family| family)
     }
 
@@ -27,6 +27,6 @@ impl Siblings {
     /// is none.
     #[must_use]
     pub fn nearest(&self, sa: SaRef, worker: u32) -> SaRef {
-        self.family(sa).iter().copied().find(|sibling| sibling.worker == worker).unwrap_or(sa)
+        self.group_of(sa).iter().copied().find(|sibling| sibling.worker == worker).unwrap_or(sa)
     }
 }

@@ -7,7 +7,8 @@ use crate::control::handoff::Handoff;
 use crate::control::lease::LeaseCell;
 use crate::control::ring::{COMMAND_RING, EVENT_RING, RingSender, ring};
 use crate::control::tables::{
-    ConnectionCount, Keeps, Prefix, SaRef, Tables, TablesPublisher, TargetEntry, TargetTable, Way,
+    ConnectionCount, Keeps, Prefix, SaRef, Tables, TablesPublisher, TargetDelivery, TargetEntry,
+    TargetTable,
 };
 use crate::state::mark::MARK_OVERHEAD;
 use crate::worker::{WorkerLimits, WorkerParts};
@@ -81,7 +82,7 @@ impl Tables {
             mac: Some(mac_address),
             draining: false,
             keeps: Keeps::All,
-            way: Way::Clear,
+            delivery: TargetDelivery::Clear,
             connections: ConnectionCount::default(),
         };
         let mut spd = Spd::new();

@@ -1,7 +1,7 @@
 //! The lookup tables that all workers share. Each generation is immutable, and is published and
 //! replaced as a whole.
 
-use crate::control::affinity::{PeerIdentity, Spread};
+use crate::control::affinity::{Affinity, PeerIdentity};
 use crate::control::ike_spis::IkeSpis;
 use crate::control::mapped_ports::MappedPort;
 use crate::control::member_addresses::MemberAddresses;
@@ -47,7 +47,7 @@ pub struct TargetEntry {
     /// The kinds of existing flows that stay with this target instead of being load-balanced again.
     pub keeps: Keeps,
     /// The method of delivering packets to the target.
-    pub way: Way,
+    pub delivery: TargetDelivery,
     /// The number of flows assigned to the target. All versions of the lookup tables share this
     /// counter.
     pub connections: ConnectionCount,
@@ -97,7 +97,7 @@ impl ConnectionCount {
 
 /// The method of delivering packets to a target.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Way {
+pub enum TargetDelivery {
     /// Packets are sent unencapsulated to the target's MAC address. The inside network is trusted.
     #[default]
     Clear,
@@ -107,7 +107,7 @@ pub enum Way {
     Local,
     /// The target requires authenticated GUE, but the key for the current ownership epoch is not
     /// known yet, so packets are dropped.
-    Unmarked,
+    KeyMissing,
 }
 
 /// The targets and the distribution of new flows among them.
@@ -188,7 +188,7 @@ pub struct VirtualRouter {
 impl VirtualRouter {
     /// Returns the IPv4 and IPv6 virtual MAC addresses of router `id`.
     #[must_use]
-    pub const fn stations(id: u8) -> [MacAddr; 2] {
+    pub const fn macs(id: u8) -> [MacAddr; 2] {
         [MacAddr([0, 0, 0x5e, 0, 1, id]), MacAddr([0, 0, 0x5e, 0, 2, id])]
     }
 }
@@ -212,7 +212,7 @@ pub struct TunnelRules {
     /// [`holdfast_packet::offload`].
     pub finish_checksums: bool,
     /// The load-balancing affinity of new flows.
-    pub spread: Spread,
+    pub spread: Affinity,
     /// Whether new flows go to all reachable, undrained targets when every one of them fails its
     /// health check.
     pub fail_open: bool,
@@ -227,7 +227,7 @@ impl Default for TunnelRules {
             flow_label: FlowLabel::Sa,
             clamp_segment_size: true,
             finish_checksums: false,
-            spread: Spread::Connection,
+            spread: Affinity::Connection,
             fail_open: false,
         }
     }
@@ -328,8 +328,8 @@ pub struct Tables {
     /// The security policy database, which selects the SA for each packet from inside.
     pub spd: Spd<SaRef>,
     /// Selectors for inside traffic that should trigger a new SA if no policy in `spd` matches.
-    /// Such packets are reported with [`WorkerEvent::Awaited`](crate::WorkerEvent::Awaited).
-    pub awaited: Arc<Spd<()>>,
+    /// Such packets are reported with [`WorkerEvent::Acquire`](crate::WorkerEvent::Acquire).
+    pub on_demand: Arc<Spd<()>>,
     /// The peer identity behind each inner address, looked up as for packets towards the peer.
     pub identities: Spd<PeerIdentity>,
     /// The groups of interchangeable SAs, from which a worker may use its own SA instead of the SA
@@ -378,7 +378,7 @@ impl Tables {
             nat_traversal_port: PORT_NAT_TRAVERSAL,
             spd: Spd::default(),
             identities: Spd::default(),
-            awaited: Arc::default(),
+            on_demand: Arc::default(),
             siblings: Siblings::default(),
             nested: Nested::default(),
             targets: TargetTable {

@@ -18,13 +18,13 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn without_policy(&mut self, context: &Context<'_>, buf: P::Buf) {
         let Some(buf) = self.for_this_member(context, Side::Inside, buf) else { return };
         context.drop_packet(DropReason::NoPolicy);
-        if context.tables.awaited.is_empty() {
+        if context.tables.on_demand.is_empty() {
             return;
         }
         if let Some((source, destination)) = awaited(context.tables, buf.bytes())
             && self.awaited.allows(context.now, ACQUIRE_INTERVAL_MS)
         {
-            let event = WorkerEvent::Awaited { source, destination };
+            let event = WorkerEvent::Acquire { source, destination };
             self.events.raise(event, context.counters);
         }
     }
@@ -35,8 +35,8 @@ impl<P: Port> Nodes<P> {
 fn awaited(tables: &Tables, frame: &[u8]) -> Option<(IpAddr, IpAddr)> {
     let packet = frame.get(ethernet::HEADER_LEN..)?;
     if let Some(flow) = FlowKey::parse(packet) {
-        return tables.awaited.lookup(&flow).map(|()| (flow.src.into(), flow.dst.into()));
+        return tables.on_demand.lookup(&flow).map(|()| (flow.src.into(), flow.dst.into()));
     }
     let flow = FlowKeyV6::parse(packet)?;
-    tables.awaited.lookup_v6(&flow).map(|()| (flow.src.into(), flow.dst.into()))
+    tables.on_demand.lookup_v6(&flow).map(|()| (flow.src.into(), flow.dst.into()))
 }

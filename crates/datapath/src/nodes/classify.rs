@@ -15,7 +15,7 @@ use crate::control::lease::LeaseState;
 use crate::control::tables::{AddressesV6, Tables};
 use holdfast_ipsec::DropReason;
 use holdfast_packet::ethernet::{self, TYPE_ARP, TYPE_IPV4, TYPE_IPV6, TYPE_TAGGED};
-use holdfast_packet::pmtu::TooNarrow;
+use holdfast_packet::pmtu::PacketTooBig;
 use holdfast_packet::udp::{NatTraversal, PORT_IKE};
 use holdfast_packet::{
     FastPathHeader, FastPathHeaderV6, FlowKey, FlowKeyV6, PackedFlow, PackedFlowV6, PackedMac,
@@ -75,7 +75,7 @@ impl InnerPacket {
         let inner = Self {
             // The IPv4 total length is a 16-bit field.
             len: packet.total_len() as u16,
-            opens: packet.protocol() == ipv4::PROTOCOL_TCP && tcp::opens(packet.bytes()),
+            opens: packet.protocol() == ipv4::PROTOCOL_TCP && tcp::is_syn(packet.bytes()),
             hops: packet.ttl(),
             was_reassembled: false,
         };
@@ -104,7 +104,7 @@ pub(crate) enum FromOutside {
     /// A fragment addressed to the common address (cluster VIP).
     Fragment,
     /// An ICMP Fragmentation Needed error about one of our packets.
-    TooNarrow,
+    PacketTooBig,
     Ike,
     Arp,
     /// Another member's health probe, or its reply to ours.
@@ -282,7 +282,7 @@ pub(crate) fn fast_path_packet(
     if packet.destination == tables.inside || lease != LeaseState::Valid {
         return None;
     }
-    let opens = || tcp::opens(frame.get(ethernet::HEADER_LEN..).unwrap_or_default());
+    let opens = || tcp::is_syn(frame.get(ethernet::HEADER_LEN..).unwrap_or_default());
     let inner = InnerPacket {
         len: packet.len,
         opens: packet.protocol == ipv4::PROTOCOL_TCP && opens(),
@@ -451,8 +451,8 @@ fn outside_protocol(packet: &ipv4::View<'_>, esp_port: u16) -> Result<FromOutsid
             })
         }
         ipv4::PROTOCOL_ICMP => match echo(packet) {
-            Err(DropReason::IcmpIgnored) if TooNarrow::parse(packet, esp_port).is_some() => {
-                Ok(FromOutside::TooNarrow)
+            Err(DropReason::IcmpIgnored) if PacketTooBig::parse(packet, esp_port).is_some() => {
+                Ok(FromOutside::PacketTooBig)
             }
             verdict => verdict.map(|()| FromOutside::Echo),
         },

@@ -1,10 +1,10 @@
 //! Nodes: load balancing. Selects the target (backend) for each decrypted packet and forwards the
 //! packet there.
 
-use crate::control::affinity::Spread;
+use crate::control::affinity::Affinity;
 use crate::control::command::WorkerEvent;
 use crate::control::counters::Metric;
-use crate::control::tables::{TargetEntry, Way};
+use crate::control::tables::{TargetDelivery, TargetEntry};
 use crate::nodes::classify::from_local;
 use crate::nodes::fragmentation::TooLong;
 use crate::nodes::icmp_errors::IcmpErrorKind;
@@ -357,7 +357,7 @@ impl<P: Port> Nodes<P> {
         if flow.protocol() == ipv4::PROTOCOL_TCP && K::may_open(buf.bytes()) {
             self.clamp_request(context, &mut buf, flow);
         }
-        let is_local = matches!(target.way, Way::Local);
+        let is_local = matches!(target.delivery, TargetDelivery::Local);
         let mac = if is_local { None } else { Some(self.mac_of(context, target)?) };
         let largest = self.largest_to::<K>(target);
         if buf.bytes().len() > largest {
@@ -372,8 +372,8 @@ impl<P: Port> Nodes<P> {
         let Some(mac) = mac else {
             return self.deliver::<K>(context, buf).map(|()| Delivery::Delivered);
         };
-        if !matches!(target.way, Way::Clear) {
-            mark(context, &mut buf, connection, &target.way)?;
+        if !matches!(target.delivery, TargetDelivery::Clear) {
+            mark(context, &mut buf, connection, &target.delivery)?;
             match target.address {
                 IpAddr::V4(_) => put_link::<PackedFlow, _>(context, &mut buf, mac)?,
                 IpAddr::V6(_) => put_link::<PackedFlowV6, _>(context, &mut buf, mac)?,
@@ -478,7 +478,7 @@ impl<P: Port> Nodes<P> {
         }
         // A peer is recognized by its identity, so more addresses, more Child SAs and rekeys give
         // it no more room.
-        let peer = Spread::Identity.hash(&flow, seed, &tables.identities) as u32;
+        let peer = Affinity::Identity.hash(&flow, seed, &tables.identities) as u32;
         let inserted = flows.insert(connection, hash, peer, role, chosen, now);
         let loses_established = inserted == Inserted::EvictedEstablished
             || (inserted == Inserted::Refused && role == Role::Continues);
@@ -507,12 +507,12 @@ impl<P: Port> Nodes<P> {
 
     /// Returns the longest packet that can be forwarded to a target without fragmenting it here.
     pub(crate) fn largest_to<K: Inner>(&self, target: &TargetEntry) -> usize {
-        match target.way {
+        match target.delivery {
             // `Io::send_local` fragments these packets.
-            Way::Local if K::ROUTERS_MAY_FRAGMENT => usize::from(u16::MAX),
-            Way::Local => self.io.local_mtu(),
-            Way::Clear => self.io.mtu(Side::Inside),
-            Way::Marked(_) | Way::Unmarked => {
+            TargetDelivery::Local if K::ROUTERS_MAY_FRAGMENT => usize::from(u16::MAX),
+            TargetDelivery::Local => self.io.local_mtu(),
+            TargetDelivery::Clear => self.io.mtu(Side::Inside),
+            TargetDelivery::Marked(_) | TargetDelivery::KeyMissing => {
                 self.io.mtu(Side::Inside).saturating_sub(mark_overhead(target.address))
             }
         }
@@ -553,9 +553,9 @@ fn mark<K: Inner, B: PacketBuf>(
     context: &Context<'_>,
     buf: &mut B,
     connection: &K,
-    way: &Way,
+    way: &TargetDelivery,
 ) -> Result<(), DropReason> {
-    let Way::Marked(marker) = way else { return Err(DropReason::MarkKeyMissing) };
+    let TargetDelivery::Marked(marker) = way else { return Err(DropReason::MarkKeyMissing) };
     let hash = connection.hash(context.tables.flow_seed);
     marker.put(buf, hash).ok_or(DropReason::NoRoom)?;
     context.counters.add(Metric::Marked, 1);

@@ -100,7 +100,7 @@ fn enclose<'a, K: Inner, B: PacketBuf>(
     let tos_and_df = K::tos_and_df(packet);
     // Packets with an expired TTL were dropped before sequence numbers were assigned.
     K::decrement_ttl_unchecked(packet)?;
-    let sequence = etm_encapsulator.enclose(numbers, esp, inner_len, K::Unpacked::PROTOCOL)?;
+    let sequence = etm_encapsulator.encapsulate(numbers, esp, inner_len, K::Unpacked::PROTOCOL)?;
     outer.write(frame, rules.of_packet(tos_and_df, sequence));
     Some(etm_encapsulator.job(sequence, frame.get_mut(headers_len..)?))
 }

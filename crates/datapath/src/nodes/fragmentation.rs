@@ -31,7 +31,7 @@ pub(crate) trait IpFragment {
     fn emit(&self, into: &mut [u8]) -> Option<()>;
 }
 
-impl IpFragment for fragment::Piece<'_> {
+impl IpFragment for fragment::FragmentRef<'_> {
     fn len(&self) -> usize {
         self.buffer_len()
     }
@@ -41,7 +41,7 @@ impl IpFragment for fragment::Piece<'_> {
     }
 }
 
-impl IpFragment for fragment_v6::Piece<'_> {
+impl IpFragment for fragment_v6::FragmentRef<'_> {
     fn len(&self) -> usize {
         self.buffer_len()
     }
@@ -141,16 +141,16 @@ impl<P: Port> Nodes<P> {
         let whole = buf.bytes().get(fragment_destination.link_len()..).unwrap_or_default();
         match *fragment_destination {
             FragmentDestination::Tunnel(flow, inner, origin) => {
-                let fragments = fragment::Pieces::of(&ipv4::View::parse(whole)?, *largest)?;
+                let fragments = fragment::Fragments::of(&ipv4::View::parse(whole)?, *largest)?;
                 self.encrypt_fragments(context, flow, &inner, fragments, origin);
             }
             FragmentDestination::Target(flow, connection) => {
-                let fragments = fragment::Pieces::of(&ipv4::View::parse(whole)?, *largest)?;
+                let fragments = fragment::Fragments::of(&ipv4::View::parse(whole)?, *largest)?;
                 self.distribute_fragments(context, flow, connection, fragments);
             }
             FragmentDestination::TargetV6(flow, connection, identification) => {
                 let whole = ipv6::View::parse(whole)?;
-                let fragments = fragment_v6::Pieces::of(&whole, *largest, identification)?;
+                let fragments = fragment_v6::Fragments::of(&whole, *largest, identification)?;
                 self.distribute_fragments(context, flow, connection, fragments);
             }
         }
@@ -162,7 +162,7 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         flow: PackedFlow,
         whole: &InnerPacket,
-        fragments: fragment::Pieces<'_>,
+        fragments: fragment::Fragments<'_>,
         origin: Origin,
     ) {
         let mut burst = OutboundBurst::new();

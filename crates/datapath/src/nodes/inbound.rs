@@ -414,7 +414,7 @@ impl<P: Port> Nodes<P> {
                 let Some(esp) = packet.buf.as_mut().map(PacketBuf::bytes_mut) else { continue };
                 packet.opening = sa.prepare_separate(shape, esp);
                 let Ok(opening) = &packet.opening else { continue };
-                if let Some(job) = opening.composed(sa, esp) {
+                if let Some(job) = opening.etm_job(sa, esp) {
                     jobs.push(job);
                     verdicts.push(&mut packet.authentic);
                 }

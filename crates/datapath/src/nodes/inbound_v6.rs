@@ -1,6 +1,6 @@
 //! Nodes: the slow path for decrypted IPv6 packets.
 
-use crate::control::tables::Way;
+use crate::control::tables::TargetDelivery;
 use crate::nodes::distribute::Passed;
 use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::outer::combine_ecn;
@@ -55,10 +55,12 @@ impl<P: Port> Nodes<P> {
     /// is chosen.
     fn largest_to_any(&self, context: &Context<'_>) -> usize {
         let mtu = self.io.mtu(Side::Inside);
-        let largest = context.tables.targets.by_id.values().map(|target| match target.way {
-            Way::Clear => mtu,
-            Way::Marked(_) | Way::Unmarked => mtu.saturating_sub(mark_overhead(target.address)),
-            Way::Local => self.io.local_mtu(),
+        let largest = context.tables.targets.by_id.values().map(|target| match target.delivery {
+            TargetDelivery::Clear => mtu,
+            TargetDelivery::Marked(_) | TargetDelivery::KeyMissing => {
+                mtu.saturating_sub(mark_overhead(target.address))
+            }
+            TargetDelivery::Local => self.io.local_mtu(),
         });
         largest.min().unwrap_or(mtu)
     }

@@ -209,7 +209,7 @@ impl Inner for PackedFlow {
 
     #[inline]
     fn may_open(packet: &[u8]) -> bool {
-        tcp::opens(packet)
+        tcp::is_syn(packet)
     }
 
     #[inline]

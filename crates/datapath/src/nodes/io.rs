@@ -7,7 +7,7 @@ use crate::worker::Context;
 use arrayvec::ArrayVec;
 use holdfast_crypto::prefetch_near;
 use holdfast_ipsec::DropReason;
-use holdfast_packet::fragment::{Piece, Pieces};
+use holdfast_packet::fragment::{FragmentRef, Fragments};
 use holdfast_packet::{
     BURST, MacAddr, Nanos, PacketBuf, Port, Side, TAILROOM, ethernet, ipv4, offload,
 };
@@ -217,7 +217,7 @@ impl<P: Port> Io<P> {
         let whole =
             frame.bytes().split_at_checked(ethernet::HEADER_LEN).and_then(|(link, packet)| {
                 let packet = ipv4::View::parse(packet).ok()?;
-                Some((link, Pieces::of(&packet, mtu).ok()?))
+                Some((link, Fragments::of(&packet, mtu).ok()?))
             });
         let Some((link, fragments)) = whole else {
             return self.counters.drop_packet(DropReason::TooBig);
@@ -231,7 +231,7 @@ impl<P: Port> Io<P> {
         }
     }
 
-    fn local_frame(&mut self, link: &[u8], fragment: &Piece<'_>) -> Option<P::Buf> {
+    fn local_frame(&mut self, link: &[u8], fragment: &FragmentRef<'_>) -> Option<P::Buf> {
         let port = &mut self.local.as_mut()?.queue.port;
         let mut buf = port.alloc(link.len() + fragment.buffer_len())?;
         let (front, behind) = buf.bytes_mut().split_at_mut_checked(link.len())?;

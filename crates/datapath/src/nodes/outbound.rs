@@ -434,7 +434,7 @@ impl<P: Port> Nodes<P> {
         for ((place, packets), numbers) in places.over(outgoing).zip(numbers) {
             let outbound = place.and_then(|place| self.sad.outbound(place));
             let Some(outbound) = outbound else { continue };
-            outbound.sa.key().approach();
+            outbound.sa.key().prefetch();
             for packet in packets {
                 let inner = packet.inner();
                 let OutboundPacket { buf: Some(buf), sealing, sealed, .. } = packet else {
@@ -553,7 +553,7 @@ fn enclose<'a, K: Inner, B: PacketBuf>(
     // Packets with an expired TTL were dropped before sequence numbers were assigned.
     K::decrement_ttl_unchecked(packet)?;
     let sequence = numbers.next();
-    let sealing = sa.enclose::<K::Unpacked>(numbers, esp, inner_len)?;
+    let sealing = sa.encapsulate::<K::Unpacked>(numbers, esp, inner_len)?;
     outer.write(frame, rules.of_packet(tos_and_df, sequence));
     Some((frame.get_mut(headers_len..)?, sealing))
 }

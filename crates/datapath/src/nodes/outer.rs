@@ -50,7 +50,7 @@ impl TosAndDf {
     }
 
     /// Returns the type of service (IPv4) or traffic class (IPv6).
-    const fn service(self) -> u8 {
+    const fn tos(self) -> u8 {
         let [_, service, ..] = self.0.to_ne_bytes();
         service
     }
@@ -67,7 +67,7 @@ pub(crate) struct PerPacket {
 impl PerPacket {
     /// Sets or clears the DF bit.
     pub(crate) const fn with_dont_fragment(self, dont_fragment: bool) -> Self {
-        Self { tos_and_df: TosAndDf::new(self.tos_and_df.service(), dont_fragment), ..self }
+        Self { tos_and_df: TosAndDf::new(self.tos_and_df.tos(), dont_fragment), ..self }
     }
 }
 
@@ -288,8 +288,8 @@ impl Outer {
         *front = self.bytes.first_chunk::<{ ethernet::HEADER_LEN }>().copied().unwrap_or_default();
         let payload_len = rest.len().saturating_sub(ipv6::HEADER_LEN);
         let header = ipv6::Repr {
-            dscp: packet.tos_and_df.service() >> 2,
-            ecn: packet.tos_and_df.service() & ECN_BITS,
+            dscp: packet.tos_and_df.tos() >> 2,
+            ecn: packet.tos_and_df.tos() & ECN_BITS,
             flow_label,
             hop_limit,
             ..ipv6::Repr::new(local, remote, protocol_of(sa.encapsulation()), payload_len)

@@ -104,7 +104,7 @@ impl<P: Port> Nodes<P> {
                 let whole = self.reassemble(context, buf)?;
                 return self.other_from_outside(context, whole);
             }
-            FromOutside::TooNarrow => self.punt_path_report(context, buf.bytes()),
+            FromOutside::PacketTooBig => self.punt_path_report(context, buf.bytes()),
             FromOutside::Ike => self.punt_ike(context, buf.bytes()),
             FromOutside::Arp => self.arp(context, Side::Outside, buf),
             FromOutside::Probe => self.probe(context, Side::Outside, buf),

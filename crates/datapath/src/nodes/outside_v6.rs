@@ -18,7 +18,7 @@ use crate::nodes::inbound::InboundPacket;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::DropReason;
 use holdfast_packet::ipv6::{self, PROTOCOL_ICMPV6};
-use holdfast_packet::pmtu::TooNarrow;
+use holdfast_packet::pmtu::PacketTooBig;
 use holdfast_packet::{PacketBuf, Port, Side, ethernet, icmpv6, ipv4, ndp, udp};
 
 /// The classification of an IPv6 frame from outside.
@@ -29,7 +29,7 @@ enum FromOutsideV6 {
     /// A fragment addressed to the common address.
     Fragment,
     /// An ICMPv6 Packet Too Big error about one of our packets.
-    TooNarrow,
+    PacketTooBig,
     Ike,
     Neighbour(ndp::Repr),
     Echo,
@@ -75,8 +75,8 @@ fn upper_layer(packet: &ipv6::View<'_>, esp_port: u16) -> Result<FromOutsideV6, 
             let message = icmpv6::View::parse(packet.payload(), source, destination);
             match message.map_err(|_| DropReason::IcmpMalformed)? {
                 message if message.is_echo_request() => Ok(FromOutsideV6::Echo),
-                _ if TooNarrow::parse_v6(packet, esp_port).is_some() => {
-                    Ok(FromOutsideV6::TooNarrow)
+                _ if PacketTooBig::parse_v6(packet, esp_port).is_some() => {
+                    Ok(FromOutsideV6::PacketTooBig)
                 }
                 _ => Err(DropReason::IcmpIgnored),
             }
@@ -99,7 +99,7 @@ impl<P: Port> Nodes<P> {
                 let whole = self.reassemble(context, buf)?;
                 return self.outside_v6(context, whole);
             }
-            Ok(FromOutsideV6::TooNarrow) => {
+            Ok(FromOutsideV6::PacketTooBig) => {
                 self.punt_path_report(context, buf.bytes());
                 Ok(())
             }

@@ -170,7 +170,7 @@ impl<P: Port> Nodes<P> {
         buf: P::Buf,
         sa: SaRef,
     ) -> Option<P::Buf> {
-        let family = context.tables.siblings.family(sa);
+        let family = context.tables.siblings.group_of(sa);
         let worker_of = |datagram: &Flow| {
             let peer = datagram.reversed().of_source();
             let at = peer.hash(context.tables.flow_seed).checked_rem(family.len() as u64)?;

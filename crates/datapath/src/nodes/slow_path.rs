@@ -139,7 +139,7 @@ impl<P: Port> Nodes<P> {
         for (place, packets) in places.over(outgoing) {
             let outbound = place.and_then(|place| self.sad.outbound(place));
             let Some(Outbound { sa, outer, .. }) = outbound else { continue };
-            sa.key().approach();
+            sa.key().prefetch();
             for packet in packets {
                 let OutboundPacket { buf: Some(buf), sealing: Some(sealing), sealed, .. } = packet
                 else {
@@ -147,7 +147,7 @@ impl<P: Port> Nodes<P> {
                 };
                 let esp = buf.bytes_mut().get_mut(outer.len()..);
                 if sa.has_separate_integrity() {
-                    if let Some(packet) = esp.and_then(|esp| sealing.composed(sa, esp)) {
+                    if let Some(packet) = esp.and_then(|esp| sealing.etm_job(sa, esp)) {
                         composed.push(packet);
                         verdicts.push(sealed);
                     }
@@ -214,10 +214,10 @@ impl<P: Port> Nodes<P> {
         let frame = buf.bytes().split_at_checked(ethernet::HEADER_LEN);
         let (link, packet) = frame.ok_or(WireError::Truncated)?;
         if let Ok(packet) = ipv4::View::parse(packet) {
-            self.send_fragments(context, link, fragment::Pieces::of(&packet, mtu)?);
+            self.send_fragments(context, link, fragment::Fragments::of(&packet, mtu)?);
         } else {
             let packet = ipv6::View::parse(packet)?;
-            let fragments = fragment_v6::Pieces::of(&packet, mtu, identification)?;
+            let fragments = fragment_v6::Fragments::of(&packet, mtu, identification)?;
             self.send_fragments(context, link, fragments);
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! A cache of prebuilt Ethernet headers for the targets in the flow table.
 
-use crate::control::tables::{Keeps, Tables, Way};
+use crate::control::tables::{Keeps, Tables, TargetDelivery};
 use crate::nodes::inner::Inner;
 use crate::state::flows::{FlowTable, TARGETS_MAX, TargetNumber};
 use holdfast_packet::ethernet::{self, HEADER_LEN};
@@ -40,7 +40,7 @@ impl TargetHeaders {
     fn renew<K: Inner>(&mut self, flows: &FlowTable<K>, tables: &Tables) {
         let header = |id: &u64| {
             let target = tables.targets.by_id.get(id)?;
-            if !matches!(target.way, Way::Clear) || target.keeps != Keeps::All {
+            if !matches!(target.delivery, TargetDelivery::Clear) || target.keeps != Keeps::All {
                 return None;
             }
             let header = ethernet::Repr {

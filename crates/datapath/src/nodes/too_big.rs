@@ -80,7 +80,7 @@ pub(crate) fn longest_over<K: Inner>(mtu: usize, Outbound { sa, outer, .. }: &Ou
 /// clamping is enabled.
 #[cold]
 pub(crate) fn clamp(context: &Context<'_>, packet: &mut [u8], largest: usize) {
-    if context.tables.tunnel.clamp_segment_size && tcp::clamp_segment_size(packet, largest) {
+    if context.tables.tunnel.clamp_segment_size && tcp::clamp_mss(packet, largest) {
         context.counters.add(Metric::SegmentSizesLowered, 1);
     }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub struct Placement {
     table: Arc<Table>,
     /// The flows whose target differs from the choice of the Maglev `table`, sorted by flow.
-    elsewhere: Vec<(Flow, u64)>,
+    exceptions: Vec<(Flow, u64)>,
 }
 
 /// A packet of a flow that is not in the worker's flow table.
@@ -31,9 +31,9 @@ impl Placement {
     /// Creates a snapshot from a Maglev table and its exceptions, which are pairs of flow and
     /// target ID.
     #[must_use]
-    pub fn new(table: Arc<Table>, mut elsewhere: Vec<(Flow, u64)>) -> Self {
-        elsewhere.sort_unstable();
-        Self { table, elsewhere }
+    pub fn new(table: Arc<Table>, mut exceptions: Vec<(Flow, u64)>) -> Self {
+        exceptions.sort_unstable();
+        Self { table, exceptions }
     }
 
     /// Returns the Maglev table, which applies to all flows that are not exceptions.
@@ -44,14 +44,14 @@ impl Placement {
 
     /// Returns the flows whose target differs from the Maglev table's choice.
     #[must_use]
-    pub fn elsewhere(&self) -> &[(Flow, u64)] {
-        &self.elsewhere
+    pub fn exceptions(&self) -> &[(Flow, u64)] {
+        &self.exceptions
     }
 
     /// Returns the flow's previous target, or `None` if the flow may be new.
     pub(crate) fn target(&self, arrival: &Arrival) -> Option<u64> {
-        let found = self.elsewhere.binary_search_by_key(&arrival.flow, |(flow, _)| *flow);
-        match found.ok().and_then(|at| self.elsewhere.get(at)) {
+        let found = self.exceptions.binary_search_by_key(&arrival.flow, |(flow, _)| *flow);
+        match found.ok().and_then(|at| self.exceptions.get(at)) {
             Some((_, target)) => Some(*target),
             None if arrival.opens => None,
             None => self.table.lookup(arrival.hash),

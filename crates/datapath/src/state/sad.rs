@@ -175,7 +175,7 @@ impl Inbound {
             && source != SocketAddr::new(self.sa.remote(), remote_port)
         {
             // If the ring is full, the next check reports the change.
-            events.raise(WorkerEvent::Moved { spi: self.sa.spi(), source }, counters);
+            events.raise(WorkerEvent::NatRebinding { spi: self.sa.spi(), source }, counters);
         }
     }
 
@@ -402,14 +402,14 @@ impl Sad {
     /// of many SAs overlap.
     #[inline]
     pub(crate) fn prefetch_inbound_index(&self, spi: u32) {
-        self.inbound.approach(spi);
+        self.inbound.prefetch_index(spi);
     }
 
     /// Prefetches the index slot for [`find_outbound`](Self::find_outbound), so that the cache
     /// misses of many SAs overlap.
     #[inline]
     pub(crate) fn prefetch_outbound_index(&self, id: Spi) {
-        self.outbound.approach(id.get());
+        self.outbound.prefetch_index(id.get());
     }
 
     /// Returns the position of the inbound SA for `spi`. The position is valid until the next

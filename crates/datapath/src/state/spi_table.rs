@@ -65,7 +65,7 @@ impl<T> SpiTable<T> {
 
     /// Prefetches the index slot at which the search for `spi` begins.
     #[inline]
-    pub(crate) fn approach(&self, spi: u32) {
+    pub(crate) fn prefetch_index(&self, spi: u32) {
         if let Some(slot) = self.index.get(self.home(spi)) {
             holdfast_crypto::prefetch(slot, 1);
         }

@@ -2,8 +2,8 @@
 
 use crate::{
     Counters, DropReason, EventReceiver, Handoff, LeaseCell, Metric, PollResult, PortMacs, Prefix,
-    Retired, RingSender, SaInfo, SaRef, Tables, TablesPublisher, TargetEntry, TargetTable, Way,
-    Worker, WorkerCommand, WorkerEvent, WorkerLimits, WorkerParts, event_rings, ring,
+    Retired, RingSender, SaInfo, SaRef, Tables, TablesPublisher, TargetDelivery, TargetEntry,
+    TargetTable, Worker, WorkerCommand, WorkerEvent, WorkerLimits, WorkerParts, event_rings, ring,
 };
 use holdfast_crypto::{AeadAlgorithm, AeadKey, Portable};
 use holdfast_ipsec::{
@@ -65,7 +65,7 @@ pub(super) fn target(id: u64) -> TargetEntry {
         mac: Some(target_mac(id)),
         draining: false,
         keeps: crate::Keeps::All,
-        way: Way::Clear,
+        delivery: TargetDelivery::Clear,
         connections: crate::ConnectionCount::default(),
     }
 }
@@ -446,10 +446,10 @@ impl Bench {
     /// Queries the worker for the state and counters of the SA pairs `ids`.
     pub(super) fn infos(&mut self, ids: &[Spi]) -> Box<[SaInfo]> {
         let sas = ids.iter().copied().map(SaInfo::of).collect();
-        self.command(WorkerCommand::CountSas { question: 7, sas });
+        self.command(WorkerCommand::CountSas { request_id: 7, sas });
         self.poll();
         match self.events().pop() {
-            Some(WorkerEvent::Counted { question: 7, sas }) => sas,
+            Some(WorkerEvent::Counted { request_id: 7, sas }) => sas,
             other => panic!("no answer: {other:?}"),
         }
     }
@@ -460,7 +460,7 @@ impl Bench {
         self.now = self.now.plus_secs(1);
         self.inbound(frames);
         let place = |event| match event {
-            WorkerEvent::Moved { spi, source } if spi == self.spi() => Some(source),
+            WorkerEvent::NatRebinding { spi, source } if spi == self.spi() => Some(source),
             _ => None,
         };
         self.events().into_iter().filter_map(place).collect()
@@ -567,12 +567,12 @@ pub(super) fn with_ttl_decremented(packet: &[u8]) -> Vec<u8> {
 
 /// Splits an IPv4 packet into fragments of at most `mtu` bytes.
 pub(super) fn cut(packet: &[u8], mtu: usize) -> Vec<Vec<u8>> {
-    let emit = |piece: fragment::Piece<'_>| {
+    let emit = |piece: fragment::FragmentRef<'_>| {
         let mut bytes = vec![0; piece.buffer_len()];
         piece.emit(&mut bytes).unwrap();
         bytes
     };
-    fragment::Pieces::of(&ipv4::View::parse(packet).unwrap(), mtu).unwrap().map(emit).collect()
+    fragment::Fragments::of(&ipv4::View::parse(packet).unwrap(), mtu).unwrap().map(emit).collect()
 }
 
 /// Reassembles the IPv4 fragments in the frames `fragments` into one frame.

@@ -210,7 +210,7 @@ const SCENARIOS: &[Scenario] = &[
         seal_one(bench);
     }),
     (DropReason::MarkKeyMissing, |bench| {
-        let entry = crate::TargetEntry { way: crate::Way::Unmarked, ..target(1) };
+        let entry = crate::TargetEntry { delivery: crate::TargetDelivery::KeyMissing, ..target(1) };
         bench.tables.targets = targets(&[1]);
         bench.tables.targets.by_id.insert(1, entry);
         bench.publish();

@@ -331,12 +331,12 @@ fn traffic_awaiting_an_on_demand_sa_is_reported_with_a_rate_limit() {
     let local = vec![TrafficSelector::host(COMMON)];
     let remote = vec![TrafficSelector::prefix(elsewhere, 24)];
     awaited.insert(Selectors { local, remote }, ());
-    bench.tables.awaited = Arc::new(awaited);
+    bench.tables.on_demand = Arc::new(awaited);
     bench.publish();
     let other = packet(Ipv4Addr::new(10, 98, 0, 1));
     bench.outbound(&[other, packet(elsewhere), packet(elsewhere)]);
     let is_reported = |event: &WorkerEvent| {
-        matches!(event, WorkerEvent::Awaited { source, destination }
+        matches!(event, WorkerEvent::Acquire { source, destination }
             if (*source, *destination) == (COMMON.into(), elsewhere.into()))
     };
     let events = bench.events();

@@ -2,7 +2,8 @@
 
 use super::bench::*;
 use crate::{
-    DropReason, Explanation, MarkEnds, MarkKey, Marker, SaRef, Way, WorkerCommand, WorkerEvent,
+    DropReason, Explanation, MarkEnds, MarkKey, Marker, SaRef, TargetDelivery, WorkerCommand,
+    WorkerEvent,
 };
 use holdfast_ipsec::{OutboundSa, SequenceRange};
 use holdfast_packet::{Flow, FlowKey, Nanos, Side, frame, ipv4, udp};
@@ -19,7 +20,7 @@ fn explain(bench: &mut Bench, flow: FlowKey) -> Explanation {
     bench.command(WorkerCommand::explain(5, Flow::V4(flow)));
     bench.poll();
     let answers = bench.events().into_iter().filter_map(|event| match event {
-        WorkerEvent::Explained { question: 5, explanation } => Some(*explanation),
+        WorkerEvent::Explained { request_id: 5, explanation } => Some(*explanation),
         _ => None,
     });
     answers.last().expect("an explanation")
@@ -119,15 +120,15 @@ fn explain_predicts_drops_on_the_path_to_a_target() {
         ends: MarkEnds::V4(INSIDE, [192, 0, 2, 11].into()),
     };
     for (way, mac, end) in [
-        (Way::Clear, true, None),
-        (Way::Marked(Arc::new(marker)), true, None),
-        (Way::Unmarked, true, Some(DropReason::MarkKeyMissing)),
-        (Way::Clear, false, Some(DropReason::NeighbourUnresolved)),
-        (Way::Local, true, Some(DropReason::NoTarget)),
+        (TargetDelivery::Clear, true, None),
+        (TargetDelivery::Marked(Arc::new(marker)), true, None),
+        (TargetDelivery::KeyMissing, true, Some(DropReason::MarkKeyMissing)),
+        (TargetDelivery::Clear, false, Some(DropReason::NeighbourUnresolved)),
+        (TargetDelivery::Local, true, Some(DropReason::NoTarget)),
     ] {
         let mut bench = Bench::new();
         for entry in bench.tables.targets.by_id.values_mut() {
-            (entry.way, entry.mac) = (way.clone(), entry.mac.filter(|_| mac));
+            (entry.delivery, entry.mac) = (way.clone(), entry.mac.filter(|_| mac));
         }
         bench.publish();
         assert_eq!(predicted(&mut bench).to_target.err(), end, "{way:?}");

@@ -21,12 +21,12 @@ fn request_fragments(port: u16, identification: u16, payload_len: usize) -> Vec<
     let whole = frame::udp_packet(CLIENT, port, COMMON, 80, &vec![3; payload_len]);
     let whole = frame::ipv4_packet(&header, &whole[ipv4::HEADER_LEN..]);
     let view = ipv4::View::parse(&whole).unwrap();
-    let emit = |piece: fragment::Piece<'_>| {
+    let emit = |piece: fragment::FragmentRef<'_>| {
         let mut bytes = vec![0; piece.buffer_len()];
         piece.emit(&mut bytes).unwrap();
         bytes
     };
-    fragment::Pieces::of(&view, 500).unwrap().map(emit).collect()
+    fragment::Fragments::of(&view, 500).unwrap().map(emit).collect()
 }
 
 /// Sends an unfragmented request from `port` and returns the MAC address of its target.

@@ -3,7 +3,7 @@
 use super::bench::*;
 use crate::state::sad::{SAS_PER_WORKER, Sad};
 use crate::{DropReason, Handoff, Metric, StoppedSa, WorkerCommand, WorkerEvent};
-use holdfast_ipsec::{Encapsulation, ReplayEdge};
+use holdfast_ipsec::{Encapsulation, ReplaySnapshot};
 use holdfast_packet::{MacAddr, Nanos, Side, arp, ethernet, frame};
 use std::cell::Cell;
 
@@ -84,7 +84,7 @@ fn suspend_reports_exact_sequence_number_and_replay_window() {
     suspend(&bench);
     poll_some(&mut bench);
     let (stopped, ended) = report(&bench);
-    let edge = ReplayEdge { right_edge: 5, unseen: vec![(2, 4)] };
+    let edge = ReplaySnapshot { right_edge: 5, unseen: vec![(2, 4)] };
     let id = bench.spi();
     assert_eq!(stopped, [StoppedSa { id, outbound_next: Some(4), edge: Some(edge) }]);
     assert!(ended);
@@ -235,18 +235,18 @@ fn held_frames_are_processed_in_order_once_the_member_is_owner() {
 #[test]
 fn poll_reports_the_worker_as_active_with_a_lease_and_during_switchover() {
     let mut bench = Bench::new();
-    assert!(bench.poll().is_on_duty);
+    assert!(bench.poll().is_active);
     bench.lease.set(Nanos::ZERO);
-    assert!(!bench.poll().is_on_duty);
+    assert!(!bench.poll().is_active);
     for command in [
         WorkerCommand::Hold { until: bench.now.plus_ms(50) },
         WorkerCommand::Forward { to: OTHER, until: bench.now.plus_ms(100) },
     ] {
         bench.command(command);
-        assert!(bench.poll().is_on_duty);
+        assert!(bench.poll().is_active);
         bench.now = bench.now.plus_ms(50);
         poll_some(&mut bench);
-        assert!(!bench.poll().is_on_duty, "its time is over");
+        assert!(!bench.poll().is_active, "its time is over");
     }
 }
 

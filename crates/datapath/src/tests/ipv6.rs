@@ -4,7 +4,7 @@ use super::bench::*;
 use super::targets::{HOST_MAC, LOCAL_MAC, from_host, local_port, marker, only_target};
 use crate::{
     AddressesV6, DropReason, Handoff, LeaseState, MARK_OVERHEAD, MARK_OVERHEAD_V6, MarkEnds,
-    Marker, Metric, TunnelRules, Way, WorkerCommand, WorkerEvent, open_mark,
+    Marker, Metric, TargetDelivery, TunnelRules, WorkerCommand, WorkerEvent, open_mark,
 };
 use holdfast_ipsec::{AddressRange, ChildSaParameters, Encapsulation, TrafficSelector};
 use holdfast_packet::{
@@ -517,7 +517,7 @@ fn explain_matches_the_handling_of_an_ipv6_flow() {
 #[test]
 fn gue_target_receives_packets_authenticated_for_the_current_epoch() {
     let mut bench = bench();
-    only_target(&mut bench, Way::Marked(marker()));
+    only_target(&mut bench, TargetDelivery::Marked(marker()));
     let sealed = bench.peer.seal(&request_v6(7));
     let packet = packet_of(&bench.inbound(&[sealed])[0]);
     let outer = ipv4::View::parse(&packet).unwrap();
@@ -542,7 +542,10 @@ fn gue_target_receives_packets_authenticated_for_the_current_epoch() {
 fn gue_uses_ipv6_for_a_target_with_an_ipv6_address() {
     let mut bench = bench();
     let ends = MarkEnds::V6(OWN.inside, TARGET);
-    only_target(&mut bench, Way::Marked(Arc::new(Marker { ends, ..Marker::clone(&marker()) })));
+    only_target(
+        &mut bench,
+        TargetDelivery::Marked(Arc::new(Marker { ends, ..Marker::clone(&marker()) })),
+    );
     for target in bench.tables.targets.by_id.values_mut() {
         target.address = TARGET.into();
     }
@@ -576,7 +579,7 @@ fn gue_uses_ipv6_for_a_target_with_an_ipv6_address() {
 fn a_target_on_this_host_is_served_without_the_inside_network() {
     let mut bench = bench();
     bench.add_local(LOCAL_MAC, HOST_MAC);
-    only_target(&mut bench, Way::Local);
+    only_target(&mut bench, TargetDelivery::Local);
     let sealed = bench.peer.seal(&request_v6(7));
     assert!(bench.inbound(&[sealed]).is_empty());
     let delivered = local_port(&mut bench).take_sent();

@@ -8,7 +8,7 @@ use crate::{
 use holdfast_ipsec::{
     AddressRange, ChildSaParameters, Encapsulation, Mode, Selectors, TrafficSelector,
 };
-use holdfast_packet::fragment_v6::{Fragment, HEADERS_LEN, Pieces, restore_header};
+use holdfast_packet::fragment_v6::{Fragment, Fragments, HEADERS_LEN, restore_header};
 use holdfast_packet::{
     MacAddr, Nanos, Side, checksum, ethernet, frame, icmpv6, ipv4, ipv6, ndp, udp,
 };
@@ -353,8 +353,8 @@ fn extension_headers_before_esp_are_accepted() {
 /// Splits the packet in `frame` into fragments of at most `mtu` bytes and returns them as frames.
 fn fragments(frame: &[u8], mtu: usize) -> Vec<Vec<u8>> {
     let packet = packet_v6(frame);
-    let fragments = Pieces::of(&ipv6::View::parse(&packet).unwrap(), mtu, 77).unwrap();
-    let emit = |piece: holdfast_packet::fragment_v6::Piece<'_>| {
+    let fragments = Fragments::of(&ipv6::View::parse(&packet).unwrap(), mtu, 77).unwrap();
+    let emit = |piece: holdfast_packet::fragment_v6::FragmentRef<'_>| {
         let mut bytes = vec![0; piece.buffer_len()];
         piece.emit(&mut bytes).unwrap();
         from_peer(&bytes)

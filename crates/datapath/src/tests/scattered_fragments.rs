@@ -42,12 +42,15 @@ fn fragments(packet: &[u8], identification: u16) -> Vec<Vec<u8>> {
         return cut(&frame::ipv4_packet(&header, &packet[ipv4::HEADER_LEN..]), PATH_MTU);
     }
     let packet = ipv6::View::parse(packet).unwrap();
-    let emit = |piece: fragment_v6::Piece<'_>| {
+    let emit = |piece: fragment_v6::FragmentRef<'_>| {
         let mut bytes = vec![0; piece.buffer_len()];
         piece.emit(&mut bytes).unwrap();
         bytes
     };
-    fragment_v6::Pieces::of(&packet, PATH_MTU, identification.into()).unwrap().map(emit).collect()
+    fragment_v6::Fragments::of(&packet, PATH_MTU, identification.into())
+        .unwrap()
+        .map(emit)
+        .collect()
 }
 
 /// Delivers each fragment of a packet to a different worker, and polls until all workers are idle.

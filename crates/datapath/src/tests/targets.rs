@@ -2,8 +2,8 @@
 
 use super::bench::*;
 use crate::{
-    DropReason, MARK_OVERHEAD, MarkEnds, MarkKey, Marker, Metric, Placement, Way, WorkerCommand,
-    WorkerEvent, open_mark,
+    DropReason, MARK_OVERHEAD, MarkEnds, MarkKey, Marker, Metric, Placement, TargetDelivery,
+    WorkerCommand, WorkerEvent, open_mark,
 };
 use holdfast_packet::{Flow, FlowKey, MacAddr, Side, ethernet, frame, gue, icmp, ipv4, tcp, udp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -168,7 +168,7 @@ fn list_flows_command_returns_the_flows_with_their_targets() {
         bench.command(WorkerCommand::list_flows(7, place));
         bench.poll();
         let events = bench.other_events();
-        let [WorkerEvent::Flows { question: 7, flows, next }] = &events[..] else {
+        let [WorkerEvent::Flows { request_id: 7, flows, next }] = &events[..] else {
             panic!("{events:?}")
         };
         listed.extend(flows.iter().copied());
@@ -196,10 +196,10 @@ fn tables_shared_between_generations_are_not_copied() {
     assert!(Arc::ptr_eq(&next.targets.table, &bench.tables.targets.table));
 }
 
-/// Makes target 1 the only target, with the delivery method `way`.
-pub(super) fn only_target(bench: &mut Bench, way: Way) {
+/// Makes target 1 the only target, with the delivery method `delivery`.
+pub(super) fn only_target(bench: &mut Bench, delivery: TargetDelivery) {
     let mut one = targets(&[1]);
-    one.by_id.insert(1, crate::TargetEntry { way, ..target(1) });
+    one.by_id.insert(1, crate::TargetEntry { delivery, ..target(1) });
     bench.tables.targets = one;
     bench.publish();
 }
@@ -212,7 +212,7 @@ pub(super) fn marker() -> Arc<Marker> {
 #[test]
 fn gue_target_receives_packets_authenticated_for_the_current_epoch() {
     let mut bench = Bench::new();
-    only_target(&mut bench, Way::Marked(marker()));
+    only_target(&mut bench, TargetDelivery::Marked(marker()));
     let sealed = bench.peer.seal(&request(7));
     let out = bench.inbound(&[sealed]);
     let link = ethernet::View::parse(&out[0]).unwrap();
@@ -232,7 +232,7 @@ fn gue_target_receives_packets_authenticated_for_the_current_epoch() {
 #[test]
 fn df_packet_too_long_for_gue_gets_an_icmp_error_through_the_tunnel() {
     let mut bench = Bench::new();
-    only_target(&mut bench, Way::Marked(marker()));
+    only_target(&mut bench, TargetDelivery::Marked(marker()));
     let room = usize::from(MTU) - MARK_OVERHEAD;
     let packet = |len: usize| {
         let header = ipv4::Repr {
@@ -261,7 +261,7 @@ fn df_packet_too_long_for_gue_gets_an_icmp_error_through_the_tunnel() {
 #[test]
 fn packet_too_long_for_gue_is_fragmented_if_df_is_clear() {
     let mut bench = Bench::new();
-    only_target(&mut bench, Way::Marked(marker()));
+    only_target(&mut bench, TargetDelivery::Marked(marker()));
     let packet = frame::udp_packet(CLIENT, 4000, COMMON, 80, &[9; 1472]);
     let sealed = bench.peer.seal(&packet);
     let frames = bench.inbound(&[sealed]);
@@ -279,7 +279,7 @@ pub(super) const LOCAL_MAC: MacAddr = MacAddr([2, 0, 0, 0, 4, 2]);
 fn local_bench() -> Bench {
     let mut bench = Bench::new();
     bench.add_local(LOCAL_MAC, HOST_MAC);
-    only_target(&mut bench, Way::Local);
+    only_target(&mut bench, TargetDelivery::Local);
     bench
 }
 

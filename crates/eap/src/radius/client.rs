@@ -25,7 +25,7 @@ use super::packet::{
     MPPE_RECV_KEY, MPPE_SEND_KEY, MS_DNS, NAS_IDENTIFIER, NAS_PORT_TYPE, Packet, SERVICE_TYPE,
     SESSION_TIMEOUT, STATE, USER_NAME, VALUE_MAX,
 };
-use super::{Accounting, Answer, Conversation, Question, Terms};
+use super::{Accounting, Answer, Authorization, Conversation, Question};
 use crate::EapError;
 
 /// The number of client sockets. Each has 256 RADIUS identifiers. Together they are enough for
@@ -194,7 +194,7 @@ impl Client {
         self.begin(now, ticket, Subject::Access(question, origin), server, random)
     }
 
-    /// Sends an Accounting-Request. The answer is [`Answer::Noted`] or [`Answer::Silent`]. After
+    /// Sends an Accounting-Request. The answer is [`Answer::AccountingResponse`] or [`Answer::Timeout`]. After
     /// `Silent`, the caller should send the request again, with the elapsed time as its delay.
     ///
     /// # Errors
@@ -346,7 +346,8 @@ impl Client {
             Subject::Accounting(_) => open.payload.get(4..).and_then(|rest| rest.first_chunk()),
         };
         let Some(authenticator) = authenticator else { return };
-        let has_valid_message_authenticator = packet.answers(authenticator, &server.secret)
+        let has_valid_message_authenticator = packet
+            .has_valid_response_authenticator(authenticator, &server.secret)
             && (packet.code == ACCOUNTING_RESPONSE
                 || packet.has_valid_message_authenticator(authenticator, &server.secret));
         if !has_valid_message_authenticator {
@@ -388,20 +389,21 @@ impl Client {
                 self.send(now, slot, open);
             } else {
                 self.counters.silent += 1;
-                let answer = if open.has_invalid_answer { Answer::Invalid } else { Answer::Silent };
+                let answer =
+                    if open.has_invalid_answer { Answer::Invalid } else { Answer::Timeout };
                 self.answers.push_back((open.ticket, answer));
             }
         }
     }
 
     /// Cancels the request with this ticket, which frees its identifier. The request's answer is
-    /// [`Answer::Silent`].
+    /// [`Answer::Timeout`].
     pub fn cancel(&mut self, ticket: u64) {
         let found = self.open.iter().find(|(_, open)| open.ticket == ticket);
         if let Some((due, slot)) = found.map(|(slot, open)| (open.due, *slot)) {
             self.open.remove(&slot);
             self.due.remove(&(due, slot));
-            self.answers.push_back((ticket, Answer::Silent));
+            self.answers.push_back((ticket, Answer::Timeout));
         }
     }
 
@@ -453,10 +455,10 @@ fn read(
         ACCESS_ACCEPT => Some(Answer::Accept {
             msk: msk(packet, request, secret),
             user_name: packet.first(USER_NAME).and_then(text).filter(|name| !name.is_empty()),
-            terms: Terms { trusts_user_name: *trust_user_name, ..terms(packet) },
+            terms: Authorization { trusts_user_name: *trust_user_name, ..terms(packet) },
         }),
         ACCESS_REJECT => Some(Answer::Reject),
-        ACCOUNTING_RESPONSE => Some(Answer::Noted),
+        ACCOUNTING_RESPONSE => Some(Answer::AccountingResponse),
         _ => None,
     }
 }
@@ -472,7 +474,7 @@ fn msk(packet: &Packet<'_>, request: &[u8; 16], secret: &SecretBytes) -> Option<
     has_both.then(|| SecretBytes::concat(&[receive.as_bytes(), send.as_bytes(), &zeros]))
 }
 
-fn terms(packet: &Packet<'_>) -> Terms {
+fn terms(packet: &Packet<'_>) -> Authorization {
     let four = |value: Option<&[u8]>| value.and_then(|value| <[u8; 4]>::try_from(value).ok());
     let sixteen = |(_, value): (u8, &[u8])| <[u8; 16]>::try_from(value).ok().map(Ipv6Addr::from);
     let number = |kind| four(packet.first(kind)).map(u32::from_be_bytes);
@@ -481,7 +483,7 @@ fn terms(packet: &Packet<'_>) -> Terms {
     let dns = MS_DNS.into_iter().filter_map(|kind| four(packet.microsoft(kind)));
     let dns = dns.map(|bytes| IpAddr::from(Ipv4Addr::from(bytes)));
     let dns_v6 = all(DNS_SERVER_IPV6_ADDRESS).filter_map(sixteen).map(IpAddr::from);
-    Terms {
+    Authorization {
         address: address
             .filter(|address| *address != NAS_SELECTS_ADDRESS && !address.is_broadcast()),
         address_v6: all(FRAMED_IPV6_ADDRESS)
@@ -492,7 +494,7 @@ fn terms(packet: &Packet<'_>) -> Terms {
         idle_timeout_s: number(IDLE_TIMEOUT).filter(|s| *s > 0),
         interim_s: number(ACCT_INTERIM_INTERVAL).filter(|s| *s > 0),
         dns: dns.chain(dns_v6).filter(|server| !server.is_unspecified()).take(DNS_MAX).collect(),
-        ..Terms::default()
+        ..Authorization::default()
     }
 }
 

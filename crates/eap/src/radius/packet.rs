@@ -161,7 +161,11 @@ impl<'a> Packet<'a> {
 
     /// Returns whether the Response Authenticator is valid for the Request Authenticator `request`
     /// (RFC 2865 section 3).
-    pub(super) fn answers(&self, request: &[u8; 16], secret: &SecretBytes) -> bool {
+    pub(super) fn has_valid_response_authenticator(
+        &self,
+        request: &[u8; 16],
+        secret: &SecretBytes,
+    ) -> bool {
         let (head, authenticator) = (self.octets.get(..4), self.octets.get(AUTHENTICATOR));
         let (Some(head), Some(authenticator)) = (head, authenticator) else { return false };
         let digest = Md5::new()

@@ -158,7 +158,7 @@ fn client_fails_over_to_the_next_radius_server_except_within_a_conversation() {
         packet.has_valid_message_authenticator(&RANDOM, &server(2).secret),
         "with the other's secret"
     );
-    assert_eq!(client.poll_answer(), Some((7, Answer::Silent)));
+    assert_eq!(client.poll_answer(), Some((7, Answer::Timeout)));
     assert_eq!(client.counters().silent, 1);
 
     let conversation = Some(Conversation { server: 0, state: Vec::new() });
@@ -172,7 +172,7 @@ fn client_fails_over_to_the_next_radius_server_except_within_a_conversation() {
     client.handle_timeout(Nanos::from_ms(4_000));
     let to_b = sent(&mut client).pop().unwrap();
     client.handle_datagram(&answer(&to_b, ACCESS_REJECT, 2, &[], true));
-    assert!(client.poll_answer().is_some_and(|answer| answer == (8, Answer::Silent)));
+    assert!(client.poll_answer().is_some_and(|answer| answer == (8, Answer::Timeout)));
     assert_eq!(client.poll_answer(), Some((9, Answer::Reject)));
     client.ask(Nanos::ZERO, 10, question(b"eap", None), origin(), RANDOM).unwrap();
     assert_eq!(sent(&mut client)[0].server, b);
@@ -193,11 +193,11 @@ fn radius_server_that_has_answered_gets_its_full_timeout_and_identical_retransmi
             assert_eq!((&sent(&mut client), client.poll_answer()), (&requests, None));
         }
         client.handle_datagram(&answer(&requests[0], ACCESS_ACCEPT, 1, &[], true));
-        let terms = Terms { trusts_user_name: true, ..Terms::default() };
+        let terms = Authorization { trusts_user_name: true, ..Authorization::default() };
         let accept = Answer::Accept { msk: None, user_name: None, terms };
         assert_eq!((client.poll_answer(), client.poll_timeout()), (Some((7, accept)), Some(end)));
         client.handle_timeout(end);
-        assert_eq!(client.poll_answer(), Some((8, Answer::Silent)));
+        assert_eq!(client.poll_answer(), Some((8, Answer::Timeout)));
         client.ask(end, 9, question(b"eap", None), origin(), RANDOM).unwrap();
         assert_eq!(
             sent(&mut client)[0].server,
@@ -239,7 +239,7 @@ fn pending_requests_are_limited_by_the_number_of_radius_identifiers() {
     assert_eq!(client.poll_answer(), Some((500, Answer::Reject)));
     assert_eq!(client.ask(Nanos::ZERO, 0, question(b"eap", None), origin(), RANDOM), Ok(()));
     client.cancel(7);
-    assert_eq!(client.poll_answer(), Some((7, Answer::Silent)));
+    assert_eq!(client.poll_answer(), Some((7, Answer::Timeout)));
     assert_eq!(client.ask(Nanos::ZERO, 7, question(b"eap", None), origin(), RANDOM), Ok(()));
     let nobody = &mut Client::new("gateway", Vec::new());
     assert_eq!(
@@ -297,7 +297,7 @@ fn access_accept_yields_the_msk_and_the_authorization_attributes() {
         Answer::Accept {
             msk: Some(SecretBytes::new(msk)),
             user_name: Some("eve@office".into()),
-            terms: Terms {
+            terms: Authorization {
                 address: Some([10, 0, 0, 9].into()),
                 address_v6: None,
                 class: vec![b"a".to_vec(), b"b".to_vec()],
@@ -305,13 +305,16 @@ fn access_accept_yields_the_msk_and_the_authorization_attributes() {
                 idle_timeout_s: Some(9),
                 interim_s: Some(60),
                 dns: vec![[10, 0, 0, 53].into(), [10, 0, 0, 54].into(), [0xFD; 16].into(),],
-                ..Terms::default()
+                ..Authorization::default()
             },
         }
     );
     // One MPPE key alone yields no MSK, and 255.255.255.254 lets the gateway choose the address.
     let answer = accepted(&[(VENDOR_SPECIFIC, &send), (FRAMED_IP_ADDRESS, &[255, 255, 255, 254])]);
-    assert_eq!(answer, Answer::Accept { msk: None, user_name: None, terms: Terms::default() });
+    assert_eq!(
+        answer,
+        Answer::Accept { msk: None, user_name: None, terms: Authorization::default() }
+    );
     let too_long = [hidden(MPPE_RECV_KEY, &[1; 60]), hidden(MPPE_SEND_KEY, &[2; 60])];
     let answer = accepted(&[(VENDOR_SPECIFIC, &too_long[0]), (VENDOR_SPECIFIC, &too_long[1])]);
     assert!(matches!(answer, Answer::Accept { msk: None, .. }), "{answer:?}");
@@ -389,7 +392,7 @@ fn accounting_stop_carries_the_session_counters_and_is_acknowledged() {
     assert_eq!(Some(request.server), server(1).accounting);
     let packet = Packet::parse(&request.payload).unwrap();
     assert!(
-        packet.answers(&[0; 16], &server(1).secret),
+        packet.has_valid_response_authenticator(&[0; 16], &server(1).secret),
         "its authenticator is a digest over zeros"
     );
     let numbers =
@@ -400,7 +403,7 @@ fn accounting_stop_carries_the_session_counters_and_is_acknowledged() {
     assert_eq!(packet.first(CLASS), Some(&b"a"[..]));
     client.handle_datagram(&answer(&request, ACCOUNTING_RESPONSE, 1, &[], false));
     assert_eq!((client.poll_timeout(), client.counters().answered), (None, 1));
-    assert_eq!(client.poll_answer(), Some((7, Answer::Noted)));
+    assert_eq!(client.poll_answer(), Some((7, Answer::AccountingResponse)));
 }
 
 #[test]

@@ -22,7 +22,7 @@ use crate::codec::Payloads;
 use crate::context::{SaContext, Settings};
 use crate::exchanges::child_negotiation::narrowed;
 use crate::policy::config::Connection;
-use crate::sa::liveness::{Inquiry, Presence};
+use crate::sa::liveness::{Presence, ProbePass};
 use crate::sa::{IkeSa, SaTable};
 
 /// An index of the inner addresses that each Child SA holds exclusively for its peer.
@@ -87,7 +87,7 @@ impl AddressClaims {
     /// peer gets a part of what others hold, so the holders of the narrowest ranges came first. A
     /// range that is a proper subset of `wanted` does not conflict: its holder keeps it, and the
     /// requester gets the rest.
-    fn against(&self, wanted: &AddressRange) -> Vec<Spi> {
+    fn conflicts(&self, wanted: &AddressRange) -> Vec<Spi> {
         if wanted.is_empty() {
             return Vec::new();
         }
@@ -177,7 +177,7 @@ impl SaTable {
 
     /// Returns the IKE SA of the peer that holds an address exclusively.
     pub(crate) fn claimant_of(&self, address: IpAddr) -> Option<&IkeSa> {
-        let children = self.claims.against(&AddressRange::only(address));
+        let children = self.claims.conflicts(&AddressRange::only(address));
         self.of_child(*children.first()?)
     }
 
@@ -212,7 +212,7 @@ impl SaTable {
     ) -> Vec<Holder> {
         let own_width = width(connection, range);
         let mut holders = Vec::new();
-        for child in self.claims.against(range) {
+        for child in self.claims.conflicts(range) {
             let Some(ike) = self.child_owners.get(&child).copied() else { continue };
             let other = self.by_spi.get(&ike);
             if ike == sa.local_spi || other.is_some_and(|other| settings.is_same_peer(other, sa)) {
@@ -224,7 +224,7 @@ impl SaTable {
             }
             let theirs = other.and_then(|other| settings.connection_of(other));
             // Redundant tunnels to one network may each cover the whole network.
-            if theirs.as_ref().is_some_and(|theirs| theirs.is_beside(connection)) {
+            if theirs.as_ref().is_some_and(|theirs| theirs.is_alternative_to(connection)) {
                 continue;
             }
             let their_width = theirs.and_then(|theirs| width(&theirs, range));
@@ -273,7 +273,7 @@ impl Settings {
         };
         let remote_id = connection.remote_id(self.record_format);
         let is_for_one = remote_id.is_some_and(|it| !matches!(it, crate::Identity::Pattern(_)));
-        !connection.is_keyed() || is_for_one && !self.config.connections.iter().any(shares)
+        !connection.peer_uses_psk() || is_for_one && !self.config.connections.iter().any(shares)
     }
 }
 
@@ -319,7 +319,8 @@ impl IkeSa {
             .filter(|range| cx.settings.narrower_connection(self, connection, range).is_none());
         let holders: BTreeSet<Holder> =
             mine.flat_map(|range| cx.sas.holders(cx.settings, self, connection, &range)).collect();
-        let (mut inquiry, mut waits) = (Inquiry::patient(cx.now, since.unwrap_or(cx.now)), false);
+        let (mut inquiry, mut waits) =
+            (ProbePass::without_deadline(cx.now, since.unwrap_or(cx.now)), false);
         for holder in holders {
             *since = Some(inquiry.since);
             let presence = match holder.is_outranked {
@@ -398,7 +399,7 @@ mod tests {
             // This includes inverted ranges, which end before they start.
             for wanted in ends().map(|(first, last)| range(first, last)) {
                 let expected = by_definition(&held, &wanted);
-                assert_eq!(holdings.against(&wanted), expected, "{wanted:?} beside {held:?}");
+                assert_eq!(holdings.conflicts(&wanted), expected, "{wanted:?} beside {held:?}");
             }
             for (spi, range) in held {
                 let remote = vec![TrafficSelector::any_of(range)];

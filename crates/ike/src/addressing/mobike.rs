@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use holdfast_packet::Nanos;
 
 use crate::Datagram;
-use crate::addressing::nat::{Nat, nat_hash, octets};
+use crate::addressing::nat::{Nat, address_bytes, nat_hash};
 use crate::codec::{Chain, Notify, NotifyType, Payloads};
 use crate::context::{Outbox, Settings};
 use crate::sa::{IkeSa, Path, Task};
@@ -82,7 +82,7 @@ impl IkeSa {
 
 /// Returns the data of NO_NATS_ALLOWED (section 4.2.6): both addresses, then both ports.
 pub(crate) fn addresses(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
-    let mut data = [octets(source.ip()), octets(destination.ip())].concat();
+    let mut data = [address_bytes(source.ip()), address_bytes(destination.ip())].concat();
     data.extend(source.port().to_be_bytes());
     data.extend(destination.port().to_be_bytes());
     data

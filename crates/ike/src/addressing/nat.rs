@@ -7,7 +7,7 @@ use sha1::{Digest, Sha1};
 use crate::codec::{NotifyType, Payloads};
 
 /// Returns the 4 or 16 bytes of an address, for hashing.
-pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
+pub(crate) fn address_bytes(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
@@ -20,7 +20,7 @@ pub(crate) fn nat_hash(spi_i: u64, spi_r: u64, address: IpAddr, port: u16) -> Ve
     let mut hash = Sha1::new();
     hash.update(spi_i.to_be_bytes());
     hash.update(spi_r.to_be_bytes());
-    hash.update(octets(address));
+    hash.update(address_bytes(address));
     hash.update(port.to_be_bytes());
     hash.finalize().to_vec()
 }

@@ -37,7 +37,7 @@ impl IkeSa {
     }
 
     /// Returns the path to move to after an ESP packet from `remote`, if the move is allowed. See
-    /// [`Ike::follow`](crate::Ike::follow).
+    /// [`Ike::update_peer_address`](crate::Ike::update_peer_address).
     pub(crate) fn rebound_path(
         &self,
         now: Nanos,
@@ -51,7 +51,7 @@ impl IkeSa {
         let path = Path { local: self.path.local, local_port, remote };
         let may = self.nat.remote && !self.nat.local;
         let same_version = self.path.remote.is_ipv4() == remote.is_ipv4();
-        let left = self.left.as_deref();
+        let left = self.previous_path.as_deref();
         let too_soon = left.is_some_and(|(at, from)| now.ms_since(*at) < PAUSE_MS && *from != path);
         (may && same_version && !too_soon && self.path != path).then_some(path)
     }
@@ -79,8 +79,8 @@ impl IkeSa {
         now: Nanos,
         path: Path,
     ) {
-        if self.left.as_deref().is_none_or(|(_, from)| *from != path) {
-            self.left = Some(Box::new((now, self.path)));
+        if self.previous_path.as_deref().is_none_or(|(_, from)| *from != path) {
+            self.previous_path = Some(Box::new((now, self.path)));
         }
         self.path = path;
         let (own, remote) = (settings.config.local_end(path).ip(), path.remote.ip());

@@ -30,7 +30,7 @@ use crate::context::{Outbox, SaContext};
 use crate::diagnostics::refused::Remark;
 use crate::exchanges::auth::{FAILED, Refused};
 use crate::policy::config::Connection;
-use crate::sa::liveness::{Inquiry, Presence};
+use crate::sa::liveness::{Presence, ProbePass};
 use crate::sa::{IkeSa, SaTable};
 use choice::Choice;
 
@@ -112,7 +112,7 @@ impl IkeSa {
         }
         let Some(pool) = &connection.pool else { return Ok(Ok(Leased::Unneeded)) };
         let login = Login { sa: self, connection, pool };
-        let mut inquiry = Inquiry::brief(cx.now, since.unwrap_or(cx.now));
+        let mut inquiry = ProbePass::with_deadline(cx.now, since.unwrap_or(cx.now));
         let (devices, mut gone) = login.check_device_limit(cx, &mut inquiry);
         if devices == Presence::Present {
             return Err((FAILED, Refusal::DeviceLimit));

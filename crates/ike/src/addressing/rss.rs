@@ -10,7 +10,7 @@
 
 use holdfast_ipsec::{Encapsulation, Spi};
 
-use crate::addressing::nat::{Nat, octets};
+use crate::addressing::nat::{Nat, address_bytes};
 use crate::context::Settings;
 use crate::sa::{ChildPhase, IkeSa, Path};
 
@@ -60,7 +60,8 @@ impl Settings {
         // Unless the worker count is a power of two, the low bits of a hash may not be a valid
         // worker index.
         (is_hashed && self.config.workers.is_power_of_two()).then(|| {
-            let mut input = [octets(remote), octets(self.config.local_end(path).ip())].concat();
+            let mut input =
+                [address_bytes(remote), address_bytes(self.config.local_end(path).ip())].concat();
             input.extend(ports.into_iter().flatten().flat_map(u16::to_be_bytes));
             toeplitz(&input)
         })

@@ -6,7 +6,7 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 
 use crate::context::Settings;
-use crate::exchanges::child_negotiation::Agreed;
+use crate::exchanges::child_negotiation::NegotiatedChild;
 use crate::policy::config::Connection;
 use crate::policy::per_worker::siblings;
 use crate::sa::{IkeSa, SaTable};
@@ -37,7 +37,7 @@ impl<'a> SpiAllocator<'a> {
         &mut self,
         sa: &IkeSa,
         connection: &Connection,
-        agreed: &Agreed,
+        agreed: &NegotiatedChild,
     ) -> Spi {
         let selectors = &agreed.coverage.1;
         if let Some(old) = agreed.replaces {

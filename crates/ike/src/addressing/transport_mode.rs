@@ -20,7 +20,7 @@ use crate::codec::{Chain, Malformed, Notify, NotifyType, Payloads};
 use crate::context::Settings;
 use crate::exchanges::child_negotiation::proposed;
 use crate::exchanges::rekey_child::{accepted_selectors, within};
-use crate::persist::record::{In, Out, Read};
+use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::policy::config::Connection;
 use crate::sa::{IkeSa, Path, SaTable};
 
@@ -31,7 +31,7 @@ pub(crate) type ModeAndSelectors = (Mode, Selectors);
 /// for that side.
 struct Side {
     selectors: Vec<TrafficSelector>,
-    meant: IpAddr,
+    original: IpAddr,
 }
 
 impl Side {
@@ -41,17 +41,17 @@ impl Side {
         if !translated {
             let host = TrafficSelector::any_of(AddressRange::only(seen));
             let selectors: Vec<_> = told.iter().filter_map(|own| own.intersect(&host)).collect();
-            return (!selectors.is_empty()).then_some(Self { selectors, meant: seen });
+            return (!selectors.is_empty()).then_some(Self { selectors, original: seen });
         }
-        let meant = told.first()?.addresses.first();
+        let original = told.first()?.addresses.first();
         // "It MUST use exactly one IP address in the TSi and TSr payloads."
-        let is_it = |selector: &TrafficSelector| selector.addresses == AddressRange::only(meant);
-        if meant.is_ipv4() != seen.is_ipv4() || !told.iter().all(is_it) {
+        let is_it = |selector: &TrafficSelector| selector.addresses == AddressRange::only(original);
+        if original.is_ipv4() != seen.is_ipv4() || !told.iter().all(is_it) {
             return None;
         }
         let addresses = AddressRange::only(seen);
         let here = |told: &TrafficSelector| TrafficSelector { addresses, ..*told };
-        Some(Self { selectors: told.iter().map(here).collect(), meant })
+        Some(Self { selectors: told.iter().map(here).collect(), original })
     }
 }
 
@@ -127,7 +127,7 @@ impl IkeSa {
         let seen = [peer, settings.config.local_end(self.path).ip()];
         let remote = Side::of(remote, self.nat.remote, seen[0])?;
         let local = Side::of(local, self.nat.local, seen[1])?;
-        let mode = Mode::transport([remote.meant, local.meant], seen);
+        let mode = Mode::transport([remote.original, local.original], seen);
         Some((mode, Selectors { local: local.selectors, remote: remote.selectors }))
     }
 }
@@ -175,7 +175,7 @@ pub(crate) fn use_transport(chain: &mut Chain) {
     chain.notify(&Notify::new(NotifyType::USE_TRANSPORT_MODE, &[]));
 }
 
-impl Out {
+impl RecordWriter {
     /// Writes the mode of each Child SA, in SPI order.
     pub(crate) fn modes(&mut self, sa: &IkeSa) {
         for child in sa.children.values() {
@@ -187,8 +187,8 @@ impl Out {
     }
 }
 
-impl In<'_> {
-    /// Reads the modes written by [`Out::modes`].
+impl RecordReader<'_> {
+    /// Reads the modes written by [`RecordWriter::modes`].
     pub(crate) fn modes(&mut self, sa: &mut IkeSa) -> Read<()> {
         for child in sa.children.values_mut() {
             child.parameters.mode = if self.flag()? {

@@ -67,10 +67,10 @@ impl Responder {
         self.report_failed_login(cx.settings, cx.out, spi, Some(path.remote), ending);
         let Some(half_open) = self.half_open.get_mut(spi) else { return };
         if half_open.is_recorded() {
-            cx.out.step.gone.insert(spi);
+            cx.out.step.deleted.insert(spi);
         }
         let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, false);
-        let mut iv = IvSource { counter: &mut half_open.sealed, random: cx.random };
+        let mut iv = IvSource { counter: &mut half_open.iv_counter, random: cx.random };
         let answer = keys.seal(&header.reply(), chain, None, &mut iv).unwrap_or_default();
         cx.out.send(path, &answer);
         self.half_open.answer(cx.now, spi, answer);
@@ -86,7 +86,7 @@ impl Responder {
     ) {
         self.report_failed_login(settings, out, spi, None, ending);
         if self.half_open.abandon(spi) {
-            out.step.gone.insert(spi);
+            out.step.deleted.insert(spi);
         }
     }
 
@@ -108,7 +108,7 @@ impl Responder {
         sender: Option<SocketAddr>,
         ending: Ending<'_>,
     ) {
-        let rounds = self.half_open.get_mut(spi).and_then(|half_open| half_open.rounds.as_mut());
+        let rounds = self.half_open.get_mut(spi).and_then(|half_open| half_open.eap.as_mut());
         if rounds.is_some_and(|rounds| std::mem::replace(&mut rounds.is_refused, true)) {
             return;
         }
@@ -165,14 +165,14 @@ impl HalfOpen {
         peer: SocketAddr,
         ending: Ending<'_>,
     ) -> RefusedPeer {
-        let stage = self.rounds.as_ref().map(|rounds| &rounds.stage);
+        let stage = self.eap.as_ref().map(|rounds| &rounds.stage);
         let user = match (stage, ending) {
             (None, Ending::Refused(reason, contents)) => {
                 return settings.refused_auth(peer, reason, contents);
             }
             (None, _) => "",
-            (Some(Stage::Talking(talk)), _) => talk.claimed(),
-            (Some(Stage::Proven(success)), _) => success.identity.as_str(),
+            (Some(Stage::InProgress(talk)), _) => talk.claimed(),
+            (Some(Stage::Succeeded(success)), _) => success.identity.as_str(),
         };
         let identity = match user {
             "" => self.claimed.clone(),
@@ -192,8 +192,8 @@ impl HalfOpen {
 }
 
 fn cause(half_open: &HalfOpen, ending: Ending<'_>) -> Cause {
-    let progress = match half_open.rounds.as_ref().map(|rounds| &rounds.stage) {
-        Some(Stage::Talking(talk)) => talk.progress(),
+    let progress = match half_open.eap.as_ref().map(|rounds| &rounds.stage) {
+        Some(Stage::InProgress(talk)) => talk.progress(),
         _ => Progress::Underway,
     };
     match (ending, progress) {

@@ -40,7 +40,7 @@ pub enum Remark {
     /// A peer was refused.
     Refused(RefusedPeer),
     /// Two peers at different addresses use the same identity.
-    TwoPlaces {
+    DuplicateIdentity {
         /// The identity of both peers.
         identity: Identity,
         /// The connection that both peers use.
@@ -77,12 +77,12 @@ impl Outbox {
                         proposals.push(proposal);
                     }
                 }
-                let words = proposals.iter().map(|all| words(&all.offer(1, vec![])));
+                let words = proposals.iter().map(|all| format_proposal(&all.offer(1, vec![])));
                 words.collect::<Vec<_>>().join(", ")
             }
             _ => "a new IKE SA only when the gateway is below its limit on IKE SAs again; the peer must retry later".to_owned(),
         };
-        let offered = offers.iter().map(words).collect::<Vec<_>>().join(", ");
+        let offered = offers.iter().map(format_proposal).collect::<Vec<_>>().join(", ");
         self.remark(Remark::Refused(RefusedPeer {
             peer,
             identity: None,
@@ -154,7 +154,7 @@ impl Settings {
 
     /// Describes the authentication methods that the configured connections accept.
     fn authentication_methods(&self) -> &'static str {
-        let mut keyed = self.config.connections.iter().map(Connection::is_keyed);
+        let mut keyed = self.config.connections.iter().map(Connection::peer_uses_psk);
         match (keyed.clone().any(|keyed| keyed), keyed.any(|keyed| !keyed)) {
             (true, true) => {
                 "a pre-shared key or a certificate, as set by the auth option of the peer's connection"
@@ -178,8 +178,8 @@ impl IkeSa {
         let (offered, accepted) = match reason {
             Refusal::NoProposal => {
                 let offers = contents.proposals().unwrap_or_default();
-                let ciphers = connection.map(|connection| connection.esp_words());
-                (offers.iter().map(words).collect::<Vec<_>>().join(", "), ciphers)
+                let ciphers = connection.map(|connection| connection.format_esp_proposals());
+                (offers.iter().map(format_proposal).collect::<Vec<_>>().join(", "), ciphers)
             }
             Refusal::SelectorsUnacceptable => {
                 let own = connection.map(|connection| {
@@ -262,9 +262,9 @@ impl Refusal {
 
 impl Connection {
     /// Formats the connection's ESP proposals in configuration syntax.
-    fn esp_words(&self) -> String {
+    fn format_esp_proposals(&self) -> String {
         let Ok(spi) = holdfast_ipsec::Spi::new(u32::MAX) else { return String::new() };
-        self.esp_offers(spi).iter().map(words).collect::<Vec<_>>().join(", ")
+        self.esp_offers(spi).iter().map(format_proposal).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -281,12 +281,12 @@ fn ranges(selectors: &[holdfast_ipsec::TrafficSelector]) -> String {
 }
 
 /// Formats a proposal in configuration syntax.
-fn words(proposal: &Proposal) -> String {
-    proposal.transforms.iter().map(word).collect::<Vec<_>>().join("-")
+fn format_proposal(proposal: &Proposal) -> String {
+    proposal.transforms.iter().map(format_transform).collect::<Vec<_>>().join("-")
 }
 
 /// The configuration keywords for IANA transform IDs. A `*` stands for the key length in bits.
-pub(crate) const WORDS: &[(TransformType, u16, &str)] = &[
+pub(crate) const TRANSFORM_KEYWORDS: &[(TransformType, u16, &str)] = &[
     (TransformType::ENCR, 2, "des"),
     (TransformType::ENCR, 3, "3des"),
     (TransformType::ENCR, 11, "null"),
@@ -334,8 +334,10 @@ pub(crate) const WORDS: &[(TransformType, u16, &str)] = &[
     (TransformType::ESN, 1, "esn"),
 ];
 
-fn word(transform: &Transform) -> String {
-    let known = WORDS.iter().find(|(kind, id, _)| (*kind, *id) == (transform.kind, transform.id));
+fn format_transform(transform: &Transform) -> String {
+    let known = TRANSFORM_KEYWORDS
+        .iter()
+        .find(|(kind, id, _)| (*kind, *id) == (transform.kind, transform.id));
     let bits = transform.key_bits.map_or_else(String::new, |bits| bits.to_string());
     known.map_or_else(
         || format!("transform{}.{}", transform.kind.0, transform.id),

@@ -114,17 +114,16 @@ impl Ike {
     }
 
     /// Requests every Child SA that the connection of an IKE SA should have but is missing. Each
-    /// Child SA that the peer refuses is reported as
-    /// [`Outcome::NotOpened`](crate::Outcome::NotOpened).
+    /// Child SA that the peer refuses is reported as [`Outcome::ChildRefused`](crate::Outcome::ChildRefused).
     ///
     /// # Errors
     /// Returns [`IkeError::NoIkeSa`] if the IKE SA does not exist. Returns [`IkeError::Busy`] if it
     /// is being replaced or closed, or has no connection or no Child SA to use as a template.
-    pub fn complete(&mut self, now: Nanos, ike: IkeSpi) -> Result<(), IkeError> {
+    pub fn create_missing_children(&mut self, now: Nanos, ike: IkeSpi) -> Result<(), IkeError> {
         let sa = self.sas.by_spi.get(&ike).ok_or(IkeError::NoIkeSa(ike))?;
         let connection = self.settings.connection_of(sa).filter(|_| !sa.children.is_empty());
         let connection = connection.filter(|_| sa.phase == Phase::Established);
-        let coverages = connection.ok_or(IkeError::Busy)?.coverages();
+        let coverages = connection.ok_or(IkeError::Busy)?.child_selectors();
         let missing = (0..).zip(&coverages).filter(|(_, coverage)| !sa.protects(coverage));
         let tasks: Vec<Task> = missing.map(|(number, _)| Task::OpenChild(number)).collect();
         self.update(now, ike, |sa, cx| {

@@ -9,7 +9,7 @@ use holdfast_packet::udp::PORT_IKE;
 use crate::codec::{ExchangeType, NotifyType, Payloads};
 use crate::exchanges::auth::{Authenticated, FAILED, SignedOctets, Stop};
 use crate::exchanges::initiate::{
-    Auth, Dial, INITIATION_ATTEMPTS, Initiation, Stage, after_nat_detection,
+    Auth, INITIATION_ATTEMPTS, InitiateParams, Initiation, Stage, after_nat_detection,
 };
 use crate::exchanges::initiate_auth::AUTH_ID;
 use crate::exchanges::initiate_jobs::{AuthResponse, InitResults, Response};
@@ -27,19 +27,24 @@ const INITIATIONS_MAX: usize = 1_024;
 
 impl Ike {
     /// Initiates an IKE SA of a connection to the peer at `address`. Does nothing if one is already
-    /// being initiated. [`Outcome::Dialled`](crate::Outcome::Dialled) or
-    /// [`Outcome::NotDialled`](crate::Outcome::NotDialled) reports the result.
+    /// being initiated. [`Outcome::Initiated`](crate::Outcome::Initiated) or
+    /// [`Outcome::InitiationFailed`](crate::Outcome::InitiationFailed) reports the result.
     ///
     /// # Errors
     /// [`IkeError::CannotBegin`] with the reason, such as an unknown connection or too many
     /// concurrent attempts.
-    pub fn dial(&mut self, now: Nanos, connection: &str, address: IpAddr) -> Result<(), IkeError> {
+    pub fn initiate_connection(
+        &mut self,
+        now: Nanos,
+        connection: &str,
+        address: IpAddr,
+    ) -> Result<(), IkeError> {
         let known = self.settings.connection(connection);
         let known = known.ok_or(IkeError::CannotBegin("the connection is not configured"))?;
         let nothing = IkeError::CannotBegin(
             "local_ts and remote_ts of the connection have no IP version in common",
         );
-        let dial = Dial {
+        let dial = InitiateParams {
             connection: known.name.clone(),
             local: self.settings.config.source_address_for(known, address),
             local_port: PORT_IKE,
@@ -48,10 +53,10 @@ impl Ike {
                 .remote_id(self.settings.record_format)
                 .filter(|it| !matches!(it, Identity::Pattern(_)))
                 .cloned(),
-            selectors: known.coverages().into_iter().next().ok_or(nothing)?,
+            selectors: known.child_selectors().into_iter().next().ok_or(nothing)?,
             replaces: None,
         };
-        self.begin(now, dial)
+        self.initiate(now, dial)
     }
 
     /// Initiates a new IKE SA to replace one that was inherited in a failover, using the parameters
@@ -61,7 +66,7 @@ impl Ike {
     ///
     /// # Errors
     /// [`IkeError::NoIkeSa`], [`IkeError::Busy`] if the old SA is being replaced or closed, or any
-    /// error of [`begin`](Self::begin), for example if there are no traffic selectors.
+    /// error of [`initiate`](Self::initiate), for example if there are no traffic selectors.
     pub fn reestablish(&mut self, now: Nanos, old: IkeSpi) -> Result<(), IkeError> {
         let sa = self.sas.by_spi.get(&old).ok_or(IkeError::NoIkeSa(old))?;
         if sa.phase != Phase::Established {
@@ -77,7 +82,7 @@ impl Ike {
         {
             selectors = first;
         }
-        let dial = Dial {
+        let dial = InitiateParams {
             connection: sa.authenticated.connection().to_owned(),
             local: sa.path.local,
             local_port: sa.path.local_port,
@@ -86,7 +91,7 @@ impl Ike {
             selectors,
             replaces: Some(old),
         };
-        self.begin(now, dial)
+        self.initiate(now, dial)
     }
 
     /// Initiates a new IKE SA, for example to replace one whose record cannot be decoded (compare
@@ -96,12 +101,17 @@ impl Ike {
     /// # Errors
     /// [`IkeError::CannotBegin`] with the reason, such as missing traffic selectors, an unknown
     /// connection or too many concurrent attempts.
-    pub fn begin(&mut self, now: Nanos, dial: Dial) -> Result<(), IkeError> {
-        self.begin_with(now, dial, 0)
+    pub fn initiate(&mut self, now: Nanos, dial: InitiateParams) -> Result<(), IkeError> {
+        self.initiate_with_key(now, dial, 0)
     }
 
-    /// Initiates a new IKE SA with key number `key` of the connection. See [`begin`](Self::begin).
-    fn begin_with(&mut self, now: Nanos, dial: Dial, key: usize) -> Result<(), IkeError> {
+    /// Initiates a new IKE SA with key number `key` of the connection. See [`initiate`](Self::initiate).
+    fn initiate_with_key(
+        &mut self,
+        now: Nanos,
+        dial: InitiateParams,
+        key: usize,
+    ) -> Result<(), IkeError> {
         if self.initiator.by_spi.values().any(|begun| begun.serves(&dial)) {
             return Ok(());
         }
@@ -151,14 +161,14 @@ impl Ike {
         let Some(mut begun) = expected.then(|| self.initiator.remove(spi)).flatten() else {
             return self.out.counters.count(Refusal::UnexpectedResponse);
         };
-        let lacks_credential = self.settings.lacks_credential(now, &begun.dial.connection, outer);
-        let is_first = self.is_first_contact(begun.dial.peer.ip());
+        let lacks_credential = self.settings.lacks_credential(now, &begun.params.connection, outer);
+        let is_first = self.is_first_contact(begun.params.peer.ip());
         let cx = &mut context!(self, now);
         if let Stage::Init(init) = &mut begun.stage
             && begun.waiting.is_none()
         {
             if header.spi_r == 0 {
-                init.retry(cx, spi, &begun.dial, begun.path, outer);
+                init.retry(cx, spi, &begun.params, begun.path, outer);
             } else if lacks_credential {
                 self.out.counters.count(Refusal::NoCredential);
                 init.refused = Some(Refusal::NoCredential);
@@ -192,7 +202,7 @@ impl Ike {
     /// Returns whether this is the only IKE SA with the peer, as INITIAL_CONTACT asserts (section
     /// 2.4). It is not while the old IKE SA is usable, which gets an explicit Delete instead.
     fn is_first_contact(&self, peer: IpAddr) -> bool {
-        let elsewhere = |begun: &Initiation| !begun.given_up && begun.dial.peer.ip() == peer;
+        let elsewhere = |begun: &Initiation| !begun.given_up && begun.params.peer.ip() == peer;
         let there = |sa: &IkeSa| !sa.recovery.is_lost() && !sa.is_unanswered();
         !self.sas.at(peer).any(there)
             && !self.responder.half_open.is_opened_from(peer)
@@ -273,9 +283,9 @@ impl Ike {
         let (Some(contents), Stage::Auth(auth)) = (contents, &begun.stage) else {
             return begun.give_up(&mut self.out, &mut self.sas, spi, Refusal::BadResponse);
         };
-        let proof = self.settings.connection(&begun.dial.connection).map(|connection| {
+        let proof = self.settings.connection(&begun.params.connection).map(|connection| {
             let wanted =
-                [begun.dial.identity.as_ref(), connection.remote_id(self.settings.record_format)];
+                [begun.params.identity.as_ref(), connection.remote_id(self.settings.record_format)];
             verify(auth, connection, wanted, &response, &contents, self.settings.unix_s(now))
         });
         let proof = match proof {
@@ -305,7 +315,7 @@ impl Ike {
         contents: &Payloads<'_>,
         proof: Result<(Authenticated, usize), Refusal>,
     ) {
-        let Some(connection) = self.settings.connection(&begun.dial.connection).cloned() else {
+        let Some(connection) = self.settings.connection(&begun.params.connection).cloned() else {
             return begun.give_up(&mut self.out, &mut self.sas, spi, Refusal::UnknownIdentity);
         };
         let Stage::Auth(auth) = &begun.stage else { return };
@@ -327,11 +337,11 @@ impl Ike {
             }
         };
         let mut sa = auth.established(spi, proof, datagram);
-        sa.sync = SyncSupport::asserted(contents).and(connection.sync_support());
+        sa.sync = SyncSupport::announced(contents).and(connection.sync_support());
         self.out.counters.established += 1;
         self.out.report_psk_interpretation(&connection, key);
         sa.start_timers(&self.settings, &mut self.random, now);
-        let asked = &begun.dial.selectors.remote;
+        let asked = &begun.params.selectors.remote;
         // The peer keeps its current pool addresses.
         let lease = connection.leased_among(asked);
         let connection = connection.for_lease(&lease);
@@ -342,17 +352,17 @@ impl Ike {
                 sa.install_child(&mut self.sa_context(now), &connection, parameters, suite, None);
                 let peer = sa.authenticated.identity();
                 self.sas.forget_unanswered(&self.settings, &mut self.out, now, &connection, peer);
-                if let Some(old) = begun.dial.replaces {
+                if let Some(old) = begun.params.replaces {
                     auth.delete_replaced(&mut self.sa_context(now), old);
                 }
-                self.out.outcomes.push_back(begun.stands(spi));
+                self.out.outcomes.push_back(begun.success_outcome(spi));
             }
             Err(_) => {
                 // The IKE SA is useless without the Child SA that it was initiated for.
                 let reason = refusal_of(contents);
                 self.out.counters.count(reason);
                 sa.start_closing();
-                self.out.outcomes.push_back(begun.fails(reason));
+                self.out.outcomes.push_back(begun.failure_outcome(reason));
             }
         }
         sa.start_next(&mut self.sa_context(now));
@@ -373,8 +383,8 @@ impl Ike {
             return false;
         }
         begun.release(&mut self.out, &mut self.sas, spi);
-        let is_begun = self.begin_with(now, begun.dial.clone(), key).is_ok();
-        let again = self.initiator.by_spi.values_mut().find(|again| again.serves(&begun.dial));
+        let is_begun = self.initiate_with_key(now, begun.params.clone(), key).is_ok();
+        let again = self.initiator.by_spi.values_mut().find(|again| again.serves(&begun.params));
         if let Some(again) = again {
             again.asked_for = begun.asked_for;
         }

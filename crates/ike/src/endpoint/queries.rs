@@ -24,18 +24,19 @@ const LOOKED_AT_MAX: usize = 8;
 impl Ike {
     /// Returns whether this IKE SA exists, was closed recently, or is being initiated by us.
     #[must_use]
-    pub fn has(&self, spi: IkeSpi) -> bool {
+    pub fn has_ike_sa(&self, spi: IkeSpi) -> bool {
         self.sas.contains(spi) || self.initiator.by_spi.contains_key(&spi)
     }
 
     /// Returns whether a message belongs to a known IKE SA. Use this while IKE SAs are still being
     /// [restored](Self::restore), when an unknown SPI may belong to an SA that is not restored yet.
     #[must_use]
-    pub fn knows(&self, datagram: &Datagram) -> bool {
+    pub fn knows_sa_of(&self, datagram: &Datagram) -> bool {
         let is_recorded =
             |spi| self.responder.half_open.get(spi).is_some_and(HalfOpen::is_recorded);
-        Header::parse(&datagram.payload)
-            .is_ok_and(|(header, _)| self.has(header.own_spi()) || is_recorded(header.own_spi()))
+        Header::parse(&datagram.payload).is_ok_and(|(header, _)| {
+            self.has_ike_sa(header.own_spi()) || is_recorded(header.own_spi())
+        })
     }
 
     /// Returns whether this side is deleting a Child SA, as it does with the old SA after a rekey
@@ -59,7 +60,7 @@ impl Ike {
 
     /// Returns the number of IKE SAs that we are initiating.
     #[must_use]
-    pub fn begun(&self) -> usize {
+    pub fn initiations(&self) -> usize {
         self.initiator.by_spi.values().filter(|begun| !begun.given_up).count()
     }
 
@@ -111,7 +112,7 @@ impl Ike {
     /// Returns whether an inbound SPI is in use, or was offered in an exchange in progress. The
     /// peer may send to an offered SPI before its response arrives.
     #[must_use]
-    pub fn uses(&self, spi: Spi) -> bool {
+    pub fn uses_child_spi(&self, spi: Spi) -> bool {
         self.sas.child_owners.contains_key(&spi)
     }
 
@@ -131,18 +132,18 @@ impl Ike {
     /// Returns the current state of a connection.
     #[must_use]
     pub fn connection_state(&self, connection: &str) -> ConnectionState {
-        let is_begun = self.initiator.by_spi.values().any(|begun| begun.is_for(connection));
+        let is_initiating = self.initiator.by_spi.values().any(|begun| begun.is_for(connection));
         let answering = self.sas.established_of(connection).filter(|sa| !sa.is_unanswered());
         let Some(sa) = answering.max_by_key(|sa| sa.children.len()) else {
-            return ConnectionState { is_begun, ..ConnectionState::default() };
+            return ConnectionState { is_initiating, ..ConnectionState::default() };
         };
         let known = self.settings.connection(connection);
-        let has_all = |known: &Connection| known.coverages().iter().all(|it| sa.protects(it));
+        let has_all = |known: &Connection| known.child_selectors().iter().all(|it| sa.protects(it));
         ConnectionState {
             ike: Some(sa.local_spi),
             has_child: !sa.children.is_empty(),
             is_complete: known.is_none_or(|known| !known.per_subnet_pair || has_all(known)),
-            is_begun,
+            is_initiating,
         }
     }
 
@@ -153,20 +154,20 @@ impl Ike {
     /// replacement is being initiated. They also arise when the peer reauthenticates, in which case
     /// it soon closes the old SA itself.
     #[must_use]
-    pub fn double(&self, connection: &str) -> Option<DuplicateSas> {
+    pub fn find_duplicate(&self, connection: &str) -> Option<DuplicateSas> {
         let known = self.settings.connection(connection)?;
         if known.unique == Unique::Never {
             return None;
         }
         let all: Vec<&IkeSa> = self.sas.established_of(connection).collect();
         let (one, other) = all.iter().enumerate().find_map(|(place, one)| {
-            let other = all.iter().skip(place + 1).find(|other| other.is_beside(one))?;
+            let other = all.iter().skip(place + 1).find(|other| other.has_same_peer(one))?;
             Some((*one, *other))
         })?;
         // Both ends see the same Child SAs and the same SPIs.
         let rank = |sa: &IkeSa| (sa.children.is_empty(), sa.spis());
         let (keep, close) = if rank(one) < rank(other) { (one, other) } else { (other, one) };
-        let count = all.iter().filter(|sa| sa.is_beside(keep)).count();
+        let count = all.iter().filter(|sa| sa.has_same_peer(keep)).count();
         Some(DuplicateSas { keep: keep.local_spi, close: close.local_spi, count })
     }
 

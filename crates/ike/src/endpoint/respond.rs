@@ -12,10 +12,10 @@ use crate::exchanges::auth::{Accepted, Stop};
 use crate::exchanges::eap::{SYNTAX, Stage};
 use crate::exchanges::message::Message;
 use crate::failover::counter_sync::SyncSupport;
-use crate::sa::accounting::Account;
+use crate::sa::accounting::AccountingSession;
 use crate::sa::half_open::Request;
 use crate::sa::keys::Nonces;
-use crate::sa::{IkeSa, Seed};
+use crate::sa::{IkeSa, IkeSaParams};
 use crate::{Ike, IkeSpi, Refusal};
 
 impl Ike {
@@ -82,11 +82,11 @@ impl Ike {
         let unix_s = self.settings.unix_s(now);
         let Some(half_open) = self.responder.half_open.get_mut(spi) else { return Ok(()) };
         // An EAP peer asked for its addresses and its Child SA in its first request.
-        let first = half_open.rounds.as_ref().map(|rounds| rounds.first.clone());
+        let first = half_open.eap.as_ref().map(|rounds| rounds.first.clone());
         let first = first.as_ref().map(|(first, content)| Payloads::parse(*first, content, 0));
         let first = first.transpose().map_err(|_| SYNTAX)?;
         let contents = first.as_ref().unwrap_or(contents);
-        let seed = Seed {
+        let seed = IkeSaParams {
             local_spi: spi,
             remote_spi: half_open.spi_i,
             original_initiator: false,
@@ -96,8 +96,8 @@ impl Ike {
             suite: half_open.suite,
             keys: half_open.keys.clone(),
         };
-        let proof = half_open.proof.take().filter(|(of, _)| *of == half_open.asked_by);
-        let mut chain = match (&half_open.rounds, proof) {
+        let proof = half_open.proof.take().filter(|(of, _)| *of == half_open.request_fingerprint);
+        let mut chain = match (&half_open.eap, proof) {
             (_, Some((_, chain))) => chain,
             (Some(rounds), None) => rounds.last_proof(half_open),
             (None, None) => {
@@ -106,14 +106,14 @@ impl Ike {
         };
         let (nonce_i, nonce_r) = (half_open.nonce_i.clone(), half_open.nonce_r.clone());
         let mut sa = IkeSa::establish(authenticated, seed);
-        sa.sealed = half_open.sealed;
+        sa.iv_counter = half_open.iv_counter;
         // An EAP client has already accepted our AUTH, or it would not have continued.
-        let is_unconfirmed = half_open.rounds.is_none();
-        let success = half_open.rounds.as_ref().and_then(|rounds| rounds.success());
+        let is_unconfirmed = half_open.eap.is_none();
+        let success = half_open.eap.as_ref().and_then(|rounds| rounds.success());
         let by_server = success.filter(|success| success.proof == Proof::Server);
-        let account = by_server.map(|success| Account::of(now, unix_s, spi, success));
+        let account = by_server.map(|success| AccountingSession::of(now, unix_s, spi, success));
         sa.account = account.map(Box::new);
-        let mut since = half_open.contested;
+        let mut since = half_open.address_conflict_since;
         let lease =
             sa.choose_lease(&mut self.sa_context(now), &connection, contents, &mut since)?;
         let connection = match &lease {
@@ -124,14 +124,14 @@ impl Ike {
         let waits = matches!(lease, Ok(Leased::Waits))
             || sa.waits_for_holders(&mut self.sa_context(now), &connection, &wanted, &mut since);
         if waits && let Some(half_open) = self.responder.half_open.get_mut(spi) {
-            half_open.contested = since;
-            half_open.proof = Some((half_open.asked_by, chain));
+            half_open.address_conflict_since = since;
+            half_open.proof = Some((half_open.request_fingerprint, chain));
             return Ok(());
         }
         sa.window.expect_from(header.message_id);
         // A responder announces only capabilities that the initiator announced (RFC 6311 section
         // 5).
-        sa.sync = SyncSupport::asserted(contents).and(connection.sync_support());
+        sa.sync = SyncSupport::announced(contents).and(connection.sync_support());
         sa.sync.append(&mut chain);
         mobike::agree(&mut sa, contents, &mut chain);
         if contents.notify(NotifyType::INITIAL_CONTACT).is_some() {
@@ -157,12 +157,12 @@ impl Ike {
     /// Passes in the answer to an [`Outcome::AskServer`](crate::Outcome::AskServer).
     pub fn server_answered(&mut self, now: Nanos, ike: IkeSpi, answer: Answer) {
         let rounds =
-            self.responder.half_open.get_mut(ike).and_then(|half_open| half_open.rounds.as_mut());
+            self.responder.half_open.get_mut(ike).and_then(|half_open| half_open.eap.as_mut());
         if let Some(rounds) = rounds
-            && let Stage::Talking(talk) = &mut rounds.stage
+            && let Stage::InProgress(talk) = &mut rounds.stage
             && let Some((path, header)) = rounds.waiting.take()
         {
-            let reply = talk.answered(answer);
+            let reply = talk.handle_answer(answer);
             self.responder.apply_eap_reply(&mut context!(self, now), path, &header, reply);
             self.flush(now);
         }

@@ -26,11 +26,10 @@ impl Ike {
     /// backup.
     ///
     /// No earlier IV or response is reused, and the Message ID that a peer expects is found by
-    /// probing before any request is sent. [`Outcome::OutOfStep`](crate::Outcome::OutOfStep)
-    /// reports that probing failed. IKE SAs that were still being initiated are abandoned, and
-    /// deleted at the peer if the peer establishes them anyway. Returns an error for each record
-    /// that cannot be decoded.
-    pub fn restore_behind<'a>(
+    /// probing before any request is sent. [`Outcome::MessageIdsLost`](crate::Outcome::MessageIdsLost) reports that probing failed. IKE
+    /// SAs that were still being initiated are abandoned, and deleted at the peer if the peer
+    /// establishes them anyway. Returns an error for each record that cannot be decoded.
+    pub fn restore_stale<'a>(
         &mut self,
         now: Nanos,
         ike_sas: impl Iterator<Item = (IkeSpi, &'a [u8])>,
@@ -47,7 +46,7 @@ impl Ike {
         let mut errors = Vec::new();
         for (spi, bytes) in ike_sas {
             match record::decode(now, spi, bytes) {
-                Ok(Record::Begun(mut begun)) => {
+                Ok(Record::Initiation(mut begun)) => {
                     if behind {
                         (begun.given_up, begun.at) = (true, now.plus_ms(LATE_MS));
                     }
@@ -58,11 +57,11 @@ impl Ike {
                 }
                 // Drop the login: the IVs used since this record are unknown, and the peer will
                 // soon reconnect.
-                Ok(Record::Rounds(half_open)) if behind => {
+                Ok(Record::EapLogin(half_open)) if behind => {
                     self.out.report_stale_login(&self.settings, &half_open);
-                    self.out.step.gone.insert(spi);
+                    self.out.step.deleted.insert(spi);
                 }
-                Ok(Record::Rounds(mut half_open)) => {
+                Ok(Record::EapLogin(mut half_open)) => {
                     if half_open.own.is_unspecified() {
                         half_open.own = self.settings.config.address_towards(half_open.remote.ip());
                     }

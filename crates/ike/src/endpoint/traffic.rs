@@ -13,7 +13,7 @@ use crate::{Ike, IkeError, IkeSpi};
 impl Ike {
     /// Reports that an authenticated packet with a new highest sequence number arrived on this
     /// Child SA, which proves that the peer is alive (RFC 7296 section 2.4).
-    pub fn alive(&mut self, now: Nanos, inbound: Spi) {
+    pub fn report_alive(&mut self, now: Nanos, inbound: Spi) {
         let Some(&spi) = self.sas.child_owners.get(&inbound) else { return };
         self.update(now, spi, |sa, cx| {
             // A replaced IKE SA needs no further DPD.
@@ -29,13 +29,13 @@ impl Ike {
     }
 
     /// Reports that a Child SA accepted a packet at some time after `since`. This is a sign of life
-    /// as with [`alive`](Self::alive), unless the peer is being probed and the packet may be older
+    /// as with [`report_alive`](Self::report_alive), unless the peer is being probed and the packet may be older
     /// than the probe.
-    pub fn alive_since(&mut self, now: Nanos, inbound: Spi, since: Nanos) {
+    pub fn report_alive_since(&mut self, now: Nanos, inbound: Spi, since: Nanos) {
         let sa =
             self.sas.child_owners.get(&inbound).and_then(|owner| self.sas.by_spi.get_mut(owner));
         if sa.is_some_and(|sa| sa.liveness.note_packet(now, since)) {
-            self.alive(now, inbound);
+            self.report_alive(now, inbound);
         }
     }
 
@@ -46,7 +46,7 @@ impl Ike {
     /// changed only recently, or if the peer is not behind a NAT. It is also not updated if the
     /// gateway is behind a NAT, because a single packet resent from another address could then
     /// break the connection.
-    pub fn follow(&mut self, now: Nanos, inbound: Spi, remote: SocketAddr) -> bool {
+    pub fn update_peer_address(&mut self, now: Nanos, inbound: Spi, remote: SocketAddr) -> bool {
         let Some(sa) = self.sas.of_child(inbound) else { return false };
         let Some(path) = sa.rebound_path(now, inbound, remote) else { return false };
         self.update(now, sa.local_spi, |sa, cx| {
@@ -59,17 +59,16 @@ impl Ike {
         true
     }
 
-    /// Reports the total traffic of an IKE SA's session, in reply to
-    /// [`SessionChange::Looked`](crate::SessionChange::Looked). Ends the session if it has exceeded
-    /// its idle timeout.
-    pub fn carried(&mut self, now: Nanos, ike: IkeSpi, traffic: Traffic, is_interim: bool) {
+    /// Reports the total traffic of an IKE SA's session, in reply to [`SessionChange::PollDue`](crate::SessionChange::PollDue).
+    /// Ends the session if it has exceeded its idle timeout.
+    pub fn report_traffic(&mut self, now: Nanos, ike: IkeSpi, traffic: Traffic, is_interim: bool) {
         self.update(now, ike, |sa, cx| sa.note_traffic(cx.out, now, traffic, is_interim));
     }
 
     /// Handles ESP for an inbound SPI that no worker knows. If the SPI was offered in an abandoned
     /// IKE_AUTH, the peer has established that IKE SA and its response was lost. The request is
     /// then retransmitted, so that the IKE SA can be deleted. The caller limits the rate.
-    pub fn recall(&mut self, now: Nanos, spi: Spi) {
+    pub fn retransmit_abandoned_auth(&mut self, now: Nanos, spi: Spi) {
         let owner = self.sas.child_owners.get(&spi);
         let begun = owner.and_then(|owner| self.initiator.by_spi.get(owner));
         if let Some(begun) = begun.filter(|begun| begun.given_up)
@@ -87,20 +86,20 @@ impl Ike {
     /// # Errors
     /// [`IkeError::NoIkeSa`], or [`IkeError::Busy`] if the IKE SA is being replaced or closed, or
     /// if the SPI is in use after all.
-    pub fn disown(
+    pub fn notify_unknown_spi(
         &mut self,
         now: Nanos,
         ike: IkeSpi,
         spi: Spi,
         deleted: bool,
     ) -> Result<(), IkeError> {
-        if self.uses(spi) {
+        if self.uses_child_spi(spi) {
             return Err(IkeError::Busy);
         }
         // The cluster may have lost the record of a Child SA that the peer still has.
-        let forgotten = self.sas.by_spi.get(&ike).is_some_and(|sa| !sa.recovery.is_firm());
+        let forgotten = self.sas.by_spi.get(&ike).is_some_and(|sa| !sa.recovery.is_known());
         let stray =
             if deleted || forgotten { StaleSpi::Deleted(spi) } else { StaleSpi::Unknown(spi) };
-        self.ike_task(now, ike, Task::Disown(stray))
+        self.ike_task(now, ike, Task::ReportStaleSpi(stray))
     }
 }

@@ -108,7 +108,7 @@ impl Responder {
             cx.out.counters.count(Refusal::UnknownSpi);
             return None;
         };
-        let rounds = half_open.rounds.as_ref();
+        let rounds = half_open.eap.as_ref();
         let is_leaving = header.exchange == ExchangeType::Informational && rounds.is_some();
         // A password guesser that could continue without the delayed response would learn the
         // result at once.
@@ -122,7 +122,7 @@ impl Responder {
             return None;
         }
         if outer.encrypted.as_ref().is_some_and(Encrypted::is_first) {
-            half_open.asked_by = Some(Fingerprint::of(&datagram.payload));
+            half_open.request_fingerprint = Some(Fingerprint::of(&datagram.payload));
         }
         let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, true);
         let (first, content) =
@@ -159,12 +159,15 @@ impl Outbox {
     pub(crate) fn report_psk_interpretation(&mut self, connection: &Connection, key: usize) {
         let Some((_, reading)) = connection.keys().nth(key) else { return };
         if connection.other_keys.is_empty()
-            || !connection.is_keyed()
+            || !connection.peer_uses_psk()
             || !self.reported_readings.insert((connection.name.clone(), reading))
         {
             return;
         }
-        self.outcomes.push_back(Outcome::KeyRead { connection: connection.name.clone(), reading });
+        self.outcomes.push_back(Outcome::PskInterpretationUsed {
+            connection: connection.name.clone(),
+            reading,
+        });
     }
 }
 
@@ -193,7 +196,7 @@ impl IkeSa {
             let replaces =
                 connection.unique == Unique::Replace && (!is_elsewhere || is_silent || proves);
             if is_elsewhere && other.phase == Phase::Established {
-                cx.out.remark(Remark::TwoPlaces {
+                cx.out.remark(Remark::DuplicateIdentity {
                     identity: identity.clone(),
                     connection: connection.name.clone(),
                     known: other.path.remote,

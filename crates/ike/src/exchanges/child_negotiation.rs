@@ -52,7 +52,7 @@ impl ChildRefusal {
 
 /// A Child SA that we negotiated as the responder of the exchange.
 #[derive(Debug)]
-pub(crate) struct Agreed {
+pub(crate) struct NegotiatedChild {
     /// The accepted proposal for the response, still without our SPI.
     answer: Proposal,
     pub(crate) suite: ChildSuite,
@@ -65,7 +65,7 @@ pub(crate) struct Agreed {
     pub(crate) replaces: Option<Spi>,
 }
 
-impl Agreed {
+impl NegotiatedChild {
     /// Derives the keys. `additional` is the secret of the additional key exchange, or empty.
     pub(crate) fn keys(
         &self,
@@ -137,7 +137,7 @@ impl IkeSa {
         contents: &Payloads<'_>,
         ke: Option<Option<KeyExchange<'_>>>,
         old: Option<Spi>,
-    ) -> Result<Agreed, ChildRefusal> {
+    ) -> Result<NegotiatedChild, ChildRefusal> {
         let no_proposal = ChildRefusal::new(NotifyType::NO_PROPOSAL_CHOSEN, Refusal::NoProposal);
         let offers = contents.proposals()?;
         let ke_group = ke.map(|ke| ke.map_or(0, |ke| ke.group));
@@ -166,7 +166,15 @@ impl IkeSa {
         let coverage = self.agree_coverage(cx, connection, contents, old)?;
         let per_worker = PerWorker::asked(connection, contents);
         let answer = accept_with(suite.proposal(number, Vec::new()), &offers, suite.additional);
-        Ok(Agreed { answer, suite, outbound_spi, exchange, coverage, per_worker, replaces: old })
+        Ok(NegotiatedChild {
+            answer,
+            suite,
+            outbound_spi,
+            exchange,
+            coverage,
+            per_worker,
+            replaces: old,
+        })
     }
 
     /// Chooses the mode and the selectors: the part of the requested traffic that the connection
@@ -211,7 +219,7 @@ impl IkeSa {
         &mut self,
         cx: &mut SaContext<'_>,
         connection: &Connection,
-        agreed: Agreed,
+        agreed: NegotiatedChild,
         nonces: Nonces<'_>,
         nonce: Option<&[u8]>,
         chain: &mut Chain,
@@ -231,13 +239,13 @@ impl IkeSa {
         &mut self,
         cx: &mut SaContext<'_>,
         connection: &Connection,
-        agreed: Agreed,
+        agreed: NegotiatedChild,
         inbound_spi: Spi,
         keys: ChildKeys,
     ) {
         let spis = [inbound_spi, agreed.outbound_spi];
         let keys = [keys.from_initiator, keys.from_responder];
-        let Agreed { suite, coverage, replaces, .. } = agreed;
+        let NegotiatedChild { suite, coverage, replaces, .. } = agreed;
         let parameters =
             self.child_parameters(cx.settings, connection, spis, keys, suite.esn, coverage);
         self.install_child(cx, connection, parameters, suite, replaces);

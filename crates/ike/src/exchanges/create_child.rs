@@ -121,10 +121,10 @@ impl IkeSa {
         contents: &Payloads<'_>,
     ) -> bool {
         let id = self.window.expected_request();
-        let mut since = self.contested.filter(|(of, _)| *of == id).map(|(_, since)| since);
+        let mut since = self.address_conflict.filter(|(of, _)| *of == id).map(|(_, since)| since);
         let wanted = self.wanted_selectors(cx.settings, cx.sas, connection, contents);
         let waits = self.waits_for_holders(cx, connection, &wanted, &mut since);
-        self.contested = since.map(|since| (id, since));
+        self.address_conflict = since.map(|since| (id, since));
         waits
     }
 

@@ -62,7 +62,7 @@ pub(crate) const fn login_writes() -> FairRate {
 
 /// The state of the EAP login of one half-open IKE SA.
 #[derive(Debug)]
-pub(crate) struct Rounds {
+pub(crate) struct EapLogin {
     pub(crate) stage: Stage,
     /// The connection that the login is recorded under. The peer's final connection depends on the
     /// name that it authenticates as.
@@ -75,7 +75,7 @@ pub(crate) struct Rounds {
     /// Message ID of the next request.
     pub(crate) next: u32,
     /// The fingerprint of the last answered request, for recognising its retransmissions.
-    pub(crate) asked_by: Option<Fingerprint>,
+    pub(crate) request_fingerprint: Option<Fingerprint>,
     /// The last response.
     pub(crate) answer: Vec<Vec<u8>>,
     /// The destination of the response while the response is delayed. Not replicated: a new owner
@@ -92,35 +92,35 @@ pub(crate) struct Rounds {
 #[derive(Debug)]
 pub(crate) enum Stage {
     /// EAP is in progress.
-    Talking(Authenticator),
+    InProgress(Authenticator),
     /// EAP has succeeded, and the peer must now prove that it has the MSK.
-    Proven(Box<Success>),
+    Succeeded(Box<Success>),
 }
 
 impl HalfOpen {
     /// Returns the Message ID of the next IKE_AUTH request, or `None` until all key exchanges are
     /// complete.
     pub(crate) fn next_request(&self) -> Option<u32> {
-        self.rounds.as_ref().map_or_else(|| self.auth_id(), |rounds| Some(rounds.next))
+        self.eap.as_ref().map_or_else(|| self.auth_id(), |rounds| Some(rounds.next))
     }
 
     /// Returns whether a request is still unanswered and is not waiting for an external server.
     pub(crate) fn awaits(&self, header: &Header) -> bool {
-        let asks_elsewhere = self.rounds.as_ref().is_some_and(|rounds| rounds.waiting.is_some());
+        let asks_elsewhere = self.eap.as_ref().is_some_and(|rounds| rounds.waiting.is_some());
         !asks_elsewhere && self.next_request() == Some(header.message_id)
     }
 
     pub(crate) fn is_recorded(&self) -> bool {
-        self.rounds.as_ref().is_some_and(|rounds| rounds.is_recorded)
+        self.eap.as_ref().is_some_and(|rounds| rounds.is_recorded)
     }
 }
 
-impl Rounds {
+impl EapLogin {
     /// Returns the result of EAP, once it has succeeded.
     pub(crate) fn success(&self) -> Option<&Success> {
         match &self.stage {
-            Stage::Proven(success) => Some(success),
-            Stage::Talking(_) => None,
+            Stage::Succeeded(success) => Some(success),
+            Stage::InProgress(_) => None,
         }
     }
 
@@ -128,7 +128,7 @@ impl Rounds {
     /// succeeded.
     pub(crate) fn last_proof(&self, half_open: &HalfOpen) -> Chain {
         let mut chain = Chain::new();
-        if let Stage::Proven(success) = &self.stage {
+        if let Stage::Succeeded(success) = &self.stage {
             let signed = half_open.signed_by_us(&self.id_r);
             chain.push(PayloadType::AUTH, auth_body(&signed.mac(&success.msk)));
         }
@@ -145,7 +145,7 @@ impl Responder {
         contents: &Payloads<'_>,
     ) -> bool {
         let has_eap = || settings.config.connections.iter().any(|it| it.offer().is_some());
-        let begun = self.half_open.get(spi).is_some_and(|half_open| half_open.rounds.is_some());
+        let begun = self.half_open.get(spi).is_some_and(|half_open| half_open.eap.is_some());
         begun || (contents.auth() == Ok(None) && has_eap())
     }
 
@@ -163,14 +163,14 @@ impl Responder {
         let half_open = self.half_open.get_mut(IkeSpi(header.spi_r));
         let Some(half_open) = half_open else { return Ok(None) };
         let verified = half_open.remote.ip();
-        let Some(rounds) = &mut half_open.rounds else {
+        let Some(rounds) = &mut half_open.eap else {
             return self.first_round(cx, sas, request, contents).map(|()| None);
         };
         // This is a retransmission that arrived while a server is being queried.
         if rounds.waiting.is_some() {
             return Ok(None);
         }
-        let Stage::Talking(talk) = &mut rounds.stage else {
+        let Stage::InProgress(talk) = &mut rounds.stage else {
             return self.last_round(cx.settings, IkeSpi(header.spi_r), contents);
         };
         let (users, names) = (&cx.settings.config.users, &cx.settings.user_names);
@@ -186,7 +186,8 @@ impl Responder {
         let unchecked = talk.fail(Failure::Guesses);
         let mut reply = talk.handle(contents.eap().ok_or(SYNTAX)?, known, random);
         if talk.wrong_passwords() > wrong || talk.is_proven() && !was_proven {
-            let delay_ms = self.guesses.judge(cx.now, verified, talk.claimed(), talk.is_proven());
+            let delay_ms =
+                self.guesses.record_attempt(cx.now, verified, talk.claimed(), talk.is_proven());
             match (delay_ms, &mut reply) {
                 (None, _) => reply = unchecked,
                 (Some(ms), Reply::Request { wait_ms, .. }) => *wait_ms = ms.max(*wait_ms),
@@ -230,15 +231,15 @@ impl Responder {
         };
         let id_r = chain.body(PayloadType::ID_R).unwrap_or_default().to_vec();
         let (talk, request) = Authenticator::begin(offer, &identity.plain(), identifier);
-        let talk = talk.or(other).routed(routing);
+        let talk = talk.with_fallback(other).with_routing(routing);
         chain.push(PayloadType::EAP, request);
-        half_open.rounds = Some(Box::new(Rounds {
-            stage: Stage::Talking(talk),
+        half_open.eap = Some(Box::new(EapLogin {
+            stage: Stage::InProgress(talk),
             connection: connection.name.clone(),
             first: (*first, content.clone()),
             id_r,
             next: header.message_id,
-            asked_by: None,
+            request_fingerprint: None,
             answer: Vec::new(),
             withheld: None,
             waiting: None,
@@ -256,9 +257,9 @@ impl Responder {
     /// Deletes the record of a login, which continues on this member alone. The deletion is
     /// committed before the login's next answer is sent, so no successor can reuse an IV.
     fn stop_recording(&mut self, out: &mut Outbox, spi: IkeSpi) {
-        if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.rounds.as_mut()) {
+        if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.eap.as_mut()) {
             rounds.is_recorded = false;
-            out.step.gone.insert(spi);
+            out.step.deleted.insert(spi);
         }
     }
 
@@ -286,24 +287,22 @@ impl Responder {
         let spi = IkeSpi(header.spi_r);
         match reply {
             Reply::Request { packet, wait_ms } => {
-                self.answer_round(cx, path, header, &carrying(packet), wait_ms);
+                self.answer_round(cx, path, header, &eap_chain(packet), wait_ms);
             }
             Reply::Alert { packet, reason } => {
                 let ending = Ending::Eap(reason);
                 self.report_failed_login(cx.settings, cx.out, spi, Some(path.remote), ending);
-                self.answer_round(cx, path, header, &carrying(packet), 0);
+                self.answer_round(cx, path, header, &eap_chain(packet), 0);
             }
             Reply::Success(success) => {
-                let chain = carrying(success.packet.clone());
-                if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.rounds.as_mut())
-                {
-                    rounds.stage = Stage::Proven(success);
+                let chain = eap_chain(success.packet.clone());
+                if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.eap.as_mut()) {
+                    rounds.stage = Stage::Succeeded(success);
                 }
                 self.answer_round(cx, path, header, &chain, 0);
             }
             Reply::Ask(question) => {
-                if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.rounds.as_mut())
-                {
+                if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.eap.as_mut()) {
                     rounds.waiting = Some((path, *header));
                 }
                 let may_push = !question.is_for_tls && question.conversation.is_some();
@@ -316,7 +315,7 @@ impl Responder {
             }
             // EAP-Failure needs no error notification (section 2.21.2).
             Reply::Failure { packet, reason } => {
-                self.end_auth(cx, path, header, &carrying(packet), Ending::Eap(reason));
+                self.end_auth(cx, path, header, &eap_chain(packet), Ending::Eap(reason));
             }
         }
     }
@@ -334,12 +333,12 @@ impl Responder {
         let room = cx.settings.unfragmented_len(path.local_port, path.remote.ip());
         let Some(half_open) = self.half_open.get_mut(spi) else { return };
         let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, false);
-        let mut iv = IvSource { counter: &mut half_open.sealed, random: cx.random };
+        let mut iv = IvSource { counter: &mut half_open.iv_counter, random: cx.random };
         let limit = half_open.fragmentation.then_some(room);
         let Ok(answer) = keys.seal(&header.reply(), chain, limit, &mut iv) else { return };
-        let Some(rounds) = &mut half_open.rounds else { return };
+        let Some(rounds) = &mut half_open.eap else { return };
         rounds.next = header.message_id.saturating_add(1);
-        rounds.asked_by = half_open.asked_by.take();
+        rounds.request_fingerprint = half_open.request_fingerprint.take();
         if wait_ms == 0 {
             cx.out.send(path, &answer);
         } else {
@@ -360,13 +359,14 @@ impl Responder {
     /// message does not have that request's Message ID.
     pub(crate) fn repeat_round(&mut self, out: &mut Outbox, message: Message<'_>) -> bool {
         let half_open = self.half_open.get(IkeSpi(message.header.spi_r));
-        let Some(rounds) = half_open.and_then(|half_open| half_open.rounds.as_ref()) else {
+        let Some(rounds) = half_open.and_then(|half_open| half_open.eap.as_ref()) else {
             return false;
         };
         if message.header.message_id.checked_add(1) != Some(rounds.next) {
             return false;
         }
-        let is_same = rounds.asked_by == Some(Fingerprint::of(&message.datagram.payload));
+        let is_same =
+            rounds.request_fingerprint == Some(Fingerprint::of(&message.datagram.payload));
         if is_same && rounds.withheld.is_none() {
             out.counters.repeated_responses += 1;
             out.send(message.path(), &rounds.answer);
@@ -380,8 +380,7 @@ impl Responder {
             && at <= now
         {
             self.withheld.pop_first();
-            let rounds =
-                self.half_open.get_mut(spi).and_then(|half_open| half_open.rounds.as_mut());
+            let rounds = self.half_open.get_mut(spi).and_then(|half_open| half_open.eap.as_mut());
             if let Some(rounds) = rounds
                 && let Some(path) = rounds.withheld.take()
             {
@@ -421,7 +420,7 @@ impl Identity {
     }
 }
 
-fn carrying(packet: Vec<u8>) -> Chain {
+fn eap_chain(packet: Vec<u8>) -> Chain {
     let mut chain = Chain::new();
     chain.push(PayloadType::EAP, packet);
     chain

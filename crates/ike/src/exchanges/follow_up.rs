@@ -22,10 +22,10 @@ use crate::codec::{
 use crate::context::SaContext;
 use crate::exchanges::child_negotiation::ChildRefusal;
 use crate::exchanges::create_child::TEMPORARY_FAILURE;
-use crate::exchanges::follow_up_child::HalfChild;
+use crate::exchanges::follow_up_child::PendingChildSa;
 use crate::exchanges::message::Message;
 use crate::exchanges::rekey_ike::{IkeRekey, NewSpis, accepted_spi};
-use crate::persist::record::{In, Out, Read};
+use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::policy::algorithm::IkeSuite;
 use crate::sa::keys::Nonces;
 use crate::sa::{Fate, IkeSa, Pending, Phase, Task};
@@ -38,9 +38,9 @@ pub(crate) const AWAITED_MS: u64 = 20_000;
 /// An SA that the peer's CREATE_CHILD_SA negotiated and that still needs its additional key
 /// exchange.
 #[derive(Debug)]
-pub(crate) enum Halfway {
+pub(crate) enum PendingSa {
     Ike(PendingIkeSa),
-    Child(Box<HalfChild>),
+    Child(Box<PendingChildSa>),
 }
 
 /// An IKE SA that CREATE_CHILD_SA negotiated and that still needs its additional key exchange.
@@ -64,8 +64,8 @@ pub(crate) struct FollowUp {
 
 /// The state kept while we wait for the peer's IKE_FOLLOWUP_KE request.
 #[derive(Debug)]
-pub(crate) struct Awaited {
-    pub(crate) halfway: Halfway,
+pub(crate) struct AwaitedFollowUp {
+    pub(crate) halfway: PendingSa,
     /// The ADDITIONAL_KEY_EXCHANGE data that the peer must echo to identify the exchange.
     link: [u8; 8],
     pub(crate) until: Nanos,
@@ -88,7 +88,7 @@ impl IkeSa {
         &mut self,
         random: &mut ChaCha20Rng,
         now: Nanos,
-        halfway: Halfway,
+        halfway: PendingSa,
         chain: &mut Chain,
     ) -> Result<(), ChildRefusal> {
         if self.rekeying_ike() {
@@ -96,7 +96,8 @@ impl IkeSa {
         }
         let link = random.next_u64().to_be_bytes();
         chain.notify(&Notify::new(NotifyType::ADDITIONAL_KEY_EXCHANGE, &link));
-        self.awaited = Some(Box::new(Awaited { halfway, link, until: now.plus_ms(AWAITED_MS) }));
+        self.awaited_follow_up =
+            Some(Box::new(AwaitedFollowUp { halfway, link, until: now.plus_ms(AWAITED_MS) }));
         Ok(())
     }
 
@@ -108,7 +109,7 @@ impl IkeSa {
     ) -> Fate {
         let link =
             message.payloads.notify(NotifyType::ADDITIONAL_KEY_EXCHANGE).map(|notify| notify.data);
-        let awaited = self.awaited.take();
+        let awaited = self.awaited_follow_up.take();
         let awaited = awaited.filter(|it| link == Some(it.link.as_slice()) && cx.now <= it.until);
         let Some(awaited) = awaited else {
             cx.out.counters.count(Refusal::UnexpectedExchange);
@@ -116,8 +117,8 @@ impl IkeSa {
             return self.respond_notify(cx, message, &notify);
         };
         let halfway = match awaited.halfway {
-            Halfway::Ike(halfway) => halfway,
-            Halfway::Child(half) => {
+            PendingSa::Ike(halfway) => halfway,
+            PendingSa::Child(half) => {
                 return self.answer_child_follow_up(cx, message, *half);
             }
         };
@@ -233,7 +234,7 @@ fn halfway<'a>(
     Ok((PendingIkeSa { local, remote, suite, nonce_i, nonce_r, shared }, link.data))
 }
 
-impl Out {
+impl RecordWriter {
     pub(crate) fn follow_up(&mut self, under_way: &FollowUp) {
         let FollowUp { halfway, key } = under_way;
         self.writer.u64(halfway.local.0).u64(halfway.remote);
@@ -245,7 +246,7 @@ impl Out {
     }
 }
 
-impl In<'_> {
+impl RecordReader<'_> {
     pub(crate) fn follow_up(&mut self) -> Read<Pending> {
         let (local, remote) = (IkeSpi(self.cursor.u64()?), self.cursor.u64()?);
         let suite = self.suite()?;

@@ -23,12 +23,12 @@ use crate::codec::{
     Chain, ExchangeType, Malformed, Notify, NotifyType, PayloadType, Payloads, Proposal,
 };
 use crate::context::{SaContext, Settings};
-use crate::exchanges::child_negotiation::{Agreed, ChildRefusal};
+use crate::exchanges::child_negotiation::{ChildRefusal, NegotiatedChild};
 use crate::exchanges::create_child::{mark_replaced, note_rekey};
-use crate::exchanges::follow_up::{AWAITED_MS, Halfway};
+use crate::exchanges::follow_up::{AWAITED_MS, PendingSa};
 use crate::exchanges::message::Message;
 use crate::exchanges::rekey_child::{ChildRekey, accepted_spi};
-use crate::persist::record::{In, Out, Read};
+use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::policy::config::Connection;
 use crate::sa::keys::Nonces;
 use crate::sa::{ChildPhase, Collision, Fate, IkeSa, Pending, SaTable};
@@ -36,9 +36,9 @@ use crate::sa::{ChildPhase, Collision, Fate, IkeSa, Pending, SaTable};
 /// A Child SA that the peer's CREATE_CHILD_SA negotiated and that still needs its additional key
 /// exchange.
 #[derive(Debug)]
-pub(crate) struct HalfChild {
+pub(crate) struct PendingChildSa {
     inbound: Spi,
-    agreed: Agreed,
+    agreed: NegotiatedChild,
     nonce_i: Vec<u8>,
     nonce_r: Vec<u8>,
 }
@@ -64,16 +64,16 @@ impl IkeSa {
 
     /// Returns whether this inbound SPI was sent to the peer for a Child SA that still needs its
     /// additional key exchange.
-    pub(crate) fn is_half_made(&self, inbound: Spi) -> bool {
-        let halfway = self.awaited.as_ref().map(|awaited| &awaited.halfway);
-        matches!(halfway, Some(Halfway::Child(half)) if half.inbound == inbound)
+    pub(crate) fn is_child_pending(&self, inbound: Spi) -> bool {
+        let halfway = self.awaited_follow_up.as_ref().map(|awaited| &awaited.halfway);
+        matches!(halfway, Some(PendingSa::Child(half)) if half.inbound == inbound)
     }
 
     /// Returns the deadline for the peer's IKE_FOLLOWUP_KE request, if the peer is in the middle of
     /// rekeying this Child SA.
     pub(crate) fn is_being_replaced(&self, now: Nanos, child: Spi) -> Option<Nanos> {
-        let awaited = self.awaited.as_ref().filter(|awaited| now <= awaited.until)?;
-        let Halfway::Child(half) = &awaited.halfway else { return None };
+        let awaited = self.awaited_follow_up.as_ref().filter(|awaited| now <= awaited.until)?;
+        let PendingSa::Child(half) = &awaited.halfway else { return None };
         (half.agreed.replaces == Some(child)).then_some(awaited.until)
     }
 
@@ -82,7 +82,7 @@ impl IkeSa {
         &mut self,
         cx: &mut SaContext<'_>,
         connection: &Connection,
-        agreed: Agreed,
+        agreed: NegotiatedChild,
         nonces: Nonces<'_>,
         chain: &mut Chain,
     ) -> Result<(), ChildRefusal> {
@@ -94,8 +94,8 @@ impl IkeSa {
             *collision = Some(Collision { made: inbound, lowest: nonces.lowest().to_vec() });
         }
         let (nonce_i, nonce_r) = (nonces.i.to_vec(), nonces.r.to_vec());
-        let half = HalfChild { inbound, agreed, nonce_i, nonce_r };
-        self.await_follow_up(cx.random, cx.now, Halfway::Child(Box::new(half)), chain)
+        let half = PendingChildSa { inbound, agreed, nonce_i, nonce_r };
+        self.await_follow_up(cx.random, cx.now, PendingSa::Child(Box::new(half)), chain)
     }
 
     /// Answers IKE_FOLLOWUP_KE and installs the Child SA.
@@ -103,7 +103,7 @@ impl IkeSa {
         &mut self,
         cx: &mut SaContext<'_>,
         message: Message<'_>,
-        half: HalfChild,
+        half: PendingChildSa,
     ) -> Fate {
         let may_complete = |known: &_| self.may_complete(cx.settings, cx.sas, known, &half);
         let Some(connection) = cx.settings.connection_of(self).filter(may_complete) else {
@@ -111,7 +111,7 @@ impl IkeSa {
             let notify = Notify::new(NotifyType::TEMPORARY_FAILURE, &[]);
             return self.respond_notify(cx, message, &notify);
         };
-        let HalfChild { inbound, agreed, nonce_i, nonce_r } = half;
+        let PendingChildSa { inbound, agreed, nonce_i, nonce_r } = half;
         let replaces = agreed.replaces;
         let made = agreed.suite.additional.ok_or(Malformed::Value).and_then(|kem| {
             let ke =
@@ -146,7 +146,7 @@ impl IkeSa {
         settings: &Settings,
         sas: &SaTable,
         connection: &Connection,
-        half: &HalfChild,
+        half: &PendingChildSa,
     ) -> bool {
         let old = half.agreed.replaces.map(|old| self.children.get(&old));
         let has_place = match &old {
@@ -238,7 +238,7 @@ fn choice(contents: &Payloads<'_>) -> Result<Chain, Malformed> {
     Ok(chain)
 }
 
-impl Out {
+impl RecordWriter {
     pub(crate) fn child_follow_up(&mut self, under_way: &ChildFollowUp) {
         self.child_rekey(&under_way.asked);
         self.writer.u8(under_way.answer.0.0);
@@ -247,7 +247,7 @@ impl Out {
     }
 }
 
-impl In<'_> {
+impl RecordReader<'_> {
     pub(crate) fn child_follow_up(&mut self) -> Read<Pending> {
         let asked = self.child_rekey()?;
         let answer = (PayloadType(self.cursor.u8()?), self.bytes()?.to_vec());

@@ -52,12 +52,12 @@ pub(crate) const INITIATION_ATTEMPTS: u32 = 5;
 pub(crate) const LATE_MS: u64 = 30_000;
 /// The maximum number of times that IKE_SA_INIT is resent with a cookie or another group: once for
 /// each, plus one.
-const DETOURS_MAX: u8 = 3;
+const INIT_RETRIES_MAX: u8 = 3;
 
 /// The parameters for initiating an IKE SA, taken from the configuration or from the records of an
 /// old IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Dial {
+pub struct InitiateParams {
     /// The name of the connection, which provides the keys, proposals and allowed selectors.
     pub connection: String,
     /// The source address, or `None` for the primary common address (cluster VIP) of the peer's IP
@@ -90,7 +90,7 @@ pub(crate) struct Initiator {
 /// An IKE SA that we are initiating and that is not established yet.
 #[derive(Debug)]
 pub(crate) struct Initiation {
-    pub(crate) dial: Dial,
+    pub(crate) params: InitiateParams,
     /// The SPI that the old IKE SA had when the caller requested its replacement, if it has been
     /// rekeyed since.
     pub(crate) asked_for: Option<IkeSpi>,
@@ -109,23 +109,23 @@ pub(crate) struct Initiation {
 impl Initiation {
     /// Returns whether this is an active attempt to replace the IKE SA `old`.
     pub(crate) fn replaces(&self, old: IkeSpi) -> bool {
-        !self.given_up && self.dial.replaces == Some(old)
+        !self.given_up && self.params.replaces == Some(old)
     }
 
     /// Returns whether this is an active attempt for `connection` that replaces no IKE SA.
     pub(crate) fn is_for(&self, connection: &str) -> bool {
-        !self.given_up && self.dial.replaces.is_none() && self.dial.connection == connection
+        !self.given_up && self.params.replaces.is_none() && self.params.connection == connection
     }
 
     /// Returns whether this attempt already does what `dial` requests.
-    pub(crate) fn serves(&self, dial: &Dial) -> bool {
+    pub(crate) fn serves(&self, dial: &InitiateParams) -> bool {
         dial.replaces.map_or_else(|| self.is_for(&dial.connection), |old| self.replaces(old))
     }
 
     /// Returns the SPI of the IKE SA to replace, as the caller knew it when it requested the
     /// replacement.
     fn old(&self) -> Option<IkeSpi> {
-        self.asked_for.or(self.dial.replaces)
+        self.asked_for.or(self.params.replaces)
     }
 
     /// Returns the reason in an unauthenticated refusal of IKE_SA_INIT. It is ignored for a
@@ -133,24 +133,26 @@ impl Initiation {
     /// forged.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         match &self.stage {
-            Stage::Init(init) => init.refused.filter(|_| self.dial.replaces.is_none()),
+            Stage::Init(init) => init.refused.filter(|_| self.params.replaces.is_none()),
             Stage::Auth(_) => None,
         }
     }
 
     /// Returns the outcome that reports success to the caller.
-    pub(crate) fn stands(&self, new: IkeSpi) -> Outcome {
+    pub(crate) fn success_outcome(&self, new: IkeSpi) -> Outcome {
         match self.old() {
             Some(old) => Outcome::Reestablished { old, new },
-            None => Outcome::Dialled { connection: self.dial.connection.clone(), ike: new },
+            None => Outcome::Initiated { connection: self.params.connection.clone(), ike: new },
         }
     }
 
     /// Returns the outcome that reports failure to the caller.
-    pub(crate) fn fails(&self, reason: Refusal) -> Outcome {
+    pub(crate) fn failure_outcome(&self, reason: Refusal) -> Outcome {
         match self.old() {
             Some(old) => Outcome::NotReestablished { old, reason },
-            None => Outcome::NotDialled { connection: self.dial.connection.clone(), reason },
+            None => {
+                Outcome::InitiationFailed { connection: self.params.connection.clone(), reason }
+            }
         }
     }
 
@@ -169,7 +171,7 @@ impl Initiation {
         if contents.unknown_critical.is_some() {
             return None;
         }
-        let connection = cx.settings.connection(&self.dial.connection)?.with_key(self.key);
+        let connection = cx.settings.connection(&self.params.connection)?.with_key(self.key);
         let (hashes, unix_s) = (contents.hashes(), cx.settings.unix_s(cx.now));
         let own =
             cx.settings.config.own_proof(&connection, None, self.path.local, hashes, unix_s)?;
@@ -225,7 +227,7 @@ impl Initiation {
             nat,
             fragmentation: contents.notify(NotifyType::FRAGMENTATION_SUPPORTED).is_some(),
             fragments: None,
-            sealed: 0,
+            iv_counter: 0,
             has_initial_contact,
             messages: Vec::new(),
         };
@@ -243,7 +245,7 @@ impl Initiation {
         header: &Header,
         proof: &AuthData,
     ) -> Option<Vec<Vec<u8>>> {
-        let (dial, path) = (&self.dial, self.path);
+        let (dial, path) = (&self.params, self.path);
         let mut chain = Chain::new();
         // The payloads are in the order of section 1.2 and appendix C.2.
         chain.push(PayloadType::ID_I, own.identity.emit());
@@ -279,7 +281,7 @@ impl Initiation {
         let limit = auth.fragmentation.then_some(
             cx.settings.unfragmented_len(cx.settings.config.nat_traversal_port, dial.peer.ip()),
         );
-        let mut iv = IvSource { counter: &mut auth.sealed, random: cx.random };
+        let mut iv = IvSource { counter: &mut auth.iv_counter, random: cx.random };
         DirectionKeys::new(&auth.suite, &auth.keys, true).seal(&header, &chain, limit, &mut iv).ok()
     }
 
@@ -287,7 +289,7 @@ impl Initiation {
     pub(crate) fn release(&self, out: &mut Outbox, sas: &mut SaTable, spi: IkeSpi) {
         if let Stage::Auth(auth) = &self.stage {
             sas.child_owners.remove(&auth.inbound);
-            out.step.gone.insert(spi);
+            out.step.deleted.insert(spi);
         }
     }
 
@@ -295,7 +297,7 @@ impl Initiation {
     pub(crate) fn give_up(self, out: &mut Outbox, sas: &mut SaTable, spi: IkeSpi, reason: Refusal) {
         out.counters.count(reason);
         self.release(out, sas, spi);
-        out.outcomes.push_back(self.fails(reason));
+        out.outcomes.push_back(self.failure_outcome(reason));
     }
 }
 
@@ -312,7 +314,7 @@ pub(crate) struct Init {
     private: Arc<PrivateKey>,
     cookie: Option<Vec<u8>>,
     pub(crate) request: Vec<u8>,
-    detours: u8,
+    retries: u8,
     /// The reason why a response was a refusal or unusable. The response is unauthenticated and may
     /// be forged.
     pub(crate) refused: Option<Refusal>,
@@ -333,7 +335,7 @@ pub(crate) struct Auth {
     pub(crate) nat: Nat,
     pub(crate) fragmentation: bool,
     pub(crate) fragments: Option<Box<Reassembly>>,
-    pub(crate) sealed: u64,
+    pub(crate) iv_counter: u64,
     /// Whether the request is known to carry INITIAL_CONTACT. This is not replicated, so a new
     /// owner assumes that it does not.
     pub(crate) has_initial_contact: bool,
@@ -352,7 +354,7 @@ impl Initiator {
         for (spi, begun) in &mut self.by_spi {
             if begun.replaces(old) {
                 begun.asked_for.get_or_insert(old);
-                begun.dial.replaces = Some(new);
+                begun.params.replaces = Some(new);
                 out.step.dirty.insert(*spi);
             }
         }
@@ -374,7 +376,7 @@ impl Initiator {
         {
             (begun.given_up, begun.at) = (true, now.plus_ms(LATE_MS));
             self.insert(spi, begun);
-            out.step.gone.insert(spi);
+            out.step.deleted.insert(spi);
         }
     }
 
@@ -383,22 +385,22 @@ impl Initiator {
         &mut self,
         cx: &mut Context<'_>,
         spi: IkeSpi,
-        dial: Dial,
+        params: InitiateParams,
         key: usize,
         group: Group,
     ) {
         let nonce = draw_nonce(cx.random);
         let private = PrivateKey::generate(group, cx.random).into();
-        let path = Path { local: dial.local, local_port: dial.local_port, remote: dial.peer };
+        let path = Path { local: params.local, local_port: params.local_port, remote: params.peer };
         let (cookie, request) = (None, Vec::new());
-        let mut init = Init { nonce, private, cookie, request, detours: 0, refused: None };
-        init.send(cx.settings, cx.out, spi, &dial, path);
+        let mut init = Init { nonce, private, cookie, request, retries: 0, refused: None };
+        init.send(cx.settings, cx.out, spi, &params, path);
         cx.out.counters.begun += 1;
         let at = cx.settings.first_retransmission(cx.now);
         let stage = Stage::Init(Box::new(init));
         let (asked_for, attempt, given_up, waiting) = (None, 0, false, None);
         let begun =
-            Initiation { dial, asked_for, key, path, stage, attempt, at, given_up, waiting };
+            Initiation { params, asked_for, key, path, stage, attempt, at, given_up, waiting };
         self.insert(spi, begun);
     }
 }
@@ -409,7 +411,7 @@ impl Init {
         settings: &Settings,
         out: &mut Outbox,
         spi: IkeSpi,
-        dial: &Dial,
+        dial: &InitiateParams,
         path: Path,
     ) {
         let Some(connection) = settings.connection(&dial.connection) else { return };
@@ -451,11 +453,11 @@ impl Init {
         &mut self,
         cx: &mut Context<'_>,
         spi: IkeSpi,
-        dial: &Dial,
+        dial: &InitiateParams,
         path: Path,
         contents: &Payloads<'_>,
     ) {
-        if self.detours >= DETOURS_MAX {
+        if self.retries >= INIT_RETRIES_MAX {
             return cx.out.counters.count(Refusal::BadResponse);
         }
         let wanted = contents.notify(NotifyType::INVALID_KE_PAYLOAD);
@@ -473,7 +475,7 @@ impl Init {
             }
             return cx.out.counters.count(Refusal::BadResponse);
         }
-        self.detours = self.detours.saturating_add(1);
+        self.retries = self.retries.saturating_add(1);
         self.send(cx.settings, cx.out, spi, dial, path);
     }
 }

@@ -12,7 +12,7 @@ use crate::policy::algorithm::{ChildRequest, ChildSuite, choose_child};
 use crate::policy::config::Connection;
 use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::keys::{ChildKeys, Nonces};
-use crate::sa::{IkeSa, Path, SaTable, Seed};
+use crate::sa::{IkeSa, IkeSaParams, Path, SaTable};
 use crate::{Datagram, IkeSpi};
 
 /// The Message ID of IKE_AUTH, which takes one exchange.
@@ -54,7 +54,7 @@ impl Auth {
         proof: Authenticated,
         answer: &Datagram,
     ) -> IkeSa {
-        let seed = Seed {
+        let seed = IkeSaParams {
             local_spi: spi,
             remote_spi: self.spi_r,
             original_initiator: true,
@@ -65,7 +65,7 @@ impl Auth {
             keys: self.keys.clone(),
         };
         let mut sa = IkeSa::establish(proof, seed);
-        sa.sealed = self.sealed;
+        sa.iv_counter = self.iv_counter;
         sa.window.send_from(AUTH_ID + 1);
         sa
     }
@@ -93,7 +93,7 @@ impl Auth {
             response: false,
             message_id: AUTH_ID + 1,
         };
-        let mut sealed = self.sealed;
+        let mut sealed = self.iv_counter;
         let mut iv = IvSource { counter: &mut sealed, random };
         let keys = DirectionKeys::new(&self.suite, &self.keys, true);
         // This is not retransmitted. If it is lost, the peer's DPD closes the IKE SA.
@@ -106,7 +106,7 @@ impl Auth {
     /// record is deleted.
     pub(crate) fn delete_replaced(&self, cx: &mut SaContext<'_>, old: IkeSpi) {
         let Some(mut sa) = cx.sas.by_spi.remove(&old) else {
-            cx.out.step.gone.insert(old);
+            cx.out.step.deleted.insert(old);
             return;
         };
         if sa.recovery.is_lost() && self.has_initial_contact {

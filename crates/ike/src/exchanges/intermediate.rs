@@ -141,7 +141,7 @@ pub(crate) fn updated_keys(
 pub(crate) struct Intermediate {
     pub(crate) covered: IntAuth,
     /// The fingerprint of the request, for recognising its retransmissions.
-    asked_by: Option<Fingerprint>,
+    request_fingerprint: Option<Fingerprint>,
     answer: Vec<Vec<u8>>,
 }
 
@@ -170,7 +170,8 @@ impl Responder {
             return cx.out.counters.count(Refusal::UnknownSpi);
         };
         let asked_by = Some(Fingerprint::of(&datagram.payload));
-        if half_open.intermediate.asked_by == asked_by && !half_open.intermediate.answer.is_empty()
+        if half_open.intermediate.request_fingerprint == asked_by
+            && !half_open.intermediate.answer.is_empty()
         {
             cx.out.counters.repeated_responses += 1;
             return cx.out.send(message.path(), &half_open.intermediate.answer);
@@ -183,7 +184,7 @@ impl Responder {
             return cx.out.counters.count(Refusal::UnexpectedExchange);
         }
         if outer.encrypted.as_ref().is_some_and(crate::codec::Encrypted::is_first) {
-            half_open.intermediate.asked_by = asked_by;
+            half_open.intermediate.request_fingerprint = asked_by;
         }
         let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, true);
         let opened = message.open(cx.now, cx.out, keys, &mut half_open.fragments, false);
@@ -248,7 +249,7 @@ impl HalfOpen {
         let mut chain = Chain::new();
         chain.key_exchange(kem.transform_id(), &ciphertext);
         let limit = self.fragmentation.then_some(room);
-        let mut iv = IvSource { counter: &mut self.sealed, random };
+        let mut iv = IvSource { counter: &mut self.iv_counter, random };
         let answer = DirectionKeys::new(&self.suite, &self.keys, false)
             .seal(&header.reply(), &chain, limit, &mut iv)
             .map_err(|_| Malformed::Length)?;

@@ -28,7 +28,7 @@ pub(crate) const RETRY_REFUSED_MS: u64 = 60_000;
 const TEMPORARY_FAILURE_LIMIT_MS: u64 = 300_000;
 /// The maximum number of consecutive retries of a rekey with another Diffie-Hellman group: the IKE
 /// SA's group, the group that the peer asks for, and one more.
-const DETOURS_MAX: u8 = 3;
+const GROUP_RETRIES_MAX: u8 = 3;
 
 /// The failed rekeys that can make us close an IKE SA. A new Child SA resets them.
 #[derive(Debug, Default)]
@@ -116,7 +116,7 @@ impl IkeSa {
             return self.retry_child_rekey(cx.out, old, cx.now.plus_ms(RETRY_REFUSED_MS));
         };
         let wanted = connection.esp_proposals.first();
-        let additional = child.additional.or(wanted.and_then(EspProposal::demanded));
+        let additional = child.additional.or(wanted.and_then(EspProposal::required_kem));
         let group = child.group.or(wanted_group(&connection));
         let suite = ChildSuite {
             cipher: child.parameters.inbound_key.algorithm(),
@@ -320,7 +320,7 @@ impl IkeSa {
     fn retry_child_rekey(&mut self, out: &mut Outbox, spi: Spi, at: Nanos) {
         if let Some(child) = self.children.get_mut(&spi) {
             child.rekey_at = Some(at);
-            child.detours = 0;
+            child.group_retries = 0;
             out.outcomes.push_back(Outcome::ChildNotRekeyed(spi));
         }
     }
@@ -334,14 +334,14 @@ impl IkeSa {
         additional: Option<Kem>,
     ) {
         let Some(child) = self.children.get_mut(&spi) else { return };
-        if group.is_none() || child.detours >= DETOURS_MAX {
+        if group.is_none() || child.group_retries >= GROUP_RETRIES_MAX {
             if !self.leave_child_rekey_to_client(cx, spi) {
                 self.retry_child_rekey(cx.out, spi, cx.now.plus_ms(RETRY_REFUSED_MS));
             }
             return;
         }
         (child.group, child.additional) = (group, additional);
-        child.detours = child.detours.saturating_add(1);
+        child.group_retries = child.group_retries.saturating_add(1);
         self.tasks.insert(Task::RekeyChild(spi));
     }
 

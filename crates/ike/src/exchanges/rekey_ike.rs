@@ -6,13 +6,13 @@ use crate::codec::{Chain, ExchangeType, Malformed, NotifyType, PayloadType, Payl
 use crate::context::SaContext;
 use crate::exchanges::child_negotiation::ChildRefusal;
 use crate::exchanges::create_child::{REPLACED_MS, TEMPORARY_FAILURE};
-use crate::exchanges::follow_up::{Halfway, PendingIkeSa};
+use crate::exchanges::follow_up::{PendingIkeSa, PendingSa};
 use crate::exchanges::init::draw_nonce;
 use crate::exchanges::intermediate::accept;
 use crate::exchanges::rekey_child::{RETRY_REFUSED_MS, RETRY_TEMPORARY_MS};
 use crate::policy::algorithm::{IkeSuite, choose_ike};
 use crate::sa::keys::{IkeKeys, Nonces, skeyseed_of_rekey};
-use crate::sa::{Collision, IkeSa, Pending, Phase, Seed, Task};
+use crate::sa::{Collision, IkeSa, IkeSaParams, Pending, Phase, Task};
 use crate::{IkeSpi, Refusal};
 
 /// Our request to rekey an IKE SA.
@@ -78,7 +78,7 @@ impl IkeSa {
         if suite.additional.is_some() {
             let nonce_i = nonce_i.to_vec();
             let halfway = PendingIkeSa { local, remote, suite, nonce_i, nonce_r, shared };
-            return self.await_follow_up(cx.random, cx.now, Halfway::Ike(halfway), chain);
+            return self.await_follow_up(cx.random, cx.now, PendingSa::Ike(halfway), chain);
         }
         let mut new = self
             .successor(cx, suite, spis, nonces, &shared, &[])
@@ -237,7 +237,7 @@ impl IkeSa {
         let (spi_i, spi_r) =
             if spis.ours { (spis.local.0, spis.remote) } else { (spis.remote, spis.local.0) };
         let keys = IkeKeys::derive(&suite, &seed, nonces, spi_i, spi_r)?;
-        let seed = Seed {
+        let seed = IkeSaParams {
             local_spi: spis.local,
             remote_spi: spis.remote,
             original_initiator: spis.ours,

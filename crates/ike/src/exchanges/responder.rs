@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_eap::Guesses;
+use holdfast_eap::LoginRateLimiter;
 use holdfast_packet::Nanos;
 use rand_chacha::ChaCha20Rng;
 
@@ -18,7 +18,7 @@ pub(crate) struct Responder {
     /// Half-open IKE SAs with a delayed response, by the time at which it is sent.
     pub(crate) withheld: BTreeSet<(Nanos, IkeSpi)>,
     /// Recent wrong passwords. They are not replicated, so a new owner starts from zero.
-    pub(super) guesses: Guesses,
+    pub(super) guesses: LoginRateLimiter,
     /// The budget for writing the records of logins.
     pub(super) login_writes: FairRate,
     pub(super) cookies: CookieJar,
@@ -29,7 +29,7 @@ impl Responder {
         Self {
             half_open: HalfOpenTable::new(half_open_limit),
             withheld: BTreeSet::new(),
-            guesses: Guesses::default(),
+            guesses: LoginRateLimiter::default(),
             login_writes: super::eap::login_writes(),
             cookies: CookieJar::new(random),
         }

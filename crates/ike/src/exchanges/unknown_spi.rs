@@ -29,17 +29,17 @@ impl IkeSa {
     /// Follows a retransmitted response with a Delete for the Child SA that the response created,
     /// if that SA is gone or closing. This happens only once per response, because a replayed
     /// request also gets here.
-    pub(crate) fn disown_repeated(&mut self, cx: &mut SaContext<'_>) {
+    pub(crate) fn report_stale_child(&mut self, cx: &mut SaContext<'_>) {
         if !self.window.may_report_stale_child() {
             return;
         }
         let Some(spi) = self.last_answered(cx.out, cx.now) else { return };
         let is_used = self.children.get(&spi).is_some_and(|it| it.phase != ChildPhase::Closing);
-        if is_used || self.is_half_made(spi) {
+        if is_used || self.is_child_pending(spi) {
             return;
         }
         self.window.note_stale_child_reported();
-        self.tasks.insert(Task::Disown(StaleSpi::Deleted(spi)));
+        self.tasks.insert(Task::ReportStaleSpi(StaleSpi::Deleted(spi)));
         self.start_next(cx);
     }
 
@@ -48,7 +48,7 @@ impl IkeSa {
     fn last_answered(&self, out: &mut Outbox, now: Nanos) -> Option<Spi> {
         let mut fragments = None;
         let (first, content) =
-            self.path.carry(self.window.last_response()).find_map(|datagram| {
+            self.path.datagrams(self.window.last_response()).find_map(|datagram| {
                 let (header, first) = Header::parse(&datagram.payload).ok()?;
                 let outer =
                     Payloads::parse(PayloadType(first), &datagram.payload, HEADER_LEN).ok()?;
@@ -63,7 +63,7 @@ impl IkeSa {
 
     /// Sends the Delete or INVALID_SPI. Nothing depends on the response, so the request is tracked
     /// as a DPD check.
-    pub(crate) fn send_disowning(&mut self, cx: &mut SaContext<'_>, stray: StaleSpi) {
+    pub(crate) fn send_stale_spi_report(&mut self, cx: &mut SaContext<'_>, stray: StaleSpi) {
         let (StaleSpi::Deleted(spi) | StaleSpi::Unknown(spi)) = stray;
         // The exchange that this request had to wait for may have allocated the SPI.
         if cx.sas.child_owners.contains_key(&spi) {

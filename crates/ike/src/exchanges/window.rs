@@ -77,7 +77,7 @@ impl IkeSa {
         let repeated = self.window.is_retransmission(header.message_id);
         let expected = self.window.expected_request();
         // Our record may be stale, so the peer's Message IDs may be ahead of it.
-        let ahead = !self.recovery.is_firm() && header.message_id > expected;
+        let ahead = !self.recovery.is_known() && header.message_id > expected;
         if !repeated && !ahead && header.message_id != expected {
             cx.out.counters.count(Refusal::MessageId);
             return None;
@@ -87,7 +87,7 @@ impl IkeSa {
 
         if repeated {
             self.repeat_response(cx.out, datagram);
-            self.disown_repeated(cx);
+            self.report_stale_child(cx);
             return None;
         }
         if self.synchronising() && header.exchange == ExchangeType::CreateChildSa {
@@ -216,7 +216,7 @@ impl IkeSa {
     ) -> Option<Vec<Vec<u8>>> {
         let room = cx.settings.unfragmented_len(path.local_port, self.path.remote.ip());
         let keys = DirectionKeys::new(&self.suite, &self.keys, self.original_initiator);
-        let mut iv = IvSource { counter: &mut self.sealed, random: cx.random };
+        let mut iv = IvSource { counter: &mut self.iv_counter, random: cx.random };
         let messages =
             keys.seal(header, chain, self.fragmentation.then_some(room), &mut iv).ok()?;
         cx.out.send(path, &messages);
@@ -356,7 +356,7 @@ impl IkeSa {
                 Task::RekeyChild(spi) => self.start_child_rekey(cx, spi),
                 Task::RekeyIke => self.start_ike_rekey(cx),
                 Task::OpenChild(number) => self.open_child(cx, number),
-                Task::Disown(stray) => self.send_disowning(cx, stray),
+                Task::ReportStaleSpi(stray) => self.send_stale_spi_report(cx, stray),
                 Task::Liveness => {
                     self.send_request(cx, INFORMATIONAL, &Chain::new(), Pending::Liveness);
                 }

@@ -35,7 +35,7 @@ impl SyncSupport {
     pub const BOTH: Self = Self { message_id: true, replay_counter: true };
 
     /// Returns the capabilities that an IKE_AUTH message announces.
-    pub(crate) fn asserted(contents: &Payloads<'_>) -> Self {
+    pub(crate) fn announced(contents: &Payloads<'_>) -> Self {
         let says = |kind| contents.notify(kind).is_some();
         Self {
             message_id: says(NotifyType::IKEV2_MESSAGE_ID_SYNC_SUPPORTED),
@@ -303,7 +303,7 @@ impl IkeSa {
             return out.counters.count(Refusal::Malformed);
         };
         let children: Vec<Spi> = self.children.keys().copied().collect();
-        let count_on = children.into_iter().map(|spi| Outcome::CountOn { spi, packets });
+        let count_on = children.into_iter().map(|spi| Outcome::AdvanceSequence { spi, packets });
         out.outcomes.extend(count_on);
     }
 }

@@ -39,54 +39,54 @@ use rand_core::{Rng, SeedableRng};
 use crate::Outcome;
 use crate::codec::{Chain, ExchangeType};
 use crate::context::{Outbox, SaContext, Settings};
-use crate::persist::record::{In, Out, Read};
+use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::sa::encryption::IvSource;
 use crate::sa::{IkeSa, Outstanding, Pending, SaTable};
 
 /// The state of our knowledge of the Message ID that the peer expects next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Footing {
+pub(crate) enum MessageIdState {
     /// The record has the correct Message ID.
     #[default]
-    Firm,
+    Known,
     /// The Message ID must be found by probing.
-    Lost,
+    Unknown,
     /// The Message ID was found. The Message ID of the peer's own next request is still unknown.
-    Regained,
+    Recovered,
 }
 
 /// The state of the search for the Message ID that the peer expects.
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
     /// The confidence in the Message IDs, which may be stale after a restore.
-    footing: Footing,
+    footing: MessageIdState,
     /// The number of Message IDs before the most likely ID at which the Message ID search starts.
     lead: u32,
     /// The last Message ID that any owner used in the search. Requests up to this ID may still be
     /// in flight.
     searched: Option<u32>,
-    /// A request that may already have been sent, kept for the search while `footing` is `Lost`.
+    /// A request that may already have been sent, kept for the search while `footing` is `Unknown`.
     first_probe: Vec<Vec<u8>>,
 }
 
 impl Recovery {
     /// Creates the state of a restored IKE SA that has not been probed yet.
-    pub(crate) fn new(footing: Footing) -> Self {
+    pub(crate) fn new(footing: MessageIdState) -> Self {
         Self { footing, ..Self::default() }
     }
 
-    pub(crate) const fn footing(&self) -> Footing {
+    pub(crate) const fn footing(&self) -> MessageIdState {
         self.footing
     }
 
     /// Returns whether the Message ID must be found before a request can be sent.
     pub(crate) fn is_lost(&self) -> bool {
-        self.footing == Footing::Lost
+        self.footing == MessageIdState::Unknown
     }
 
     /// Returns whether the record of the IKE SA was never in doubt.
-    pub(crate) fn is_firm(&self) -> bool {
-        self.footing == Footing::Firm
+    pub(crate) fn is_known(&self) -> bool {
+        self.footing == MessageIdState::Known
     }
 
     /// Ends the search, and returns the lowest Message ID that none of its probes has used.
@@ -97,7 +97,7 @@ impl Recovery {
     }
 
     /// Writes the progress of the search to a record.
-    pub(crate) fn write(&self, out: &mut Out) {
+    pub(crate) fn write(&self, out: &mut RecordWriter) {
         out.writer.u32(self.lead);
         match self.searched {
             None => out.writer.u8(0),
@@ -107,7 +107,7 @@ impl Recovery {
     }
 
     /// Reads what [`write`](Self::write) wrote.
-    pub(crate) fn read(&mut self, input: &mut In<'_>) -> Read<()> {
+    pub(crate) fn read(&mut self, input: &mut RecordReader<'_>) -> Read<()> {
         self.lead = input.cursor.u32()?;
         self.searched = if input.flag()? { Some(input.cursor.u32()?) } else { None };
         self.first_probe = input.messages()?;
@@ -141,8 +141,8 @@ fn last_of_round(sa: &IkeSa, attempt: u32) -> u32 {
 impl IkeSa {
     /// Prepares an IKE SA for use when its record may be stale.
     pub(crate) fn mark_stale(&mut self, random: &mut ChaCha20Rng, sas: &mut SaTable) {
-        self.sealed = random.next_u64();
-        self.recovery.footing = Footing::Lost;
+        self.iv_counter = random.next_u64();
+        self.recovery.footing = MessageIdState::Unknown;
         let Some(outstanding) = self.outstanding.take() else { return };
         // The peer may not have received the outstanding request.
         if matches!(outstanding.pending, Pending::Synchronise { .. }) {
@@ -199,7 +199,7 @@ impl IkeSa {
             Some(further) => settings.config.retransmit.wait_ms(further)?,
         };
         if attempt == rounds {
-            out.outcomes.push_back(Outcome::OutOfStep(self.local_spi));
+            out.outcomes.push_back(Outcome::MessageIdsLost(self.local_spi));
         }
         self.search_round(out, attempt);
         let message_id = last_of_round(self, attempt);
@@ -229,7 +229,7 @@ impl IkeSa {
 
     /// Ends probing after the peer has answered the last probe.
     pub(crate) fn finish_probing(&mut self, message_id: u32) {
-        self.recovery.footing = Footing::Regained;
+        self.recovery.footing = MessageIdState::Recovered;
         self.window.send_from(message_id.saturating_add(1));
         self.recovery.end_search();
     }

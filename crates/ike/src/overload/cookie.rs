@@ -8,7 +8,7 @@ use rand_core::Rng;
 use std::net::SocketAddr;
 use subtle::ConstantTimeEq;
 
-use crate::addressing::nat::octets;
+use crate::addressing::nat::address_bytes;
 
 /// The lifetime of a secret, in milliseconds. Cookies made with the previous secret are still
 /// accepted.
@@ -53,7 +53,7 @@ impl CookieJar {
         spi_i: u64,
     ) -> Vec<u8> {
         let parts: [&[u8]; 4] =
-            [nonce, &octets(from.ip()), &from.port().to_be_bytes(), &spi_i.to_be_bytes()];
+            [nonce, &address_bytes(from.ip()), &from.port().to_be_bytes(), &spi_i.to_be_bytes()];
         let hash = PrfAlgorithm::HmacSha256.prf(secret.as_bytes(), &parts);
         [&[version], hash.as_bytes()].concat()
     }

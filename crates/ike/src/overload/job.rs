@@ -156,7 +156,7 @@ impl Job {
                         name: &name,
                         method: auth.method,
                         data: &auth.data,
-                        octets: &signed,
+                        signed_bytes: &signed,
                     };
                     trust.verify_peer(unix_s, &presented).map_err(Refusal::from)
                 });

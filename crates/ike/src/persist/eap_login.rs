@@ -11,10 +11,12 @@ use holdfast_pki::Hashes;
 use crate::IkeSpi;
 use crate::addressing::nat::Nat;
 use crate::codec::{Cursor, Malformed, PayloadType, Payloads, Writer};
-use crate::exchanges::eap::{Rounds, Stage};
+use crate::exchanges::eap::{EapLogin, Stage};
 use crate::exchanges::intermediate::Intermediate;
 use crate::overload::job::Computed;
-use crate::persist::record::{In, KIND_EAP, KIND_SA, Out, Read, RecordFormat, VERSION, VERSION_1};
+use crate::persist::record::{
+    KIND_EAP, KIND_SA, Read, RecordFormat, RecordReader, RecordWriter, VERSION, VERSION_1,
+};
 use crate::policy::config::Identity;
 use crate::sa::half_open::{Fingerprint, HalfOpen};
 
@@ -27,13 +29,14 @@ pub(crate) fn encode_eap_login(
     common: IpAddr,
     known: RecordFormat,
 ) -> Option<(String, SecretBytes)> {
-    let rounds = half_open.rounds.as_ref().filter(|rounds| rounds.is_recorded)?;
+    let rounds = half_open.eap.as_ref().filter(|rounds| rounds.is_recorded)?;
     // Reserve the full size, so that the buffer never reallocates and leaves copies of keys in
     // freed memory.
     let answer: usize = rounds.answer.iter().map(|message| message.len() + 8).sum();
     let messages = half_open.request.len() + half_open.response.len() + rounds.first.1.len();
     let path = rounds.success().map_or(0, |success| success.terms.certificate_path.len());
-    let mut out = Out { now, writer: Writer::with_capacity(8_192 + answer + messages + path) };
+    let mut out =
+        RecordWriter { now, writer: Writer::with_capacity(8_192 + answer + messages + path) };
     out.writer.u16(VERSION).u8(KIND_EAP).u64(half_open.until.ms_since(now));
     out.writer.u64(half_open.spi_i);
     out.endpoint(half_open.remote);
@@ -44,21 +47,21 @@ pub(crate) fn encode_eap_login(
     out.suite(&half_open.suite);
     out.keys(&half_open.keys);
     out.writer.u8(half_open.nat.local.into()).u8(half_open.nat.remote.into());
-    out.writer.u8(half_open.fragmentation.into()).u64(half_open.sealed);
+    out.writer.u8(half_open.fragmentation.into()).u64(half_open.iv_counter);
     out.bytes(half_open.intermediate.covered.octets());
     out.bytes(rounds.connection.as_bytes());
     out.writer.u8(rounds.first.0.0);
     out.bytes(&rounds.first.1);
     out.bytes(&rounds.id_r);
     out.writer.u32(rounds.next);
-    out.bytes(rounds.asked_by.as_ref().map_or(&[][..], |asked_by| &asked_by.0));
+    out.bytes(rounds.request_fingerprint.as_ref().map_or(&[][..], |asked_by| &asked_by.0));
     out.messages(&rounds.answer);
     match &rounds.stage {
-        Stage::Talking(talk) => {
+        Stage::InProgress(talk) => {
             out.writer.u8(0);
             out.bytes(talk.save().as_bytes());
         }
-        Stage::Proven(success) => {
+        Stage::Succeeded(success) => {
             out.writer.u8(1);
             let format = match known {
                 _ if known >= RecordFormat::Newest => SuccessFormat::Evidence,
@@ -79,7 +82,7 @@ pub(crate) fn encode_eap_login(
 /// established yet.
 #[must_use]
 pub fn identity_of(record: &[u8]) -> Option<Identity> {
-    let mut input = In { now: Nanos::ZERO, cursor: Cursor::new(record) };
+    let mut input = RecordReader { now: Nanos::ZERO, cursor: Cursor::new(record) };
     let is_sa = input.cursor.u16().ok()? == VERSION_1 || input.cursor.u8() == Ok(KIND_SA);
     if is_sa { input.peer().ok().map(|(_, identity)| identity) } else { None }
 }
@@ -95,7 +98,7 @@ pub fn user_of(record: &[u8]) -> Option<String> {
     }
 }
 
-impl In<'_> {
+impl RecordReader<'_> {
     /// Reads an EAP login. The local address is left unspecified if it is the first cluster VIP.
     pub(crate) fn rounds(&mut self, spi_r: IkeSpi) -> Read<HalfOpen> {
         let until = self.now.plus_ms(self.cursor.u64()?);
@@ -113,25 +116,25 @@ impl In<'_> {
             keys: self.keys()?,
             nat: Nat { local: self.flag()?, remote: self.flag()? },
             fragmentation: self.flag()?,
-            sealed: self.cursor.u64()?,
+            iv_counter: self.cursor.u64()?,
             intermediate: Intermediate::from_record(self.bytes()?),
             // The peer already has our AUTH payload, so its signature hashes are no longer needed.
             hashes: Hashes::NONE,
             fragments: None,
-            asked_by: None,
-            contested: None,
+            request_fingerprint: None,
+            address_conflict_since: None,
             proof: None,
             held: None,
             claimed: None,
-            rounds: None,
+            eap: None,
             computed: Computed::default(),
         };
-        let rounds = Rounds {
+        let rounds = EapLogin {
             connection: self.text()?,
             first: (PayloadType(self.cursor.u8()?), self.bytes()?.to_vec()),
             id_r: self.bytes()?.to_vec(),
             next: self.cursor.u32()?,
-            asked_by: self.bytes()?.try_into().ok().map(Fingerprint),
+            request_fingerprint: self.bytes()?.try_into().ok().map(Fingerprint),
             answer: self.messages()?,
             stage: self.stage()?,
             withheld: None,
@@ -141,7 +144,7 @@ impl In<'_> {
         };
         let first = Payloads::parse(rounds.first.0, &rounds.first.1, 0);
         half_open.claimed = first.ok().and_then(|contents| contents.claimed_identity());
-        half_open.rounds = Some(Box::new(rounds));
+        half_open.eap = Some(Box::new(rounds));
         if !self.cursor.is_empty() {
             half_open.own = self.host()?;
         }
@@ -151,8 +154,8 @@ impl In<'_> {
     fn stage(&mut self) -> Read<Stage> {
         let (is_proven, saved) = (self.flag()?, self.bytes()?);
         let stage = match is_proven {
-            false => Authenticator::restore(saved).map(Stage::Talking),
-            true => Success::restore(saved).map(|success| Stage::Proven(Box::new(success))),
+            false => Authenticator::restore(saved).map(Stage::InProgress),
+            true => Success::restore(saved).map(|success| Stage::Succeeded(Box::new(success))),
         };
         stage.map_err(|_| Malformed::Value)
     }

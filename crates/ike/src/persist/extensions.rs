@@ -5,10 +5,10 @@ use holdfast_eap::radius::Traffic;
 
 use crate::IkeSpi;
 use crate::codec::Malformed;
-use crate::failover::stale_records::{Footing, Recovery};
-use crate::persist::record::{In, Out, Read, RecordFormat};
+use crate::failover::stale_records::{MessageIdState, Recovery};
+use crate::persist::record::{Read, RecordFormat, RecordReader, RecordWriter};
 use crate::sa::IkeSa;
-use crate::sa::accounting::Account;
+use crate::sa::accounting::AccountingSession;
 
 /// The tag for the progress of the Message ID search.
 const SEARCH: u16 = 1;
@@ -25,12 +25,12 @@ const OWN_ADDRESS: u16 = 5;
 /// The tag for the evidence of the peer's login. Only logins from cluster level 15 on have it.
 const LOGIN: u16 = 6;
 
-impl Out {
+impl RecordWriter {
     pub(crate) fn extras(&mut self, sa: &IkeSa, known: RecordFormat) {
         self.writer.u8(match sa.recovery.footing() {
-            Footing::Firm => 0,
-            Footing::Lost => 1,
-            Footing::Regained => 2,
+            MessageIdState::Known => 0,
+            MessageIdState::Unknown => 1,
+            MessageIdState::Recovered => 2,
         });
         if sa.recovery.is_lost() {
             self.writer.u16(SEARCH);
@@ -60,7 +60,7 @@ impl Out {
         self.writer.u16(0);
     }
 
-    fn account(&mut self, account: &Account) {
+    fn account(&mut self, account: &AccountingSession) {
         self.writer.u64(account.session.0).u64(account.began_unix_s);
         self.writer.u32(account.interim_s).u32(account.idle_s);
         self.writer.u64(account.ends_unix_s);
@@ -70,12 +70,12 @@ impl Out {
     }
 }
 
-impl In<'_> {
+impl RecordReader<'_> {
     pub(crate) fn extras(&mut self, sa: &mut IkeSa) -> Read<()> {
         sa.recovery = Recovery::new(match self.cursor.u8()? {
-            0 => Footing::Firm,
-            1 => Footing::Lost,
-            2 => Footing::Regained,
+            0 => MessageIdState::Known,
+            1 => MessageIdState::Unknown,
+            2 => MessageIdState::Recovered,
             _ => return Err(Malformed::Value),
         });
         loop {
@@ -95,8 +95,8 @@ impl In<'_> {
         }
     }
 
-    fn account(&mut self) -> Read<Account> {
-        Ok(Account {
+    fn account(&mut self) -> Read<AccountingSession> {
+        Ok(AccountingSession {
             session: IkeSpi(self.cursor.u64()?),
             began_unix_s: self.cursor.u64()?,
             interim_s: self.cursor.u32()?,
@@ -109,7 +109,7 @@ impl In<'_> {
                 packets_out: self.cursor.u64()?,
             },
             class: self.messages()?,
-            ..Account::default()
+            ..AccountingSession::default()
         })
     }
 }

@@ -8,8 +8,8 @@ use holdfast_packet::Nanos;
 use crate::IkeSpi;
 use crate::addressing::nat::Nat;
 use crate::codec::Writer;
-use crate::exchanges::initiate::{Auth, Dial, Initiation, Stage};
-use crate::persist::record::{In, KIND_BEGUN, Out, Read, VERSION};
+use crate::exchanges::initiate::{Auth, InitiateParams, Initiation, Stage};
+use crate::persist::record::{KIND_INITIATION, Read, RecordReader, RecordWriter, VERSION};
 use crate::policy::config::Identity;
 use crate::sa::Path;
 
@@ -20,11 +20,11 @@ pub(crate) fn encode_initiation(begun: &Initiation) -> Option<SecretBytes> {
     // Reserve the full size, so that the buffer never reallocates and leaves copies of keys in
     // freed memory.
     let messages: usize = auth.messages.iter().map(|message| message.len() + 8).sum();
-    let selectors = begun.dial.selectors.local.len() + begun.dial.selectors.remote.len();
+    let selectors = begun.params.selectors.local.len() + begun.params.selectors.remote.len();
     let room = 4_096 + messages + auth.response.len() + 16 * selectors;
-    let mut out = Out { now: Nanos::ZERO, writer: Writer::with_capacity(room) };
-    out.writer.u16(VERSION).u8(KIND_BEGUN);
-    out.dial(&begun.dial);
+    let mut out = RecordWriter { now: Nanos::ZERO, writer: Writer::with_capacity(room) };
+    out.writer.u16(VERSION).u8(KIND_INITIATION);
+    out.dial(&begun.params);
     out.writer.u16(begun.path.local_port);
     out.endpoint(begun.path.remote);
     out.auth(auth);
@@ -35,8 +35,8 @@ pub(crate) fn encode_initiation(begun: &Initiation) -> Option<SecretBytes> {
     Some(SecretBytes::new(out.writer.into_bytes()))
 }
 
-impl Out {
-    fn dial(&mut self, dial: &Dial) {
+impl RecordWriter {
+    fn dial(&mut self, dial: &InitiateParams) {
         self.bytes(dial.connection.as_bytes());
         self.writer.u16(dial.local_port);
         self.endpoint(dial.peer);
@@ -64,25 +64,25 @@ impl Out {
         self.bytes(&auth.response);
         self.writer.u32(auth.inbound.get());
         self.writer.u8(auth.nat.local.into()).u8(auth.nat.remote.into());
-        self.writer.u8(auth.fragmentation.into()).u64(auth.sealed);
+        self.writer.u8(auth.fragmentation.into()).u64(auth.iv_counter);
         self.messages(&auth.messages);
     }
 }
 
-impl In<'_> {
+impl RecordReader<'_> {
     /// Reads an initiation. Its request is due for retransmission immediately.
     pub(crate) fn begun(&mut self) -> Read<Initiation> {
-        let mut dial = self.dial()?;
+        let mut params = self.dial()?;
         let local_port = self.cursor.u16()?;
         let remote = self.endpoint()?;
         let stage = Stage::Auth(Box::new(self.auth()?));
         let local = if self.cursor.is_empty() { None } else { Some(self.host()?) };
         let path = Path { local, local_port, remote };
-        dial.local = local;
+        params.local = local;
         // The key index is not recorded, so all keys are tried if the peer refuses this request.
         let (attempt, at, given_up) = (0, self.now, false);
         Ok(Initiation {
-            dial,
+            params,
             asked_for: None,
             key: 0,
             path,
@@ -94,7 +94,7 @@ impl In<'_> {
         })
     }
 
-    fn dial(&mut self) -> Read<Dial> {
+    fn dial(&mut self) -> Read<InitiateParams> {
         let connection = self.text()?;
         let local_port = self.cursor.u16()?;
         let peer = self.endpoint()?;
@@ -102,7 +102,15 @@ impl In<'_> {
         let selectors =
             Selectors { local: self.list(Self::selector)?, remote: self.list(Self::selector)? };
         let replaces = Some(IkeSpi(self.cursor.u64()?)).filter(|old| old.0 != 0);
-        Ok(Dial { connection, local: None, local_port, peer, identity, selectors, replaces })
+        Ok(InitiateParams {
+            connection,
+            local: None,
+            local_port,
+            peer,
+            identity,
+            selectors,
+            replaces,
+        })
     }
 
     fn auth(&mut self) -> Read<Auth> {
@@ -116,7 +124,7 @@ impl In<'_> {
             inbound: self.spi()?,
             nat: Nat { local: self.flag()?, remote: self.flag()? },
             fragmentation: self.flag()?,
-            sealed: self.cursor.u64()?,
+            iv_counter: self.cursor.u64()?,
             messages: self.messages()?,
             fragments: None,
             has_initial_contact: false,

@@ -23,7 +23,7 @@ use crate::exchanges::initiate::Initiation;
 use crate::exchanges::rekey_child::ChildRekey;
 use crate::exchanges::rekey_ike::IkeRekey;
 use crate::failover::counter_sync::{MessageIdSync, SyncSupport};
-use crate::failover::stale_records::{Footing, Recovery};
+use crate::failover::stale_records::{MessageIdState, Recovery};
 use crate::persist::mutation::falsify;
 use crate::policy::algorithm::{ChildSuite, IkeEncryption, IkeSuite};
 use crate::policy::config::Identity;
@@ -31,13 +31,13 @@ use crate::sa::half_open::HalfOpen;
 use crate::sa::keys::IkeKeys;
 use crate::sa::window::Window;
 use crate::sa::{
-    Child, ChildPhase, Collision, IkeSa, Outstanding, Path, Pending, Phase, Seed, Task,
+    Child, ChildPhase, Collision, IkeSa, IkeSaParams, Outstanding, Path, Pending, Phase, Task,
 };
 
 pub(crate) use crate::persist::eap_login::encode_eap_login;
 pub(crate) use crate::persist::initiation::encode_initiation;
 
-/// Format 1, which lacks the fields written by [`Out::sa_end`].
+/// Format 1, which lacks the fields written by [`RecordWriter::sa_end`].
 pub(crate) const VERSION_1: u16 = 1;
 /// Format 2, which adds a record kind after the version and the RFC 6311 state at the end.
 pub(crate) const VERSION: u16 = 2;
@@ -87,11 +87,11 @@ pub enum RecordFormat {
 
 /// Serializes an IKE SA in a format that every member can read.
 pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes {
-    let mut out = Out { now, writer: Writer::with_capacity(size_estimate(sa)) };
+    let mut out = RecordWriter { now, writer: Writer::with_capacity(size_estimate(sa)) };
     let transport = sa.children.values().any(|child| child.parameters.mode.is_transport());
     let version = match (transport, sa.synchronising()) {
         _ if known >= RecordFormat::Seventh => VERSION_7,
-        _ if !sa.recovery.is_firm() => VERSION_6,
+        _ if !sa.recovery.is_known() => VERSION_6,
         _ if known == RecordFormat::Sixth => VERSION_5,
         (true, _) => VERSION_4,
         (false, true) => VERSION_3,
@@ -101,15 +101,15 @@ pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes
     out.identity(sa);
     out.suite(&sa.suite);
     out.keys(&sa.keys);
-    out.writer.u64(sa.sealed).u32(sa.window.expected_request()).u32(sa.window.next_request());
+    out.writer.u64(sa.iv_counter).u32(sa.window.expected_request()).u32(sa.window.next_request());
     out.messages(sa.window.last_response());
     out.writer.u8(match sa.phase {
         Phase::Established => 0,
         Phase::Replaced => 1,
         Phase::Closing => 2,
     });
-    out.moment(sa.rekey_at);
-    out.moment(sa.expire_at);
+    out.deadline(sa.rekey_at);
+    out.deadline(sa.expire_at);
     out.writer.u32(u32::try_from(sa.children.len()).unwrap_or(u32::MAX));
     for child in sa.children.values() {
         out.child(child);
@@ -121,7 +121,7 @@ pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes
         out.modes(sa);
     }
     if version >= VERSION_5 {
-        out.bytes(sa.authenticated.key_mark.as_ref().map_or(&[][..], SecretBytes::as_bytes));
+        out.bytes(sa.authenticated.key_fingerprint.as_ref().map_or(&[][..], SecretBytes::as_bytes));
     }
     if version >= VERSION_7 {
         out.extras(sa, known);
@@ -141,7 +141,7 @@ pub(crate) fn decode(now: Nanos, spi: IkeSpi, bytes: &[u8]) -> Result<Record, &'
         Ok(_) => return Err("in the format of another Holdfast version"),
         Err(_) => return Err("empty"),
     };
-    let mut input = In { now, cursor };
+    let mut input = RecordReader { now, cursor };
     let mut record = input.record(spi, version).map_err(|_| "damaged")?;
     input.cursor.finish().map_err(|_| "damaged")?;
     if let Record::Sa(sa) = &mut record {
@@ -156,13 +156,13 @@ pub(crate) enum Record {
     /// An established IKE SA.
     Sa(Box<IkeSa>),
     /// An IKE SA that we are initiating.
-    Begun(Box<Initiation>),
+    Initiation(Box<Initiation>),
     /// A half-open IKE SA whose peer is authenticating with EAP.
-    Rounds(Box<HalfOpen>),
+    EapLogin(Box<HalfOpen>),
 }
 
 pub(crate) const KIND_SA: u8 = 0;
-pub(crate) const KIND_BEGUN: u8 = 1;
+pub(crate) const KIND_INITIATION: u8 = 1;
 pub(crate) const KIND_EAP: u8 = 2;
 
 /// Returns an upper bound for the record size, so that the buffer never reallocates and leaves
@@ -178,12 +178,12 @@ fn size_estimate(sa: &IkeSa) -> usize {
     8192 + messages(sa.window.last_response()) + outstanding + children
 }
 
-pub(crate) struct Out {
+pub(crate) struct RecordWriter {
     pub(crate) now: Nanos,
     pub(crate) writer: Writer,
 }
 
-impl Out {
+impl RecordWriter {
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {
         self.writer.u32(u32::try_from(bytes.len()).unwrap_or(u32::MAX)).bytes(bytes);
     }
@@ -195,7 +195,7 @@ impl Out {
         }
     }
 
-    fn moment(&mut self, at: Option<Nanos>) {
+    fn deadline(&mut self, at: Option<Nanos>) {
         match at {
             None => self.writer.u8(0),
             Some(at) => self.writer.u8(1).u64(at.ms_since(self.now)),
@@ -291,8 +291,8 @@ impl Out {
             ChildPhase::Closing => 1,
             ChildPhase::Replaced => 2,
         });
-        self.moment(child.rekey_at);
-        self.moment(child.expire_at);
+        self.deadline(child.rekey_at);
+        self.deadline(child.expire_at);
     }
 
     pub(crate) fn selectors(&mut self, selectors: &[TrafficSelector]) {
@@ -420,12 +420,12 @@ const fn cipher_number(algorithm: AeadAlgorithm) -> u8 {
     }
 }
 
-pub(crate) struct In<'a> {
+pub(crate) struct RecordReader<'a> {
     pub(crate) now: Nanos,
     pub(crate) cursor: Cursor<'a>,
 }
 
-impl<'a> In<'a> {
+impl<'a> RecordReader<'a> {
     pub(crate) fn bytes(&mut self) -> Read<&'a [u8]> {
         let len = self.cursor.u32()?;
         self.cursor.take(usize::try_from(len).map_err(|_| Malformed::Length)?)
@@ -455,7 +455,7 @@ impl<'a> In<'a> {
         self.list(|input| input.bytes().map(<[u8]>::to_vec))
     }
 
-    fn moment(&mut self) -> Read<Option<Nanos>> {
+    fn deadline(&mut self) -> Read<Option<Nanos>> {
         let present = self.flag()?;
         Ok(if present { Some(self.now.plus_ms(self.cursor.u64()?)) } else { None })
     }
@@ -489,18 +489,18 @@ impl<'a> In<'a> {
                 }
                 if version >= VERSION_5 {
                     let mark = self.bytes()?;
-                    sa.authenticated.key_mark = (!mark.is_empty()).then(|| mark.into());
+                    sa.authenticated.key_fingerprint = (!mark.is_empty()).then(|| mark.into());
                 }
                 if version == VERSION_6 {
-                    sa.recovery = Recovery::new(Footing::Regained);
+                    sa.recovery = Recovery::new(MessageIdState::Recovered);
                 }
                 if version >= VERSION_7 {
                     self.extras(&mut sa)?;
                 }
                 Ok(Record::Sa(Box::new(sa)))
             }
-            KIND_BEGUN => Ok(Record::Begun(Box::new(self.begun()?))),
-            KIND_EAP => Ok(Record::Rounds(Box::new(self.rounds(spi)?))),
+            KIND_INITIATION => Ok(Record::Initiation(Box::new(self.begun()?))),
+            KIND_EAP => Ok(Record::EapLogin(Box::new(self.rounds(spi)?))),
             _ => Err(Malformed::Value),
         }
     }
@@ -526,7 +526,7 @@ impl<'a> In<'a> {
         let fragmentation = self.flag()?;
         let suite = self.suite()?;
         let keys = self.keys()?;
-        let seed = Seed {
+        let seed = IkeSaParams {
             local_spi,
             remote_spi,
             original_initiator,
@@ -537,7 +537,7 @@ impl<'a> In<'a> {
             keys,
         };
         let mut sa = IkeSa::establish(authenticated, seed);
-        sa.sealed = self.cursor.u64()?;
+        sa.iv_counter = self.cursor.u64()?;
         sa.window = Window::new(self.cursor.u32()?, self.cursor.u32()?, self.messages()?);
         sa.phase = match self.cursor.u8()? {
             0 => Phase::Established,
@@ -545,8 +545,8 @@ impl<'a> In<'a> {
             2 => Phase::Closing,
             _ => return Err(Malformed::Value),
         };
-        sa.rekey_at = self.moment()?;
-        sa.expire_at = self.moment()?;
+        sa.rekey_at = self.deadline()?;
+        sa.expire_at = self.deadline()?;
         let children = self.list(Self::child)?;
         sa.children =
             children.into_iter().map(|c| (c.parameters.inbound_spi, Box::new(c))).collect();
@@ -657,7 +657,7 @@ impl<'a> In<'a> {
             2 => ChildPhase::Replaced,
             _ => return Err(Malformed::Value),
         };
-        let (rekey_at, expire_at) = (self.moment()?, self.moment()?);
+        let (rekey_at, expire_at) = (self.deadline()?, self.deadline()?);
         Ok(Child { phase, ..Child::new(parameters, group, additional, (rekey_at, expire_at)) })
     }
 

@@ -422,7 +422,7 @@ impl EspProposal {
     }
 
     /// Returns the preferred additional key exchange if the proposal makes one mandatory.
-    pub(crate) fn demanded(&self) -> Option<Kem> {
+    pub(crate) fn required_kem(&self) -> Option<Kem> {
         self.additional
             .iter()
             .copied()

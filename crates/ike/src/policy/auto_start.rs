@@ -52,10 +52,10 @@ pub struct ConnectionState {
     /// Whether that IKE SA has a Child SA.
     pub has_child: bool,
     /// Whether that IKE SA has all Child SAs that the connection requires. See
-    /// [`Ike::complete`](crate::Ike::complete).
+    /// [`Ike::create_missing_children`](crate::Ike::create_missing_children).
     pub is_complete: bool,
     /// Whether the gateway is currently initiating an IKE SA for the connection.
-    pub is_begun: bool,
+    pub is_initiating: bool,
 }
 
 /// A pair of duplicate IKE SAs with one peer.
@@ -111,7 +111,7 @@ impl IkeSa {
     }
 
     /// Returns whether `other` has the same peer identity and address.
-    pub(crate) fn is_beside(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_peer(&self, other: &Self) -> bool {
         self.authenticated.identity() == other.authenticated.identity()
             && self.path.remote.ip() == other.path.remote.ip()
     }

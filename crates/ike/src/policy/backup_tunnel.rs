@@ -15,7 +15,7 @@ const ASKED_AFTER: u32 = 3;
 
 impl Connection {
     /// Returns whether both connections lead to the same network with different metrics.
-    pub(crate) fn is_beside(&self, other: &Self) -> bool {
+    pub(crate) fn is_alternative_to(&self, other: &Self) -> bool {
         self.metric != other.metric && self.remote_ts == other.remote_ts
     }
 }
@@ -51,7 +51,7 @@ impl IkeSa {
         let Some(own) = settings.connection_of(self) else { return Vec::new() };
         let connections = settings.config.connections.iter();
         connections
-            .filter(|other| other.metric > own.metric && other.is_beside(&own))
+            .filter(|other| other.metric > own.metric && other.is_alternative_to(&own))
             .flat_map(|other| sas.established_of(&other.name))
             .filter(|other| !other.children.is_empty())
             .map(|other| other.local_spi)
@@ -62,6 +62,6 @@ impl IkeSa {
 impl Settings {
     /// Returns whether another connection leads to the same network with another metric.
     pub(crate) fn has_alternative_tunnels(&self, connection: &Connection) -> bool {
-        self.config.connections.iter().any(|other| other.is_beside(connection))
+        self.config.connections.iter().any(|other| other.is_alternative_to(connection))
     }
 }

@@ -196,7 +196,7 @@ impl RetransmitSchedule {
 
     /// Returns the total timeout in milliseconds, from the first transmission to the end of the
     /// last wait.
-    pub(crate) fn patience_ms(&self) -> u64 {
+    pub(crate) fn total_timeout_ms(&self) -> u64 {
         (0..=self.attempts.min(ATTEMPTS_COUNTED)).filter_map(|attempt| self.wait_ms(attempt)).sum()
     }
 }

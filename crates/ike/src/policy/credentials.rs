@@ -214,7 +214,7 @@ impl<'a> PeerProof<'a> {
             name: &name,
             method: self.method,
             data: self.data,
-            octets: &self.signed.whole(),
+            signed_bytes: &self.signed.whole(),
         };
         trust.verify_peer(self.unix_s, &presented)
     }
@@ -242,11 +242,11 @@ impl From<PkiError> for Refusal {
 #[derive(Debug)]
 pub(crate) struct OwnProof {
     pub(crate) identity: Identity,
-    by: Means,
+    by: AuthMethod,
 }
 
 #[derive(Debug)]
-enum Means {
+enum AuthMethod {
     Key(SecretBytes),
     Certificate(Arc<Credential>, Hashes),
 }
@@ -274,11 +274,11 @@ impl OwnProof {
         made: Option<&Signature>,
     ) -> Result<Option<AuthData>, Box<Work>> {
         match &self.by {
-            Means::Key(psk) => {
+            AuthMethod::Key(psk) => {
                 let data = signed.mac(psk).as_bytes().to_vec();
                 Ok(Some(AuthData { method: METHOD_SHARED_KEY, data }))
             }
-            Means::Certificate(credential, hashes) => {
+            AuthMethod::Certificate(credential, hashes) => {
                 let (credential, hashes, signed) =
                     (Arc::clone(credential), *hashes, signed.whole());
                 match made.filter(|it| it.credential == credential && it.signed == signed) {
@@ -292,7 +292,7 @@ impl OwnProof {
     /// Appends the CERT payloads, starting with our own certificate. Appends nothing for a
     /// pre-shared key.
     pub(crate) fn append_certificates(&self, chain: &mut Chain) {
-        if let Means::Certificate(credential, _) = &self.by {
+        if let AuthMethod::Certificate(credential, _) = &self.by {
             for certificate in credential.chain() {
                 let body = [&[ENCODING_X509], certificate.as_slice()].concat();
                 chain.push(PayloadType::CERT, body);
@@ -338,7 +338,7 @@ impl IkeConfig {
     ) -> Option<OwnProof> {
         if connection.local_auth == LocalAuth::Psk {
             let identity = self.identity_for(asked, reached).clone();
-            return Some(OwnProof { identity, by: Means::Key(connection.psk.clone()) });
+            return Some(OwnProof { identity, by: AuthMethod::Key(connection.psk.clone()) });
         }
         let asked = asked.and_then(|body| Identity::parse(body).ok());
         let usual = std::iter::once(&self.local_identity).chain(&self.other_identities);
@@ -363,13 +363,13 @@ impl IkeConfig {
         let credential = usable.min_by_key(rank)?;
         let identity = known.into_iter().find(|name| name.is_in_certificate(credential)).cloned();
         let identity = identity.or_else(|| credential.names().first().map(Identity::from))?;
-        Some(OwnProof { identity, by: Means::Certificate(Arc::clone(credential), hashes) })
+        Some(OwnProof { identity, by: AuthMethod::Certificate(Arc::clone(credential), hashes) })
     }
 }
 
 impl Connection {
     /// Returns whether peers authenticate with the connection's pre-shared key.
-    pub(crate) const fn is_keyed(&self) -> bool {
+    pub(crate) const fn peer_uses_psk(&self) -> bool {
         matches!(self.remote_auth, RemoteAuth::Psk)
     }
 

@@ -38,7 +38,7 @@ impl IkeSa {
         if !self.is_client(settings) {
             return;
         }
-        let end = now.plus_ms(settings.config.retransmit.patience_ms().saturating_add(1));
+        let end = now.plus_ms(settings.config.retransmit.total_timeout_ms().saturating_add(1));
         let expire_at = match child {
             Some(spi) => self.children.get_mut(&spi).and_then(|child| child.expire_at.as_mut()),
             None => self.expire_at.as_mut(),
@@ -58,7 +58,7 @@ impl IkeSa {
             cx.settings.connection_of(self).map_or(0, |connection| connection.child_lifetime_s);
         let (rekey_at, expire_at) = lifetime(cx.random, cx.now, life_s);
         if let Some(child) = self.children.get_mut(&spi) {
-            (child.rekey_at, child.expire_at, child.detours) = (rekey_at, expire_at, 0);
+            (child.rekey_at, child.expire_at, child.group_retries) = (rekey_at, expire_at, 0);
             cx.out.outcomes.push_back(Outcome::LeftToPeer(spi));
         }
         true
@@ -84,7 +84,7 @@ impl IkeSa {
     /// meantime. The peer has not consumed the Message ID, so the next request reuses it. Returns
     /// whether the request was treated this way.
     pub(crate) fn take_silence_for_refusal(&mut self, cx: &mut SaContext<'_>) -> bool {
-        let asked_ms_ago = cx.settings.config.retransmit.patience_ms();
+        let asked_ms_ago = cx.settings.config.retransmit.total_timeout_ms();
         let is_rekey =
             |pending: &Pending| matches!(pending, Pending::RekeyChild(_) | Pending::RekeyIke(_));
         let is_heard = cx.now.ms_since(self.liveness.heard_at()) < asked_ms_ago

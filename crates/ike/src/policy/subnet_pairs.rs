@@ -19,21 +19,21 @@ use crate::{Outcome, Refusal};
 
 /// The maximum number of times that a Child SA request is retried with the Diffie-Hellman group
 /// that the peer wants.
-const DETOURS_MAX: u8 = 2;
+const GROUP_RETRIES_MAX: u8 = 2;
 
 /// The state of a pending request for an additional Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Opening {
-    /// The index of the Child SA in [`Connection::coverages`].
+pub(crate) struct AdditionalChild {
+    /// The index of the Child SA in [`Connection::child_selectors`].
     number: u16,
     /// The Diffie-Hellman group to retry with, after the peer has refused a request.
     group: Option<Group>,
-    detours: u8,
+    group_retries: u8,
 }
 
 impl Connection {
     /// Returns the traffic selectors of each Child SA that we request for this connection.
-    pub(crate) fn coverages(&self) -> Vec<Selectors> {
+    pub(crate) fn child_selectors(&self) -> Vec<Selectors> {
         let all = || Selectors { local: self.local_ts.clone(), remote: self.remote_ts.clone() };
         let pairs = || {
             let pairs_of = |local| self.remote_ts.iter().map(move |remote| (local, remote));
@@ -50,7 +50,7 @@ impl Connection {
     /// pair.
     pub(crate) fn first_of_several(&self) -> Option<Selectors> {
         let follow = self.per_subnet_pair && !self.remote_addresses.is_empty();
-        self.coverages().into_iter().next().filter(|_| follow)
+        self.child_selectors().into_iter().next().filter(|_| follow)
     }
 }
 
@@ -67,13 +67,13 @@ impl IkeSa {
         let Some(connection) = cx.settings.connection_of(self).filter(|_| self.has_room()) else {
             return;
         };
-        let coverage = connection.coverages().into_iter().nth(number.into());
+        let coverage = connection.child_selectors().into_iter().nth(number.into());
         let coverage = coverage.filter(|coverage| !self.protects(coverage));
         // A Child SA that had its own key exchange shows which group the peer wants.
         let sibling = self.children.values().max_by_key(|child| child.group.is_some());
         let Some((selectors, sibling)) = coverage.zip(sibling) else { return };
-        let known = self.opening.filter(|opening| opening.number == number);
-        let opening = known.unwrap_or(Opening { number, group: None, detours: 0 });
+        let known = self.additional_child.filter(|opening| opening.number == number);
+        let opening = known.unwrap_or(AdditionalChild { number, group: None, group_retries: 0 });
         let suite = ChildSuite {
             cipher: sibling.parameters.inbound_key.algorithm(),
             esn: sibling.parameters.esn,
@@ -81,7 +81,7 @@ impl IkeSa {
             additional: sibling.additional,
         };
         let coverage = (sibling.parameters.mode, selectors);
-        self.opening = Some(opening);
+        self.additional_child = Some(opening);
         // This Child SA replaces no other, so pass an unused SPI as the old SPI.
         let none = cx.child_spis().on_any_worker();
         self.request_child(cx, none, suite, coverage, Chain::new());
@@ -96,7 +96,7 @@ impl IkeSa {
         tried: ChildSuite,
         error: &Notify<'_>,
     ) {
-        let Some(opening) = self.opening.take() else { return };
+        let Some(opening) = self.additional_child.take() else { return };
         let allowed = self.groups_for(settings, tried.cipher);
         let group = match error.kind {
             NotifyType::INVALID_KE_PAYLOAD => {
@@ -108,18 +108,22 @@ impl IkeSa {
             _ => None,
         };
         let group = group.filter(|group| allowed.contains(group) && tried.group != Some(*group));
-        if group.is_some() && opening.detours < DETOURS_MAX {
-            self.opening = Some(Opening { group, detours: opening.detours + 1, ..opening });
+        if group.is_some() && opening.group_retries < GROUP_RETRIES_MAX {
+            self.additional_child = Some(AdditionalChild {
+                group,
+                group_retries: opening.group_retries + 1,
+                ..opening
+            });
             self.tasks.insert(Task::OpenChild(opening.number));
             return;
         }
         let reason = refusal_of(error.kind);
         out.counters.count(reason);
-        let coverages = settings.connection_of(self).map(|connection| connection.coverages());
+        let coverages = settings.connection_of(self).map(|connection| connection.child_selectors());
         let coverage = coverages.and_then(|all| all.into_iter().nth(opening.number.into()));
         if let Some(selectors) = coverage {
             let connection = self.authenticated.connection().to_owned();
-            out.outcomes.push_back(Outcome::NotOpened { connection, selectors, reason });
+            out.outcomes.push_back(Outcome::ChildRefused { connection, selectors, reason });
         }
     }
 }

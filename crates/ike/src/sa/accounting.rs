@@ -8,12 +8,12 @@
 //! A session starts at login and is inherited by every IKE SA that replaces the original one. It is
 //! part of the replicated record, so the next owner continues it under the same session ID. The
 //! caller counts the traffic of the Child SAs: it is notified before a Child SA is removed, and
-//! answers each poll by calling [`Ike::carried`](crate::Ike::carried).
+//! answers each poll by calling [`Ike::report_traffic`](crate::Ike::report_traffic).
 
 use std::net::IpAddr;
 
 use holdfast_eap::Success;
-use holdfast_eap::radius::{Cause, Terms, Traffic};
+use holdfast_eap::radius::{Authorization, Cause, Traffic};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
@@ -24,17 +24,17 @@ use crate::{IkeSpi, Outcome};
 
 /// The minimum interval between two polls of a session, in seconds. Each poll queries the workers
 /// and may write a record.
-const LOOK_S_MIN: u32 = 10;
+const POLL_S_MIN: u32 = 10;
 /// The number of polls per idle timeout, so that an idle session does not outlast the timeout by
 /// much.
-const IDLE_LOOKS: u32 = 6;
+const IDLE_POLLS: u32 = 6;
 /// The period, in milliseconds, over which a new owner spreads the first interim updates of all
 /// sessions.
 const RESUMED_WITHIN_MS: u64 = 30_000;
 
 /// The accounting state that is stored with an IKE SA.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Account {
+pub(crate) struct AccountingSession {
     /// The SPI of the session's first IKE SA, which is the session ID for the RADIUS servers.
     pub(crate) session: IkeSpi,
     pub(crate) class: Vec<Vec<u8>>,
@@ -51,13 +51,13 @@ pub(crate) struct Account {
     /// following ones are not replicated.
     pub(crate) before: Traffic,
     pub(crate) ends_at: Option<Nanos>,
-    pub(crate) look_at: Option<Nanos>,
+    pub(crate) poll_at: Option<Nanos>,
     pub(crate) interim_at: Option<Nanos>,
     pub(crate) seen: Traffic,
-    pub(crate) moved_at: Nanos,
+    pub(crate) last_traffic_at: Nanos,
     pub(crate) cause: Option<Cause>,
     /// The attributes that the RADIUS server assigned to the user.
-    pub(crate) wishes: Terms,
+    pub(crate) radius_attributes: Authorization,
 }
 
 /// An accounting event of a session.
@@ -89,20 +89,20 @@ pub struct SessionEvent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionChange {
     /// The session started.
-    Began,
+    Started,
     /// The session is due for a poll. Report its traffic counters with
-    /// [`Ike::carried`](crate::Ike::carried).
-    Looked {
+    /// [`Ike::report_traffic`](crate::Ike::report_traffic).
+    PollDue {
         /// Whether an interim update is due at the RADIUS servers.
         is_interim: bool,
     },
     /// The single Child SA listed in the event is about to be removed.
-    ChildGoes,
+    ChildRemoved,
     /// The session ended for the given cause.
     Ended(Cause),
 }
 
-impl Account {
+impl AccountingSession {
     /// Creates the session of a user whom a RADIUS server has just authenticated.
     pub(crate) fn of(now: Nanos, unix_s: u64, session: IkeSpi, success: &Success) -> Self {
         let terms = success.terms.clone();
@@ -110,11 +110,11 @@ impl Account {
             session,
             class: terms.class.clone(),
             began_unix_s: unix_s,
-            interim_s: terms.interim_s.map_or(0, |s| s.max(LOOK_S_MIN)),
+            interim_s: terms.interim_s.map_or(0, |s| s.max(POLL_S_MIN)),
             idle_s: terms.idle_timeout_s.unwrap_or(0),
             ends_unix_s: terms.session_timeout_s.map_or(0, |s| unix_s.saturating_add(s.into())),
-            moved_at: now,
-            wishes: terms,
+            last_traffic_at: now,
+            radius_attributes: terms,
             ..Self::default()
         }
     }
@@ -122,25 +122,25 @@ impl Account {
     /// Returns the IPv4 or IPv6 address that the RADIUS server assigned.
     pub(crate) fn address(&self, is_v6: bool) -> Option<IpAddr> {
         match is_v6 {
-            true => self.wishes.address_v6.map(IpAddr::from),
-            false => self.wishes.address.map(IpAddr::from),
+            true => self.radius_attributes.address_v6.map(IpAddr::from),
+            false => self.radius_attributes.address.map(IpAddr::from),
         }
     }
 
     /// Returns the DNS servers that the RADIUS server assigned.
     pub(crate) fn dns(&self) -> &[IpAddr] {
-        &self.wishes.dns
+        &self.radius_attributes.dns
     }
 
     pub(crate) fn deadline(&self) -> Option<Nanos> {
-        [self.ends_at, self.look_at].into_iter().flatten().min()
+        [self.ends_at, self.poll_at].into_iter().flatten().min()
     }
 
     fn schedule_poll(&mut self, now: Nanos) {
-        let often = |s: u32| (s > 0).then_some(s.max(LOOK_S_MIN));
-        let idle = often(self.idle_s / IDLE_LOOKS).or(often(self.idle_s.min(1)));
+        let often = |s: u32| (s > 0).then_some(s.max(POLL_S_MIN));
+        let idle = often(self.idle_s / IDLE_POLLS).or(often(self.idle_s.min(1)));
         let idle = idle.map(|s| now.plus_secs(s.into()));
-        self.look_at = [self.interim_at, idle].into_iter().flatten().min();
+        self.poll_at = [self.interim_at, idle].into_iter().flatten().min();
     }
 
     /// Starts the session's timers. The first interim update is due in `after_ms`.
@@ -148,7 +148,7 @@ impl Account {
         let left_s = self.ends_unix_s.saturating_sub(unix_s);
         self.ends_at = (self.ends_unix_s > 0).then(|| now.plus_secs(left_s));
         self.interim_at = (self.interim_s > 0).then(|| now.plus_ms(after_ms));
-        self.moved_at = now;
+        self.last_traffic_at = now;
         self.schedule_poll(now);
     }
 }
@@ -161,7 +161,7 @@ impl IkeSa {
         }
     }
 
-    fn news(&self, unix_s: u64, change: SessionChange) -> Option<SessionEvent> {
+    fn session_event(&self, unix_s: u64, change: SessionChange) -> Option<SessionEvent> {
         let account = self.account.as_ref()?;
         Some(SessionEvent {
             ike: self.local_spi,
@@ -184,7 +184,7 @@ impl IkeSa {
         now: Nanos,
         change: SessionChange,
     ) {
-        let news = self.news(settings.unix_s(now), change);
+        let news = self.session_event(settings.unix_s(now), change);
         out.outcomes.extend(news.map(|news| Outcome::Session(Box::new(news))));
     }
 
@@ -204,7 +204,7 @@ impl IkeSa {
             let seconds = u32::try_from(end.ms_since(now) / 1_000).unwrap_or(u32::MAX);
             chain.notify(&Notify::new(NotifyType::AUTH_LIFETIME, &seconds.to_be_bytes()));
         }
-        self.emit_session_event(settings, out, now, SessionChange::Began);
+        self.emit_session_event(settings, out, now, SessionChange::Started);
     }
 
     /// Resumes a session that was restored from a record. `random` staggers the interim updates of
@@ -230,7 +230,7 @@ impl IkeSa {
     /// Reports that a Child SA of a session is about to be removed, together with its traffic
     /// counters.
     pub(crate) fn report_child_removal(&self, out: &mut Outbox, spi: Spi) {
-        let news = self.news(0, SessionChange::ChildGoes);
+        let news = self.session_event(0, SessionChange::ChildRemoved);
         let news = news.map(|news| SessionEvent { children: vec![spi], ..news });
         out.outcomes.extend(news.map(|news| Outcome::Session(Box::new(news))));
     }
@@ -243,7 +243,7 @@ impl IkeSa {
             self.expire_at = Some(now);
             return;
         }
-        if account.look_at.take_if(|at| *at <= now).is_none() {
+        if account.poll_at.take_if(|at| *at <= now).is_none() {
             return;
         }
         let is_interim = account.interim_at.is_some_and(|at| at <= now);
@@ -251,7 +251,7 @@ impl IkeSa {
             account.interim_at = Some(now.plus_secs(account.interim_s.into()));
         }
         account.schedule_poll(now);
-        self.emit_session_event(settings, out, now, SessionChange::Looked { is_interim });
+        self.emit_session_event(settings, out, now, SessionChange::PollDue { is_interim });
     }
 
     /// Takes the total traffic of the session, and expires the IKE SA if the session is idle.
@@ -264,10 +264,10 @@ impl IkeSa {
     ) {
         let Some(account) = &mut self.account else { return };
         if account.seen != traffic {
-            (account.seen, account.moved_at) = (traffic, now);
+            (account.seen, account.last_traffic_at) = (traffic, now);
         }
         let idle_ms = u64::from(account.idle_s).saturating_mul(1_000);
-        if idle_ms > 0 && now.ms_since(account.moved_at) >= idle_ms {
+        if idle_ms > 0 && now.ms_since(account.last_traffic_at) >= idle_ms {
             account.cause = Some(Cause::IdleTimeout);
             self.expire_at = Some(now);
         }

@@ -21,7 +21,7 @@ use sha1::{Digest, Sha1};
 
 use crate::addressing::nat::Nat;
 use crate::codec::{Chain, Header, PayloadType};
-use crate::exchanges::eap::{RECORDED_MAX, Rounds};
+use crate::exchanges::eap::{EapLogin, RECORDED_MAX};
 use crate::exchanges::intermediate::Intermediate;
 use crate::overload::fairness::{FairQueue, FairTable, Source};
 use crate::overload::job::{Computed, Work};
@@ -40,10 +40,10 @@ const HELD_MS: u64 = 50;
 /// full table of half-open ones.
 const BYTES_MAX: usize = 32 << 20;
 /// The approximate size of an entry without its messages, in bytes: keys, nonces and index entries.
-const OPEN_OCTETS: usize = 1_024;
-const ANSWERED_OCTETS: usize = 256;
+const OPEN_BYTES: usize = 1_024;
+const ANSWERED_BYTES: usize = 256;
 /// The extra bytes for the response to an additional key exchange.
-const INTERMEDIATE_OCTETS: usize = 1_400;
+const INTERMEDIATE_BYTES: usize = 1_400;
 
 /// One half-open IKE SA, in which we are the responder.
 #[derive(Debug)]
@@ -68,12 +68,12 @@ pub(crate) struct HalfOpen {
     pub(crate) hashes: Hashes,
     pub(crate) fragments: Option<Box<Reassembly>>,
     /// The number of messages encrypted so far, which is the IV counter.
-    pub(crate) sealed: u64,
+    pub(crate) iv_counter: u64,
     /// The fingerprint of the IKE_AUTH request or of its first fragment, for recognising
     /// retransmissions (RFC 7383 section 2.6.1).
-    pub(crate) asked_by: Option<Fingerprint>,
+    pub(crate) request_fingerprint: Option<Fingerprint>,
     /// The time at which IKE_AUTH started to wait for the peers that hold the requested addresses.
-    pub(crate) contested: Option<Nanos>,
+    pub(crate) address_conflict_since: Option<Nanos>,
     /// The IKE_AUTH request that cannot be answered yet.
     pub(crate) held: Option<Request>,
     /// Our authentication payloads for the held request, which are cached because signing is slow.
@@ -85,7 +85,7 @@ pub(crate) struct HalfOpen {
     /// The unverified identity in the peer's first IKE_AUTH request.
     pub(crate) claimed: Option<Identity>,
     /// The state of the EAP login, if the peer uses EAP.
-    pub(crate) rounds: Option<Box<Rounds>>,
+    pub(crate) eap: Option<Box<EapLogin>>,
     /// The request that waits for a job, and the results of jobs.
     pub(crate) computed: Computed,
 }
@@ -129,7 +129,7 @@ struct Answered {
     remote: SocketAddr,
     spi_i: u64,
     init: Fingerprint,
-    asked_by: Option<Fingerprint>,
+    request_fingerprint: Option<Fingerprint>,
     /// The error response. Empty if the IKE SA was established, because that SA retransmits its own
     /// response.
     answer: Vec<Vec<u8>>,
@@ -171,7 +171,7 @@ pub(crate) struct HalfOpenTable {
     answered_until: BTreeSet<(Nanos, IkeSpi)>,
     /// Requests that cannot be answered yet.
     held_until: BTreeSet<(Nanos, IkeSpi)>,
-    octets: usize,
+    bytes: usize,
 }
 
 impl HalfOpenTable {
@@ -188,7 +188,7 @@ impl HalfOpenTable {
             open_until: BTreeSet::new(),
             answered_until: BTreeSet::new(),
             held_until: BTreeSet::new(),
-            octets: 0,
+            bytes: 0,
         }
     }
 
@@ -211,7 +211,7 @@ impl HalfOpenTable {
         self.sources.force(spi, init.source);
         self.open_until.insert((init.until, spi));
         self.by_request.insert((init.datagram.remote, init.spi_i), spi);
-        self.octets = self.octets.saturating_add(OPEN_OCTETS + init.datagram.payload.len());
+        self.bytes = self.bytes.saturating_add(OPEN_BYTES + init.datagram.payload.len());
         self.pending.insert(spi, init);
         self.queue_job(spi, Box::new(work));
     }
@@ -219,7 +219,7 @@ impl HalfOpenTable {
     /// Removes and returns a request that waits for its key exchange.
     pub(crate) fn take_pending(&mut self, spi: IkeSpi) -> Option<PendingInit> {
         let init = self.pending.remove(&spi)?;
-        self.release(spi, init.until, OPEN_OCTETS + init.datagram.payload.len());
+        self.release(spi, init.until, OPEN_BYTES + init.datagram.payload.len());
         self.forget_request(init.datagram.remote, init.spi_i, spi);
         Some(init)
     }
@@ -227,7 +227,7 @@ impl HalfOpenTable {
     /// Frees everything that a pending or open entry is charged for.
     fn release(&mut self, spi: IkeSpi, until: Nanos, len: usize) {
         self.open_until.remove(&(until, spi));
-        self.octets = self.octets.saturating_sub(len);
+        self.bytes = self.bytes.saturating_sub(len);
         self.sources.remove(spi);
         self.records.remove(spi);
         self.jobs.remove(spi);
@@ -262,13 +262,13 @@ impl HalfOpenTable {
     /// Returns whether there is memory for an entry with `octets` bytes of messages. Evicts
     /// answered entries if necessary, since they only save peers a round trip.
     pub(crate) fn make_room(&mut self, octets: usize) -> bool {
-        let limit = BYTES_MAX.saturating_sub(octets.saturating_add(OPEN_OCTETS));
-        while self.octets > limit
+        let limit = BYTES_MAX.saturating_sub(octets.saturating_add(OPEN_BYTES));
+        while self.bytes > limit
             && let Some((_, spi)) = self.answered_until.first().copied()
         {
             self.forget(spi);
         }
-        self.octets <= limit
+        self.bytes <= limit
     }
 
     pub(crate) fn insert(&mut self, now: Nanos, mut half_open: HalfOpen, source: Source) {
@@ -288,7 +288,7 @@ impl HalfOpenTable {
         self.sources.force(spi, source);
         self.open_until.insert((half_open.until, spi));
         self.by_request.insert((half_open.remote, half_open.spi_i), spi);
-        self.octets = self.octets.saturating_add(half_open.octets());
+        self.bytes = self.bytes.saturating_add(half_open.bytes());
         self.open.insert(spi, half_open);
     }
 
@@ -334,14 +334,14 @@ impl HalfOpenTable {
 
     /// Adds `octets` bytes to the memory usage, for an entry that has grown.
     pub(crate) fn grow(&mut self, octets: usize) {
-        self.octets = self.octets.saturating_add(octets);
+        self.bytes = self.bytes.saturating_add(octets);
     }
 
     /// Removes an entry without responding. Returns whether the entry was replicated.
     pub(crate) fn abandon(&mut self, spi: IkeSpi) -> bool {
         self.take_pending(spi);
         let Some(open) = self.open.remove(&spi) else { return false };
-        self.release(spi, open.until, open.octets());
+        self.release(spi, open.until, open.bytes());
         self.forget_request(open.remote, open.spi_i, spi);
         open.is_recorded()
     }
@@ -354,23 +354,23 @@ impl HalfOpenTable {
     /// request.
     pub(crate) fn refusal(&self, spi: IkeSpi, datagram: &[u8]) -> Option<&[Vec<u8>]> {
         let answered = self.answered.get(&spi)?;
-        let same = answered.asked_by == Some(Fingerprint::of(datagram));
+        let same = answered.request_fingerprint == Some(Fingerprint::of(datagram));
         same.then_some(answered.answer.as_slice())
     }
 
     /// Marks an entry as answered. See [`Answered::answer`] for the meaning of `answer`.
     pub(crate) fn answer(&mut self, now: Nanos, spi: IkeSpi, answer: Vec<Vec<u8>>) {
         let Some(open) = self.open.remove(&spi) else { return };
-        self.release(spi, open.until, open.octets());
+        self.release(spi, open.until, open.bytes());
         let entry = Answered {
             remote: open.remote,
             spi_i: open.spi_i,
             init: Fingerprint::of(&open.request),
-            asked_by: open.asked_by,
+            request_fingerprint: open.request_fingerprint,
             answer,
             until: now.plus_ms(COMPLETE_MS),
         };
-        self.octets = self.octets.saturating_add(entry.octets());
+        self.bytes = self.bytes.saturating_add(entry.bytes());
         self.answered_until.insert((entry.until, spi));
         self.answered.insert(spi, entry);
     }
@@ -379,7 +379,7 @@ impl HalfOpenTable {
     pub(crate) fn forget(&mut self, spi: IkeSpi) {
         let Some(entry) = self.answered.remove(&spi) else { return };
         self.answered_until.remove(&(entry.until, spi));
-        self.octets = self.octets.saturating_sub(entry.octets());
+        self.bytes = self.bytes.saturating_sub(entry.bytes());
         self.forget_request(entry.remote, entry.spi_i, spi);
     }
 
@@ -444,16 +444,16 @@ impl HalfOpen {
         if sender.ip() == self.remote.ip() { sender } else { self.remote }
     }
 
-    fn octets(&self) -> usize {
-        let first = self.rounds.as_ref().map_or(0, |rounds| rounds.first.1.len());
-        let intermediate = if self.suite.additional.is_some() { INTERMEDIATE_OCTETS } else { 0 };
-        OPEN_OCTETS + self.request.len() + self.response.len() + intermediate + first
+    fn bytes(&self) -> usize {
+        let first = self.eap.as_ref().map_or(0, |rounds| rounds.first.1.len());
+        let intermediate = if self.suite.additional.is_some() { INTERMEDIATE_BYTES } else { 0 };
+        OPEN_BYTES + self.request.len() + self.response.len() + intermediate + first
     }
 }
 
 impl Answered {
-    fn octets(&self) -> usize {
-        ANSWERED_OCTETS + self.answer.iter().map(Vec::len).sum::<usize>()
+    fn bytes(&self) -> usize {
+        ANSWERED_BYTES + self.answer.iter().map(Vec::len).sum::<usize>()
     }
 }
 
@@ -494,15 +494,15 @@ mod tests {
             fragmentation: true,
             hashes: Hashes::NONE,
             fragments: None,
-            sealed: 0,
-            asked_by: Some(Fingerprint::of(b"IKE_AUTH")),
-            contested: None,
+            iv_counter: 0,
+            request_fingerprint: Some(Fingerprint::of(b"IKE_AUTH")),
+            address_conflict_since: None,
             held: None,
             proof: None,
             intermediate: Intermediate::default(),
             until: Nanos::ZERO,
             claimed: None,
-            rounds: None,
+            eap: None,
             computed: Computed::default(),
         }
     }
@@ -518,13 +518,13 @@ mod tests {
             table.insert(now, half_open(number), Source::UNVERIFIED);
             table.answer(now, IkeSpi(number), Vec::new());
         }
-        assert!(table.octets <= BYTES_MAX);
+        assert!(table.bytes <= BYTES_MAX);
         assert!(table.answered.len() >= 100_000);
         let request = half_open(200_000).request;
         let again = table.seen(([198, 51, 100, 10], 500).into(), 200_000, &request);
         assert!(matches!(again, Some(Seen::Answered)));
         table.expire(Nanos::from_secs(60));
-        assert_eq!((table.octets, table.by_request.len(), table.deadline()), (0, 0, None));
+        assert_eq!((table.bytes, table.by_request.len(), table.deadline()), (0, 0, None));
     }
 
     #[test]

@@ -23,7 +23,7 @@ use crate::sa::{IkeSa, Phase, Task};
 use crate::{IkeSpi, Outcome};
 
 /// Milliseconds that the caller gets to report ESP traffic before a liveness check is sent.
-const LOOK_MS: u64 = 250;
+const TRAFFIC_CHECK_MS: u64 = 250;
 /// Milliseconds in which a holder must show that it is alive.
 const ANSWER_MS: u64 = 2_000;
 /// Milliseconds between the transmissions of a probe, in addition to the normal retransmissions.
@@ -45,7 +45,7 @@ pub(crate) struct Liveness {
     check_at: Option<Nanos>,
     /// The time, shortly before `check_at`, at which the caller is asked to check for ESP
     /// traffic.
-    look_at: Option<Nanos>,
+    traffic_check_at: Option<Nanos>,
     /// The time of the peer's last sign of life.
     heard_at: Nanos,
     /// Whether this member answered the peer's only IKE_AUTH request and has had no sign of life
@@ -70,7 +70,7 @@ impl Liveness {
     /// Schedules a liveness check in `ms` milliseconds, or cancels it if `ms` is `None`.
     pub(crate) fn schedule(&mut self, now: Nanos, ms: Option<u64>) {
         self.check_at = ms.map(|ms| now.plus_ms(ms));
-        self.look_at = ms.map(|ms| now.plus_ms(ms.saturating_sub(LOOK_MS)));
+        self.traffic_check_at = ms.map(|ms| now.plus_ms(ms.saturating_sub(TRAFFIC_CHECK_MS)));
     }
 
     /// Moves the next check to a random earlier time, or all peers that a new owner inherits would
@@ -83,13 +83,14 @@ impl Liveness {
     }
 
     pub(crate) fn deadline(&self) -> Option<Nanos> {
-        self.look_at.or(self.check_at)
+        self.traffic_check_at.or(self.check_at)
     }
 
     /// Stops the expired timers. Returns whether it is time to ask the caller about ESP traffic,
     /// and whether it is time for a check.
     pub(crate) fn take_due(&mut self, now: Nanos) -> [bool; 2] {
-        [&mut self.look_at, &mut self.check_at].map(|at| at.take_if(|at| *at <= now).is_some())
+        [&mut self.traffic_check_at, &mut self.check_at]
+            .map(|at| at.take_if(|at| *at <= now).is_some())
     }
 
     /// Notes that the peer has yet to show that it accepted our IKE_AUTH response.
@@ -141,7 +142,7 @@ pub(crate) enum Presence {
 
 /// The context for one pass in which a waiting request checks the holders of the resource it needs.
 #[derive(Debug)]
-pub(crate) struct Inquiry {
+pub(crate) struct ProbePass {
     pub(crate) now: Nanos,
     /// The time at which the request began to wait. Only later signs of life count.
     pub(crate) since: Nanos,
@@ -150,17 +151,17 @@ pub(crate) struct Inquiry {
     starts_left: usize,
 }
 
-impl Inquiry {
+impl ProbePass {
     /// Returns an inquiry that waits for 2.4 s at most, for a login that is handled again every few
     /// milliseconds.
-    pub(crate) const fn brief(now: Nanos, since: Nanos) -> Self {
+    pub(crate) const fn with_deadline(now: Nanos, since: Nanos) -> Self {
         let last_start = since.plus_ms(START_MS);
         Self { now, since, last_start, pause_ms: PAUSE_MS, starts_left: STARTS_MAX }
     }
 
     /// Returns an inquiry for a request that may be handled again only when its sender retransmits
     /// it.
-    pub(crate) const fn patient(now: Nanos, since: Nanos) -> Self {
+    pub(crate) const fn without_deadline(now: Nanos, since: Nanos) -> Self {
         Self { now, since, last_start: Nanos::MAX, pause_ms: 0, starts_left: STARTS_MAX }
     }
 

@@ -200,7 +200,7 @@ impl SaTable {
         sa.end_session(settings, out, now);
         self.end_lease(&mut sa);
         self.remove_from_indexes(&mut sa);
-        out.step.gone.insert(spi);
+        out.step.deleted.insert(spi);
         for (spi, child) in take(&mut sa.children) {
             self.child_owners.remove(&spi);
             self.claims.remove(spi, &child.parameters.selectors);

@@ -34,11 +34,11 @@ use crate::policy::ike_suites::suites_of;
 use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::keys::{ChildKeys, IkeKeys, Nonces, skeyseed};
 
-use crate::sa::{IkeSa, Path, Pending, Phase, Seed};
+use crate::sa::{IkeSa, IkeSaParams, Path, Pending, Phase};
 use crate::{Datagram, Ike, IkeSpi, Outcome, Ready, SyncSupport};
 
 pub use abort::AbortMethod;
-pub use rekey_refusal::Stubborn;
+pub use rekey_refusal::RekeyRefusal;
 
 /// The configuration of a test [`Client`].
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ pub struct ClientConfig {
     /// The CAs that the client trusts. If set, the gateway must authenticate with a certificate.
     pub trust: Option<Arc<Trust>>,
     /// Whether the client supports only the legacy signature methods, as Windows does.
-    pub signs_as_of_old: bool,
+    pub legacy_signatures: bool,
     /// The EAP user. If set, only the gateway authenticates with the pre-shared key.
     pub eap: Option<Peer>,
     /// Whether the client announces EAP-only authentication (RFC 5998). It still requires the
@@ -104,7 +104,7 @@ pub struct ClientConfig {
     /// The body of the Configuration payload. If empty, no such payload is sent.
     pub configuration: Vec<u8>,
     /// The number of filler bytes that lengthen the IKE_AUTH request.
-    pub ballast: usize,
+    pub filler_bytes: usize,
     /// The retransmission timers of the handshake.
     pub retransmit: RetransmitSchedule,
 }
@@ -130,7 +130,7 @@ impl ClientConfig {
             psk,
             credential: None,
             trust: None,
-            signs_as_of_old: false,
+            legacy_signatures: false,
             eap: None,
             eap_only: false,
             leaves_after: None,
@@ -151,7 +151,7 @@ impl ClientConfig {
             mobike: false,
             forbids_nat: false,
             configuration: Vec::new(),
-            ballast: 0,
+            filler_bytes: 0,
             retransmit: RetransmitSchedule { first_ms: 500, longest_ms: 8_000, attempts: 12 },
         }
     }
@@ -176,7 +176,7 @@ pub struct Client {
     handshake: Handshake,
     datagrams: VecDeque<Datagram>,
     readies: u64,
-    stubborn: Option<Stubborn>,
+    rekey_refusal: Option<RekeyRefusal>,
     /// The EAP state of the current handshake.
     user: Option<Peer>,
 }
@@ -285,7 +285,7 @@ impl Client {
             handshake: Handshake::Idle,
             datagrams: VecDeque::new(),
             readies: 0,
-            stubborn: None,
+            rekey_refusal: None,
             user: None,
         }
     }
@@ -463,7 +463,7 @@ impl Client {
     }
 
     fn send(&mut self, messages: &[Vec<u8>]) {
-        self.datagrams.extend(self.path().carry(messages));
+        self.datagrams.extend(self.path().datagrams(messages));
     }
 
     fn send_init(&mut self, now: Nanos, init: &mut Init) {
@@ -500,7 +500,7 @@ impl Client {
             remote,
             fragmentation: self.config.fragmentation,
             intermediate: self.config.ike_suites.iter().any(|suite| suite.additional.is_some()),
-            hashes: match self.config.signs_as_of_old {
+            hashes: match self.config.legacy_signatures {
                 true => Hashes::NONE,
                 false => self.ike.settings.announcement.hashes,
             },
@@ -684,8 +684,8 @@ impl Client {
         chain.push(PayloadType::SA, Proposal::emit_all(&self.child_offers(auth.inbound)));
         chain.push(PayloadType::TS_I, emit_selectors(&self.config.local_ts));
         chain.push(PayloadType::TS_R, emit_selectors(&self.config.remote_ts));
-        if self.config.ballast > 0 {
-            chain.push(PayloadType::VENDOR_ID, vec![0x55; self.config.ballast]);
+        if self.config.filler_bytes > 0 {
+            chain.push(PayloadType::VENDOR_ID, vec![0x55; self.config.filler_bytes]);
         }
         let header = auth.header(ExchangeType::IkeAuth);
         self.seal(auth, &header, &chain)
@@ -800,7 +800,7 @@ impl Client {
         datagram: &Datagram,
         contents: &Payloads<'_>,
     ) {
-        let seed = Seed {
+        let seed = IkeSaParams {
             local_spi: auth.spi,
             remote_spi: auth.spi_r,
             original_initiator: true,
@@ -817,9 +817,9 @@ impl Client {
             }
         }
         let mut sa = IkeSa::establish(proof, seed);
-        sa.sealed = auth.sealed;
+        sa.iv_counter = auth.sealed;
         sa.window.send_from(auth.header(ExchangeType::IkeAuth).message_id + 1);
-        sa.sync = SyncSupport::asserted(contents).and(self.config.sync);
+        sa.sync = SyncSupport::announced(contents).and(self.config.sync);
         if let Some((parameters, suite)) = self.child(auth, &sa, contents)
             && let Some(connection) = self.ike.settings.config.connections.first().cloned()
         {

@@ -285,7 +285,7 @@ impl Pair {
             self.committed.ike_sas.iter().map(|(spi, state)| (*spi, state.clone())).collect();
         let records = records.iter().map(|(spi, state)| (*spi, state.as_bytes()));
         let errors = match behind {
-            true => self.gateway.restore_behind(self.now, records),
+            true => self.gateway.restore_stale(self.now, records),
             false => self.gateway.restore(self.now, records),
         };
         debug_assert!(errors.is_empty(), "{errors:?}");

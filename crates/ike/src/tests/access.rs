@@ -8,7 +8,7 @@ use holdfast_ipsec::TrafficSelector;
 
 use super::logins::{Directory, Scene, alice, bob, device, laptop};
 use super::{certificates, client, config, connected, the_child, the_ike_sa};
-use crate::testing::certificates::{AUTHORITY, CLIENT_RSA, OTHER_AUTHORITY, UNIX_S, trust};
+use crate::testing::certificates::{CA, CLIENT_RSA, OTHER_CA, UNIX_S, trust};
 use crate::testing::{ClientConfig, Pair};
 use crate::{
     AccessPolicy, Connection, Identity, IkeConfig, OtherKey, Reassignment, RecordFormat, Refusal,
@@ -28,10 +28,10 @@ fn connection(description: &str) -> Connection {
         previous_remote_id: remote_id.and_then(Identity::parse_previous_remote),
         remote_auth: match kind {
             "psk" => RemoteAuth::Psk,
-            "certificate" => RemoteAuth::Certificate(trust(AUTHORITY).unwrap()),
+            "certificate" => RemoteAuth::Certificate(trust(CA).unwrap()),
             "eap" => RemoteAuth::Eap(Offer::PasswordsOrRelay),
             "radius" => RemoteAuth::Eap(Offer::Relay),
-            _ => RemoteAuth::EapTls(trust(AUTHORITY).unwrap()),
+            _ => RemoteAuth::EapTls(trust(CA).unwrap()),
         },
         ..config().connections.remove(0)
     }
@@ -135,7 +135,7 @@ fn an_exact_identity_wins_over_patterns_and_a_longer_pattern_over_a_shorter_one(
 #[test]
 fn a_connection_bound_to_one_vip_or_with_fewer_cas_wins() {
     let mut config = gateway(&["certificate", "certificate *"]);
-    let both = trust(&[AUTHORITY, OTHER_AUTHORITY].concat()).unwrap();
+    let both = trust(&[CA, OTHER_CA].concat()).unwrap();
     config.connections[0].remote_auth = RemoteAuth::Certificate(both);
     let winner = |config| connection_of(&log_in(config, peer_for("certificate").0)).unwrap();
     assert_eq!(winner(config), "certificate *");
@@ -245,7 +245,7 @@ fn a_wildcard_or_a_prefix_does_not_match_a_responder_below_level_15() {
         for (format, is_up) in [(RecordFormat::Accounts, false), (RecordFormat::Newest, true)] {
             let mut pair = Pair::new(gateway(&[wildcard]), client(), 5);
             pair.gateway.set_record_format(format);
-            pair.gateway.dial(pair.now, wildcard, super::CLIENT.into()).unwrap();
+            pair.gateway.initiate_connection(pair.now, wildcard, super::CLIENT.into()).unwrap();
             pair.run_ms(1_000);
             assert_eq!(pair.gateway.connection_state(wildcard).has_child, is_up, "{wildcard}");
         }
@@ -289,8 +289,8 @@ fn a_radius_server_cannot_vouch_for_a_local_user() {
 
 #[test]
 fn removing_the_ca_ends_a_session_but_a_wrong_clock_or_an_added_ca_does_not() {
-    let both = [AUTHORITY, OTHER_AUTHORITY].concat();
-    for (cas, wanted) in [(&*both, Verdict::Stays), (OTHER_AUTHORITY, Verdict::Ends)] {
+    let both = [CA, OTHER_CA].concat();
+    for (cas, wanted) in [(&*both, Verdict::Stays), (OTHER_CA, Verdict::Ends)] {
         let mut config = gateway(&["certificate"]);
         let mut pair = log_in(config.clone(), peer_for("certificate").0);
         pair.gateway.set_clock(pair.now, UNIX_S * 10);
@@ -357,7 +357,7 @@ fn a_peer_that_ignores_the_delete_loses_its_child_sas_at_once_and_cannot_prolong
     pair.gateway.enforce(pair.now, spi, Verdict::Ends);
     pair.collect();
     assert!(pair.committed.children.is_empty());
-    for _ in 0..config().retransmit.patience_ms() / 5_000 + 1 {
+    for _ in 0..config().retransmit.total_timeout_ms() / 5_000 + 1 {
         // This is the effect of UPDATE_SA_ADDRESSES on the outstanding Delete.
         if let Some(mut sa) = pair.gateway.sas.by_spi.remove(&spi) {
             sa.retransmit_now(pair.now);

@@ -149,7 +149,7 @@ fn a_peer_replaces_a_live_session_of_its_identity_only_if_the_psk_is_not_shared(
     assert_eq!(crowd.committed_for(outer(1)), [inner(5)]);
     let told = |crowd: &Crowd| {
         let places = crowd.remarks.iter().filter_map(|remark| match remark {
-            Remark::TwoPlaces { known, new, replaces, .. } => {
+            Remark::DuplicateIdentity { known, new, replaces, .. } => {
                 Some((known.ip(), new.ip(), *replaces))
             }
             Remark::Refused(_) => None,

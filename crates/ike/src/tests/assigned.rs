@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::Offer;
-use holdfast_eap::radius::Terms;
+use holdfast_eap::radius::Authorization;
 use holdfast_eap::testing::Peer;
 
 use super::crowd::{Crowd, MSK, outer};
@@ -20,18 +20,23 @@ fn with_server(pool: AddressPool) -> Crowd {
 }
 
 /// Logs a device in as `name`, which the server accepts with these terms.
-fn log_in(crowd: &mut Crowd, name: &str, device: ClientConfig, terms: Terms) -> Vec<IpAddr> {
+fn log_in(
+    crowd: &mut Crowd,
+    name: &str,
+    device: ClientConfig,
+    terms: Authorization,
+) -> Vec<IpAddr> {
     crowd.accept = (name.to_owned(), terms);
     let certificate = Some(SecretBytes::new(MSK.to_vec()));
     crowd.log_in(ClientConfig { eap: Some(Peer { certificate, ..Peer::new(name, &[]) }), ..device })
 }
 
-fn assigning(n: u8) -> Terms {
-    Terms { address: Some([10, 9, 0, n].into()), ..Terms::default() }
+fn assigning(n: u8) -> Authorization {
+    Authorization { address: Some([10, 9, 0, n].into()), ..Authorization::default() }
 }
 
-fn unproven() -> Terms {
-    Terms { is_name_unproven: true, ..Terms::default() }
+fn unproven() -> Authorization {
+    Authorization { is_name_unproven: true, ..Authorization::default() }
 }
 
 #[test]
@@ -39,7 +44,7 @@ fn a_requested_free_address_is_ignored_if_radius_assigns_addresses() {
     let mut crowd = with_server(pool());
     assert_eq!(log_in(&mut crowd, "admin", at(1), assigning(5)), [inner(5)]);
     crowd.log_out(1);
-    let lease = log_in(&mut crowd, "guest", wishing(at(2), inner(5)), Terms::default());
+    let lease = log_in(&mut crowd, "guest", wishing(at(2), inner(5)), Authorization::default());
     assert!(lease.len() == 1 && lease != [inner(5)], "{lease:?}");
 }
 
@@ -72,7 +77,7 @@ fn a_fixed_address_needs_a_proven_name() {
     let mut crowd = with_server(AddressPool { fixed, ..pool() });
     let lease = log_in(&mut crowd, "admin", wishing(at(1), inner(7)), unproven());
     assert!(lease.len() == 1 && lease != [inner(7)], "{lease:?}");
-    assert_eq!(log_in(&mut crowd, "admin", at(2), Terms::default()), [inner(7)]);
+    assert_eq!(log_in(&mut crowd, "admin", at(2), Authorization::default()), [inner(7)]);
 }
 
 #[test]
@@ -105,11 +110,11 @@ fn a_fixed_address_that_another_peer_holds_is_reported_with_its_holder() {
 fn a_user_who_gets_no_address_is_not_reported_to_have_a_substitute() {
     let fixed = vec![(Identity::Fqdn("ann".to_owned()), inner(7))];
     let mut crowd = with_server(AddressPool { fixed, reserved: vec![range(1, 3)], ..pool() });
-    assert_eq!(log_in(&mut crowd, "ann", at(1), Terms::default()), [inner(7)]);
+    assert_eq!(log_in(&mut crowd, "ann", at(1), Authorization::default()), [inner(7)]);
     assert!(log_in(&mut crowd, "ann", at(2), assigning(200)).is_empty());
     assert_eq!(crowd.refusals(Refusal::AddressOutsidePool).len(), 1);
     assert!(crowd.refusals(Refusal::AddressTaken).is_empty());
-    assert_eq!(log_in(&mut crowd, "ann", at(3), Terms::default()).len(), 1);
+    assert_eq!(log_in(&mut crowd, "ann", at(3), Authorization::default()).len(), 1);
     assert_eq!(crowd.refusals(Refusal::AddressTaken).len(), 1);
 }
 
@@ -120,7 +125,7 @@ fn fixed_names_match_users_in_the_normal_form_and_other_identities_exactly() {
     let pool = AddressPool { fixed, ..pool() };
     let mut crowd = with_server(pool.clone());
     for (name, n) in [("bob", 7), ("jürg", 8), ("ann@example.org", 9)] {
-        assert_eq!(log_in(&mut crowd, name, at(n), Terms::default()), [inner(n)], "{name}");
+        assert_eq!(log_in(&mut crowd, name, at(n), Authorization::default()), [inner(n)], "{name}");
     }
     let by_key = ClientConfig { identity: Identity::Fqdn("bob".to_owned()), ..at(1) };
     assert_ne!(Crowd::new(gateway(pool)).log_in(by_key), [inner(7)]);
@@ -134,8 +139,8 @@ fn reserved_addresses_go_only_to_users_for_whom_they_are_assigned_or_fixed() {
     assert_eq!(Crowd::new(gateway(pool.clone())).log_in(wishing(at(1), inner(1))), [inner(4)]);
     let mut crowd = with_server(pool);
     assert_eq!(log_in(&mut crowd, "admin", at(1), assigning(1)), [inner(1)]);
-    assert_eq!(log_in(&mut crowd, "ann", at(2), Terms::default()), [inner(2)]);
-    assert_eq!(log_in(&mut crowd, "guest", at(3), Terms::default()), [inner(4)]);
+    assert_eq!(log_in(&mut crowd, "ann", at(2), Authorization::default()), [inner(2)]);
+    assert_eq!(log_in(&mut crowd, "guest", at(3), Authorization::default()), [inner(4)]);
     // A dead peer's reserved address is given neither to an unproven name nor because the pool is
     // full, although a new owner does not know how the peer got it.
     crowd.vanish(1);
@@ -168,7 +173,7 @@ fn an_assigned_ipv6_address_is_treated_like_an_ipv4_address() {
     let mut both = pool();
     both.ranges.push(v6("fd00:9::", 64).addresses);
     let address = "fd00:9::5".parse().unwrap();
-    let terms = Terms { address_v6: Some(address), ..Terms::default() };
+    let terms = Authorization { address_v6: Some(address), ..Authorization::default() };
     let mut crowd = with_server(both);
     assert!(log_in(&mut crowd, "bob", dual_stack(at(1)), terms.clone()).contains(&address.into()));
     assert!(log_in(&mut crowd, "bob", dual_stack(at(2)), terms.clone()).is_empty());
@@ -181,7 +186,7 @@ fn an_assigned_ipv6_address_is_treated_like_an_ipv4_address() {
 fn an_unproven_name_does_not_count_against_the_real_users_device_limit() {
     let mut crowd = with_server(AddressPool { devices_per_user: 1, ..pool() });
     assert_eq!(log_in(&mut crowd, "bob", at(1), unproven()).len(), 1);
-    assert_eq!(log_in(&mut crowd, "bob", at(2), Terms::default()).len(), 1);
+    assert_eq!(log_in(&mut crowd, "bob", at(2), Authorization::default()).len(), 1);
     assert!(log_in(&mut crowd, "bob", at(3), unproven()).is_empty());
     assert_eq!(crowd.refusals(Refusal::DeviceLimit).len(), 1);
 }

@@ -17,15 +17,19 @@ fn apart(seed: u64) -> Pair {
 }
 
 fn dial(pair: &mut Pair) {
-    pair.gateway.dial(pair.now, "road", CLIENT.into()).unwrap();
+    pair.gateway.initiate_connection(pair.now, "road", CLIENT.into()).unwrap();
 }
 
 fn assert_up(pair: &mut Pair) -> IkeSpi {
     let ike = the_ike_sa(pair);
     let connection = "road".to_owned();
-    assert_eq!(outcomes(pair), [Outcome::Dialled { connection, ike }]);
-    let state =
-        ConnectionState { ike: Some(ike), has_child: true, is_complete: true, is_begun: false };
+    assert_eq!(outcomes(pair), [Outcome::Initiated { connection, ike }]);
+    let state = ConnectionState {
+        ike: Some(ike),
+        has_child: true,
+        is_complete: true,
+        is_initiating: false,
+    };
     assert_eq!(pair.gateway.connection_state("road"), state);
     the_child(pair);
     assert_agreement(pair);
@@ -37,8 +41,8 @@ fn initiating_a_connection_establishes_exactly_one_ike_sa() {
     let mut pair = apart(700);
     dial(&mut pair);
     dial(&mut pair);
-    assert_eq!(pair.gateway.begun(), 1, "asked twice, begun once");
-    assert!(pair.gateway.connection_state("road").is_begun);
+    assert_eq!(pair.gateway.initiations(), 1, "asked twice, begun once");
+    assert!(pair.gateway.connection_state("road").is_initiating);
     pair.run_ms(1_000);
     let ike = assert_up(&mut pair);
     // The connection state follows the IKE SA through a rekey and a delete.
@@ -66,7 +70,7 @@ fn a_new_owner_completes_an_initiation_after_a_failover() {
     };
     assert_eq!(lost[0].payload[18], 35, "IKE_AUTH");
     pair.take_over();
-    assert!(pair.gateway.connection_state("road").is_begun, "so nobody begins another one");
+    assert!(pair.gateway.connection_state("road").is_initiating, "so nobody begins another one");
     pair.gateway.handle_timeout(pair.now);
     assert_eq!(pair.commit_without_sending(), lost, "the same octets");
     pair.run_ms(5_000);
@@ -81,7 +85,7 @@ fn a_failed_initiation_reports_its_reason() {
         assert_eq!(pair.gateway.connection_state("road"), ConnectionState::default());
         assert!(pair.committed.ike_sas.is_empty(), "nothing is left behind");
         match &outcomes(pair)[..] {
-            [Outcome::NotDialled { connection, reason }] if connection == "road" => *reason,
+            [Outcome::InitiationFailed { connection, reason }] if connection == "road" => *reason,
             other => panic!("{other:?}"),
         }
     };
@@ -108,16 +112,16 @@ fn simultaneous_initiators_agree_on_which_ike_sa_to_keep() {
         pair.run_ms(delay_ms);
         let theirs = "gateway";
         if pair.client.ike().connection_state(theirs).ike.is_none() {
-            pair.client.ike().dial(pair.now, theirs, GATEWAY.into()).unwrap();
+            pair.client.ike().initiate_connection(pair.now, theirs, GATEWAY.into()).unwrap();
         }
         pair.run_ms(2_000);
-        let double = pair.gateway.double("road");
+        let double = pair.gateway.find_duplicate("road");
         let spis = |spi: IkeSpi, ike: &crate::Ike| {
             let sa = ike.sas().find(|sa| sa.spi == spi).unwrap();
             (sa.spi_i, sa.spi_r)
         };
         if let Some(double) = double {
-            let seen = pair.client.ike().double(theirs).expect("both see it");
+            let seen = pair.client.ike().find_duplicate(theirs).expect("both see it");
             let ours = spis(double.close, &pair.gateway);
             assert_eq!(ours, spis(seen.close, pair.client.ike()), "{delay_ms} ms");
             let now = pair.now;
@@ -160,20 +164,21 @@ fn initiating_to_a_recovered_peer_reports_a_duplicate_ike_sa_to_close() {
     assert_eq!(pair.gateway.connection_state("road").ike, Some(old), "it works again");
     dial(&mut pair);
     pair.run_ms(2_000);
-    let double = pair.gateway.double("road").expect("one too many");
+    let double = pair.gateway.find_duplicate("road").expect("one too many");
     pair.gateway.delete_ike(pair.now, double.close).unwrap();
     pair.run_ms(1_000);
-    assert_eq!((pair.gateway.double("road"), the_ike_sa(&pair)), (None, double.keep));
+    assert_eq!((pair.gateway.find_duplicate("road"), the_ike_sa(&pair)), (None, double.keep));
     assert_agreement(&mut pair);
 }
 
 #[test]
 fn initiating_an_unknown_or_incomplete_connection_fails() {
     let mut pair = apart(760);
-    let refused = pair.gateway.dial(Nanos::ZERO, "nowhere", CLIENT.into()).unwrap_err();
+    let refused =
+        pair.gateway.initiate_connection(Nanos::ZERO, "nowhere", CLIENT.into()).unwrap_err();
     assert!(refused.to_string().contains("not configured"), "{refused}");
     pair.gateway.settings.config.connections[0].local_ts.clear();
-    assert!(pair.gateway.dial(Nanos::ZERO, "road", CLIENT.into()).is_err());
+    assert!(pair.gateway.initiate_connection(Nanos::ZERO, "road", CLIENT.into()).is_err());
     assert_eq!(Start::ALL.map(Start::name), ["never", "on-traffic", "now"]);
 }
 
@@ -199,13 +204,13 @@ fn each_pair_of_subnets_gets_a_child_sa() {
     let ike = the_ike_sa(&pair);
     assert_eq!(pair.committed.children.len(), 1);
     assert!(!pair.gateway.connection_state("road").is_complete);
-    pair.gateway.complete(pair.now, ike).unwrap();
+    pair.gateway.create_missing_children(pair.now, ike).unwrap();
     pair.run_ms(1_000);
     // The new owner requests only the missing Child SAs.
     let before = pair.committed.children.len();
     assert!((10..110).contains(&before), "{before}");
     pair.take_over();
-    pair.gateway.complete(pair.now, ike).unwrap();
+    pair.gateway.create_missing_children(pair.now, ike).unwrap();
     pair.run_ms(10_000);
     assert!(pair.gateway.connection_state("road").is_complete);
     assert_eq!(pair.committed.children.len(), 120);
@@ -231,13 +236,13 @@ fn refused_subnet_pairs_are_reported_and_the_other_child_sas_are_created() {
     pair.run_ms(1_000);
     let ike = the_ike_sa(&pair);
     outcomes(&mut pair);
-    pair.gateway.complete(pair.now, ike).unwrap();
+    pair.gateway.create_missing_children(pair.now, ike).unwrap();
     pair.run_ms(20_000);
     assert_eq!(pair.committed.children.len(), 108, "in the group that the peer wants");
     let refused = outcomes(&mut pair);
     let unwanted = TrafficSelector::prefix([10, 77, 9, 0].into(), 24);
     let is_named = |outcome: &Outcome| {
-        matches!(outcome, Outcome::NotOpened { selectors, reason, .. }
+        matches!(outcome, Outcome::ChildRefused { selectors, reason, .. }
             if selectors.remote == [unwanted] && *reason == Refusal::SelectorsUnacceptable)
     };
     assert_eq!((refused.len(), refused.iter().all(is_named)), (12, true), "{refused:?}");

@@ -4,7 +4,7 @@ use holdfast_crypto::SecretBytes;
 use holdfast_packet::Nanos;
 
 use super::{CLIENT, assert_agreement, client, config, psk, the_child, the_ike_sa};
-use crate::testing::certificates::{AUTHORITY, OTHER_AUTHORITY, UNIX_S, credential, trust};
+use crate::testing::certificates::{CA, OTHER_CA, UNIX_S, credential, trust};
 use crate::testing::{Client, ClientConfig, Pair, certificates};
 use crate::{Identity, IkeConfig, LocalAuth, Outcome, Refusal, RefusedPeer, Remark, RemoteAuth};
 
@@ -17,7 +17,7 @@ pub(super) fn gateway() -> IkeConfig {
     ];
     let connection = &mut config.connections[0];
     connection.local_auth = LocalAuth::Certificate;
-    connection.remote_auth = RemoteAuth::Certificate(trust(AUTHORITY).unwrap());
+    connection.remote_auth = RemoteAuth::Certificate(trust(CA).unwrap());
     connection.psk = SecretBytes::default();
     config
 }
@@ -27,7 +27,7 @@ pub(super) fn gateway() -> IkeConfig {
 pub(super) fn with(pem: &str) -> ClientConfig {
     ClientConfig {
         credential: Some(credential(pem).unwrap()),
-        trust: Some(trust(AUTHORITY).unwrap()),
+        trust: Some(trust(CA).unwrap()),
         ..client()
     }
 }
@@ -61,7 +61,7 @@ fn psk_and_certificate_authentication_can_be_mixed() {
     let mut config = gateway();
     config.connections[0].remote_auth = RemoteAuth::Psk;
     config.connections[0].psk = psk();
-    let of_key = ClientConfig { trust: Some(trust(AUTHORITY).unwrap()), ..client() };
+    let of_key = ClientConfig { trust: Some(trust(CA).unwrap()), ..client() };
     let mut pair = Pair::new(config.clone(), of_key, 3);
     assert!(pair.connect(), "{:?}", pair.gateway.poll_remark());
     let mut pair = Pair::new(config, with(certificates::CLIENT), 4);
@@ -94,7 +94,7 @@ fn a_psk_is_refused_if_the_connection_requires_a_certificate() {
 
 #[test]
 fn peers_with_only_legacy_signature_methods_get_an_rsa_signature() {
-    let old = ClientConfig { signs_as_of_old: true, ..with(certificates::CLIENT_RSA) };
+    let old = ClientConfig { legacy_signatures: true, ..with(certificates::CLIENT_RSA) };
     let mut pair = Pair::new(gateway(), old.clone(), 7);
     assert!(pair.connect(), "{:?}", pair.gateway.poll_remark());
     // The client cannot verify Ed25519, which is now the gateway's only credential.
@@ -127,7 +127,7 @@ fn the_gateway_certificate_is_selected_by_the_requested_idr() {
 
 #[test]
 fn certificate_refusals_report_their_specific_reason() {
-    let stranger = with(certificates::STRANGER);
+    let stranger = with(certificates::UNTRUSTED_CLIENT);
     let somebody = ClientConfig {
         identity: "boss@example.org".parse().unwrap(),
         ..with(certificates::CLIENT)
@@ -160,9 +160,11 @@ fn the_issuing_ca_selects_the_connection() {
     let mut config = gateway();
     let mut second = config.connections[0].clone();
     second.name = "partners".to_owned();
-    second.remote_auth = RemoteAuth::Certificate(trust(OTHER_AUTHORITY).unwrap());
+    second.remote_auth = RemoteAuth::Certificate(trust(OTHER_CA).unwrap());
     config.connections.push(second);
-    for (pem, name) in [(certificates::CLIENT, "road"), (certificates::STRANGER, "partners")] {
+    for (pem, name) in
+        [(certificates::CLIENT, "road"), (certificates::UNTRUSTED_CLIENT, "partners")]
+    {
         let mut pair = Pair::new(config.clone(), with(pem), 12);
         assert!(pair.connect(), "{:?}", pair.gateway.poll_remark());
         assert_eq!(pair.gateway.sas().next().unwrap().connection, name);
@@ -206,11 +208,11 @@ fn initiating_without_a_usable_certificate_reports_no_credential() {
     config.credentials.clear();
     config.retransmit.attempts = 2;
     let mut pair = Pair::new(config, with(certificates::CLIENT), 18);
-    pair.gateway.dial(pair.now, "road", CLIENT.into()).unwrap();
+    pair.gateway.initiate_connection(pair.now, "road", CLIENT.into()).unwrap();
     pair.run_ms(60_000);
     let outcomes: Vec<_> = std::iter::from_fn(|| pair.gateway.poll_outcome()).collect();
     let (connection, reason) = ("road".to_owned(), Refusal::NoCredential);
-    assert_eq!(outcomes, [Outcome::NotDialled { connection, reason }]);
+    assert_eq!(outcomes, [Outcome::InitiationFailed { connection, reason }]);
 }
 
 /// The same identity from another address is the same peer, because nobody else has its
@@ -244,7 +246,7 @@ fn the_cached_ike_auth_response_is_dropped_once_the_peer_sends_esp() {
     let (ike, child) = (the_ike_sa(&pair), the_child(&pair));
     let recorded = |pair: &Pair| pair.committed.ike_sas[&ike].as_bytes().len();
     let before = recorded(&pair);
-    pair.gateway.alive(pair.now, child);
+    pair.gateway.report_alive(pair.now, child);
     pair.collect();
     assert!(recorded(&pair) + 500 < before, "{} of {before} octets", recorded(&pair));
     pair.take_over();

@@ -11,7 +11,7 @@ use crate::codec::{
     Chain, ExchangeType, HEADER_LEN, Header, KeyExchange, NotifyType, PayloadType, Payloads,
     Proposal, Protocol, Transform, TransformType,
 };
-use crate::diagnostics::refused::WORDS;
+use crate::diagnostics::refused::TRANSFORM_KEYWORDS;
 use crate::exchanges::init::plain_message;
 use crate::policy::algorithm::{ChildRequest, choose_child, choose_ike};
 use crate::testing::{ClientConfig, Pair};
@@ -273,7 +273,7 @@ fn transform(word: &str) -> Transform {
         word.trim_start_matches("aes").chars().take_while(char::is_ascii_digit).collect();
     let is_aes = word.starts_with("aes") && !digits.is_empty();
     let pattern = if is_aes { word.replacen(&digits, "*", 1) } else { word.to_owned() };
-    let known = WORDS.iter().find(|(.., name)| *name == pattern);
+    let known = TRANSFORM_KEYWORDS.iter().find(|(.., name)| *name == pattern);
     let (kind, id, _) = known.unwrap_or_else(|| panic!("{word}"));
     Transform::new(*kind, *id, if is_aes { digits.parse().ok() } else { None })
 }
@@ -294,8 +294,9 @@ fn proposals(protocol: Protocol, texts: &[&str]) -> Vec<Proposal> {
 /// Formats a proposal in configuration syntax, keeping the order of its transforms.
 fn words(proposal: &Proposal) -> String {
     let name = |transform: &Transform| {
-        let known =
-            WORDS.iter().find(|(kind, id, _)| (*kind, *id) == (transform.kind, transform.id));
+        let known = TRANSFORM_KEYWORDS
+            .iter()
+            .find(|(kind, id, _)| (*kind, *id) == (transform.kind, transform.id));
         let bits = transform.key_bits.map_or_else(String::new, |bits| bits.to_string());
         known.unwrap().2.replace('*', &bits)
     };

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::Question;
-use holdfast_eap::radius::{Answer, Conversation, Terms};
+use holdfast_eap::radius::{Answer, Authorization, Conversation};
 use holdfast_ipsec::TrafficSelector;
 use holdfast_packet::Nanos;
 
@@ -31,7 +31,7 @@ pub(super) struct Crowd {
     under_way: VecDeque<(Nanos, Option<IpAddr>, Datagram)>,
     pub(super) remarks: Vec<Remark>,
     /// The user name and the terms with which the RADIUS server accepts the next login.
-    pub(super) accept: (String, Terms),
+    pub(super) accept: (String, Authorization),
     /// The number of clients so far, which makes each seed unique.
     clients: u64,
 }

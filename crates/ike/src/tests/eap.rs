@@ -4,12 +4,12 @@ use std::iter;
 use std::net::Ipv4Addr;
 
 use holdfast_crypto::SecretBytes;
-use holdfast_eap::radius::{Answer, Cause, Conversation, Terms, Traffic};
+use holdfast_eap::radius::{Answer, Authorization, Cause, Conversation, Traffic};
 use holdfast_eap::testing::Peer;
 use holdfast_eap::{Authenticator, CertificateFault, Offer, PasswordHash, Question, Reply, User};
 
 use super::{assert_agreement, client, config, the_ike_sa};
-use crate::testing::certificates::{AUTHORITY, trust};
+use crate::testing::certificates::{CA, trust};
 use crate::testing::{Client, ClientConfig, Pair};
 use crate::{
     Change, Connection, Datagram, Identity, Ike, IkeConfig, Outcome, Refusal, Remark, RemoteAuth,
@@ -229,7 +229,7 @@ impl Server {
             Reply::Success(success) => Answer::Accept {
                 msk: Some(msk(success.msk)),
                 user_name: Some("bob@office".into()),
-                terms: Terms::default(),
+                terms: Authorization::default(),
             },
             _ => Answer::Reject,
         }
@@ -301,7 +301,7 @@ fn a_client_gets_eap_failure_when_no_server_answers() {
         }
     };
     let before = answers(&pair);
-    pair.gateway.server_answered(pair.now, ike, Answer::Silent);
+    pair.gateway.server_answered(pair.now, ike, Answer::Timeout);
     assert!(!pair.resume_handshake());
     assert_eq!((pair.client.failure(), answers(&pair)), (Some(24), before + 1));
     assert_eq!(pair.gateway.counters().refused(Refusal::NoServerAnswer), 1);
@@ -350,7 +350,7 @@ fn debug_output_contains_no_keys_of_an_eap_login() {
         .half_open
         .get(*pair.committed.ike_sas.keys().next().unwrap())
         .unwrap();
-    let crate::exchanges::eap::Stage::Proven(success) = &half_open.rounds.as_ref().unwrap().stage
+    let crate::exchanges::eap::Stage::Succeeded(success) = &half_open.eap.as_ref().unwrap().stage
     else {
         panic!("{half_open:?}");
     };
@@ -366,7 +366,7 @@ fn with_certificates() -> IkeConfig {
     let mut config = gateway(Offer::Passwords);
     config.connections.push(Connection {
         name: "laptops".into(),
-        remote_auth: RemoteAuth::EapTls(trust(AUTHORITY).unwrap()),
+        remote_auth: RemoteAuth::EapTls(trust(CA).unwrap()),
         ..config.connections[0].clone()
     });
     config
@@ -395,11 +395,13 @@ fn log_in_by_tls(pair: &mut Pair, changes_before: usize) {
                     eap: vec![1, question.eap[1].wrapping_add(1), 0, 6, 13, 0],
                     conversation: Conversation::default(),
                 },
-                (true, _) if changes_before > 0 => Answer::Refuse(CertificateFault::Interrupted),
+                (true, _) if changes_before > 0 => {
+                    Answer::TlsRejected(CertificateFault::Interrupted)
+                }
                 (true, _) => Answer::Accept {
                     msk: Some(SecretBytes::new(vec![5; 64])),
                     user_name: Some("eve@example.org".into()),
-                    terms: Terms::default(),
+                    terms: Authorization::default(),
                 },
             };
             pair.gateway.server_answered(pair.now, ike, answer);
@@ -460,7 +462,7 @@ fn an_eap_tls_alert_is_reported_immediately_as_one_refusal() {
                     Answer::Alert { eap, fault }
                 }
                 // The client answers the alert, which must not count as a second refusal.
-                Some(_) => Answer::Refuse(fault),
+                Some(_) => Answer::TlsRejected(fault),
             };
             pair.gateway.server_answered(pair.now, ike, answer);
             let remarks = iter::from_fn(|| pair.gateway.poll_remark());
@@ -521,7 +523,7 @@ fn password_guessing_across_logins_is_throttled_per_source() {
 }
 
 /// Logs in through a RADIUS server that grants these terms.
-fn granted(terms: &Terms, seed: u64) -> (Pair, Vec<SessionEvent>) {
+fn granted(terms: &Authorization, seed: u64) -> (Pair, Vec<SessionEvent>) {
     let mut pair = Pair::new(gateway(Offer::Relay), user("bob", &["builder"]), seed);
     let mut server = Server(None);
     let mut news = Vec::new();
@@ -556,9 +558,9 @@ fn run_session(pair: &mut Pair, seconds: u64, octets: u64) -> Vec<SessionChange>
         octets_in += octets;
         while let Some(outcome) = pair.gateway.poll_outcome() {
             let Outcome::Session(news) = outcome else { continue };
-            if let SessionChange::Looked { is_interim } = news.change {
+            if let SessionChange::PollDue { is_interim } = news.change {
                 let traffic = Traffic { octets_in, ..news.before };
-                pair.gateway.carried(pair.now, news.ike, traffic, is_interim);
+                pair.gateway.report_traffic(pair.now, news.ike, traffic, is_interim);
             }
             changes.push(news.change);
         }
@@ -568,25 +570,25 @@ fn run_session(pair: &mut Pair, seconds: u64, octets: u64) -> Vec<SessionChange>
 
 #[test]
 fn the_radius_session_timeout_is_enforced_after_a_failover() {
-    let terms = Terms { session_timeout_s: Some(600), ..Terms::default() };
+    let terms = Authorization { session_timeout_s: Some(600), ..Authorization::default() };
     let (mut pair, news) = granted(&terms, 25);
-    assert_eq!(news[0].change, SessionChange::Began);
+    assert_eq!(news[0].change, SessionChange::Started);
     assert_eq!(run_session(&mut pair, 400, 1), []);
     pair.take_over();
     pair.gateway.rekey_ike(pair.now, the_ike_sa(&pair)).unwrap();
     assert_eq!(run_session(&mut pair, 150, 1), []);
     assert_eq!(pair.gateway.sas().count(), 1);
     let end = run_session(&mut pair, 60, 1);
-    assert_eq!(end, [SessionChange::ChildGoes, SessionChange::Ended(Cause::SessionTimeout)]);
+    assert_eq!(end, [SessionChange::ChildRemoved, SessionChange::Ended(Cause::SessionTimeout)]);
     assert!(pair.committed.ike_sas.is_empty() && pair.committed.children.is_empty());
 }
 
 #[test]
 fn the_radius_idle_timeout_disconnects_only_idle_users() {
-    let terms = Terms { idle_timeout_s: Some(300), ..Terms::default() };
+    let terms = Authorization { idle_timeout_s: Some(300), ..Authorization::default() };
     let (mut pair, _) = granted(&terms, 26);
     let busy = run_session(&mut pair, 1_000, 1);
-    assert!(busy.iter().all(|it| *it == SessionChange::Looked { is_interim: false }), "{busy:?}");
+    assert!(busy.iter().all(|it| *it == SessionChange::PollDue { is_interim: false }), "{busy:?}");
     assert!(!run_session(&mut pair, 200, 0).contains(&SessionChange::Ended(Cause::IdleTimeout)));
     let end = run_session(&mut pair, 300, 0);
     assert_eq!(end.last(), Some(&SessionChange::Ended(Cause::IdleTimeout)), "{end:?}");
@@ -595,9 +597,10 @@ fn the_radius_idle_timeout_disconnects_only_idle_users() {
 #[test]
 fn radius_accounting_continues_after_a_failover() {
     let class = vec![b"staff".to_vec()];
-    let terms = Terms { interim_s: Some(60), class: class.clone(), ..Terms::default() };
+    let terms =
+        Authorization { interim_s: Some(60), class: class.clone(), ..Authorization::default() };
     let (mut pair, news) = granted(&terms, 27);
-    let interim = SessionChange::Looked { is_interim: true };
+    let interim = SessionChange::PollDue { is_interim: true };
     assert_eq!(run_session(&mut pair, 130, 100), [interim; 2]);
     pair.take_over();
     let resumed = loop {

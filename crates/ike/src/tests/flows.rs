@@ -158,7 +158,7 @@ fn a_peer_may_authenticate_with_any_interpretation_of_the_psk() {
     assert!(pair.connect(), "{:?}", pair.gateway.counters());
     pair.run_ms(100);
     assert_agreement(&mut pair);
-    let told = Outcome::KeyRead { connection: "road".to_owned(), reading: "two" };
+    let told = Outcome::PskInterpretationUsed { connection: "road".to_owned(), reading: "two" };
     assert_eq!((pair.gateway.poll_outcome(), pair.gateway.poll_outcome()), (Some(told), None));
 }
 
@@ -175,7 +175,7 @@ fn psk_rotation_accepts_the_previous_key_and_reports_which_key_is_used() {
     with_new_key(&mut ours, b"second");
     let mut pair = Pair::new(ours.clone(), client(), 17);
     assert!(pair.connect(), "with the former key: {:?}", pair.gateway.counters());
-    let told = |reading| Outcome::KeyRead { connection: "road".to_owned(), reading };
+    let told = |reading| Outcome::PskInterpretationUsed { connection: "road".to_owned(), reading };
     assert_eq!(pair.gateway.poll_outcome(), Some(told("as it was before")));
 
     // A third key displaces the first key, and the keys in use are reported again.
@@ -336,7 +336,7 @@ fn esn_follows_the_policy() {
 #[test]
 fn long_ike_messages_are_fragmented() {
     let mut long = client();
-    long.ballast = 4_000;
+    long.filler_bytes = 4_000;
     long.fragment_size = 576;
     let mut ours = config();
     ours.fragment_size = 160;

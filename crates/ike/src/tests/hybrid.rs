@@ -119,7 +119,7 @@ fn a_peer_restarts_its_half_finished_hybrid_ike_rekey_after_a_failover() {
     let mut pair = connected(832);
     let (ike, theirs) = (the_ike_sa(&pair), pair.client.ike().sas().next().unwrap().spi);
     pair.client.ike().rekey_ike(pair.now, theirs).unwrap();
-    while pair.gateway.sas.by_spi[&ike].awaited.is_none() {
+    while pair.gateway.sas.by_spi[&ike].awaited_follow_up.is_none() {
         pair.run_ms(1);
     }
     pair.take_over();

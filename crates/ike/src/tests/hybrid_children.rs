@@ -127,7 +127,7 @@ fn a_duplicate_request_does_not_break_a_hybrid_child_sa_rekey() {
     pair.run_ms(1_000);
     let child = the_child(&pair);
     rekey(&mut pair, false);
-    while pair.gateway.sas.by_spi.values().all(|sa| sa.awaited.is_none()) {
+    while pair.gateway.sas.by_spi.values().all(|sa| sa.awaited_follow_up.is_none()) {
         pair.step();
     }
     let asked = |(of_gateway, it): &&(bool, crate::Datagram)| {

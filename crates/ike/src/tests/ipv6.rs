@@ -60,7 +60,7 @@ fn an_ike_sa_over_ipv6_survives_a_failover() {
 /// IKE fragments must leave room for the longer IPv6 header.
 #[test]
 fn ike_fragments_fit_the_ipv6_minimum_mtu() {
-    let pair = connected(ClientConfig { ballast: 6_000, ..over_ipv6() }, 602);
+    let pair = connected(ClientConfig { filler_bytes: 6_000, ..over_ipv6() }, 602);
     let longest = pair.sent.iter().map(|(_, datagram)| datagram.payload.len()).max();
     assert_eq!(longest, Some(1280 - 40 - 8 - 4));
 }

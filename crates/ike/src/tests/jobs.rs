@@ -1,9 +1,7 @@
 //! Tests for offloaded public-key jobs, and for events that occur before a job's result arrives.
 
 use super::{assert_agreement, client, config};
-use crate::testing::certificates::{
-    AUTHORITY, CLIENT, GATEWAY_RSA, OTHER_AUTHORITY, credential, trust,
-};
+use crate::testing::certificates::{CA, CLIENT, GATEWAY_RSA, OTHER_CA, credential, trust};
 use crate::testing::{ClientConfig, Pair};
 use crate::{Identity, Job, LocalAuth, Outcome, Refusal, RemoteAuth};
 
@@ -19,12 +17,12 @@ fn unconnected_pair(proposal: &str) -> Pair {
     let mut config = config();
     config.credentials = vec![credential(GATEWAY_RSA).unwrap()];
     config.connections[0].local_auth = LocalAuth::Certificate;
-    config.connections[0].remote_auth = RemoteAuth::Certificate(trust(AUTHORITY).unwrap());
+    config.connections[0].remote_auth = RemoteAuth::Certificate(trust(CA).unwrap());
     config.connections[0].ike_proposals = vec![proposal.parse().unwrap()];
     let mut client = ClientConfig {
         identity: Identity::Email("client@example.org".into()),
         credential: Some(credential(CLIENT).unwrap()),
-        trust: Some(trust(AUTHORITY).unwrap()),
+        trust: Some(trust(CA).unwrap()),
         ..client()
     };
     client.offer(proposal);
@@ -105,7 +103,7 @@ fn a_certificate_is_verified_again_after_the_connections_ca_changes() {
         run_jobs(&mut pair, done);
         let job = next_job(&mut pair);
         let mut connections = pair.gateway.settings.config.connections.clone();
-        connections[0].remote_auth = RemoteAuth::Certificate(trust(OTHER_AUTHORITY).unwrap());
+        connections[0].remote_auth = RemoteAuth::Certificate(trust(OTHER_CA).unwrap());
         pair.gateway.set_connections(connections);
         pair.gateway.job_done(pair.now, job.run());
         run_jobs(&mut pair, 1);
@@ -135,13 +133,13 @@ fn a_certificate_verification_result_is_not_reused_for_a_different_request() {
 /// the peer's certificate.
 fn initiating_pair() -> Pair {
     let mut pair = unconnected_pair("aes256gcm16-prfsha256-curve25519");
-    pair.gateway.dial(pair.now, "road", super::CLIENT.into()).unwrap();
+    pair.gateway.initiate_connection(pair.now, "road", super::CLIENT.into()).unwrap();
     pair
 }
 
 fn is_dialled(pair: &mut Pair) -> bool {
     pair.run_ms(100);
-    matches!(pair.gateway.poll_outcome(), Some(Outcome::Dialled { .. }))
+    matches!(pair.gateway.poll_outcome(), Some(Outcome::Initiated { .. }))
 }
 
 #[test]

@@ -114,7 +114,7 @@ fn devices_of_one_user_have_an_address_each() {
     pair.client.connect(pair.now);
     for _ in 0..10 {
         // The phone keeps sending traffic.
-        pair.gateway.alive(pair.now, child);
+        pair.gateway.report_alive(pair.now, child);
         pair.run_ms(20);
     }
     assert!(pair.client.established());
@@ -166,7 +166,7 @@ fn a_peer_without_a_pool_address_gets_no_child_sa() {
     come_with(&mut full, other);
     full.client.connect(full.now);
     full.run_ms(500);
-    full.gateway.alive(full.now, child);
+    full.gateway.report_alive(full.now, child);
     assert!(full.resume_handshake(), "the IKE SA stands");
     assert_eq!(full.gateway.counters().refused(Refusal::PoolExhausted), 1);
     assert_eq!(full.client.children().count(), 0);

@@ -5,14 +5,14 @@ use std::iter;
 use std::net::Ipv4Addr;
 
 use holdfast_crypto::SecretBytes;
-use holdfast_eap::radius::{Answer, Conversation, Terms};
+use holdfast_eap::radius::{Answer, Authorization, Conversation};
 use holdfast_eap::testing::Peer;
 use holdfast_eap::{Authenticator, Offer, PasswordHash, Question, Reply, User};
 
 use super::{client, config};
 use crate::codec::{ExchangeType, Header};
 use crate::exchanges::eap::Stage;
-use crate::testing::certificates::{AUTHORITY, GATEWAY, credential, trust};
+use crate::testing::certificates::{CA, GATEWAY, credential, trust};
 use crate::testing::{AbortMethod, Client, ClientConfig, Pair};
 use crate::{
     Connection, Identity, IkeConfig, IkeSpi, LocalAuth, Outcome, RecordFormat, Refusal, Remark,
@@ -41,7 +41,7 @@ fn gateway(kinds: &[&str]) -> IkeConfig {
         remote_auth: match *kind {
             "eap" => RemoteAuth::Eap(Offer::PasswordsOrRelay),
             "radius" => RemoteAuth::Eap(Offer::Relay),
-            _ => RemoteAuth::EapTls(trust(AUTHORITY).unwrap()),
+            _ => RemoteAuth::EapTls(trust(CA).unwrap()),
         },
         ..model.clone()
     };
@@ -129,7 +129,8 @@ impl Scene {
             eap: vec![1, identifier.wrapping_add(1), 0, 6, TLS, flags],
             conversation: Conversation::default(),
         };
-        let accept = |msk, user_name| Answer::Accept { msk, user_name, terms: Terms::default() };
+        let accept =
+            |msk, user_name| Answer::Accept { msk, user_name, terms: Authorization::default() };
         if question.is_for_tls {
             return Some(match question.conversation {
                 None => tls_request(0),
@@ -140,7 +141,7 @@ impl Scene {
         let mut response = question.eap.clone();
         match (self.directory, kind) {
             (Directory::IsLost, _) => return None,
-            (Directory::IsSilent, _) => return Some(Answer::Silent),
+            (Directory::IsSilent, _) => return Some(Answer::Timeout),
             (Directory::RejectsEveryName, _) => return Some(Answer::Reject),
             (Directory::ProposesTls, 1) => return Some(tls_request(0x20)),
             (Directory::ProposesTls, TLS) if self.relayed.len() == 2 => {
@@ -177,7 +178,7 @@ impl Scene {
             Remark::Refused(row) => {
                 Some((row.identity.map(|name| name.to_string()).unwrap_or_default(), row.reason))
             }
-            Remark::TwoPlaces { .. } => None,
+            Remark::DuplicateIdentity { .. } => None,
         };
         iter::from_fn(|| self.pair.gateway.poll_remark()).filter_map(row).collect()
     }
@@ -301,7 +302,7 @@ fn the_gateway_uses_its_certificate_unless_the_clients_id_selects_a_psk_connecti
         if is_reversed {
             config.connections.reverse();
         }
-        let phone = ClientConfig { trust: trust(AUTHORITY).ok(), ..device(alice()) };
+        let phone = ClientConfig { trust: trust(CA).ok(), ..device(alice()) };
         let carol = device(Peer::new("carol", &["singer"]));
         let carol = ClientConfig { identity: Identity::Fqdn("carol".into()), ..carol };
         for client in [phone, carol] {
@@ -317,18 +318,11 @@ fn a_name_is_unproven_if_the_radius_server_used_a_method_that_hides_it() {
         let mut scene = Scene::new(gateway(&["radius"]), device(peer), Directory::ProposesTls);
         scene.run_to_response(1);
         let spi = scene.spi();
-        let unproven = |pair: &Pair| match &pair
-            .gateway
-            .responder
-            .half_open
-            .get(spi)?
-            .rounds
-            .as_ref()?
-            .stage
-        {
-            Stage::Proven(success) => Some(success.terms.is_name_unproven),
-            Stage::Talking(_) => None,
-        };
+        let unproven =
+            |pair: &Pair| match &pair.gateway.responder.half_open.get(spi)?.eap.as_ref()?.stage {
+                Stage::Succeeded(success) => Some(success.terms.is_name_unproven),
+                Stage::InProgress(_) => None,
+            };
         scene.run(1_000, |pair| unproven(pair).is_some());
         scene.pair.collect();
         scene.pair.take_over();
@@ -351,7 +345,7 @@ fn no_request_is_processed_during_the_delay_after_a_wrong_password() {
     // An attacker can send the next request without the response. The test client needs it, so hand
     // it over early.
     let rounds =
-        scene.pair.gateway.responder.half_open.get(scene.spi()).unwrap().rounds.as_ref().unwrap();
+        scene.pair.gateway.responder.half_open.get(scene.spi()).unwrap().eap.as_ref().unwrap();
     let (_, last) = scene.pair.sent.iter().rfind(|(of_gateway, _)| *of_gateway).unwrap();
     let early = crate::Datagram { payload: rounds.answer[0].clone(), ..last.clone() };
     scene.pair.client.handle_datagram(scene.pair.now, &early);
@@ -492,7 +486,7 @@ fn a_login_that_expires_while_waiting_for_an_address_is_reported_once() {
         assert!(scene.log_in(1_000).is_some());
         // The holder uses its tunnel and vanishes, and another client asks for its inner address.
         let child = scene.pair.gateway.sas().next().unwrap().children[0];
-        scene.pair.gateway.alive_since(scene.pair.now, child, scene.pair.now);
+        scene.pair.gateway.report_alive_since(scene.pair.now, child, scene.pair.now);
         scene.pair.run_ms(10_000);
         scene.pair.translate([203, 0, 113, 9]);
         scene.pair.client = Client::new(client, [7; 32]);

@@ -22,7 +22,7 @@ fn place(pair: &Pair, child: Spi) -> SocketAddr {
 /// Reports to the gateway that ESP for the only Child SA arrived from `place`.
 fn follow(pair: &mut Pair, place: SocketAddr) -> bool {
     let (now, child) = (pair.now, the_child(pair));
-    pair.gateway.follow(now, child, place)
+    pair.gateway.update_peer_address(now, child, place)
 }
 
 #[test]
@@ -134,7 +134,10 @@ fn esp_source_changes_apply_only_if_the_peer_is_behind_a_nat_and_we_are_not() {
     let (now, there) = (pair.now, pair.gateway.sas().next().unwrap().peer);
     assert!(!follow(&mut pair, there), "it is there");
     assert!(!follow(&mut pair, SocketAddr::new(Ipv6Addr::LOCALHOST.into(), 4500)));
-    assert!(!pair.gateway.follow(now, Spi::new(256).unwrap(), elsewhere()), "nobody's");
+    assert!(
+        !pair.gateway.update_peer_address(now, Spi::new(256).unwrap(), elsewhere()),
+        "nobody's"
+    );
     assert!(follow(&mut pair, elsewhere()));
 }
 

@@ -6,7 +6,7 @@ use holdfast_ipsec::{Selectors, TrafficSelector};
 
 use super::{assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::testing::{Network, Pair};
-use crate::{Dial, IkeProposal, IkeSpi, OtherKey, Outcome, Refusal};
+use crate::{IkeProposal, IkeSpi, InitiateParams, OtherKey, Outcome, Refusal};
 
 fn outcomes(pair: &mut Pair) -> Vec<Outcome> {
     std::iter::from_fn(|| pair.gateway.poll_outcome()).collect()
@@ -21,7 +21,7 @@ fn assert_reestablished(pair: &mut Pair, old: IkeSpi) {
     let sa = pair.gateway.sas().next().unwrap();
     assert_eq!(sa.spi_i, new.0, "the gateway is the original initiator");
     assert_eq!(pair.gateway.sas().count(), 1, "the old one is gone");
-    assert_eq!(pair.gateway.begun(), 0);
+    assert_eq!(pair.gateway.initiations(), 0);
     the_child(pair);
     assert_agreement(pair);
 }
@@ -122,7 +122,7 @@ fn failovers_at_any_step_of_reestablishment_leave_an_established_ike_sa() {
         pair.run_ms(400_000);
         let established = pair.gateway.sas().filter(|sa| sa.state == "established").count();
         assert!(established >= 1, "seed {seed}");
-        assert_eq!(pair.gateway.begun(), 0, "seed {seed}");
+        assert_eq!(pair.gateway.initiations(), 0, "seed {seed}");
     }
 }
 
@@ -135,7 +135,7 @@ fn reestablishment_to_an_unreachable_peer_times_out_and_keeps_the_old_ike_sa() {
     pair.run_ms(120_000);
     let reason = Refusal::PeerUnresponsive;
     assert_eq!(outcomes(&mut pair), [Outcome::NotReestablished { old, reason }]);
-    assert_eq!((the_ike_sa(&pair), pair.gateway.begun()), (old, 0));
+    assert_eq!((the_ike_sa(&pair), pair.gateway.initiations()), (old, 0));
     assert!(pair.gateway.poll_timeout().is_none_or(|at| at > pair.now));
 }
 
@@ -227,7 +227,7 @@ fn reestablishment_without_the_old_keys_removes_the_old_sa_by_initial_contact() 
     let old = the_ike_sa(&pair);
     let (_, child) = pair.committed.children.values().next().unwrap().clone();
     let sa = pair.gateway.sas().next().unwrap();
-    let dial = Dial {
+    let dial = InitiateParams {
         local: None,
         connection: sa.connection.clone(),
         local_port: 4500,
@@ -240,7 +240,7 @@ fn reestablishment_without_the_old_keys_removes_the_old_sa_by_initial_contact() 
     let records = std::mem::take(&mut pair.committed.ike_sas);
     pair.take_over();
     pair.committed.ike_sas = records;
-    pair.gateway.begin(pair.now, dial).unwrap();
+    pair.gateway.initiate(pair.now, dial).unwrap();
     pair.run_ms(3_000);
     assert!(matches!(outcomes(&mut pair)[..], [Outcome::Reestablished { .. }]));
     assert!(!pair.committed.ike_sas.contains_key(&old), "its record is cleared");

@@ -7,7 +7,7 @@ use holdfast_ipsec::{AddressRange, Spi};
 
 use super::{assert_agreement, client, config, the_child, the_ike_sa};
 use crate::codec::{ExchangeType, Header};
-use crate::testing::{ClientConfig, Pair, Stubborn};
+use crate::testing::{ClientConfig, Pair, RekeyRefusal};
 use crate::{AddressPool, IkeConfig, Outcome, RetransmitSchedule};
 
 const NO_PROPOSAL_CHOSEN: u16 = 14;
@@ -15,11 +15,11 @@ const NO_ADDITIONAL_SAS: u16 = 35;
 /// The private error notification that Windows sends when it is behind a NAT.
 const OF_WINDOWS: u16 = 12345;
 
-const WAYS: [Stubborn; 4] = [
-    Stubborn::Refuses(NO_PROPOSAL_CHOSEN),
-    Stubborn::Refuses(NO_ADDITIONAL_SAS),
-    Stubborn::Refuses(OF_WINDOWS),
-    Stubborn::IsSilent,
+const WAYS: [RekeyRefusal; 4] = [
+    RekeyRefusal::Refuses(NO_PROPOSAL_CHOSEN),
+    RekeyRefusal::Refuses(NO_ADDITIONAL_SAS),
+    RekeyRefusal::Refuses(OF_WINDOWS),
+    RekeyRefusal::IsSilent,
 ];
 
 const CHILD_LIFE_S: u32 = 600;
@@ -41,7 +41,7 @@ fn gateway() -> IkeConfig {
     config
 }
 
-fn connected(stubborn: Stubborn, seed: u64) -> Pair {
+fn connected(stubborn: RekeyRefusal, seed: u64) -> Pair {
     // A CFG_REQUEST for any IPv4 address.
     let laptop = ClientConfig { configuration: vec![1, 0, 0, 0, 0, 1, 0, 0], ..client() };
     let laptop = ClientConfig { local_ts: gateway().connections[0].remote_ts.clone(), ..laptop };
@@ -54,7 +54,7 @@ fn connected(stubborn: Stubborn, seed: u64) -> Pair {
         (sa.rekey_at, sa.expire_at) = (None, None);
         sa.children.values_mut().for_each(|it| (it.rekey_at, it.expire_at) = (None, None));
     }
-    pair.client.be_stubborn(stubborn);
+    pair.client.refuse_rekeys(stubborn);
     pair
 }
 
@@ -122,7 +122,7 @@ fn a_rekey_that_a_client_refuses_after_a_failover_reports_left_to_peer() {
 /// A client that neither answers nor sends anything is dead.
 #[test]
 fn a_dead_client_is_removed_and_not_treated_as_refusing_rekeys() {
-    let mut pair = connected(Stubborn::IsSilent, 1_420);
+    let mut pair = connected(RekeyRefusal::IsSilent, 1_420);
     let child: Spi = the_child(&pair);
     pair.gateway.rekey_child(pair.now, child).unwrap();
     pair.network.loss_percent = 100;

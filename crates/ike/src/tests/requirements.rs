@@ -324,7 +324,7 @@ fn the_initiator_switches_to_port_4500_after_detecting_a_nat() {
     for (place, port) in [(CLIENT, PORT_IKE), ([203, 0, 113, 9].into(), PORT_NAT_TRAVERSAL)] {
         let mut pair = Pair::new(config(), client(), 1209);
         pair.translate(place);
-        pair.gateway.dial(pair.now, "road", place.into()).unwrap();
+        pair.gateway.initiate_connection(pair.now, "road", place.into()).unwrap();
         pair.run_ms(1_000);
         let is_auth =
             |(of_gateway, sent): &&(bool, Datagram)| *of_gateway && sent.payload[18] == 35;

@@ -91,7 +91,7 @@ fn a_connection_bound_to_one_vip_is_initiated_from_that_vip() {
     let mut gateway = with_both_names();
     gateway.connections[0].common = Some(FURTHER.into());
     let mut pair = Pair::new(gateway, elsewhere(), 703);
-    pair.gateway.dial(pair.now, "road", CLIENT.into()).expect("it can be begun");
+    pair.gateway.initiate_connection(pair.now, "road", CLIENT.into()).expect("it can be begun");
     pair.collect();
     assert!(!pair.sent.is_empty() && came_from(&pair, Some(FURTHER.into())));
 }

@@ -144,7 +144,7 @@ fn a_failed_message_id_search_reports_out_of_step() {
     pair.run_ms(1_900);
     assert_eq!(outcomes(&mut pair), []);
     pair.run_ms(200);
-    assert_eq!(outcomes(&mut pair), [Outcome::OutOfStep(ike)]);
+    assert_eq!(outcomes(&mut pair), [Outcome::MessageIdsLost(ike)]);
     // The caller then creates a new IKE SA, and the old IKE SA is removed at both ends.
     pair.gateway.reestablish(pair.now, ike).unwrap();
     pair.run_ms(5_000);
@@ -214,8 +214,8 @@ fn a_stale_restore_abandons_unfinished_initiations() {
     let records = pair.committed.clone();
     let mut successor = Ike::new(config(), [5; 32]);
     let exported = records.ike_sas.iter().map(|(spi, state)| (*spi, state.as_bytes()));
-    assert_eq!(successor.restore_behind(pair.now, exported), []);
-    assert_eq!((successor.begun(), successor.sas().count()), (0, 1));
+    assert_eq!(successor.restore_stale(pair.now, exported), []);
+    assert_eq!((successor.initiations(), successor.sas().count()), (0, 1));
 }
 
 /// Returns a connected pair that has negotiated RFC 6311 synchronization.
@@ -283,7 +283,7 @@ fn an_abandoned_initiation_is_deleted_even_if_the_ike_auth_response_was_lost() {
     pair.run_ms(1_000);
     let theirs: Vec<_> = pair.client.children().map(|theirs| theirs.outbound_spi).collect();
     assert_eq!(theirs.len(), 2);
-    theirs.into_iter().for_each(|spi| pair.gateway.recall(pair.now, spi));
+    theirs.into_iter().for_each(|spi| pair.gateway.retransmit_abandoned_auth(pair.now, spi));
     // The owner fails while it is closing the SA.
     pair.run_ms(25);
     assert_eq!(pair.client.ike().sas().count(), 2);

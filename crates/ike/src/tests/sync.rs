@@ -18,7 +18,7 @@ fn pair(seed: u64, asserted: SyncSupport) -> Pair {
 fn counted_on(pair: &mut Pair) -> Vec<u64> {
     std::iter::from_fn(|| pair.client.poll_outcome())
         .filter_map(|outcome| match outcome {
-            Outcome::CountOn { packets, .. } => Some(packets),
+            Outcome::AdvanceSequence { packets, .. } => Some(packets),
             _ => None,
         })
         .collect()

@@ -6,7 +6,7 @@ use holdfast_packet::Nanos;
 
 use super::crowd::{Crowd, outer};
 use super::{client, config};
-use crate::sa::liveness::{Inquiry, Presence};
+use crate::sa::liveness::{Presence, ProbePass};
 use crate::testing::ClientConfig;
 use crate::{IkeConfig, Refusal, RefusedPeer, RemoteAuth};
 
@@ -22,7 +22,7 @@ fn rows_of(
     meanwhile: impl FnOnce(&mut Crowd),
 ) -> Vec<RefusedPeer> {
     config.connections[0].liveness_s = Some(30);
-    let timeout_ms = config.retransmit.patience_ms();
+    let timeout_ms = config.retransmit.total_timeout_ms();
     let mut crowd = Crowd::new(config);
     crowd.log_in(ClientConfig { address: outer(1), ..client });
     meanwhile(&mut crowd);
@@ -51,7 +51,7 @@ fn no_refusal_is_reported_for_a_client_that_answered_dpd_once() {
 fn no_refusal_is_reported_for_a_client_that_sent_esp() {
     let rows = rows_after_dpd(|crowd| {
         let child = crowd.gateway.sas().next().unwrap().children[0];
-        crowd.gateway.alive_since(crowd.now, child, Nanos::ZERO);
+        crowd.gateway.report_alive_since(crowd.now, child, Nanos::ZERO);
     });
     assert_eq!(rows, []);
 }
@@ -60,10 +60,10 @@ fn no_refusal_is_reported_for_a_client_that_sent_esp() {
 fn no_refusal_is_reported_for_a_client_whose_esp_predates_a_pending_probe() {
     let rows = rows_after_dpd(|crowd| {
         let (spi, child) = crowd.gateway.sas().map(|sa| (sa.spi, sa.children[0])).next().unwrap();
-        let mut inquiry = Inquiry::brief(crowd.now, crowd.now);
+        let mut inquiry = ProbePass::with_deadline(crowd.now, crowd.now);
         let cx = &mut crowd.gateway.sa_context(crowd.now);
         assert_eq!(inquiry.probe(cx, spi), Presence::Pending);
-        crowd.gateway.alive_since(crowd.now, child, Nanos::ZERO);
+        crowd.gateway.report_alive_since(crowd.now, child, Nanos::ZERO);
     });
     assert_eq!(rows, []);
 }

@@ -21,8 +21,8 @@ fn a_peer_is_told_to_delete_a_child_sa_that_we_no_longer_have() {
     let mut pair = connected(1);
     let (ike, child) = forget_child(&mut pair);
     assert_eq!(pair.client.children().count(), 1);
-    assert!(!pair.gateway.uses(child));
-    pair.gateway.disown(pair.now, ike, child, true).unwrap();
+    assert!(!pair.gateway.uses_child_spi(child));
+    pair.gateway.notify_unknown_spi(pair.now, ike, child, true).unwrap();
     pair.run_ms(1_000);
     assert_eq!(pair.client.children().count(), 0, "it was told");
     assert_eq!(pair.gateway.counters().disowned, 1);
@@ -34,7 +34,7 @@ fn reporting_an_unknown_spi_to_the_peer_changes_no_sa() {
     let mut pair = connected(2);
     let (ike, child) = (the_ike_sa(&pair), the_child(&pair));
     let unknown = Spi::new(child.get() ^ 0xff).unwrap();
-    pair.gateway.disown(pair.now, ike, unknown, false).unwrap();
+    pair.gateway.notify_unknown_spi(pair.now, ike, unknown, false).unwrap();
     pair.run_ms(1_000);
     assert_eq!(pair.gateway.counters().disowned, 1);
     assert_eq!(pair.client.children().count(), 1);
@@ -48,11 +48,11 @@ fn reporting_an_unknown_spi_to_the_peer_changes_no_sa() {
 fn an_spi_in_use_is_never_reported_as_invalid_even_if_allocated_later() {
     let mut pair = connected(3);
     let (ike, child) = (the_ike_sa(&pair), the_child(&pair));
-    assert_eq!(pair.gateway.disown(pair.now, ike, child, false), Err(IkeError::Busy));
+    assert_eq!(pair.gateway.notify_unknown_spi(pair.now, ike, child, false), Err(IkeError::Busy));
     let offered = Spi::new(child.get() ^ 0xff).unwrap();
     // The request window is occupied, so the notification is queued.
     pair.gateway.check_liveness(pair.now, ike).unwrap();
-    pair.gateway.disown(pair.now, ike, offered, false).unwrap();
+    pair.gateway.notify_unknown_spi(pair.now, ike, offered, false).unwrap();
     pair.gateway.sas.child_owners.insert(offered, ike);
     pair.run_ms(1_000);
     assert_eq!(pair.gateway.counters().disowned, 0);

@@ -10,15 +10,15 @@ use crate::{DropReason, EtmLayout};
 
 impl InboundSa {
     /// Returns whether the SA uses a cipher and a separate integrity algorithm instead of an AEAD.
-    /// If so, create its jobs with [`Opening::composed`] instead of [`Opening::job`].
+    /// If so, create its jobs with [`Opening::etm_job`] instead of [`Opening::job`].
     #[must_use]
     #[inline]
     pub const fn has_separate_integrity(&self) -> bool {
-        self.key.composed().is_some()
+        self.key.etm_key().is_some()
     }
 
     pub(super) fn layout(&self) -> Layout {
-        self.key.composed().map_or(Layout::AEAD, |key| Layout::of(key.composition()))
+        self.key.etm_key().map_or(Layout::AEAD, |key| Layout::of(key.composition()))
     }
 
     /// Runs the checks that are possible before decryption, like [`prepare`](Self::prepare), for an
@@ -76,14 +76,14 @@ impl Opening {
     /// Returns `None` if `sa` has no separate integrity algorithm.
     #[must_use]
     #[inline]
-    pub fn composed<'a>(&self, sa: &'a InboundSa, esp: &'a mut [u8]) -> Option<EtmPacket<'a>> {
+    pub fn etm_job<'a>(&self, sa: &'a InboundSa, esp: &'a mut [u8]) -> Option<EtmPacket<'a>> {
         let number = self.sequence();
         Some(EtmPacket {
-            key: sa.key.composed()?,
+            key: sa.key.etm_key()?,
             number,
-            octets: esp,
-            iv_at: SPI_AND_SEQUENCE_LEN,
-            behind: esn_high_bits(number, sa.width),
+            bytes: esp,
+            iv_offset: SPI_AND_SEQUENCE_LEN,
+            implicit_trailer: esn_high_bits(number, sa.width),
             ok: false,
         })
     }
@@ -108,7 +108,7 @@ mod tests {
             Ok(opening) => opening,
             Err(reason) => return (Err(reason), false),
         };
-        let mut packets = [opening.composed(receiver, esp).expect("it has such algorithms")];
+        let mut packets = [opening.etm_job(receiver, esp).expect("it has such algorithms")];
         Engine.open_etm(&mut packets);
         assert!(packets[0].ok, "authentic");
         let mut run = receiver.fast_path_batch::<EtmLayout>();
@@ -139,7 +139,7 @@ mod tests {
                 if changed > 0 {
                     buf.bytes_mut()[at] ^= 1;
                 }
-                let mut packets = [sealing.composed(&sender, buf.bytes_mut()).expect("as above")];
+                let mut packets = [sealing.etm_job(&sender, buf.bytes_mut()).expect("as above")];
                 Engine.seal_etm(&mut packets);
                 let [one, other] = &mut receivers;
                 let expected = one.open(&mut buf.bytes().to_vec());

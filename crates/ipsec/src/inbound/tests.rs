@@ -285,7 +285,7 @@ fn missing_counter_tracks_lost_and_reordered_packets() {
 #[test]
 fn late_packets_from_before_a_failover_do_not_reduce_the_missing_counter() {
     let tunnel = Tunnel::new(false);
-    let edge = ReplayEdge { right_edge: 9, unseen: vec![(5, 6), (8, 8)] };
+    let edge = ReplaySnapshot { right_edge: 9, unseen: vec![(5, 6), (8, 8)] };
     let mut receiver = InboundSa::resume(&tunnel.parameters, 0, &edge, 100);
     let mut missing_after = |number| {
         accepted(tunnel.numbered(number), &mut receiver);
@@ -462,7 +462,7 @@ fn restarted_sa_behaves_like_a_new_sa() {
     assert_eq!(refused(packets[7].clone(), &mut receiver), DropReason::HorizonExceeded);
     assert_eq!((receiver.packets(), receiver.highest_authenticated()), (5, 8));
 
-    let edge = ReplayEdge { right_edge: 9, unseen: vec![(8, 8)] };
+    let edge = ReplaySnapshot { right_edge: 9, unseen: vec![(8, 8)] };
     receiver.restart(6, &edge, 11);
     assert_eq!((receiver.packets(), receiver.bytes()), (0, 0));
     assert_eq!((receiver.floor(), receiver.horizon(), receiver.right_edge()), (6, 11, 9));

@@ -1,7 +1,7 @@
 //! Outbound processing for SAs with a cipher and a separate integrity algorithm (RFC 4303 section
 //! 3.3.2.1). It differs from AEAD processing in the packet layout and the type of crypto job.
 
-use holdfast_crypto::{ComposedKey, EtmPacket};
+use holdfast_crypto::{EtmKey, EtmPacket};
 use holdfast_packet::PacketBuf;
 
 use super::{OutboundSa, Sealing, grow};
@@ -10,17 +10,17 @@ use crate::{DropReason, SequenceRange, Spi, Width};
 
 impl OutboundSa {
     /// Returns whether the SA uses a cipher and a separate integrity algorithm instead of an AEAD.
-    /// If so, create its jobs with [`Sealing::composed`] instead of [`Sealing::job`].
+    /// If so, create its jobs with [`Sealing::etm_job`] instead of [`Sealing::job`].
     #[must_use]
     #[inline]
     pub const fn has_separate_integrity(&self) -> bool {
-        self.key.composed().is_some()
+        self.key.etm_key().is_some()
     }
 
     /// Returns the length of the longest inner packet whose ESP packet fits in `esp_len_max` bytes.
     #[must_use]
     pub fn inner_len_max(&self, esp_len_max: usize) -> usize {
-        let layout = self.key.composed().map_or(Layout::AEAD, |key| Layout::of(key.composition()));
+        let layout = self.key.etm_key().map_or(Layout::AEAD, |key| Layout::of(key.composition()));
         let encrypted = esp_len_max.saturating_sub(layout.header_len + layout.icv_len);
         (encrypted / layout.alignment * layout.alignment).saturating_sub(TRAILER_LEN)
     }
@@ -42,7 +42,7 @@ impl OutboundSa {
         let mut number = number.ok_or(DropReason::RangeExhausted)?;
         let sequence = self
             .etm_encapsulator()
-            .and_then(|it| it.enclose(&mut number, esp, inner_len, next_header));
+            .and_then(|it| it.encapsulate(&mut number, esp, inner_len, next_header));
         Ok(Sealing(Aad::new(self.spi, sequence.ok_or(DropReason::NoRoom)?, self.width)))
     }
 
@@ -51,7 +51,7 @@ impl OutboundSa {
     #[must_use]
     #[inline]
     pub fn etm_encapsulator(&self) -> Option<EtmEncapsulator<'_>> {
-        let key = self.key.composed()?;
+        let key = self.key.etm_key()?;
         Some(EtmEncapsulator {
             key,
             layout: Layout::of(key.composition()),
@@ -65,7 +65,7 @@ impl OutboundSa {
 /// that all packets share, so that they are looked up only once.
 #[derive(Clone, Copy, Debug)]
 pub struct EtmEncapsulator<'a> {
-    key: &'a ComposedKey,
+    key: &'a EtmKey,
     layout: Layout,
     spi: Spi,
     width: Width,
@@ -88,11 +88,11 @@ impl<'a> EtmEncapsulator<'a> {
         (header_len, header_len + inner_len + self.padding_len(inner_len) + TRAILER_LEN + icv_len)
     }
 
-    /// Writes the ESP header and trailer around an inner packet, like [`OutboundSa::enclose`], but
+    /// Writes the ESP header and trailer around an inner packet, like [`OutboundSa::encapsulate`], but
     /// with the lengths from [`lens`](Self::lens). `next_header` is the protocol of the inner
     /// packet. Returns the packet's sequence number.
     #[inline]
-    pub fn enclose(
+    pub fn encapsulate(
         &self,
         numbers: &mut SequenceRange,
         esp: &mut [u8],
@@ -130,13 +130,13 @@ impl<'a> EtmEncapsulator<'a> {
     #[must_use]
     #[inline]
     pub fn job(&self, number: u64, esp: &'a mut [u8]) -> EtmPacket<'a> {
-        let behind = esn_high_bits(number, self.width);
+        let implicit_trailer = esn_high_bits(number, self.width);
         EtmPacket {
             key: self.key,
             number,
-            octets: esp,
-            iv_at: SPI_AND_SEQUENCE_LEN,
-            behind,
+            bytes: esp,
+            iv_offset: SPI_AND_SEQUENCE_LEN,
+            implicit_trailer,
             ok: false,
         }
     }
@@ -147,7 +147,7 @@ impl Sealing {
     /// or `None` if `sa` has no separate integrity algorithm.
     #[must_use]
     #[inline]
-    pub fn composed<'a>(&self, sa: &'a OutboundSa, esp: &'a mut [u8]) -> Option<EtmPacket<'a>> {
+    pub fn etm_job<'a>(&self, sa: &'a OutboundSa, esp: &'a mut [u8]) -> Option<EtmPacket<'a>> {
         Some(sa.etm_encapsulator()?.job(self.sequence(), esp))
     }
 }

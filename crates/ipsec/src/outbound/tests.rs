@@ -129,8 +129,8 @@ fn returned_sequence_numbers_are_used_at_most_once() {
     assert_eq!(sa.reserve_sequence_numbers(10, 0), None);
     let mut run = sa.reserve_sequence_numbers(5, 100).expect("there are nine");
     let mut esp = vec![0; OutboundSa::sealed_len(30)];
-    let used = sa.enclose::<FlowKey>(&mut run, &mut esp, 30).expect("there is room");
-    assert!(sa.enclose::<FlowKey>(&mut run, &mut esp, 31).is_none(), "of another length");
+    let used = sa.encapsulate::<FlowKey>(&mut run, &mut esp, 30).expect("there is room");
+    assert!(sa.encapsulate::<FlowKey>(&mut run, &mut esp, 31).is_none(), "of another length");
     sa.release_sequence_numbers(run);
     assert_eq!((used.sequence(), sa.packets(), sa.remaining()), (1, 1, 8));
 

@@ -18,7 +18,7 @@ pub const UNSEEN_RUNS_MAX: usize = 32;
 /// The sequence numbers that an owner had accepted when it stopped: all numbers up to the right
 /// edge, except for the `unseen` runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReplayEdge {
+pub struct ReplaySnapshot {
     /// The highest sequence number that was accepted or that must be treated as accepted.
     pub right_edge: u64,
     /// The inclusive runs `(first, last)` below the right edge that have not been accepted and are
@@ -27,7 +27,7 @@ pub struct ReplayEdge {
     pub unseen: Vec<(u64, u64)>,
 }
 
-impl ReplayEdge {
+impl ReplaySnapshot {
     /// Creates a state in which every number up to `right_edge` counts as seen.
     #[must_use]
     pub const fn at(right_edge: u64) -> Self {
@@ -52,7 +52,7 @@ impl ReplayWindow {
     /// Exports the state that the next owner needs to accept the same sequence numbers as this
     /// window.
     #[must_use]
-    pub fn export(&self) -> ReplayEdge {
+    pub fn export(&self) -> ReplaySnapshot {
         let lowest = self.right_edge.saturating_sub(self.packets - 1).max(1);
         let mut unseen: Vec<(u64, u64)> = Vec::new();
         let mut at = self.right_edge;
@@ -67,7 +67,7 @@ impl ReplayWindow {
             at = first - 1;
         }
         unseen.reverse();
-        ReplayEdge { right_edge: self.right_edge, unseen }
+        ReplaySnapshot { right_edge: self.right_edge, unseen }
     }
 
     /// Returns the highest run of unseen numbers in `lowest..=at`, limited to a single block.
@@ -91,7 +91,7 @@ impl ReplayWindow {
 
     /// Creates a window from the state that the previous owner [exported](Self::export).
     #[must_use]
-    pub fn resume(window_packets: u32, edge: &ReplayEdge) -> Self {
+    pub fn resume(window_packets: u32, edge: &ReplaySnapshot) -> Self {
         let mut window = Self::with_edge(window_packets, edge.right_edge);
         window.forget_unseen(edge);
         window
@@ -99,12 +99,12 @@ impl ReplayWindow {
 
     /// Resets the window to the state that the previous owner [exported](Self::export), without
     /// reallocating.
-    pub fn restart(&mut self, edge: &ReplayEdge) {
+    pub fn restart(&mut self, edge: &ReplaySnapshot) {
         self.set_edge(edge.right_edge);
         self.forget_unseen(edge);
     }
 
-    fn forget_unseen(&mut self, edge: &ReplayEdge) {
+    fn forget_unseen(&mut self, edge: &ReplaySnapshot) {
         let lowest = edge.right_edge.saturating_sub(self.packets - 1).max(1);
         for (first, last) in &edge.unseen {
             self.forget(*first.max(&lowest), *last.min(&edge.right_edge));

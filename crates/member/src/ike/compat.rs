@@ -14,16 +14,17 @@ pub(crate) const fn record_format(level: u32) -> RecordFormat {
     match level {
         level::ACCESS_RULES.. => RecordFormat::Newest,
         level::RADIUS_ACCOUNTING.. => RecordFormat::Accounts,
-        level::ACCESS.. => RecordFormat::Seventh,
+        level::ADDRESS_POOLS.. => RecordFormat::Seventh,
         level::REDIRECTION.. => RecordFormat::Sixth,
         _ => RecordFormat::Fourth,
     }
 }
 
 /// Returns the connections without the features that a cluster at `level` cannot replicate.
-pub(crate) fn readable(connections: &[Connection], level: u32) -> Vec<Connection> {
+pub(crate) fn restrict_to_level(connections: &[Connection], level: u32) -> Vec<Connection> {
     // A pool address is stored in the record of its IKE SA.
-    let readable = connections.iter().filter(|it| it.pool.is_none() || level >= level::ACCESS);
+    let readable =
+        connections.iter().filter(|it| it.pool.is_none() || level >= level::ADDRESS_POOLS);
     readable.map(|connection| limited(connection.clone(), level)).collect()
 }
 
@@ -108,7 +109,7 @@ mod tests {
             "aes128gcm16-ecp256",
             "aes256gcm16-ecp256-ke1_mlkem768",
         ]);
-        let limited = readable(std::slice::from_ref(&connection), level::CLIENTS - 1);
+        let limited = restrict_to_level(std::slice::from_ref(&connection), level::CLIENTS - 1);
         let ike = [
             "aes256-sha256-modp2048",
             "aes256gcm16-prfsha256-ecp256",
@@ -118,10 +119,10 @@ mod tests {
         let esp = ["aes128gcm16", "aes128gcm16-ecp256"];
         assert_eq!(limited[0].esp_proposals, proposals::<EspProposal>(&esp));
         assert!(!limited[0].rekey_groups.contains(&Group::Ecp521));
-        let later = readable(std::slice::from_ref(&connection), level::CLIENTS);
+        let later = restrict_to_level(std::slice::from_ref(&connection), level::CLIENTS);
         assert_eq!(later[0].ike_proposals, connection.ike_proposals);
         assert_eq!(later[0].esp_proposals, connection.esp_proposals[..4]);
-        let all = readable(std::slice::from_ref(&connection), level::HYBRID_CHILDREN);
+        let all = restrict_to_level(std::slice::from_ref(&connection), level::HYBRID_CHILDREN);
         assert_eq!(all[0].esp_proposals, connection.esp_proposals);
         assert_eq!(all[0].rekey_groups, Group::STRONG);
     }

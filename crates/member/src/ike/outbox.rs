@@ -53,7 +53,7 @@ pub(crate) struct Outbox {
 
 impl Default for Outbox {
     fn default() -> Self {
-        let sources = FairTable::new(bound());
+        let sources = FairTable::new(capacity());
         Self { steps: VecDeque::new(), sources, init_responses: Vec::new(), stale: false }
     }
 }
@@ -67,7 +67,7 @@ impl Outbox {
 
     /// Returns whether the queue is full, in which case IKE must not be given more work.
     pub(crate) fn is_full(&self) -> bool {
-        self.steps.len() >= bound() && !mutated(Mutation::QueueUnbounded)
+        self.steps.len() >= capacity() && !mutated(Mutation::QueueUnbounded)
     }
 
     /// Returns whether IKE may be given a datagram whose steps are charged to `source`. An
@@ -207,7 +207,7 @@ impl Outbox {
 }
 
 /// Returns the capacity of the outbox in steps.
-pub(crate) fn bound() -> usize {
+pub(crate) fn capacity() -> usize {
     small(limits::PENDING_READY_MAX, limits::PENDING_READY_SMALL)
 }
 
@@ -231,21 +231,21 @@ fn to_record(change: Change) -> StateChange {
             connection,
             state,
             login_revision: 0,
-            later: UnknownFields::NONE,
+            unknown_fields: UnknownFields::NONE,
         },
         Change::DeleteIkeSa { spi: ike } => {
             // The record's owner is filled in when the change is proposed.
-            StateChange::DeleteIkeSa { spi: spi(ike), under: None }
+            StateChange::DeleteIkeSa { spi: spi(ike), expected_owner: None }
         }
         Change::PutChildSa { ike, parameters, replaces } => {
             let later = UnknownFields::NONE;
-            StateChange::PutChildSa { ike: spi(ike), parameters, replaces, later }
+            StateChange::PutChildSa { ike: spi(ike), parameters, replaces, unknown_fields: later }
         }
         Change::RedirectChildSa { inbound_spi, remote, encapsulation } => {
             StateChange::RedirectChildSa { inbound_spi, remote, encapsulation }
         }
         Change::DeleteChildSa { inbound_spi } => {
-            StateChange::DeleteChildSa { inbound_spi, under: None }
+            StateChange::DeleteChildSa { inbound_spi, expected_owner: None }
         }
     }
 }
@@ -342,7 +342,7 @@ mod tests {
                 outbox.push(Ready { id, ..ready(1, false) }, noisy);
             }
         }
-        assert!(outbox.len() <= bound() / 2 + 1 && outbox.has_room_for(quiet));
+        assert!(outbox.len() <= capacity() / 2 + 1 && outbox.has_room_for(quiet));
         outbox.proposed(id(10), 1);
         outbox.applied(id(10), false);
         outbox.release();

@@ -186,14 +186,14 @@ impl RefusedPeers {
 
 impl Exchanges {
     /// Turns IKE's reports about peers into log events.
-    pub(crate) fn hear_remarks(&mut self, engine: &mut Ike, out: &mut Outputs, now: Nanos) {
+    pub(crate) fn log_peer_reports(&mut self, engine: &mut Ike, out: &mut Outputs, now: Nanos) {
         while let Some(remark) = engine.poll_remark() {
             let event = match remark {
                 Remark::Refused(refused) => {
                     let row = self.refused_peers.add(now, refused).cloned();
                     row.map(|row| MemberEvent::PeerRefused(Box::new(row)))
                 }
-                Remark::TwoPlaces { identity, connection, known, new, replaces } => {
+                Remark::DuplicateIdentity { identity, connection, known, new, replaces } => {
                     let may_log = self.refused_peers.may_log(now);
                     let identity = identity.to_string();
                     may_log.then_some(MemberEvent::IdentityInTwoPlaces {

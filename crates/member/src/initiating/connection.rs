@@ -148,7 +148,7 @@ impl ConnectionInitiator {
     pub(super) fn review(&mut self, now: Nanos, seen: ConnectionState) -> bool {
         if seen.ike.is_some() {
             match self.state {
-                DialState::Up { since } if now.ms_since(since) >= limits::DIAL_STEADY_MS => {
+                DialState::Up { since } if now.ms_since(since) >= limits::CONNECTION_STABLE_MS => {
                     self.failures = 0;
                 }
                 DialState::Up { .. } => {}
@@ -158,14 +158,14 @@ impl ConnectionInitiator {
             return false;
         }
         (self.completed, self.childless_since) = (None, None);
-        if seen.is_begun {
+        if seen.is_initiating {
             if !matches!(self.state, DialState::Dialling { .. }) {
                 self.state = DialState::Dialling { since: now };
             }
             return false;
         }
         match self.state {
-            DialState::Up { since } if now.ms_since(since) >= limits::DIAL_STEADY_MS => {
+            DialState::Up { since } if now.ms_since(since) >= limits::CONNECTION_STABLE_MS => {
                 (self.state, self.failures) = (DialState::Down { next: Some(now) }, 0);
             }
             DialState::Up { .. } => self.wait(now),
@@ -180,7 +180,8 @@ impl ConnectionInitiator {
     /// accept them later.
     pub(super) fn should_request_children(&mut self, now: Nanos, seen: ConnectionState) -> bool {
         let asked = self.completed.map_or(0, |(_, asked)| asked);
-        let is_due = self.completed.is_none_or(|(at, _)| now.ms_since(at) >= limits::COMPLETE_MS);
+        let is_due =
+            self.completed.is_none_or(|(at, _)| now.ms_since(at) >= limits::EXTRA_CHILD_RETRY_MS);
         let should_request_children = seen.has_child && !seen.is_complete && is_due;
         if should_request_children {
             self.completed = Some((now, asked.saturating_add(1)));
@@ -195,12 +196,13 @@ impl ConnectionInitiator {
         let (closed, closed_at) = self.childless_closed;
         let since = self.childless_since.take().unwrap_or(now);
         if self.start != Start::Now || seen.has_child {
-            if now.ms_since(closed_at) >= limits::DIAL_STEADY_MS {
+            if now.ms_since(closed_at) >= limits::CONNECTION_STABLE_MS {
                 self.childless_closed = (0, now);
             }
             return false;
         }
-        let timeout_ms = (limits::DIAL_LOOK_MS << closed.min(16)).min(limits::REDIAL_MS_MAX);
+        let timeout_ms =
+            (limits::INITIATE_CHECK_MS << closed.min(16)).min(limits::INITIATE_RETRY_MS_MAX);
         let is_over = now.ms_since(since) >= timeout_ms;
         if is_over {
             self.childless_closed = (closed.saturating_add(1), now);
@@ -245,8 +247,8 @@ impl ConnectionInitiator {
         let most_ms = match rounds.checked_sub(1).filter(|_| is_last) {
             None => 0,
             Some(before) => {
-                let doubled = limits::REDIAL_MS.checked_shl(before.min(16));
-                doubled.unwrap_or(u64::MAX).min(limits::REDIAL_MS_MAX)
+                let doubled = limits::INITIATE_RETRY_MS.checked_shl(before.min(16));
+                doubled.unwrap_or(u64::MAX).min(limits::INITIATE_RETRY_MS_MAX)
             }
         };
         let jitter_ms = mix(self.seed, now.0) % (most_ms / 2).max(1);
@@ -263,11 +265,11 @@ mod tests {
         ike: Some(IkeSpi(1)),
         has_child: true,
         is_complete: true,
-        is_begun: false,
+        is_initiating: false,
     };
-    const BEGUN: ConnectionState = ConnectionState { is_begun: true, ..NOTHING };
+    const BEGUN: ConnectionState = ConnectionState { is_initiating: true, ..NOTHING };
     const NOTHING: ConnectionState =
-        ConnectionState { ike: None, has_child: false, is_complete: false, is_begun: false };
+        ConnectionState { ike: None, has_child: false, is_complete: false, is_initiating: false };
 
     fn initiator(start: Start, addresses: u8) -> ConnectionInitiator {
         let mut connection = Connection::new("site", b"key"[..].into());
@@ -318,7 +320,7 @@ mod tests {
     #[test]
     fn stable_connection_is_reinitiated_at_once_and_short_lived_one_after_backoff() {
         let mut initiator = initiator(Start::Now, 1);
-        let long = Nanos::from_ms(limits::DIAL_STEADY_MS);
+        let long = Nanos::from_ms(limits::CONNECTION_STABLE_MS);
         assert!(!initiator.review(Nanos::ZERO, UP));
         assert!(!initiator.review(long, UP));
         assert!(initiator.review(long, NOTHING), "at once");

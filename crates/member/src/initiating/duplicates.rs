@@ -42,7 +42,7 @@ impl Duplicates {
         double: Option<DuplicateSas>,
         has_answered: impl Fn(IkeSpi, Nanos) -> bool,
     ) -> Option<Action> {
-        if now.ms_since(self.lasted_at) >= limits::DOUBLE_MEMORY_MS {
+        if now.ms_since(self.lasted_at) >= limits::DUPLICATE_MEMORY_MS {
             (self.rounds, self.closed_at_count) = (0, None);
         }
         let Some(double) = double else {
@@ -61,7 +61,7 @@ impl Duplicates {
             _ if lasted_ms < limits::DUPLICATE_IKE_SA_MS => None,
             (true, true) => {
                 self.lasted_at = now;
-                self.is_kept = self.rounds >= limits::DOUBLE_ROUNDS_MAX;
+                self.is_kept = self.rounds >= limits::DUPLICATE_ROUNDS_MAX;
                 if self.is_kept {
                     return None;
                 }

@@ -25,7 +25,7 @@ pub(crate) enum Evidence {
     /// A request or an announcement, which only a host that has the address sends.
     Claim,
     /// The owner's report to a standby.
-    Told,
+    OwnerReport,
 }
 
 impl Evidence {
@@ -98,7 +98,7 @@ impl ConflictState {
     /// Returns whether `mac` gets the traffic although the MAC address in use still answers.
     pub(super) fn yields_to(&self, now: Nanos, mac: MacAddr, evidence: Evidence) -> bool {
         match evidence {
-            Evidence::Told => true,
+            Evidence::OwnerReport => true,
             // The real host may come back with another MAC address.
             Evidence::Claim => self.returns_to(now, mac) || self.may_be_proxy(),
             Evidence::Reply => self.returns_to(now, mac),
@@ -109,7 +109,7 @@ impl ConflictState {
     pub(super) fn defend(&mut self, now: Nanos, evidence: Evidence) {
         if let Some(rival) = &mut self.rival
             && rival.stage == Stage::Unanswered
-            && evidence != Evidence::Told
+            && evidence != Evidence::OwnerReport
         {
             rival.stage = Stage::Answered;
         }

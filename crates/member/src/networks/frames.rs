@@ -3,7 +3,7 @@
 
 use crate::config::Addresses;
 use holdfast_ike::Datagram;
-use holdfast_packet::pmtu::TooNarrow;
+use holdfast_packet::pmtu::PacketTooBig;
 use holdfast_packet::{
     MacAddr, WireError, arp, ethernet, fragment, fragment_v6, frame, ipv4, ipv6, ndp, probe, udp,
 };
@@ -21,7 +21,7 @@ pub(crate) enum Punted {
     /// An IKE message for a common address, with its source MAC address.
     Ike(Datagram, MacAddr),
     /// An ICMP "fragmentation needed" or "packet too big" message.
-    TooNarrow(TooNarrow),
+    TooNarrow(PacketTooBig),
     /// Any other frame.
     Other,
 }
@@ -63,11 +63,11 @@ fn over_ipv4(
         return None;
     }
     if packet.protocol() != ipv4::PROTOCOL_UDP {
-        return TooNarrow::parse(packet, esp_port).map(Punted::TooNarrow);
+        return PacketTooBig::parse(packet, esp_port).map(Punted::TooNarrow);
     }
     let udp = udp::View::parse(packet.payload()).ok()?;
     let is_valid = udp.checksum_is_valid(source, destination);
-    let local = Some(destination.into()).filter(|own| addresses.is_further(*own));
+    let local = Some(destination.into()).filter(|own| addresses.is_additional(*own));
     ike(&udp, local, source.into(), esp_port)
         .filter(|_| is_valid)
         .map(|datagram| Punted::Ike(datagram, station))
@@ -88,11 +88,11 @@ fn over_ipv6(
         return None;
     }
     if packet.protocol() != ipv4::PROTOCOL_UDP {
-        return TooNarrow::parse_v6(packet, esp_port).map(Punted::TooNarrow);
+        return PacketTooBig::parse_v6(packet, esp_port).map(Punted::TooNarrow);
     }
     let udp = udp::View::parse(packet.payload()).ok()?;
     let is_valid = udp.checksum_is_valid_v6(source, destination);
-    let local = Some(destination.into()).filter(|own| addresses.is_further(*own));
+    let local = Some(destination.into()).filter(|own| addresses.is_additional(*own));
     ike(&udp, local, source.into(), esp_port)
         .filter(|_| is_valid)
         .map(|datagram| Punted::Ike(datagram, station))
@@ -143,13 +143,13 @@ fn fragment_packet(packet: &[u8], max_len: usize) -> Result<Vec<Vec<u8>>, WireEr
     // A message ends in its checksum or other near-random bytes, which make a good fragment ID.
     let name = packet.last_chunk().map_or(0, |end| u32::from_be_bytes(*end));
     if packet.first().is_some_and(|first| first >> 4 == 6) {
-        let pieces = fragment_v6::Pieces::of(&ipv6::View::parse(packet)?, max_len, name)?;
+        let pieces = fragment_v6::Fragments::of(&ipv6::View::parse(packet)?, max_len, name)?;
         return pieces.map(|it| written(it.buffer_len(), |into| it.emit(into))).collect();
     }
     let view = ipv4::View::parse(packet)?;
     let named = ipv4::Repr { identification: name as u16, ..ipv4::Repr::of(&view) };
     let named = frame::ipv4_packet(&named, view.payload());
-    let pieces = fragment::Pieces::of(&ipv4::View::parse(&named)?, max_len)?;
+    let pieces = fragment::Fragments::of(&ipv4::View::parse(&named)?, max_len)?;
     pieces.map(|it| written(it.buffer_len(), |into| it.emit(into))).collect()
 }
 

@@ -100,7 +100,7 @@ pub(crate) struct Neighbours {
     next_round: Nanos,
     query_rate: QueryRate,
     /// The last next hop that was reported to the standbys.
-    told: Option<IpAddr>,
+    last_reported: Option<IpAddr>,
 }
 
 impl Neighbours {
@@ -111,7 +111,7 @@ impl Neighbours {
             held: 0,
             next_round: Nanos::ZERO,
             query_rate: QueryRate::Never,
-            told: None,
+            last_reported: None,
         }
     }
 
@@ -153,19 +153,19 @@ impl Neighbours {
         };
         let targets = self.entries.iter().filter(|(_, it)| it.interest == Interest::Target);
         let mut report: Vec<_> = targets.map(told).collect();
-        let after = self.told.map_or(Bound::Unbounded, Bound::Excluded);
+        let after = self.last_reported.map_or(Bound::Unbounded, Bound::Excluded);
         let hops = self.entries.range((after, Bound::Unbounded));
         let hops = hops.filter(|(_, entry)| entry.interest == Interest::NextHop);
-        let hops: Vec<_> = hops.take(limits::NEXT_HOPS_TOLD).map(told).collect();
-        let more = hops.len() >= limits::NEXT_HOPS_TOLD;
-        self.told = hops.last().map(|(address, _)| *address).filter(|_| more);
+        let hops: Vec<_> = hops.take(limits::NEXT_HOPS_PER_MESSAGE).map(told).collect();
+        let more = hops.len() >= limits::NEXT_HOPS_PER_MESSAGE;
+        self.last_reported = hops.last().map(|(address, _)| *address).filter(|_| more);
         report.extend(hops);
         report
     }
 
     /// Marks `address` as down because it did not answer another member. Returns whether it was up
     /// before.
-    pub(crate) fn lose(&mut self, address: IpAddr) -> bool {
+    pub(crate) fn mark_down(&mut self, address: IpAddr) -> bool {
         let Some(entry) = self.entries.get_mut(&address) else { return false };
         let was_up = !entry.is_down();
         entry.unanswered = limits::UNANSWERED_MAX.saturating_add(1);
@@ -300,7 +300,7 @@ impl Neighbours {
     }
 
     /// Returns whether every target and next hop has been resolved or found unresponsive.
-    pub(crate) fn is_warm(&self) -> bool {
+    pub(crate) fn is_resolved(&self) -> bool {
         let needed = self.entries.values().filter(|entry| entry.interest > Interest::Wanted);
         needed
             .into_iter()
@@ -541,7 +541,7 @@ mod tests {
         let mut neighbours = Neighbours::new();
         neighbours.set_query_rate(Nanos::ZERO, query_rate);
         neighbours.want(Nanos::ZERO, PEER, Interest::NextHop);
-        neighbours.heard(Nanos::ZERO, PEER, MAC, Evidence::Told, false);
+        neighbours.heard(Nanos::ZERO, PEER, MAC, Evidence::OwnerReport, false);
         neighbours.heard(Nanos::from_secs(1), PEER, OTHER, Evidence::Claim, false);
         neighbours
     }
@@ -586,7 +586,7 @@ mod tests {
     fn a_standby_believes_the_owner_and_verifies_an_announcement_when_it_takes_over() {
         for (hosts, used) in [(&[OTHER, MAC][..], MAC), (&[OTHER], OTHER)] {
             let mut standby = contested_gateway(QueryRate::Never);
-            standby.heard(Nanos::from_ms(1_500), PEER, MAC, Evidence::Told, false);
+            standby.heard(Nanos::from_ms(1_500), PEER, MAC, Evidence::OwnerReport, false);
             assert_eq!(standby.mac(PEER), Some(MAC));
             standby.set_query_rate(Nanos::from_secs(2), QueryRate::Often);
             answer(&mut standby, hosts, 2_100);
@@ -671,12 +671,12 @@ mod tests {
             neighbours.want(now, TARGET, Interest::Target);
             neighbours.want(now, PEER, Interest::NextHop);
         }
-        assert_eq!((standby.next_due(), standby.is_warm()), (None, false));
+        assert_eq!((standby.next_due(), standby.is_resolved()), (None, false));
         owner.heard(now, PEER, MAC, Evidence::Reply, false);
         assert_eq!(owner.report(), [(TARGET, None), (PEER, Some(MAC))]);
         standby.heard(now, PEER, MAC, Evidence::Reply, false);
-        assert!(!standby.lose(TARGET), "the target was not known to be up");
-        assert_eq!((standby.next_due(), standby.is_warm()), (None, true));
+        assert!(!standby.mark_down(TARGET), "the target was not known to be up");
+        assert_eq!((standby.next_due(), standby.is_resolved()), (None, true));
         // As the owner, it queries the silent neighbour immediately and the other at the normal
         // interval.
         standby.set_query_rate(now, QueryRate::Often);
@@ -690,7 +690,7 @@ mod tests {
     #[test]
     fn next_hops_are_reported_to_standbys_page_by_page() {
         let mut neighbours = query_rate();
-        let all = limits::NEXT_HOPS_TOLD * 2 + 5;
+        let all = limits::NEXT_HOPS_PER_MESSAGE * 2 + 5;
         for n in 0..all as u32 {
             let address = Ipv4Addr::from_bits(0x0a00_0000 + n).into();
             neighbours.want(Nanos::ZERO, address, Interest::NextHop);

@@ -92,7 +92,7 @@ impl Networks {
         packet: &arp::Repr,
     ) {
         let (address, mac) = (packet.source.into(), packet.source_mac);
-        if cx.config.is_own_station(side, mac) {
+        if cx.config.is_own_mac(side, mac) {
             return;
         }
         if packet.operation == arp::Operation::Reply
@@ -113,7 +113,7 @@ impl Networks {
         if is_own_address(cx, side, address) {
             return self.on_own_address_conflict(cx, now, side, address, mac);
         }
-        let to_us = is_floating(cx, side, packet.target.into()) && cx.speaks(now);
+        let to_us = is_floating(cx, side, packet.target.into()) && cx.is_active_owner(now);
         let is_unasked =
             packet.operation == arp::Operation::Request || packet.source == packet.target;
         let sighting = Sighting { side, address, mac, evidence: Evidence::of_packet(is_unasked) };
@@ -145,14 +145,13 @@ impl Networks {
                 (query.source, query.source_mac, is_floating(cx, side, query.target.into()))
             }
         };
-        let Some(station) = station.filter(|station| !cx.config.is_own_station(side, *station))
-        else {
+        let Some(station) = station.filter(|station| !cx.config.is_own_mac(side, *station)) else {
             return;
         };
         if is_floating(cx, side, address.into()) {
             self.on_foreign_claim(cx, now, side, address.into(), station);
         } else {
-            let create = side == Side::Outside && to_us && cx.speaks(now);
+            let create = side == Side::Outside && to_us && cx.is_active_owner(now);
             let is_reply = matches!(message, ndp::Repr::Advertisement(news) if news.solicited);
             let evidence = Evidence::of_packet(!is_reply);
             let sighting = Sighting { side, address: address.into(), mac: station, evidence };
@@ -172,7 +171,7 @@ impl Networks {
         address: IpAddr,
         by: MacAddr,
     ) {
-        if !cx.speaks(now) {
+        if !cx.is_active_owner(now) {
             return;
         }
         if !self.defence.may_answer(now) {
@@ -217,9 +216,9 @@ impl Networks {
         match self.on(side).heard(now, address, mac, evidence, create) {
             Heard::Conflict => return self.on_conflict(cx, now, side, address),
             Heard::Known | Heard::Ignored => return,
-            Heard::Changed | Heard::Back => tables.touch(),
+            Heard::Changed | Heard::Back => tables.mark_changed(),
         }
-        let [own, own_v6] = cx.config.voice(side);
+        let [own, own_v6] = cx.config.floating_macs(side);
         let own = if address.is_ipv6() { own_v6 } else { own };
         if side == Side::Inside {
             self.inside.settle(now, address);
@@ -251,23 +250,23 @@ impl Networks {
         }
         // A member in a different subnet has different neighbours.
         let told = told.into_iter().filter(|neighbour| cx.config.is_on_link(neighbour.side));
-        for Neighbour { side, address, station } in told.collect::<Vec<_>>() {
+        for Neighbour { side, address, mac: station } in told.collect::<Vec<_>>() {
             match station {
                 Some(station) => {
                     if side == Side::Inside && cx.config.is_hop_inside(address) {
                         self.keep_host(now, address);
                     }
                     let sighting =
-                        Sighting { side, address, mac: station, evidence: Evidence::Told };
+                        Sighting { side, address, mac: station, evidence: Evidence::OwnerReport };
                     self.hear(cx, tables, now, sighting, false);
                 }
-                None if self.on(side).lose(address) => on_silent(cx, tables, address),
+                None if self.on(side).mark_down(address) => on_silent(cx, tables, address),
                 None => {}
             }
         }
         // The list counts as complete, because the owner cannot report a target that only this
         // member's file has.
-        succession.note_neighbours_told();
+        succession.note_neighbour_list();
     }
 
     /// Returns the neighbours that the owner reports to the standbys. A side whose port has failed
@@ -277,7 +276,7 @@ impl Networks {
         for side in Side::ALL {
             if succession.hears_neighbours(side) {
                 let report = self.on(side).report().into_iter();
-                told.extend(report.map(|(address, station)| Neighbour { side, address, station }));
+                told.extend(report.map(|(address, mac)| Neighbour { side, address, mac }));
             }
         }
         told
@@ -291,7 +290,7 @@ impl Networks {
         succession: &Succession,
         now: Nanos,
     ) {
-        let speaks = cx.speaks(now);
+        let speaks = cx.is_active_owner(now);
         for side in Side::ALL {
             let rate = query_rate(cx, succession, now, side);
             let mac = cx.config.mac(side);
@@ -301,7 +300,7 @@ impl Networks {
                 let query = match address {
                     // A router accepts ARP requests only from its own subnet.
                     IpAddr::V4(address) if speaks && cx.config.is_on_link(side) => {
-                        let [voice, _] = cx.config.voice(side);
+                        let [voice, _] = cx.config.floating_macs(side);
                         let source = owner_arp_source(cx, side, address);
                         broadcast_frame(&arp::Repr::request(voice, source, address))
                     }
@@ -331,7 +330,7 @@ impl Networks {
         station: MacAddr,
     ) {
         let own = cx.config.addresses().and_then(|addresses| addresses.own_end(datagram));
-        let passed_on = succession.stations().iter().any(|known| known.outside == station);
+        let passed_on = succession.other_port_macs().iter().any(|known| known.outside == station);
         if let Some(hop) = own.and_then(|own| cx.config.next_hop(own, datagram.remote.ip()))
             && self.outside.mac(hop).is_none()
             && !passed_on
@@ -371,7 +370,7 @@ impl Networks {
             self.send_mld_reports(cx, now);
         }
         if self.paths.expire(now) {
-            tables.touch();
+            tables.mark_changed();
         }
     }
 
@@ -381,8 +380,8 @@ impl Networks {
         self.groups_due = now.plus_ms(limits::MLD_REPORT_MS);
         let Some(traffic) = &cx.config.traffic else { return };
         let reports = Side::ALL.map(|side| {
-            let station = traffic.stations.on(side);
-            let moving = traffic.addresses.moving(side);
+            let station = traffic.port_macs.on(side);
+            let moving = traffic.addresses.floating(side);
             let v6 =
                 moving.filter_map(|own| if let IpAddr::V6(own) = own { Some(own) } else { None });
             let mut own: Vec<Ipv6Addr> = v6.chain(traffic.own.v6_on(side)).collect();
@@ -419,7 +418,7 @@ impl Networks {
 
 /// Returns whether `address` is a floating address on `side`.
 fn is_floating(cx: &Context, side: Side, address: IpAddr) -> bool {
-    cx.config.addresses().is_some_and(|own| own.moving(side).any(|own| own == address))
+    cx.config.addresses().is_some_and(|own| own.floating(side).any(|own| own == address))
 }
 
 /// Returns whether `address` is one of this member's own addresses.
@@ -435,7 +434,7 @@ fn own_arp_request(cx: &Context, side: Side, address: Ipv4Addr) -> arp::Repr {
 }
 
 fn on_silent(cx: &mut Context, tables: &mut TablesKeeper, address: IpAddr) {
-    tables.touch();
+    tables.mark_changed();
     if let Some(target) = target_at(cx, address) {
         let name = cx.config.target_name(target);
         cx.out.event(MemberEvent::TargetDown { target, name });
@@ -448,7 +447,7 @@ fn on_silent(cx: &mut Context, tables: &mut TablesKeeper, address: IpAddr) {
 fn query_rate(cx: &Context, succession: &Succession, now: Nanos, side: Side) -> QueryRate {
     let owner = cx.replica.state().owner();
     let tells = |member| !succession.is_of_earlier_release(member);
-    if cx.speaks(now) {
+    if cx.is_active_owner(now) {
         QueryRate::Often
     } else if owner.is_none_or(|owner| tells(owner.member)) && cx.config.is_on_link(side) {
         QueryRate::Never
@@ -474,8 +473,8 @@ fn announce_addresses(cx: &mut Context) {
     }
     let Some(traffic) = &cx.config.traffic else { return };
     let frames = Side::ALL.into_iter().flat_map(|side| {
-        let [voice, voice_v6] = traffic.voice(side);
-        let frames = traffic.addresses.moving(side).flat_map(move |own| match own {
+        let [voice, voice_v6] = traffic.floating_macs(side);
+        let frames = traffic.addresses.floating(side).flat_map(move |own| match own {
             IpAddr::V4(own) => announce::frames(voice, own).to_vec(),
             IpAddr::V6(own) => vec![announce::frame_v6(voice_v6, own, side == Side::Inside)],
         });

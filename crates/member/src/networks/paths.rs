@@ -18,7 +18,7 @@ use crate::networks::tables::TablesKeeper;
 use holdfast_cluster::State;
 use holdfast_ike::{Ike, IkeSpi};
 use holdfast_packet::Nanos;
-use holdfast_packet::pmtu::TooNarrow;
+use holdfast_packet::pmtu::PacketTooBig;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -89,16 +89,16 @@ impl Networks {
         tables: &mut TablesKeeper,
         ike: &Ike,
         now: Nanos,
-        report: &TooNarrow,
+        report: &PacketTooBig,
     ) {
         let own = cx.config.addresses();
         let ours = own.is_some_and(|own| own.commons().any(|common| common == report.source));
-        if !ours || !cx.speaks(now) || !is_of_peer(cx.replica.state(), ike, report) {
+        if !ours || !cx.is_active_owner(now) || !is_of_peer(cx.replica.state(), ike, report) {
             return;
         }
         let (peer, mtu) = (report.destination, report.mtu);
         if self.paths.lower(now, peer, mtu) {
-            tables.touch();
+            tables.mark_changed();
             cx.out.event(MemberEvent::PathNarrow { peer, mtu });
         }
     }
@@ -106,7 +106,7 @@ impl Networks {
 
 /// Returns whether the quoted packet can be ours: its destination has an IKE SA, and its SPI,
 /// if any, belongs to one of that peer's Child SAs.
-fn is_of_peer(state: &State, ike: &Ike, report: &TooNarrow) -> bool {
+fn is_of_peer(state: &State, ike: &Ike, report: &PacketTooBig) -> bool {
     let has_sa = |ike_sa: IkeSpi| {
         let mut children = state
             .children_of(holdfast_cluster::IkeSpi(ike_sa.0))

@@ -14,7 +14,7 @@ use crate::targets::retention::{Condition, Retention};
 use holdfast_cluster::{ChildRecord, IkeSpi, Owner, State, TargetId};
 use holdfast_datapath::{
     ConnectionCount, IkeSpis, MARK_OVERHEAD, Marker, Nested, Placement, SaRef, Siblings,
-    TCP_IDLE_S, Tables, TargetEntry, TargetTable, VirtualRouter, Way, mark_overhead,
+    TCP_IDLE_S, Tables, TargetDelivery, TargetEntry, TargetTable, VirtualRouter, mark_overhead,
 };
 use holdfast_ike::Start;
 use holdfast_ipsec::{AddressRange, Limits, Selectors, Spd, Spi, TrafficSelector};
@@ -351,7 +351,7 @@ impl TablesKeeper {
     /// `sa`.
     pub(crate) fn workers_of(&self, state: &State, sa: SaRef) -> Vec<u32> {
         let siblings = self.siblings(state);
-        let others = siblings.family(sa).iter().map(|sibling| sibling.worker);
+        let others = siblings.group_of(sa).iter().map(|sibling| sibling.worker);
         std::iter::once(sa.worker).chain(others.filter(|worker| *worker != sa.worker)).collect()
     }
 
@@ -360,12 +360,12 @@ impl TablesKeeper {
     pub(crate) fn target_if_all_served(&self, config: &MemberConfig, flow: &Flow) -> Option<u64> {
         let all: Vec<(u64, u32)> =
             config.targets().iter().map(|target| (target.id.0, target.weight.max(1))).collect();
-        self.table_of(config, &all).lookup(self.spread_hash(config, flow))
+        self.table_of(config, &all).lookup(self.affinity_hash(config, flow))
     }
 
     /// Returns the hash that selects a flow's row in the Maglev table.
-    pub(crate) fn spread_hash(&self, config: &MemberConfig, flow: &Flow) -> u64 {
-        config.spread().hash(flow, config.flow_seed, self.identities.policies())
+    pub(crate) fn affinity_hash(&self, config: &MemberConfig, flow: &Flow) -> u64 {
+        config.affinity().hash(flow, config.flow_seed, self.identities.policies())
     }
 
     /// Returns how packets are delivered to a target: locally if it runs on this member's host,
@@ -376,27 +376,29 @@ impl TablesKeeper {
         state: &State,
         target: &TargetConfig,
         owner: Option<Owner>,
-    ) -> Way {
+    ) -> TargetDelivery {
         if target.member == Some(config.id) {
-            return Way::Local;
+            return TargetDelivery::Local;
         }
         if target.delivery == Delivery::Clear {
-            return Way::Clear;
+            return TargetDelivery::Clear;
         }
         let (Some(owner), Some(secret)) = (owner, state.mark_secret()) else {
-            return Way::Unmarked;
+            return TargetDelivery::KeyMissing;
         };
         let kept = self.markers.get(&target.id).filter(|marker| marker.epoch == owner.epoch.0);
         if let Some(marker) = kept {
-            return Way::Marked(Arc::clone(marker));
+            return TargetDelivery::Marked(Arc::clone(marker));
         }
-        let Some(key) = mark_key(secret, owner.epoch, target.id) else { return Way::Unmarked };
+        let Some(key) = mark_key(secret, owner.epoch, target.id) else {
+            return TargetDelivery::KeyMissing;
+        };
         let Some(ends) = config.addresses().and_then(|own| own.mark_ends(target.address)) else {
-            return Way::Unmarked;
+            return TargetDelivery::KeyMissing;
         };
         let marker = Arc::new(Marker { epoch: owner.epoch.0, key, ends });
         self.markers.insert(target.id, Arc::clone(&marker));
-        Way::Marked(marker)
+        TargetDelivery::Marked(marker)
     }
 
     /// Publishes to the workers whether an IKE SA exists, so that a flood cannot use up the rate
@@ -407,7 +409,7 @@ impl TablesKeeper {
     }
 
     /// Marks the tables as changed.
-    pub(crate) fn touch(&mut self) {
+    pub(crate) fn mark_changed(&mut self) {
         self.dirty = true;
     }
 
@@ -550,13 +552,13 @@ impl TablesKeeper {
     }
 
     /// Returns whether the policies match the replicated records.
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.unreviewed.is_empty()
     }
 
     /// Returns when the next slice is to be reviewed or reordered.
     pub(crate) fn reload_due(&self) -> Option<Nanos> {
-        (!self.is_whole() || self.reordering.is_some()).then_some(self.review_due)
+        (!self.is_complete() || self.reordering.is_some()).then_some(self.review_due)
     }
 
     /// Reviews or reorders the next slice, when it is due. Nobody uses the policies of a standby,
@@ -566,12 +568,12 @@ impl TablesKeeper {
             return;
         }
         self.review_due = now.plus_ms(limits::WARM_PAUSE_MS);
-        if self.is_whole() {
+        if self.is_complete() {
             return self.reorder_some(state);
         }
         let dirty = self.dirty;
         self.review(limits::REVIEW_POLICIES_PER_ROUND, state, mask);
-        self.dirty = dirty || self.is_whole();
+        self.dirty = dirty || self.is_complete();
     }
 
     /// Finishes the review at once, because the policies are needed now.
@@ -646,7 +648,7 @@ impl TablesKeeper {
         (self.dirty, self.has_unpublished_sas) = (false, false);
         self.published = Some(now);
         self.generation = self.generation.saturating_add(1);
-        let Traffic { addresses, stations, own, ike, tunnel, .. } = traffic;
+        let Traffic { addresses, port_macs: stations, own, ike, tunnel, .. } = traffic;
         Some(Arc::new(Tables {
             generation: self.generation,
             common: addresses.common,
@@ -656,10 +658,10 @@ impl TablesKeeper {
             more_services: Arc::clone(&addresses.more_services),
             mapped_ports: Arc::clone(&addresses.mapped_ports),
             inside_routes: networks.inside_routes(addresses),
-            outside_mac: traffic.voice(Side::Outside)[0],
-            inside_mac: traffic.voice(Side::Inside)[0],
+            outside_mac: traffic.floating_macs(Side::Outside)[0],
+            inside_mac: traffic.floating_macs(Side::Inside)[0],
             virtual_router: traffic.virtual_router.map(|id| {
-                let [_, v6] = VirtualRouter::stations(id);
+                let [_, v6] = VirtualRouter::macs(id);
                 VirtualRouter { ports: *stations, v6 }
             }),
             outside_prefix: addresses.outside_prefix,
@@ -668,7 +670,7 @@ impl TablesKeeper {
             further_commons: Arc::clone(&addresses.further_commons),
             nat_traversal_port: ike.nat_traversal_port,
             spd: self.policies.clone(),
-            awaited: Arc::clone(&self.awaited),
+            on_demand: Arc::clone(&self.awaited),
             identities: self.identities.policies().clone(),
             siblings: self.siblings(state),
             nested: self.nested.clone(),
@@ -677,7 +679,7 @@ impl TablesKeeper {
             path_mtus: networks.paths.mtus(),
             flow_seed: config.flow_seed,
             tunnel: *tunnel,
-            members: succession.stations(),
+            members: succession.other_port_macs(),
             member: *own,
             ike_spis: self.ike_spis.clone(),
         }))
@@ -725,7 +727,7 @@ impl TablesKeeper {
                 mac: inside.mac(target.hop()),
                 draining,
                 keeps: self.retention.keeps(target.id),
-                way: self.delivery_method(config, state, target, owner),
+                delivery: self.delivery_method(config, state, target, owner),
                 connections: self.connections.entry(target.id).or_default().clone(),
             };
             by_id.insert(id, entry);

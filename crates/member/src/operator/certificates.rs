@@ -46,7 +46,7 @@ pub(super) fn certificate_problems(
         for problem in trust.problems().into_iter().filter(|it| crl_problems.insert(it.clone())) {
             add(format!("connection {}: {problem}", connection.name), problem.remedy());
         }
-        let (authority, crl) = trust.ends();
+        let (authority, crl) = trust.expiry_times();
         // Warn only after expiry, because a new CRL is normally issued shortly before.
         let crl = crl.filter(|end| *end < now).map(|_| EXPIRED.to_owned());
         let ends = [
@@ -67,7 +67,7 @@ fn ending(now: u64, end: u64) -> Option<String> {
     match end < now {
         true => Some(EXPIRED.to_owned()),
         false if days == 0 => Some("expires in less than a day".to_owned()),
-        false if days < limits::CERTIFICATE_ENDING_DAYS => {
+        false if days < limits::CERTIFICATE_WARNING_DAYS => {
             Some(format!("expires in {}", counted(days, "day")))
         }
         false => None,

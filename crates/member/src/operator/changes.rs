@@ -19,7 +19,7 @@ pub(super) struct Change {
 impl Operations {
     /// Answers once the entry of a change is applied.
     pub(super) fn await_change(&mut self, now: Nanos, operator: u64, id: ProposalId, text: String) {
-        let until = now.plus_ms(limits::OPERATOR_PATIENCE_MS);
+        let until = now.plus_ms(limits::OPERATOR_TIMEOUT_MS);
         self.changes.push(Change { operator, id, text, until });
     }
 

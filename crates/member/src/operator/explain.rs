@@ -110,7 +110,7 @@ struct Findings {
 /// A pending query to the worker that has the flow's SA. If several workers have an SA for the same
 /// traffic, all are asked, because the peer chooses which SA it uses.
 #[derive(Debug)]
-pub(super) struct Explaining {
+pub(super) struct PendingExplanation {
     operator: u64,
     /// The workers that have not answered yet.
     workers: Vec<u32>,
@@ -161,9 +161,10 @@ impl Operations {
         for worker in &workers {
             cx.out.command(*worker, WorkerCommand::explain(operator, flow));
         }
-        let until = now.plus_ms(limits::FLOW_LIST_PATIENCE_MS);
+        let until = now.plus_ms(limits::WORKER_QUERY_TIMEOUT_MS);
         let (answer, length) = (None, request.length as usize);
-        let question = Explaining { operator, workers, answer, flow, ports_known, length, until };
+        let question =
+            PendingExplanation { operator, workers, answer, flow, ports_known, length, until };
         self.explaining.push(question);
         Ok(())
     }
@@ -171,7 +172,7 @@ impl Operations {
     /// Gives up on workers that did not answer in time.
     pub(super) fn expire_explaining(&mut self, out: &mut Outputs, now: Nanos) {
         let late = self.explaining.extract_if(.., |asked| asked.until <= now);
-        for Explaining { operator, workers, .. } in late {
+        for PendingExplanation { operator, workers, .. } in late {
             let workers: Vec<String> = workers.iter().map(u32::to_string).collect();
             let message = format!("worker {} did not answer in time", workers.join(" and worker "));
             let next_action = "run `holdfast status` to see whether a worker has stopped polling";
@@ -203,7 +204,8 @@ impl Member {
         if !knows && !asking.workers.is_empty() {
             return;
         }
-        let Explaining { operator, answer, flow, ports_known, length, .. } = asked.swap_remove(at);
+        let PendingExplanation { operator, answer, flow, ports_known, length, .. } =
+            asked.swap_remove(at);
         let Some((worker, explanation)) = answer else { return };
         let readiness = readiness(&self.cx);
         let record = explanation.sa.and_then(|sa| self.cx.replica.state().child(sa.spi));

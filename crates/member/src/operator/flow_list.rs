@@ -100,7 +100,7 @@ impl Operations {
         if is_full || worker >= cx.config.workers() {
             return page.finish(cx);
         }
-        page.until = now.plus_ms(limits::FLOW_LIST_PATIENCE_MS);
+        page.until = now.plus_ms(limits::WORKER_QUERY_TIMEOUT_MS);
         let question = page.operator;
         self.flow_pages.push(page);
         cx.out.command(worker, WorkerCommand::list_flows(question, place));

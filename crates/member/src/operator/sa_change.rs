@@ -237,7 +237,7 @@ impl Operations {
     ) -> Result<(), Failure> {
         let (change, selection) = parse(request).map_err(Failure::invalid)?;
         cx.require_owner()?;
-        if !is_ready || self.sa_changes.len() >= limits::SA_ORDERS_MAX {
+        if !is_ready || self.sa_changes.len() >= limits::SA_COMMANDS_MAX {
             let message = "the owner is busy with a failover, a switchover or other requests to close or rekey SAs";
             let next_action = "try again in a moment; `holdfast status` shows the progress";
             return Err(Failure::new(FailureKind::Degraded, message, next_action));
@@ -258,7 +258,7 @@ impl Operations {
 
 impl Member {
     /// Advances the close and rekey requests that are due.
-    pub(crate) fn advance_sa_orders(&mut self, now: Nanos) {
+    pub(crate) fn advance_sa_changes(&mut self, now: Nanos) {
         for mut request in std::mem::take(&mut self.operations.sa_changes) {
             let (is_complete, may_begin) = (self.ike_is_complete(), self.may_begin_exchange(now));
             if request.advance(&mut self.cx, &mut self.ike, now, is_complete, may_begin) {

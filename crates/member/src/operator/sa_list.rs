@@ -83,7 +83,7 @@ pub(super) fn limit(wanted: u64) -> usize {
 
 /// A page that is waiting for traffic counters from the workers.
 #[derive(Debug)]
-pub(super) struct Counting {
+pub(super) struct PendingCounters {
     /// The operator's request ID, which also identifies the queries to the workers.
     operator: u64,
     /// The number of outstanding answers.
@@ -113,14 +113,14 @@ impl Operations {
             for sas in sas.chunks(limits::COUNTED_SAS_MAX) {
                 missing += 1;
                 let (question, sas) = (operator, sas.into());
-                cx.out.command(worker, WorkerCommand::CountSas { question, sas });
+                cx.out.command(worker, WorkerCommand::CountSas { request_id: question, sas });
             }
         }
         if missing == 0 {
             return cx.out.respond(operator, ResponseKind::SaList(page));
         }
-        let until = now.plus_ms(limits::FLOW_LIST_PATIENCE_MS);
-        self.counting.push(Counting { operator, missing, page, until });
+        let until = now.plus_ms(limits::WORKER_QUERY_TIMEOUT_MS);
+        self.counting.push(PendingCounters { operator, missing, page, until });
     }
 
     /// Adds a worker's traffic counters to a page.
@@ -185,7 +185,7 @@ fn ike_sas(
     let count = query.page().saturating_add(1);
     let of_connection = |name: &str| IkeSa {
         connection: name.to_owned(),
-        policy: cx.config.policy(name).name().to_owned(),
+        policy: cx.config.takeover_policy(name).name().to_owned(),
         ..IkeSa::default()
     };
     let mut listed = BTreeMap::new();
@@ -258,7 +258,7 @@ pub(super) fn child_sa(
         inbound_horizon: child.horizon,
         takeover_ready: readiness.ready,
         takeover_reason: readiness.reason.clone(),
-        policy: cx.config.policy(&parameters.connection).name().to_owned(),
+        policy: cx.config.takeover_policy(&parameters.connection).name().to_owned(),
         continuity: continuity.to_owned(),
         traffic: None,
     }

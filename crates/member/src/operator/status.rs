@@ -19,7 +19,7 @@ use crate::succession::membership::member_change;
 use crate::succession::messages::Fitness;
 use crate::targets::announcements::NoticeState;
 use holdfast_api::{ChildSa, Problem, Role};
-use holdfast_cluster::{Incarnation, MemberId, Occasion, Owner};
+use holdfast_cluster::{ChangeMetadata, Incarnation, MemberId, Owner};
 use holdfast_packet::{Nanos, Side};
 use holdfast_replica::Role as RaftRole;
 use std::collections::BTreeSet;
@@ -103,7 +103,7 @@ pub struct ClusterStatusReply {
 
 /// A member's Raft voting status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MemberStanding {
+pub enum VotingStatus {
     /// It votes.
     Voter,
     /// It receives the log and does not vote yet.
@@ -128,7 +128,7 @@ pub struct MemberReply {
     /// Whether the member is a witness, which votes but never becomes the owner.
     pub witness: bool,
     /// The member's voting status.
-    pub standing: MemberStanding,
+    pub standing: VotingStatus,
     /// The member's replication address, if the log records it.
     pub address: Option<String>,
     /// The member's self-reported health; `None` without a recent report.
@@ -136,7 +136,7 @@ pub struct MemberReply {
     /// The number of Child SAs that the member has yet to prepare for a failover.
     pub unready_sas: u64,
     /// The member's software release and supported feature level, once reported.
-    pub told: Option<(String, u32)>,
+    pub version: Option<(String, u32)>,
     /// The usual round trip to it, in nanoseconds; `None` while it does not answer.
     pub round_trip_ns: Option<u64>,
 }
@@ -205,7 +205,7 @@ impl Member {
                 } else {
                     self.succession.unready_sas_of(id)
                 },
-                told: self
+                version: self
                     .cx
                     .replica
                     .advertised_version(id)
@@ -346,14 +346,14 @@ fn role(cx: &Context, succession: &Succession, now: Nanos) -> Role {
     }
 }
 
-fn standing(cx: &Context, id: MemberId) -> MemberStanding {
+fn standing(cx: &Context, id: MemberId) -> VotingStatus {
     let configuration = cx.replica.configuration();
     if configuration.voters.contains(&id) {
-        MemberStanding::Voter
+        VotingStatus::Voter
     } else if configuration.learners.contains(&id) {
-        MemberStanding::Learner
+        VotingStatus::Learner
     } else {
-        MemberStanding::Leaving
+        VotingStatus::Leaving
     }
 }
 
@@ -407,13 +407,13 @@ fn settings_problems(cx: &Context, keeper: &Keeper, add: &mut impl FnMut(String,
         );
     }
     let settings = cx.replica.state().settings();
-    if settings.on_trial_s() == Some(Occasion::UNTIL_CONFIRMED)
+    if settings.on_trial_s() == Some(ChangeMetadata::UNTIL_CONFIRMED)
         && let Some(latest) = settings.revisions().next_back()
     {
         add(
             format!(
                 "the cluster-wide configuration is not confirmed yet: {}",
-                latest.occasion.note
+                latest.metadata.note
             ),
             "run `holdfast config confirm` to keep this configuration on all members, or `holdfast config apply FILE` to replace it",
         );
@@ -432,7 +432,7 @@ fn settings_problems(cx: &Context, keeper: &Keeper, add: &mut impl FnMut(String,
 }
 
 fn renewal_problems(sas: &Sas, add: &mut impl FnMut(String, &str)) {
-    let census = sas.census();
+    let census = sas.renewal_counts();
     if census.failed > 0 {
         add(
             format!(
@@ -502,7 +502,7 @@ fn lease_problems(
     let or = |advice: &str| distance.clone().unwrap_or_else(|| String::from(advice));
     let connect = "check the management network: a majority of members must be connected";
     let leads = cx.replica.is_leader() && !cx.replica.is_witness(cx.config.id);
-    if cx.is_owner() && !cx.speaks(now) {
+    if cx.is_owner() && !cx.is_active_owner(now) {
         add("the owner has no ownership lease and forwards no traffic".to_owned(), &or(connect));
     } else if leads && cx.replica.lease_until(now).is_none() {
         add(

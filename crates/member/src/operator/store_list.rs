@@ -9,7 +9,7 @@ use holdfast_api::{
     Failure, FailureKind, Ownership, RecordKind, RecordReadiness, Refusal, SaListRequest,
     StoreList, StoreListRequest, StoreRecord,
 };
-use holdfast_cluster::{HoldKind, IkeSpi, Readiness, Standing, State};
+use holdfast_cluster::{HoldKind, IkeSpi, Readiness, RecordOwnership, State};
 use holdfast_packet::Side;
 use std::net::Ipv4Addr;
 
@@ -39,7 +39,7 @@ impl Operations {
         let truncated = more_ike_sas || more_children;
         let mut records = Vec::new();
         for (spi, ike) in ike_sas {
-            records.push(record(state, spi, &ike.connection, &ike.standing));
+            records.push(record(state, spi, &ike.connection, &ike.ownership));
         }
         // A Child SA is listed twice: the SA itself, and its relation to the IKE SA.
         for child in children {
@@ -48,7 +48,7 @@ impl Operations {
                 kind: RecordKind::Relation.into(),
                 inbound_spi: parameters.inbound_spi.get(),
                 peer: parameters.remote.to_string(),
-                ..record(state, child.ike, &parameters.connection, &child.standing)
+                ..record(state, child.ike, &parameters.connection, &child.ownership)
             };
             let (kind, mode) = (RecordKind::ChildSa.into(), parameters.mode.name().to_owned());
             records.extend([StoreRecord { kind, mode, ..relation.clone() }, relation]);
@@ -98,7 +98,7 @@ pub(super) fn next_request(address: String, query: SaQuery) -> StoreListRequest 
 }
 
 /// Describes the record of an IKE SA. The record of a Child SA has these fields too.
-fn record(state: &State, spi: IkeSpi, connection: &str, standing: &Standing) -> StoreRecord {
+fn record(state: &State, spi: IkeSpi, connection: &str, standing: &RecordOwnership) -> StoreRecord {
     let (readiness, reason, keep_ms) = match state.readiness(standing) {
         Readiness::Ready => (RecordReadiness::Ready, String::new(), 0),
         Readiness::Inherited => (RecordReadiness::Inherited, String::new(), 0),

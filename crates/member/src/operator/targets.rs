@@ -56,7 +56,7 @@ impl Member {
     pub(crate) fn target_replies(&self, now: Nanos) -> Vec<TargetReply> {
         let state = self.cx.replica.state();
         let reply = |target: &crate::TargetConfig| {
-            let news = self.targets.news(now, target.id);
+            let news = self.targets.status(now, target.id);
             let standing = self.targets.standing(target.id);
             let deadline = state.drain_deadline(target.id);
             TargetReply {

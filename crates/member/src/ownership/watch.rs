@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn a_stopped_worker_is_found_within_a_lease() {
         assert_eq!(found_after_ms(Timing::DEFAULT, stopped), Some(25));
-        assert_eq!(found_after_ms(Timing::BRISK, stopped), Some(14));
+        assert_eq!(found_after_ms(Timing::FAST, stopped), Some(14));
         assert_eq!(found_after_ms(Timing::RELAXED, stopped), Some(180));
     }
 

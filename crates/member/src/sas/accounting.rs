@@ -44,7 +44,7 @@ struct Waiting {
 }
 
 /// Returns whether a query ID belongs to an accounting query.
-pub(crate) const fn is_question(question: u64) -> bool {
+pub(crate) const fn is_accounting_query(question: u64) -> bool {
     question >> 62 == 1
 }
 
@@ -81,7 +81,7 @@ impl Accounts {
             by_worker.entry(worker).or_default().push(SaInfo::of(*spi));
         }
         let waiting = Waiting { event, missing: by_worker.len(), counted: Traffic::default() };
-        if by_worker.is_empty() || waiting.event.change == SessionChange::Began {
+        if by_worker.is_empty() || waiting.event.change == SessionChange::Started {
             return self.conclude_session(cx, engine, now, waiting);
         }
         self.last = self.last.wrapping_add(1) % QUERY_TAG;
@@ -93,7 +93,8 @@ impl Accounts {
             false => None,
         };
         for (worker, sas) in by_worker {
-            cx.out.command(worker, WorkerCommand::CountSas { question, sas: sas.into() });
+            cx.out
+                .command(worker, WorkerCommand::CountSas { request_id: question, sas: sas.into() });
         }
         if let Some((_, late)) = late {
             self.conclude_session(cx, engine, now, late);
@@ -112,18 +113,18 @@ impl Accounts {
         let traffic = sum(sum(event.before, before), counted);
         let time_s = u32::try_from(event.time_s).unwrap_or(u32::MAX);
         let status = match event.change {
-            SessionChange::ChildGoes => {
+            SessionChange::ChildRemoved => {
                 gone.insert(event.session, sum(before, counted));
                 return;
             }
-            SessionChange::Looked { is_interim } => {
-                engine.carried(now, event.ike, traffic, is_interim);
+            SessionChange::PollDue { is_interim } => {
+                engine.report_traffic(now, event.ike, traffic, is_interim);
                 if !is_interim {
                     return;
                 }
                 Status::Interim(time_s)
             }
-            SessionChange::Began => Status::Start,
+            SessionChange::Started => Status::Start,
             SessionChange::Ended(cause) => {
                 gone.remove(&event.session);
                 Status::Stop(time_s, cause)

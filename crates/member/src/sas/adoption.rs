@@ -112,11 +112,12 @@ impl Adoption {
                     put.insert(RecordName::Child(*inbound_spi));
                 }
                 StateChange::ReserveNumbers { .. } => {}
-                StateChange::DeleteIkeSa { spi, under } => {
-                    *under = Some(self.expected_owner(RecordName::Ike(*spi), &put, owner, state));
+                StateChange::DeleteIkeSa { spi, expected_owner } => {
+                    *expected_owner =
+                        Some(self.expected_owner(RecordName::Ike(*spi), &put, owner, state));
                 }
-                StateChange::DeleteChildSa { inbound_spi, under } => {
-                    *under = Some(self.expected_owner(
+                StateChange::DeleteChildSa { inbound_spi, expected_owner } => {
+                    *expected_owner = Some(self.expected_owner(
                         RecordName::Child(*inbound_spi),
                         &put,
                         owner,
@@ -305,15 +306,17 @@ impl Sas {
 /// Returns the command that puts a record of the ownership `under` on hold as failed.
 fn mark_failed(owner: Owner, record: RecordName, under: Owner, reason: &str) -> Command {
     let hold = Some(Hold::new(HoldKind::Failed, reason, limits::HOLD_FAILED_MS));
-    Command::Hold { owner, record, under, hold }
+    Command::Hold { owner, record, expected_owner: under, hold }
 }
 
 /// Returns the change that deletes a record of the ownership `under`.
 fn deletion(record: RecordName, under: Owner) -> StateChange {
     let under = Some(under);
     match record {
-        RecordName::Ike(spi) => StateChange::DeleteIkeSa { spi, under },
-        RecordName::Child(inbound_spi) => StateChange::DeleteChildSa { inbound_spi, under },
+        RecordName::Ike(spi) => StateChange::DeleteIkeSa { spi, expected_owner: under },
+        RecordName::Child(inbound_spi) => {
+            StateChange::DeleteChildSa { inbound_spi, expected_owner: under }
+        }
     }
 }
 
@@ -325,7 +328,7 @@ fn carry_on(owner: Owner, from: Owner, records: &[RecordName]) -> Command {
             RecordName::Child(spi) => children.push(*spi),
         }
     }
-    Command::CarryOn { owner, from, ike_sas, children }
+    Command::AdoptRecords { owner, from, ike_sas, children }
 }
 
 /// Returns the records that `changes` affect.

@@ -19,7 +19,7 @@ use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
 /// The ID of these queries to the workers. The IDs of operator queries count up from the bottom.
-pub(crate) const QUESTION: u64 = u64::MAX;
+pub(crate) const QUERY_ID: u64 = u64::MAX;
 
 /// The number of packets that each SA had accepted when its worker last reported, and the time of
 /// that report.
@@ -45,10 +45,10 @@ impl InboundCounts {
 
 impl Sas {
     /// Handles a worker's counters by telling IKE which SAs have received traffic.
-    pub(crate) fn on_heard(&mut self, engine: &mut Ike, now: Nanos, sas: &[SaInfo]) {
+    pub(crate) fn on_inbound_counts(&mut self, engine: &mut Ike, now: Nanos, sas: &[SaInfo]) {
         for info in sas {
             if let Some(since) = self.inbound_counts.received_since(now, info) {
-                engine.alive_since(now, info.id, since);
+                engine.report_alive_since(now, info.id, since);
             }
         }
     }
@@ -63,7 +63,7 @@ pub(super) fn query_inbound_counts(cx: &mut Context, silent: &[IkeSpi]) {
     }
     for (worker, sas) in of_worker {
         for some in sas.chunks(limits::COUNTED_SAS_MAX) {
-            let command = WorkerCommand::CountSas { question: QUESTION, sas: some.into() };
+            let command = WorkerCommand::CountSas { request_id: QUERY_ID, sas: some.into() };
             cx.out.command(worker, command);
         }
     }

@@ -9,7 +9,7 @@ use crate::sas::Sas;
 use crate::sas::dpd::query_inbound_counts;
 use crate::sas::renewals::{Continuity, Renewals, Subject};
 use holdfast_cluster::{ChildRecord, Direction, IkeSpi};
-use holdfast_ike::{Dial, Ike, IkeError, Outcome, Refusal, TakeoverPolicy};
+use holdfast_ike::{Ike, IkeError, InitiateParams, Outcome, Refusal, TakeoverPolicy};
 use holdfast_ipsec::{Encapsulation, Spi};
 use holdfast_packet::{Nanos, udp};
 use std::net::SocketAddr;
@@ -64,7 +64,7 @@ impl Renewals {
         let old = holdfast_ike::IkeSpi(ike.0);
         let begun = match engine.reestablish(now, old) {
             Err(IkeError::NoIkeSa(_)) => match dial(cx, ike) {
-                Some(dial) => engine.begin(now, dial),
+                Some(dial) => engine.initiate(now, dial),
                 None => return self.finished(Subject::Ike(ike)),
             },
             begun => begun,
@@ -83,7 +83,7 @@ impl Renewals {
     /// Re-establishes the IKE SA if the peer repeatedly refuses to rekey a Child SA whose keys are
     /// retired, because that SA carries no traffic.
     fn replace_if_useless(&mut self, cx: &mut Context, engine: &mut Ike, now: Nanos, spi: Spi) {
-        let spent = cx.replica.state().child(spi).filter(|child| child.is_spent());
+        let spent = cx.replica.state().child(spi).filter(|child| child.has_retired_keys());
         if let Some(ike) = spent.map(|child| child.ike)
             && self.failures(Subject::Child(spi)) > 1
         {
@@ -150,7 +150,8 @@ impl Member {
             Subject::Child(spi) => self.cx.replica.state().child(spi).map(|child| child.ike),
             Subject::Ike(ike) => Some(ike),
         };
-        self.ike_is_complete() || ike.is_some_and(|ike| self.ike.has(holdfast_ike::IkeSpi(ike.0)))
+        self.ike_is_complete()
+            || ike.is_some_and(|ike| self.ike.has_ike_sa(holdfast_ike::IkeSpi(ike.0)))
     }
 
     /// Handles the IKE engine's outcomes, such as results of renewals and requests from a peer that
@@ -174,7 +175,7 @@ impl Member {
                     sas.renewals.reestablish(cx, engine, now, IkeSpi(ike.0))
                 }
                 Outcome::Silent(ike) => silent.push(IkeSpi(ike.0)),
-                Outcome::KeyRead { connection, reading } => {
+                Outcome::PskInterpretationUsed { connection, reading } => {
                     cx.out.event(MemberEvent::KeyRead { connection, reading });
                 }
                 Outcome::ChildNotRekeyed(spi) => {
@@ -187,7 +188,9 @@ impl Member {
                         self.close_child(now, spi);
                     }
                 }
-                Outcome::OutOfStep(ike) => sas.renewals.reestablish(cx, engine, now, IkeSpi(ike.0)),
+                Outcome::MessageIdsLost(ike) => {
+                    sas.renewals.reestablish(cx, engine, now, IkeSpi(ike.0))
+                }
                 Outcome::Synchronised { ike, counters: true } => {
                     sas.renewals.synchronised(now, Subject::Ike(IkeSpi(ike.0)))
                 }
@@ -195,22 +198,26 @@ impl Member {
                 Outcome::Synchronised { .. } => {}
                 // A peer that is itself a cluster has failed over and asks this side to skip
                 // outbound sequence numbers. If it asks for too many, the SA is rekeyed instead.
-                Outcome::CountOn { spi, packets } if packets > limits::COUNT_ON_PACKETS_MAX => {
+                Outcome::AdvanceSequence { spi, packets }
+                    if packets > limits::SKIPPED_PACKETS_MAX =>
+                {
                     self.rekey(now, spi);
                 }
-                Outcome::CountOn { spi, packets } => sas.grants.skip_outbound(now, spi, packets),
+                Outcome::AdvanceSequence { spi, packets } => {
+                    sas.grants.skip_outbound(now, spi, packets)
+                }
                 Outcome::Reestablished { old, new } => {
                     let (old, new) = (IkeSpi(old.0), IkeSpi(new.0));
                     sas.renewals.finished(Subject::Ike(old));
                     cx.out.event(MemberEvent::IkeReestablished { old, new });
                 }
-                Outcome::Dialled { connection, ike } => {
+                Outcome::Initiated { connection, ike } => {
                     self.initiator.on_established(&mut cx.out, now, connection, ike)
                 }
-                Outcome::NotDialled { connection, reason } => {
+                Outcome::InitiationFailed { connection, reason } => {
                     self.initiator.on_failed(&mut cx.out, now, connection, reason)
                 }
-                Outcome::NotOpened { connection, selectors, reason } => {
+                Outcome::ChildRefused { connection, selectors, reason } => {
                     self.initiator.on_child_refused(&mut cx.out, connection, &selectors, reason);
                 }
                 Outcome::NotReestablished { old, reason } => {
@@ -224,7 +231,7 @@ impl Member {
     /// Deletes a Child SA that the peer refused to rekey, so that the peer can create a new one.
     /// The SA is at its hard limit, or the peer keeps sending in its ambiguous zone.
     fn close_child(&mut self, now: Nanos, spi: Spi) {
-        if self.cx.speaks(now) && self.ike_serves() {
+        if self.cx.is_active_owner(now) && self.ike_serves() {
             // An error means that the SA is already closing or deleted.
             let _ = self.ike.expire_child(now, spi);
         }
@@ -233,7 +240,9 @@ impl Member {
     /// Starts rekeying a Child SA, if IKE may do so now.
     pub(crate) fn rekey(&mut self, now: Nanos, spi: Spi) {
         // An SA whose IKE SA is not loaded yet keeps its scheduled renewal.
-        if !self.cx.speaks(now) || !self.ike_serves() || !self.is_ike_sa_loaded(Subject::Child(spi))
+        if !self.cx.is_active_owner(now)
+            || !self.ike_serves()
+            || !self.is_ike_sa_loaded(Subject::Child(spi))
         {
             return;
         }
@@ -246,7 +255,7 @@ impl Member {
 
 /// Derives the parameters for initiating to a peer from its Child SA records. This is used when
 /// the IKE SA's record is unreadable.
-fn dial(cx: &Context, ike: IkeSpi) -> Option<Dial> {
+fn dial(cx: &Context, ike: IkeSpi) -> Option<InitiateParams> {
     let state = cx.replica.state();
     let child = state.children_of(ike).find_map(|spi| state.child(spi))?;
     let parameters = &child.parameters;
@@ -254,9 +263,9 @@ fn dial(cx: &Context, ike: IkeSpi) -> Option<Dial> {
         Encapsulation::Esp => (udp::PORT_IKE, udp::PORT_IKE),
         Encapsulation::Udp { local_port, remote_port } => (local_port, remote_port),
     };
-    Some(Dial {
+    Some(InitiateParams {
         connection: parameters.connection.clone(),
-        local: cx.config.further_common(parameters.local),
+        local: cx.config.additional_common(parameters.local),
         local_port,
         peer: SocketAddr::new(parameters.remote, port),
         identity: None,

@@ -346,7 +346,7 @@ impl Renewals {
 
     /// Counts the Child SAs in each state except [`Continuity::Certain`] and
     /// [`Continuity::Silent`].
-    pub(crate) fn census(&self) -> RenewalCounts {
+    pub(crate) fn counts(&self) -> RenewalCounts {
         let mut census = RenewalCounts::default();
         for child in self.children.values() {
             let count = match child.continuity {

@@ -11,7 +11,7 @@
 use crate::context::Context;
 use crate::sas::Sas;
 use crate::sas::steps::{Step, horizon_packets};
-use crate::sas::volume::Carried;
+use crate::sas::volume::Usage;
 use holdfast_cluster::{IkeSpi, StateChange, level, limits::CHANGES_MAX, numbers, small};
 use holdfast_ike::Ike;
 use holdfast_ipsec::{ChildSaParameters, Spi};
@@ -62,7 +62,7 @@ impl Sas {
         if cx.replica.state().child(inbound_spi).is_some() {
             return None;
         }
-        let life = cx.config.volume(&parameters.connection);
+        let life = cx.config.volume_lifetime(&parameters.connection);
         let predecessor = replaces.or_else(|| locally_rekeyed_child(cx, engine, ike, parameters));
         let rate_pps = predecessor.and_then(|old| self.grants.busy.rate_pps(now, old));
         let inbound = rate_pps.map_or(0, |rate_pps| {
@@ -72,7 +72,7 @@ impl Sas {
             let step = step.inbound(self.horizon_ahead_ms(cx) * 3 / 2);
             let horizon = numbers::begin_horizon(0, parameters.esn);
             life.grant(
-                &Carried::NOTHING,
+                &Usage::NOTHING,
                 horizon,
                 horizon_packets(step.saturating_sub(horizon), 0, 0),
             )

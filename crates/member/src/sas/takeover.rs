@@ -21,7 +21,7 @@ use std::net::Ipv4Addr;
 impl Sas {
     /// Starts loading all SAs because this member has become the owner. Until that is done, the
     /// workers hold frames for missing SAs. `seed` provides the jitter of the renewals.
-    pub(crate) fn take_sas_over(
+    pub(crate) fn begin_takeover(
         &mut self,
         cx: &mut Context,
         engine: &mut Ike,
@@ -99,12 +99,12 @@ impl Sas {
         let state = cx.replica.state();
         let exported = |behind: bool| {
             slice.iter().filter_map(move |spi| {
-                let record = state.ike_sa(*spi).filter(|record| record.behind == behind)?;
+                let record = state.ike_sa(*spi).filter(|record| record.may_be_stale == behind)?;
                 Some((holdfast_ike::IkeSpi(spi.0), record.state.as_bytes()))
             })
         };
         let mut errors = engine.restore(now, exported(false));
-        errors.extend(engine.restore_behind(now, exported(true)));
+        errors.extend(engine.restore_stale(now, exported(true)));
         let mut unreadable = Vec::new();
         for error in errors {
             let reason = error.to_string();
@@ -157,10 +157,10 @@ impl Sas {
             if child.floor == 0 || child.edge.right_edge > child.floor {
                 continue;
             }
-            let policy = cx.config.policy(&child.parameters.connection);
+            let policy = cx.config.takeover_policy(&child.parameters.connection);
             // An SA with retired keys carries no traffic, so it is renewed at once under any
             // policy.
-            let spent = child.is_spent();
+            let spent = child.has_retired_keys();
             let rekeyed = spent && policy != TakeoverPolicy::Reestablish;
             let inherited = Inherited {
                 spi: *spi,
@@ -218,7 +218,7 @@ impl Sas {
 
     /// Removes all SAs from the workers because this member is no longer the owner, and starts
     /// preparing them for the next takeover.
-    pub(crate) fn give_sas_up(&mut self, cx: &mut Context, engine: &mut Ike) {
+    pub(crate) fn end_ownership(&mut self, cx: &mut Context, engine: &mut Ike) {
         cx.out.command_all(|| WorkerCommand::Clear);
         self.removals.clear();
         self.discard_sas(engine, &mut cx.out);

@@ -47,7 +47,7 @@ impl UnknownSpis {
         if self.gone.insert(spi, now).is_none() {
             self.order.push_back(spi);
         }
-        if self.order.len() > limits::GONE_SPIS_MAX
+        if self.order.len() > limits::DELETED_SPIS_MAX
             && let Some(oldest) = self.order.pop_front()
         {
             self.gone.remove(&oldest);
@@ -62,14 +62,14 @@ impl UnknownSpis {
     /// Returns whether the rate limit allows notifying a peer now, and if so counts the
     /// notification.
     fn may_notify(&mut self, now: Nanos, ike: IkeSpi) -> bool {
-        let recent = |at: Nanos| now.ms_since(at) < limits::STRAY_PAUSE_MS;
+        let recent = |at: Nanos| now.ms_since(at) < limits::UNKNOWN_SPI_PAUSE_MS;
         if self.notified.get(&ike).copied().is_some_and(recent) {
             return false;
         }
-        if self.notified.len() >= limits::STRAY_PEERS_MAX {
+        if self.notified.len() >= limits::UNKNOWN_SPI_PEERS_MAX {
             self.notified.retain(|_, at| recent(*at));
         }
-        let room = self.notified.len() < limits::STRAY_PEERS_MAX;
+        let room = self.notified.len() < limits::UNKNOWN_SPI_PEERS_MAX;
         if room {
             self.notified.insert(ike, now);
         }
@@ -94,11 +94,11 @@ impl Sas {
             return;
         }
         // The SPI was offered: the peer's packets overtook its response, or the response was lost.
-        if engine.uses(spi) {
-            return engine.recall(now, spi);
+        if engine.uses_child_spi(spi) {
+            return engine.retransmit_abandoned_auth(now, spi);
         }
         let gone = self.unknown_spis.gone_since(spi);
-        if gone.is_some_and(|at| now.ms_since(at) < limits::STRAGGLERS_MS) {
+        if gone.is_some_and(|at| now.ms_since(at) < limits::LATE_PACKETS_MS) {
             return;
         }
         let Some(ike) = engine.only_peer_at(source) else { return };
@@ -106,7 +106,7 @@ impl Sas {
             return;
         }
         // This fails if the IKE SA is being closed, which the peer learns anyway.
-        if engine.disown(now, ike, spi, gone.is_some()).is_ok() {
+        if engine.notify_unknown_spi(now, ike, spi, gone.is_some()).is_ok() {
             cx.out.event(MemberEvent::SpiDisowned { spi, peer: source, deleted: gone.is_some() });
         }
     }
@@ -120,11 +120,11 @@ mod tests {
     fn deleted_spis_are_bounded_and_the_oldest_is_evicted_first() {
         let mut unknown_spis = UnknownSpis::default();
         let spi = |number: usize| Spi::new(256 + u32::try_from(number).unwrap()).unwrap();
-        for number in 0..limits::GONE_SPIS_MAX + 10 {
+        for number in 0..limits::DELETED_SPIS_MAX + 10 {
             unknown_spis.note(Nanos::from_ms(number as u64), spi(number));
         }
-        assert_eq!(unknown_spis.gone.len(), limits::GONE_SPIS_MAX);
-        assert_eq!(unknown_spis.order.len(), limits::GONE_SPIS_MAX);
+        assert_eq!(unknown_spis.gone.len(), limits::DELETED_SPIS_MAX);
+        assert_eq!(unknown_spis.order.len(), limits::DELETED_SPIS_MAX);
         assert!(
             unknown_spis.gone_since(spi(9)).is_none() && unknown_spis.gone_since(spi(10)).is_some()
         );
@@ -134,12 +134,12 @@ mod tests {
     fn unknown_spi_notifications_are_rate_limited_per_peer_and_in_total() {
         let mut unknown_spis = UnknownSpis::default();
         let start = Nanos::from_secs(100);
-        for peer in 1..=limits::STRAY_PEERS_MAX as u64 {
+        for peer in 1..=limits::UNKNOWN_SPI_PEERS_MAX as u64 {
             assert!(unknown_spis.may_notify(start, IkeSpi(peer)));
             assert!(!unknown_spis.may_notify(start, IkeSpi(peer)));
         }
         assert!(!unknown_spis.may_notify(start, IkeSpi(0)), "too many at a time");
-        let later = start.plus_ms(limits::STRAY_PAUSE_MS);
+        let later = start.plus_ms(limits::UNKNOWN_SPI_PAUSE_MS);
         assert!(
             unknown_spis.may_notify(later, IkeSpi(0)) && unknown_spis.may_notify(later, IkeSpi(1))
         );

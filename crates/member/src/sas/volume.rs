@@ -52,7 +52,7 @@ pub(crate) struct VolumeLifetime {
 
 /// The traffic that an SA has carried in one direction, under all owners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Carried {
+pub(crate) struct Usage {
     /// The highest sequence number used.
     packets: u64,
     /// The bytes of the inner packets.
@@ -63,16 +63,16 @@ pub(crate) struct Carried {
 
 /// An SA's state relative to its volume lifetime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Wear {
+pub(crate) enum LifetimeState {
     /// The SA is below its soft limit.
-    Fresh,
+    Valid,
     /// The SA has reached its soft limit and must be rekeyed.
-    Worn,
+    SoftExpired,
     /// The SA has reached its hard limit and may carry no more traffic.
-    Spent,
+    HardExpired,
 }
 
-impl Carried {
+impl Usage {
     /// The state of a new SA.
     pub(crate) const NOTHING: Self = Self { packets: 0, bytes: 0, packet_bytes: PACKET_BYTES };
 
@@ -98,14 +98,14 @@ impl Carried {
 impl VolumeLifetime {
     /// Returns how many packets fit into the budget that `part` computes from a limit and its used
     /// amount.
-    fn packets(self, carried: &Carried, part: impl Fn(u64, u64) -> u64) -> u64 {
+    fn packets(self, carried: &Usage, part: impl Fn(u64, u64) -> u64) -> u64 {
         let of = |life, carried| if life == 0 { u64::MAX } else { part(life, carried) };
         let by_bytes = of(self.bytes, carried.bytes) / carried.packet_bytes;
         of(self.packets, carried.packets).min(by_bytes)
     }
 
     /// Returns how many sequence numbers to request after the last one `granted`, at most `wanted`.
-    pub(crate) fn grant(self, carried: &Carried, granted: u64, wanted: u32) -> u32 {
+    pub(crate) fn grant(self, carried: &Usage, granted: u64, wanted: u32) -> u32 {
         let ahead = |life: u64, carried| life.saturating_sub(carried).min(life / AHEAD_PARTS);
         let end = carried.packets.saturating_add(self.packets(carried, ahead));
         u32::try_from(end.saturating_sub(granted)).map_or(wanted, |most| most.min(wanted))
@@ -114,21 +114,21 @@ impl VolumeLifetime {
     /// Returns the outbound reserve of a new SA, at most `wanted`. It leaves half of a part for
     /// ordinary grants.
     pub(crate) fn reserve(self, wanted: u32) -> u32 {
-        let half_part = self.packets(&Carried::NOTHING, |life, _| life / AHEAD_PARTS / 2);
+        let half_part = self.packets(&Usage::NOTHING, |life, _| life / AHEAD_PARTS / 2);
         let skipped = if self.packets == 0 { u64::MAX } else { self.packets / RESERVE_PARTS };
         u32::try_from(half_part.min(skipped)).map_or(wanted, |most| most.min(wanted))
     }
 
     /// Returns the state of an SA that has this lifetime.
-    pub(crate) fn wear(self, carried: &Carried, spi: Spi) -> Wear {
+    pub(crate) fn state(self, carried: &Usage, spi: Spi) -> LifetimeState {
         if self.packets(carried, u64::saturating_sub) == 0 {
-            Wear::Spent
+            LifetimeState::HardExpired
         } else if is_past_soft_limit(self.packets, carried.packets, spi)
             || is_past_soft_limit(self.bytes, carried.bytes, spi)
         {
-            Wear::Worn
+            LifetimeState::SoftExpired
         } else {
-            Wear::Fresh
+            LifetimeState::Valid
         }
     }
 }
@@ -162,19 +162,19 @@ impl Volumes {
 
     /// Returns an SA's total traffic, given its worker's `last` sequence number and count of
     /// `bytes`.
-    pub(crate) fn carried(
+    pub(crate) fn usage(
         &self,
         child: &ChildRecord,
         direction: Direction,
         last: u64,
         bytes: u64,
-    ) -> Carried {
+    ) -> Usage {
         let earlier = self.earlier.get(&child.parameters.inbound_spi);
         let (received, sent) = earlier.copied().unwrap_or_default();
         match direction {
-            Direction::Inbound => Carried::new(child.floor, last, bytes, received),
+            Direction::Inbound => Usage::new(child.floor, last, bytes, received),
             Direction::Outbound => {
-                Carried::new(child.outbound_start.saturating_sub(1), last, bytes, sent)
+                Usage::new(child.outbound_start.saturating_sub(1), last, bytes, sent)
             }
         }
     }
@@ -192,13 +192,13 @@ impl Member {
     /// At the hard limit the SA gets no more sequence numbers, but stays until its successor
     /// exists. Deleting it first would leave a gap and also delete the replacement that the peer is
     /// creating.
-    pub(crate) fn enforce_lifetime(&mut self, now: Nanos, spi: Spi, wear: Wear) {
+    pub(crate) fn enforce_lifetime(&mut self, now: Nanos, spi: Spi, wear: LifetimeState) {
         match wear {
-            Wear::Fresh => {}
-            Wear::Worn => self.rekey(now, spi),
-            Wear::Spent => {
+            LifetimeState::Valid => {}
+            LifetimeState::SoftExpired => self.rekey(now, spi),
+            LifetimeState::HardExpired => {
                 self.tables.release(spi);
-                let may = self.cx.speaks(now) && self.ike_serves();
+                let may = self.cx.is_active_owner(now) && self.ike_serves();
                 // The rekey fails if the SA is already replaced, closing or deleted, and then
                 // nothing waits for it.
                 if may
@@ -219,7 +219,7 @@ pub(crate) fn grant_item(
     spi: Spi,
     direction: Direction,
     life: VolumeLifetime,
-    carried: Carried,
+    carried: Usage,
     packets: u32,
 ) -> Option<GrantItem> {
     let told = life.bytes > 0 && cx.level() >= level::BYTE_LIFETIMES;
@@ -227,10 +227,14 @@ pub(crate) fn grant_item(
     (packets > 0).then_some(GrantItem { spi, direction, packets, bytes })
 }
 
-/// Returns [`Wear::Worn`] if an SA without ESN has been granted so many outbound numbers that it
+/// Returns [`LifetimeState::SoftExpired`] if an SA without ESN has been granted so many outbound numbers that it
 /// must be rekeyed.
-pub(crate) fn numbers_worn(granted: u64, esn: bool) -> Wear {
-    if !esn && granted >= REKEY_SEQUENCE { Wear::Worn } else { Wear::Fresh }
+pub(crate) fn sequence_number_state(granted: u64, esn: bool) -> LifetimeState {
+    if !esn && granted >= REKEY_SEQUENCE {
+        LifetimeState::SoftExpired
+    } else {
+        LifetimeState::Valid
+    }
 }
 
 #[cfg(test)]
@@ -243,44 +247,48 @@ mod tests {
         Spi::new(value).unwrap()
     }
 
-    fn packets(packets: u64) -> Carried {
-        Carried::new(0, packets, 0, 0)
+    fn packets(packets: u64) -> Usage {
+        Usage::new(0, packets, 0, 0)
     }
 
-    fn bytes(bytes: u64) -> Carried {
-        Carried::new(0, 0, 0, bytes)
+    fn bytes(bytes: u64) -> Usage {
+        Usage::new(0, 0, 0, bytes)
     }
 
     #[test]
     fn soft_limit_precedes_the_hard_limit_and_varies_by_spi() {
         let worn_from = |number| {
             let is_past_soft_limit =
-                |used: &u64| LIFE.wear(&packets(*used), spi(number)) == Wear::Worn;
+                |used: &u64| LIFE.state(&packets(*used), spi(number)) == LifetimeState::SoftExpired;
             (0..1_000_000).step_by(1_000).find(is_past_soft_limit).unwrap()
         };
         let worn: BTreeSet<u64> = (256..356).map(worn_from).collect();
         assert!(worn.len() > 50, "{worn:?}");
         assert!(worn.iter().all(|used| (800_000..=900_000).contains(used)), "{worn:?}");
-        assert_eq!(LIFE.wear(&packets(1_000_000), spi(256)), Wear::Spent);
+        assert_eq!(LIFE.state(&packets(1_000_000), spi(256)), LifetimeState::HardExpired);
     }
 
     #[test]
     fn byte_lifetime_ends_when_a_full_packet_no_longer_fits() {
-        assert_eq!(LIFE.wear(&bytes(1 << 29), spi(256)), Wear::Fresh);
-        assert_eq!(LIFE.wear(&bytes(LIFE.bytes - 1_500), spi(256)), Wear::Worn);
-        assert_eq!(LIFE.wear(&bytes(LIFE.bytes - 1_499), spi(256)), Wear::Spent);
-        let jumbo = Carried::new(1_000, 2_000, 9_000_000, LIFE.bytes - 9_008_999);
-        assert_eq!(LIFE.wear(&jumbo, spi(256)), Wear::Spent, "the next packet may be as large");
+        assert_eq!(LIFE.state(&bytes(1 << 29), spi(256)), LifetimeState::Valid);
+        assert_eq!(LIFE.state(&bytes(LIFE.bytes - 1_500), spi(256)), LifetimeState::SoftExpired);
+        assert_eq!(LIFE.state(&bytes(LIFE.bytes - 1_499), spi(256)), LifetimeState::HardExpired);
+        let jumbo = Usage::new(1_000, 2_000, 9_000_000, LIFE.bytes - 9_008_999);
+        assert_eq!(
+            LIFE.state(&jumbo, spi(256)),
+            LifetimeState::HardExpired,
+            "the next packet may be as large"
+        );
     }
 
     #[test]
     fn without_a_lifetime_only_32_bit_sequence_numbers_force_a_rekey() {
         let none = VolumeLifetime { packets: 0, bytes: 0 };
-        let much = Carried::new(0, 1 << 60, u64::MAX, 0);
-        assert_eq!(none.wear(&much, spi(256)), Wear::Fresh);
+        let much = Usage::new(0, 1 << 60, u64::MAX, 0);
+        assert_eq!(none.state(&much, spi(256)), LifetimeState::Valid);
         assert_eq!(none.grant(&much, 1 << 60, 7), 7);
-        assert_eq!(numbers_worn(3 << 30, false), Wear::Worn);
-        assert_eq!(numbers_worn(3 << 30, true), Wear::Fresh);
+        assert_eq!(sequence_number_state(3 << 30, false), LifetimeState::SoftExpired);
+        assert_eq!(sequence_number_state(3 << 30, true), LifetimeState::Valid);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::limits;
 use crate::sas::slices::{Pause, Slices};
 use holdfast_cluster::{ChildRecord, State};
 use holdfast_ipsec::{
-    ChildSaParameters, InboundSa, OutboundSa, SequenceRange, Spi, WHOLE_KEY_PAIRS,
+    ChildSaParameters, FULL_SIZE_KEY_PAIRS_MAX, InboundSa, OutboundSa, SequenceRange, Spi,
 };
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, VecDeque};
@@ -149,9 +149,9 @@ impl Prepared {
     fn new(parameters: &Arc<ChildSaParameters>, pairs: usize) -> Self {
         let mut inbound = Box::new(InboundSa::new(parameters, 0, 0));
         let mut outbound = Box::new(OutboundSa::new(parameters, SequenceRange::new(1, 1)));
-        if pairs > WHOLE_KEY_PAIRS {
-            inbound.halve_key();
-            outbound.halve_key();
+        if pairs > FULL_SIZE_KEY_PAIRS_MAX {
+            inbound.compact_key();
+            outbound.compact_key();
         }
         Self { inbound, outbound, parameters: Arc::clone(parameters) }
     }

@@ -5,7 +5,7 @@ use super::rules::{Budget, Index, Rules, Withdrawn, is_withdrawn_user, takes_pas
 use crate::config::SharedConfig;
 use crate::context::Context;
 use crate::event::MemberEvent;
-use crate::ike::compat::readable;
+use crate::ike::compat::restrict_to_level;
 use crate::limits;
 use crate::member::Member;
 use holdfast_cluster::{IkeSpi, Mutation, StateChange, level, mutated};
@@ -20,7 +20,7 @@ pub(super) struct Sweep {
     pass: Option<Pass>,
     withdrawn: Withdrawn,
     /// IKE SAs of revoked users, which this member closes as soon as it is the owner.
-    condemned: BTreeSet<IkeSpi>,
+    to_close: BTreeSet<IkeSpi>,
     /// IKE SAs that were recorded during a change and do not fit the new configuration. They are
     /// judged again.
     suspects: BTreeSet<IkeSpi>,
@@ -58,7 +58,7 @@ impl Sweep {
     /// them from later logins.
     fn has_work(&self, is_owner: bool) -> bool {
         match is_owner {
-            true => self.pass.is_some() || !self.condemned.is_empty() || !self.suspects.is_empty(),
+            true => self.pass.is_some() || !self.to_close.is_empty() || !self.suspects.is_empty(),
             false => self.pass.is_some() && !self.withdrawn.users.is_empty(),
         }
     }
@@ -66,7 +66,7 @@ impl Sweep {
     fn continue_pass(&mut self, cx: &Context, ike: &mut Ike, now: Nanos, mut budget: Budget) {
         let is_owner = cx.is_owner();
         let (state, connections) = (cx.replica.state(), cx.config.connections());
-        let Self { pass: Some(pass), withdrawn, condemned, .. } = self else {
+        let Self { pass: Some(pass), withdrawn, to_close, .. } = self else {
             return;
         };
         let index = pass.index.get_or_insert_with(|| Index::of(connections));
@@ -93,7 +93,7 @@ impl Sweep {
             if is_owner {
                 enforce(ike, now, ike_spi, found);
             } else {
-                condemned.insert(spi);
+                to_close.insert(spi);
             }
         }
         if std::mem::take(&mut pass.is_outdated) {
@@ -112,7 +112,7 @@ impl Sweep {
 impl Keeper {
     /// Starts a sweep for forbidden SAs, for example because the previous owner may not have
     /// finished its own.
-    pub(crate) fn look_for_forbidden(&mut self) {
+    pub(crate) fn begin_sweep(&mut self) {
         if mutated(Mutation::TakeoverUnreviewed) {
             self.sweep = Sweep::default();
         } else if self.used > 0 {
@@ -122,7 +122,7 @@ impl Keeper {
 
     /// Forgets an IKE SA whose record was removed.
     pub(crate) fn forget_ike_sa(&mut self, spi: IkeSpi) {
-        self.sweep.condemned.remove(&spi);
+        self.sweep.to_close.remove(&spi);
         self.sweep.suspects.remove(&spi);
     }
 
@@ -134,7 +134,9 @@ impl Keeper {
         let watched = std::mem::replace(&mut self.watched, later);
         let revisions = cx.replica.state().settings().revisions();
         let untracked = revisions.filter(|it| {
-            watched.contains(&it.generation) && !it.occasion.is_tracked && !it.occasion.spares_users
+            watched.contains(&it.generation)
+                && !it.metadata.is_tracked
+                && !it.metadata.keep_connected
         });
         untracked.flat_map(|it| &it.undo).map(|edit| edit.name.clone()).collect()
     }
@@ -173,7 +175,7 @@ impl Keeper {
         if is_withdrawn_user(state, record, &BTreeSet::new())
             && takes_passwords(connections.find(|it| it.name == *record.connection))
         {
-            self.sweep.condemned.insert(spi);
+            self.sweep.to_close.insert(spi);
         } else if self.used > 0 && ike.review(holdfast_ike::IkeSpi(spi.0), false) != Verdict::Stays
         {
             self.sweep.suspects.insert(spi);
@@ -189,7 +191,7 @@ impl Member {
         let level = self.cx.level();
         let Some(traffic) = &mut self.cx.config.traffic else { return };
         let withdrawn = Withdrawn::between(&traffic.ike, &shared, counts);
-        self.ike.set_connections(readable(&shared.connections, level));
+        self.ike.set_connections(restrict_to_level(&shared.connections, level));
         self.ike.set_credentials(shared.credentials.clone());
         self.ike.set_users(shared.users.clone());
         traffic.ike.connections = shared.connections;
@@ -202,7 +204,7 @@ impl Member {
         self.networks.set_targets(now, self.cx.config.targets());
         self.targets.set_targets(now, self.cx.config.targets());
         self.tables.follow(&self.cx.config, self.cx.replica.state());
-        self.succession.follow(&self.cx.config, shared.connection_digests);
+        self.succession.update_digests(&self.cx.config, shared.connection_digests);
         self.settings.used = generation;
         self.settings.unusable = None;
         self.settings.at_next_start = shared.at_next_start;
@@ -234,7 +236,7 @@ impl Member {
         let mut budget = Budget::new();
         while is_owner
             && !budget.is_spent()
-            && let Some(spi) = self.settings.sweep.condemned.pop_first()
+            && let Some(spi) = self.settings.sweep.to_close.pop_first()
         {
             budget.spend(limits::CLOSING_STEPS);
             enforce(&mut self.ike, now, holdfast_ike::IkeSpi(spi.0), Verdict::Ends);

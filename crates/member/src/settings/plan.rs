@@ -102,7 +102,7 @@ impl Keeper {
             ));
         }
         let settings = cx.replica.state().settings();
-        let kind = |edit: &SettingEdit| match (&edit.to, settings.in_force().get(&edit.name)) {
+        let kind = |edit: &SettingEdit| match (&edit.to, settings.active().get(&edit.name)) {
             (None, _) => SettingChangeKind::Removed,
             (Some(_), Some(_)) => SettingChangeKind::Changed,
             (Some(_), None) => SettingChangeKind::Added,

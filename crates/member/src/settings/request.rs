@@ -8,7 +8,7 @@ use crate::operator::OperatorReply;
 use crate::succession::messages::MemberMessage;
 use holdfast_api::{Done, Failure, FailureKind};
 use holdfast_cluster::{
-    Command, MemberId, Occasion, SettingEdit, SettingMap, Settings, SettingsCommand, level,
+    ChangeMetadata, Command, MemberId, SettingEdit, SettingMap, Settings, SettingsCommand, level,
 };
 use holdfast_crypto::SecretBytes;
 use holdfast_packet::Nanos;
@@ -108,11 +108,11 @@ impl Keeper {
         let settings = std::sync::Arc::clone(cx.replica.state().settings());
         check_changeable(cx, &request.change)?;
         let edits = match &request.change {
-            RequestedSettings::Whole(wanted) => settings.towards(wanted),
+            RequestedSettings::Whole(wanted) => settings.diff_to(wanted),
             RequestedSettings::Some(texts) => {
-                settings.with(texts, |name| LISTS.iter().any(|list| name.starts_with(list)))
+                settings.edits_for(texts, |name| LISTS.iter().any(|list| name.starts_with(list)))
             }
-            RequestedSettings::BackTo(generation) => match settings.back_to(*generation) {
+            RequestedSettings::BackTo(generation) => match settings.rollback_edits(*generation) {
                 Some(edits) => edits,
                 None => {
                     let message =
@@ -135,15 +135,16 @@ impl Keeper {
             return Ok(());
         }
         let remark = effect_on_trial(&settings, &request, cx.level()).unwrap_or_default();
-        let occasion = Occasion {
+        let occasion = ChangeMetadata {
             note: request.note,
             unix_s: self.unix_s(cx, now),
             confirm_within_s: request.confirm_within_s,
-            spares_users: request.spares_users,
+            keep_connected: request.spares_users,
             is_tracked: false,
         };
         let (generation, edits) = (generation.saturating_add(1), prepared);
-        let command = SettingsCommand::Propose { generation, edits, is_last: true, occasion };
+        let command =
+            SettingsCommand::Propose { generation, edits, is_last: true, metadata: occasion };
         self.submit(cx, now, operator, command, remark)
     }
 
@@ -199,7 +200,7 @@ impl Keeper {
         // request.
         forwarded.last = forwarded.last.saturating_add(1).max(now.0);
         let number = forwarded.last;
-        let until = now.plus_ms(limits::SETTINGS_ORDER_MS);
+        let until = now.plus_ms(limits::SETTINGS_REQUEST_TIMEOUT_MS);
         forwarded.waiting.insert(number, Waiting { operator, until, done: None, remark });
         let is_whole = pieces.len() == 1;
         for (place, bytes) in (0..).zip(pieces) {
@@ -222,8 +223,8 @@ impl Keeper {
         command: SettingsCommand,
     ) {
         match command {
-            SettingsCommand::Propose { generation, edits, occasion, .. } => {
-                self.begin_change(cx, now, requester, generation, &edits, occasion);
+            SettingsCommand::Propose { generation, edits, metadata, .. } => {
+                self.begin_change(cx, now, requester, generation, &edits, metadata);
             }
             other => self.begin_confirmation(cx, now, requester, other),
         }
@@ -262,7 +263,7 @@ impl Keeper {
     ) {
         let requester = Requester::Member(from, number);
         let Ok(Command::Settings {
-            command: SettingsCommand::Propose { generation, edits, is_last, occasion },
+            command: SettingsCommand::Propose { generation, edits, is_last, metadata },
             ..
         }) = Command::decode(part.as_bytes())
         else {
@@ -287,14 +288,14 @@ impl Keeper {
         }
         // Discard the parts of an earlier request, which will time out at its sender.
         let begun = partial.remove(&from).filter(|it| it.number == number);
-        let until = now.plus_ms(limits::SETTINGS_ORDER_MS);
+        let until = now.plus_ms(limits::SETTINGS_REQUEST_TIMEOUT_MS);
         let mut partial =
             begun.unwrap_or(Partial { number, pieces: BTreeMap::new(), last: None, until });
         partial.pieces.insert(place, edits);
         partial.last = if is_last { Some(place) } else { partial.last };
         if partial.last.is_some_and(|last| partial.pieces.len() > last as usize) {
             let edits: Vec<_> = partial.pieces.into_values().flatten().collect();
-            self.begin_change(cx, now, requester, generation, &edits, occasion);
+            self.begin_change(cx, now, requester, generation, &edits, metadata);
         } else {
             self.forwarded.partial.insert(from, partial);
         }
@@ -375,9 +376,9 @@ fn effect_on_trial(settings: &Settings, request: &SettingsRequest, level: u32) -
         true => format!("revision {first}"),
         false => format!("revisions {first} to {last}"),
     };
-    let (all, note) = (named(latest.generation), &latest.occasion.note);
+    let (all, note) = (named(latest.generation), &latest.metadata.note);
     let extends = request.confirm_within_s > 0
-        && latest.occasion.confirm_within_s != Occasion::UNTIL_CONFIRMED
+        && latest.metadata.confirm_within_s != ChangeMetadata::UNTIL_CONFIRMED
         && level >= level::SAFE_OPERATIONS;
     Some(match request.change {
         _ if extends => format!(
@@ -399,14 +400,14 @@ fn effect_on_trial(settings: &Settings, request: &SettingsRequest, level: u32) -
 
 /// Splits a command into parts that each fit into one message.
 fn pieces(command: SettingsCommand) -> Vec<SettingsCommand> {
-    let SettingsCommand::Propose { generation, edits, occasion, .. } = command else {
+    let SettingsCommand::Propose { generation, edits, metadata: occasion, .. } = command else {
         return vec![command];
     };
     let parts = in_parts(edits);
     let last = parts.len().saturating_sub(1);
     let piece = |(place, edits)| {
         let (is_last, occasion) = (place == last, occasion.clone());
-        SettingsCommand::Propose { generation, edits, is_last, occasion }
+        SettingsCommand::Propose { generation, edits, is_last, metadata: occasion }
     };
     parts.into_iter().enumerate().map(piece).collect()
 }

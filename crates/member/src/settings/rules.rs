@@ -137,7 +137,7 @@ pub(super) fn is_withdrawn_user(
     users: &BTreeSet<String>,
 ) -> bool {
     let settings = state.settings();
-    (settings.has_withdrawals() || !users.is_empty())
+    (settings.has_revocations() || !users.is_empty())
         && user_of(record.state.as_bytes()).is_some_and(|user| {
             users.contains(&user) || settings.is_login_revoked(&user, record.login_revision)
         })

@@ -109,7 +109,7 @@ impl ConfigComparison {
     }
 
     /// Recomputes this member's digests after a configuration change.
-    pub(crate) fn follow(&mut self, config: &MemberConfig, connections: Option<Entries>) {
+    pub(crate) fn update(&mut self, config: &MemberConfig, connections: Option<Entries>) {
         self.own = ConfigDigests::of(config, connections);
     }
 

@@ -187,14 +187,14 @@ impl Succession {
     fn suspend(&mut self, cx: &mut Context, now: Nanos) {
         let workers = 0..cx.config.workers();
         let Some(handover) = &mut self.handover else { return };
-        let Some(to) = self.others.stations(handover.to) else { return };
+        let Some(to) = self.others.port_macs(handover.to) else { return };
         let number = handover.number;
         let phase = Phase::Suspending { missing: workers.collect(), items: Vec::new() };
         handover.enter(phase, now.plus_ms(limits::HANDOVER_SUSPEND_MS));
         handover.suspended = Some(now);
         self.relaying_since = Some(now);
         let punted = std::mem::take(&mut handover.punted);
-        let until = now.plus_ms(limits::MOVING_MS);
+        let until = now.plus_ms(limits::RELAY_MS);
         cx.out.command_all(|| WorkerCommand::Suspend { number, to, until });
         for (side, frame) in punted {
             cx.out.command(0, WorkerCommand::Pass { side, frame });
@@ -343,7 +343,7 @@ impl Succession {
             }
             Phase::Transferring => {
                 // Another member was elected and may be about to become the owner.
-                let until = handover.began.plus_ms(limits::HANDOVER_PATIENCE_MS);
+                let until = handover.began.plus_ms(limits::HANDOVER_TIMEOUT_MS);
                 if now >= until {
                     return Err(Abort::Fail("no member became the new owner in time".to_owned()));
                 }
@@ -364,7 +364,7 @@ impl Succession {
             // The next owner resumes at or beyond the sequence numbers at which the workers
             // stopped.
             Phase::Suspending { .. } | Phase::Settling { .. } => {
-                handover.enter(Phase::Transferring, now.plus_ms(limits::HANDOVER_PATIENCE_MS));
+                handover.enter(Phase::Transferring, now.plus_ms(limits::HANDOVER_TIMEOUT_MS));
             }
             Phase::Transferring | Phase::Counting { .. } => {}
         }
@@ -393,7 +393,7 @@ impl Succession {
         handover.moved = Some(now);
         let punted = std::mem::take(&mut handover.punted);
         let missing = workers.collect();
-        let until = now.plus_ms(limits::FLOW_LIST_PATIENCE_MS);
+        let until = now.plus_ms(limits::WORKER_QUERY_TIMEOUT_MS);
         handover.enter(Phase::Counting { owner, missing, frames: 0 }, until);
         for (side, frame) in punted {
             cx.out.command(0, WorkerCommand::Pass { side, frame });
@@ -407,13 +407,13 @@ impl Succession {
         let Some(suspended) = self.relaying_since.filter(|_| owner.member != cx.config.id) else {
             return;
         };
-        if now.ms_since(suspended) > limits::MOVING_MS {
+        if now.ms_since(suspended) > limits::RELAY_MS {
             self.relaying_since = None;
             return;
         }
-        match self.others.stations(owner.member) {
+        match self.others.port_macs(owner.member) {
             Some(to) => {
-                let until = now.plus_ms(limits::MOVING_MS);
+                let until = now.plus_ms(limits::RELAY_MS);
                 cx.out.command_all(|| WorkerCommand::Forward { to, until });
             }
             None => cx.out.command_all(|| WorkerCommand::Serve),
@@ -491,8 +491,8 @@ impl Member {
         let unreadable = !all_can_read_a_settlement(&self.cx);
         if stalled
             || unreadable
-            || !self.cx.speaks(now)
-            || self.succession.others.stations(to).is_none()
+            || !self.cx.is_active_owner(now)
+            || self.succession.others.port_macs(to).is_none()
         {
             let step = self.succession.transfer(&mut self.cx, now);
             self.abort_handover_on(now, step);

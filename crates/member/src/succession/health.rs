@@ -393,7 +393,7 @@ impl Succession {
         }
         let is_regular = self.health.next_review <= now;
         if is_regular {
-            self.health.next_review = now.plus_ms(limits::BULLETIN_MS);
+            self.health.next_review = now.plus_ms(limits::STATUS_MESSAGE_MS);
             self.health.review_replication(cx, now);
             self.health.review_checks(cx, targets, &self.others, now);
         }
@@ -423,7 +423,7 @@ impl Succession {
         let Self { health, others, first_checks_until, .. } = self;
         let has_no_result = |target: &TargetConfig| {
             target.check.is_some()
-                && targets.news(now, target.id).is_some_and(|it| it.serves.is_none())
+                && targets.status(now, target.id).is_some_and(|it| it.serves.is_none())
         };
         let awaits = now < *first_checks_until
             && !health.cannot_run_checks()
@@ -456,5 +456,5 @@ fn check_results(
     targets: &Targets,
     now: Nanos,
 ) -> impl Iterator<Item = Option<bool>> {
-    undrained_targets(cx).map(move |it| targets.news(now, it.id)?.serves)
+    undrained_targets(cx).map(move |it| targets.status(now, it.id)?.serves)
 }

@@ -39,7 +39,7 @@ impl RoundTrips {
     /// Returns the median of the recent round-trip times, which ignores brief delays at either end.
     /// Returns `None` if the member has not answered recently.
     pub(crate) fn usual_ns(&self, now: Nanos) -> Option<u64> {
-        if now.ms_since(self.heard) > limits::BULLETIN_STALE_MS {
+        if now.ms_since(self.heard) > limits::STATUS_MESSAGE_STALE_MS {
             return None;
         }
         let mut sorted: Vec<u64> = self.newest_ns.iter().copied().collect();
@@ -132,7 +132,7 @@ mod tests {
             trips.add(at(sent_ms + took_ms), at(sent_ms));
         }
         assert_eq!(trips.usual_ns(at(600)), Some(3_000_000));
-        assert_eq!(trips.usual_ns(at(504 + limits::BULLETIN_STALE_MS)), None);
+        assert_eq!(trips.usual_ns(at(504 + limits::STATUS_MESSAGE_STALE_MS)), None);
         (0..20).for_each(|n| trips.add(at(2_040 + n), at(2_000 + n)));
         assert_eq!(trips.usual_ns(at(2_100)), Some(40_000_000), "only the newest samples count");
         assert_eq!(milliseconds(19_750_000), "19.7 ms");

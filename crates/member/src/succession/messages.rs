@@ -44,7 +44,7 @@ const REASON_BYTES_MAX: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum MemberMessage {
     /// The sender's status, sent to all members periodically and on every change.
-    Bulletin(Bulletin, StatusExtension),
+    Status(StatusMessage, StatusExtension),
     /// The sender stops on purpose. This is sent only to members whose status messages include a
     /// health report.
     Leaving,
@@ -120,7 +120,7 @@ pub(crate) struct Neighbour {
     /// The IP address.
     pub(crate) address: IpAddr,
     /// The MAC address; `None` if the neighbour does not answer.
-    pub(crate) station: Option<MacAddr>,
+    pub(crate) mac: Option<MacAddr>,
 }
 
 /// The extended fields of a bulletin, which earlier releases neither send nor read.
@@ -145,11 +145,11 @@ pub(crate) struct StatusExtension {
 
 /// A member's status message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Bulletin {
+pub(crate) struct StatusMessage {
     /// The sender's boot counter.
     pub(crate) incarnation: Incarnation,
     /// The MAC addresses of the sender's ports.
-    pub(crate) stations: PortMacs,
+    pub(crate) port_macs: PortMacs,
     /// The sender's health.
     pub(crate) fitness: Fitness,
 }
@@ -263,7 +263,7 @@ impl MemberMessage {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let body = match self {
-            Self::Bulletin(bulletin, extension) => Body::Bulletin(bulletin.to_wire(extension)),
+            Self::Status(bulletin, extension) => Body::Bulletin(bulletin.to_wire(extension)),
             Self::Leaving => Body::Leaving(()),
             Self::Offer { number } => Body::Offer(OfferWire { number: *number }),
             Self::Answer { number, refusal } => {
@@ -322,7 +322,7 @@ impl MemberMessage {
         }
         Some(match MessageWire::decode(body).ok()?.body? {
             Body::Bulletin(wire) => {
-                Self::Bulletin(Bulletin::from_wire(&wire)?, StatusExtension::from_wire(&wire))
+                Self::Status(StatusMessage::from_wire(&wire)?, StatusExtension::from_wire(&wire))
             }
             Body::Leaving(()) => Self::Leaving,
             Body::Offer(OfferWire { number }) => Self::Offer { number },
@@ -358,12 +358,12 @@ impl MemberMessage {
     }
 }
 
-impl Bulletin {
+impl StatusMessage {
     fn to_wire(self, extension: &StatusExtension) -> BulletinWire {
         BulletinWire {
             incarnation: self.incarnation.0,
-            outside_mac: self.stations.outside.0.to_vec(),
-            inside_mac: self.stations.inside.0.to_vec(),
+            outside_mac: self.port_macs.outside.0.to_vec(),
+            inside_mac: self.port_macs.inside.0.to_vec(),
             outside_up: self.fitness.outside_up,
             inside_up: self.fitness.inside_up,
             stalled_workers: self.fitness.stalled_workers,
@@ -400,7 +400,10 @@ impl Bulletin {
         faults.set(Fault::Silent(Side::Inside), wire.inside_mute);
         Some(Self {
             incarnation: Incarnation(wire.incarnation),
-            stations: PortMacs { outside: mac(&wire.outside_mac)?, inside: mac(&wire.inside_mac)? },
+            port_macs: PortMacs {
+                outside: mac(&wire.outside_mac)?,
+                inside: mac(&wire.inside_mac)?,
+            },
             fitness: Fitness {
                 outside_up: wire.outside_up,
                 inside_up: wire.inside_up,
@@ -423,7 +426,7 @@ impl Neighbour {
                 IpAddr::V4(address) => address.octets().to_vec(),
                 IpAddr::V6(address) => address.octets().to_vec(),
             },
-            station: self.station.map(|station| station.0.to_vec()).unwrap_or_default(),
+            station: self.mac.map(|station| station.0.to_vec()).unwrap_or_default(),
         }
     }
 
@@ -434,7 +437,7 @@ impl Neighbour {
         Some(Self {
             side: if wire.inside { Side::Inside } else { Side::Outside },
             address: v4().or_else(|_| v6()).ok()?,
-            station: wire.station.as_slice().try_into().ok().map(MacAddr),
+            mac: wire.station.as_slice().try_into().ok().map(MacAddr),
         })
     }
 }
@@ -650,9 +653,9 @@ mod tests {
 
     #[test]
     fn member_messages_round_trip_through_encoding() {
-        let stations =
+        let port_macs =
             PortMacs { outside: MacAddr([2, 0, 0, 0, 0, 1]), inside: MacAddr([2, 0, 0, 0, 0, 2]) };
-        let bulletin = Bulletin { incarnation: Incarnation(7), stations, fitness: FIT };
+        let bulletin = StatusMessage { incarnation: Incarnation(7), port_macs, fitness: FIT };
         let round_trips_ns = [(MemberId(2), 90_000), (MemberId(3), 30_000_000)].into();
         let extension = StatusExtension {
             sent: Some(Nanos(77)),
@@ -669,16 +672,16 @@ mod tests {
             unready_sas: 4_200,
         };
         for message in [
-            MemberMessage::Bulletin(bulletin, StatusExtension::default()),
-            MemberMessage::Bulletin(bulletin, extension),
+            MemberMessage::Status(bulletin, StatusExtension::default()),
+            MemberMessage::Status(bulletin, extension),
             MemberMessage::Echo { sent: Nanos(77), digests: [(2, 5), (3, u64::MAX)].into() },
             MemberMessage::Neighbours(vec![
                 Neighbour {
                     side: Side::Inside,
                     address: [192, 0, 2, 11].into(),
-                    station: Some(MacAddr([2, 0, 0, 0, 0, 3])),
+                    mac: Some(MacAddr([2, 0, 0, 0, 0, 3])),
                 },
-                Neighbour { side: Side::Outside, address: [7; 16].into(), station: None },
+                Neighbour { side: Side::Outside, address: [7; 16].into(), mac: None },
             ]),
             MemberMessage::Entries { digest: 3, entries: [("office".to_owned(), 7)].into() },
             MemberMessage::Leaving,
@@ -704,13 +707,13 @@ mod tests {
 
     #[test]
     fn an_earlier_release_sees_a_member_with_any_fault_as_not_ready() {
-        let stations = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
+        let port_macs = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
         let mut fitness = FIT;
         fitness.faults.set(Fault::Disk, true);
-        let bulletin = Bulletin { incarnation: Incarnation(7), stations, fitness };
+        let bulletin = StatusMessage { incarnation: Incarnation(7), port_macs, fitness };
         let wire = bulletin.to_wire(&StatusExtension::default());
         assert!(!wire.warm);
-        assert_eq!(Bulletin::from_wire(&wire), Some(bulletin));
+        assert_eq!(StatusMessage::from_wire(&wire), Some(bulletin));
     }
 
     proptest! {

@@ -5,7 +5,7 @@ use crate::succession::health::fault::Fault;
 use crate::succession::health::reach::Answers;
 use crate::succession::health::report::HealthReport;
 use crate::succession::latency::RoundTrips;
-use crate::succession::messages::{Bulletin, Fitness, StatusExtension};
+use crate::succession::messages::{Fitness, StatusExtension, StatusMessage};
 use holdfast_cluster::MemberId;
 use holdfast_datapath::PortMacs;
 use holdfast_packet::{MacAddr, Nanos, Side};
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// One member's latest status message.
 #[derive(Debug, Clone, Copy)]
 struct LatestStatus {
-    bulletin: Bulletin,
+    bulletin: StatusMessage,
     heard: Nanos,
     /// The time since which the member has continuously reported being healthy.
     fit_since: Option<Nanos>,
@@ -22,7 +22,7 @@ struct LatestStatus {
 
 impl LatestStatus {
     fn is_silent(&self, now: Nanos) -> bool {
-        now.ms_since(self.heard) > limits::BULLETIN_STALE_MS
+        now.ms_since(self.heard) > limits::STATUS_MESSAGE_STALE_MS
     }
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct OtherMembers {
 
 impl OtherMembers {
     /// Records a member's status message. Returns true if its MAC addresses are new.
-    pub(crate) fn heard(&mut self, now: Nanos, from: MemberId, bulletin: Bulletin) -> bool {
+    pub(crate) fn heard(&mut self, now: Nanos, from: MemberId, bulletin: StatusMessage) -> bool {
         let before = self.known.get(&from).copied();
         let same_boot = |fellow: &LatestStatus| fellow.bulletin.incarnation == bulletin.incarnation;
         let unbroken = before.filter(|fellow| same_boot(fellow) && !fellow.is_silent(now));
@@ -63,7 +63,7 @@ impl OtherMembers {
         let began = bulletin.fitness.faults.iter().filter(is_new);
         self.faults_began.extend(began.map(|fault| ((from, fault), now)));
         self.known.insert(from, LatestStatus { bulletin, heard: now, fit_since });
-        before.is_none_or(|fellow| fellow.bulletin.stations != bulletin.stations)
+        before.is_none_or(|fellow| fellow.bulletin.port_macs != bulletin.port_macs)
     }
 
     /// Returns a member's health, unless its last report is too old.
@@ -88,7 +88,7 @@ impl OtherMembers {
     }
 
     /// Returns whether `bulletin` is the first from this member since it started.
-    pub(crate) fn is_new(&self, member: MemberId, bulletin: &Bulletin) -> bool {
+    pub(crate) fn is_new(&self, member: MemberId, bulletin: &StatusMessage) -> bool {
         let known = self.known.get(&member).map(|fellow| fellow.bulletin.incarnation);
         known != Some(bulletin.incarnation)
     }
@@ -143,7 +143,7 @@ impl OtherMembers {
     }
 
     /// Returns whether a member runs a release that sends and answers health probes.
-    pub(crate) fn probes(&self, member: MemberId) -> bool {
+    pub(crate) fn supports_probes(&self, member: MemberId) -> bool {
         self.reports.contains_key(&member)
     }
 
@@ -171,18 +171,18 @@ impl OtherMembers {
     /// Returns the member that has a MAC address. A machine may have had another ID before, so the
     /// last one heard counts.
     pub(crate) fn member_at(&self, side: Side, station: MacAddr) -> Option<MemberId> {
-        let at = self.known.iter().filter(|(_, it)| it.bulletin.stations.on(side) == station);
+        let at = self.known.iter().filter(|(_, it)| it.bulletin.port_macs.on(side) == station);
         at.max_by_key(|(_, fellow)| fellow.heard).map(|(id, _)| *id)
     }
 
     /// Returns whether a member's release supports echoes, and therefore also neighbour reports.
-    pub(crate) fn knows_echoes(&self, member: MemberId) -> bool {
+    pub(crate) fn supports_echoes(&self, member: MemberId) -> bool {
         self.echoing.contains(&member)
     }
 
     /// Returns whether a member is known to run a release that sends no neighbour reports.
     pub(crate) fn is_of_earlier_release(&self, member: MemberId) -> bool {
-        self.known.contains_key(&member) && !self.knows_echoes(member)
+        self.known.contains_key(&member) && !self.supports_echoes(member)
     }
 
     /// Returns the median round-trip time to a member, if it has answered recently.
@@ -211,13 +211,13 @@ impl OtherMembers {
     }
 
     /// Returns the MAC addresses of a member's ports.
-    pub(crate) fn stations(&self, member: MemberId) -> Option<PortMacs> {
-        self.known.get(&member).map(|fellow| fellow.bulletin.stations)
+    pub(crate) fn port_macs(&self, member: MemberId) -> Option<PortMacs> {
+        self.known.get(&member).map(|fellow| fellow.bulletin.port_macs)
     }
 
     /// Returns the MAC addresses of all other members' ports.
-    pub(crate) fn all_stations(&self) -> Vec<PortMacs> {
-        self.known.values().map(|fellow| fellow.bulletin.stations).collect()
+    pub(crate) fn all_port_macs(&self) -> Vec<PortMacs> {
+        self.known.values().map(|fellow| fellow.bulletin.port_macs).collect()
     }
 }
 
@@ -227,10 +227,10 @@ mod tests {
     use holdfast_cluster::Incarnation;
     use holdfast_packet::MacAddr;
 
-    fn bulletin(boot: u64, fit: bool) -> Bulletin {
-        let stations = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
+    fn bulletin(boot: u64, fit: bool) -> StatusMessage {
+        let port_macs = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
         let fitness = Fitness { outside_up: fit, ..Fitness::FIT };
-        Bulletin { incarnation: Incarnation(boot), stations, fitness }
+        StatusMessage { incarnation: Incarnation(boot), port_macs, fitness }
     }
 
     #[test]
@@ -252,9 +252,9 @@ mod tests {
         let mut others = OtherMembers::default();
         let (id, at) = (MemberId(2), Nanos::from_ms);
         others.heard(at(100), id, bulletin(1, true));
-        let late = at(101 + limits::BULLETIN_STALE_MS);
+        let late = at(101 + limits::STATUS_MESSAGE_STALE_MS);
         assert_eq!((others.fitness(late, id), others.fit_since(late, id)), (None, None));
-        assert!(others.stations(id).is_some(), "its MAC addresses are kept");
+        assert!(others.port_macs(id).is_some(), "its MAC addresses are kept");
         others.heard(late, id, bulletin(1, true));
         assert_eq!(others.fit_since(late, id), Some(late));
     }

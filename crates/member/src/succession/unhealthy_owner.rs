@@ -171,7 +171,7 @@ impl Member {
             self.succession.trouble_since = None;
             self.succession.health.note_stepped_down(fault);
             self.succession.health.update_faults(&mut self.cx.out, &self.succession.others, now);
-            self.send_bulletins(now);
+            self.send_status(now);
             self.cx.replica.step_down(now);
             self.drain_replica(now);
         }
@@ -190,7 +190,7 @@ const fn grace_period_ms(fault: Fault, cannot_run_checks: bool) -> Option<u64> {
             Some(0)
         }
         Fault::Checks if !cannot_run_checks => Some(0),
-        Fault::Queue(_) => Some(limits::BULLETIN_MS),
+        Fault::Queue(_) => Some(limits::STATUS_MESSAGE_MS),
         Fault::Checks | Fault::Bgp | Fault::Descriptors => Some(limits::SHARED_FAULT_MS),
         Fault::Disk | Fault::Commits | Fault::Lease => None,
     }

@@ -171,7 +171,7 @@ impl Standing {
 /// A target's full weight, in quarters.
 pub(crate) const QUARTERS: u32 = 4;
 
-/// A change of standing found by [`Notices::review`].
+/// A change of standing found by [`Announcements::review`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Change {
     pub(crate) target: TargetId,
@@ -193,12 +193,12 @@ pub(crate) struct TargetStatus {
 
 /// The announcement state of all targets.
 #[derive(Debug)]
-pub(crate) struct Notices {
+pub(crate) struct Announcements {
     epoch: Option<Epoch>,
     entries: BTreeMap<TargetId, Entry>,
 }
 
-impl Notices {
+impl Announcements {
     /// Creates the state with no target connected.
     pub(crate) fn new(targets: &[TargetConfig]) -> Self {
         let entries = targets.iter().map(|target| (target.id, Entry::new(target))).collect();
@@ -302,7 +302,7 @@ impl Notices {
             let told = pending.filter(|_| entry.joined).map(|pending| pending.next);
             let patience = pending
                 .filter(|_| entry.marked && entry.standing.follows)
-                .map(|pending| pending.since.plus_ms(limits::NOTICE_PATIENCE_MS));
+                .map(|pending| pending.since.plus_ms(limits::ANNOUNCEMENT_TIMEOUT_MS));
             let stale = entry.report.map(|(at, _)| at.plus_ms(limits::REPORT_LIFETIME_MS));
             // A failing check was removed from the configuration.
             let outdated = (entry.is_healthy() != entry.standing.healthy).then_some(Nanos::ZERO);
@@ -337,7 +337,7 @@ impl Notices {
     }
 
     /// Returns a target's status for the operator.
-    pub(crate) fn news(&self, now: Nanos, target: TargetId) -> Option<TargetStatus> {
+    pub(crate) fn status(&self, now: Nanos, target: TargetId) -> Option<TargetStatus> {
         let entry = self.entries.get(&target)?;
         let state = match (entry.notice, self.epoch) {
             (Notice::Pending(pending), _) if entry.joined || entry.marked => NoticeState::Pending {
@@ -350,7 +350,7 @@ impl Notices {
             _ => NoticeState::Absent,
         };
         let overdue = matches!(state, NoticeState::Pending { waiting_ms, .. }
-            if waiting_ms >= limits::NOTICE_PATIENCE_MS);
+            if waiting_ms >= limits::ANNOUNCEMENT_TIMEOUT_MS);
         let report = entry.report.map(|(_, report)| report);
         Some(TargetStatus { state, report, refused: entry.refused, overdue, serves: entry.serves })
     }
@@ -381,7 +381,9 @@ impl Entry {
     fn judge(&self, now: Nanos) -> Standing {
         let report = self.report.map(|(_, report)| report);
         let told = match self.notice {
-            Notice::Pending(pending) => now < pending.since.plus_ms(limits::NOTICE_PATIENCE_MS),
+            Notice::Pending(pending) => {
+                now < pending.since.plus_ms(limits::ANNOUNCEMENT_TIMEOUT_MS)
+            }
             Notice::Refused { .. } => false,
             Notice::Nothing | Notice::Acknowledged => true,
         };
@@ -398,7 +400,7 @@ impl Entry {
 /// Returns the delay before repeating an announcement that was sent `attempts` times.
 fn pause_ms(attempts: u32) -> u64 {
     let doublings = attempts.saturating_sub(1).min(16);
-    (limits::NOTICE_RETRY_MS.0 << doublings).min(limits::NOTICE_RETRY_MS.1)
+    (limits::ANNOUNCEMENT_RETRY_MS.0 << doublings).min(limits::ANNOUNCEMENT_RETRY_MS.1)
 }
 
 /// Returns the weight in quarters for a reported load. The steps are coarse and have hysteresis,
@@ -471,7 +473,7 @@ impl Targets {
                 cx.out.event(MemberEvent::TargetRefused { target, name, epoch, known });
             }
             // The agent's connection is the only sign of life from a target behind a router.
-            TargetEvent::Joined | TargetEvent::Left => tables.touch(),
+            TargetEvent::Joined | TargetEvent::Left => tables.mark_changed(),
             TargetEvent::Report(_) | TargetEvent::Checked { .. } => {}
         }
         self.review(cx, tables, now);
@@ -487,7 +489,7 @@ impl Targets {
         if self.notices.due().is_none_or(|due| now < due) {
             return;
         }
-        let speaks = cx.speaks(now);
+        let speaks = cx.is_active_owner(now);
         if let Some(owner) = cx.ownership.owner() {
             for target in self.notices.due_notices(now) {
                 // Without the lease this attempt is skipped, and the next retry is already
@@ -504,7 +506,7 @@ impl Targets {
     fn review(&mut self, cx: &mut Context, tables: &mut TablesKeeper, now: Nanos) {
         for Change { target, standing } in self.notices.review(now) {
             let (open, quarters) = (standing.is_open(), standing.quarters);
-            tables.touch();
+            tables.mark_changed();
             let name = cx.config.target_name(target);
             cx.out.event(MemberEvent::TargetStanding { target, name, open, quarters });
         }
@@ -513,7 +515,7 @@ impl Targets {
     /// Repeats the announcements once the marking secret is set, because the earlier ones carried
     /// no key.
     pub(crate) fn on_mark_secret(&mut self, cx: &Context, tables: &mut TablesKeeper, now: Nanos) {
-        tables.touch();
+        tables.mark_changed();
         if let Some(owner) = cx.ownership.owner() {
             self.notices.begin(now, owner.epoch);
         }
@@ -547,7 +549,7 @@ fn announcement(cx: &Context, owner: Owner, target: TargetId) -> OwnerAnnounceme
         common: cx.config.address(Side::Outside),
         services: services.collect(),
         inside: cx.config.address(Side::Inside),
-        inside_mac: cx.config.voice(Side::Inside)[0],
+        inside_mac: cx.config.floating_macs(Side::Inside)[0],
         key: secret.and_then(|secret| mark_key(secret, owner.epoch, target)),
     }
 }

@@ -147,7 +147,7 @@ impl Placements {
     /// Returns the requested part, unless the list has been replaced.
     fn part(&self, request: &ListRequest) -> Option<Part> {
         let List { number, weights, placement } = &self.list;
-        let mut parts = placement.elsewhere().chunks(limits::PLACEMENTS_PER_PART);
+        let mut parts = placement.exceptions().chunks(limits::PLACEMENTS_PER_PART);
         // An empty list still has one part, which carries the weights.
         let last = u32::try_from(parts.len().saturating_sub(1)).ok()?;
         let wanted = request.number == *number && request.part <= last;
@@ -175,7 +175,7 @@ impl Scan {
 /// Returns whether a flow stays with a target that the table does not name for it. A flow that must
 /// leave its target is not listed, or a successor would send it back there.
 fn stays_elsewhere(tables: &TablesKeeper, config: &MemberConfig, flow: &Flow, target: u64) -> bool {
-    tables.maglev().lookup(tables.spread_hash(config, flow)) != Some(target)
+    tables.maglev().lookup(tables.affinity_hash(config, flow)) != Some(target)
         && tables.retention().keeps(TargetId(target)).includes(flow.protocol())
 }
 
@@ -203,11 +203,11 @@ impl Targets {
         // by the table again.
         let list = &placements.list;
         let is_outdated = list.weights != tables.weights();
-        ike.pin_children(is_outdated || !list.placement.elsewhere().is_empty());
+        ike.pin_children(is_outdated || !list.placement.exceptions().is_empty());
         if now < placements.due() {
             return;
         }
-        placements.next_scan = now.plus_ms(limits::LOOK_MS);
+        placements.next_scan = now.plus_ms(limits::FLOW_SCAN_MS);
         if placements.scan.take().is_some() {
             // A worker did not answer.
             return;
@@ -224,7 +224,7 @@ impl Targets {
             short_lived: Vec::new(),
             left_out: 0,
             unseen: inherited
-                .map(Placement::elsewhere)
+                .map(Placement::exceptions)
                 .unwrap_or_default()
                 .iter()
                 .copied()
@@ -235,7 +235,7 @@ impl Targets {
 
     fn query_worker(&mut self, cx: &mut Context, now: Nanos, worker: u32, place: u32) {
         let Some(scan) = &mut self.placements.scan else { return };
-        (scan.worker, scan.until) = (worker, now.plus_ms(limits::FLOW_LIST_PATIENCE_MS));
+        (scan.worker, scan.until) = (worker, now.plus_ms(limits::WORKER_QUERY_TIMEOUT_MS));
         let query = scan.query;
         cx.out.command(worker, WorkerCommand::list_flows(query, place));
     }
@@ -302,13 +302,13 @@ impl Targets {
         scan.elsewhere.append(&mut scan.short_lived);
         let placement = Placement::new(Arc::clone(&placements.table), scan.elsewhere);
         let (weights, list) = (tables.weights(), &mut placements.list);
-        if list.weights == weights && list.placement.elsewhere() == placement.elsewhere() {
+        if list.weights == weights && list.placement.exceptions() == placement.exceptions() {
             return;
         }
         let number = scan.query & !SCAN_BIT;
         *list = List { number, weights: weights.to_vec(), placement: Arc::new(placement) };
         // Announce the new list to the other members immediately.
-        succession.tell_now(now);
+        succession.send_status_now(now);
         if scan.left_out > 0 {
             cx.out.event(MemberEvent::PlacementsLeftOut { connections: scan.left_out });
         }
@@ -329,7 +329,7 @@ impl Targets {
             return;
         }
         let fetch = self.placements.fetch.take().filter(|fetch| fetch.number == number);
-        let waits = |fetch: &Fetch| now.ms_since(fetch.asked) < limits::LIST_PATIENCE_MS;
+        let waits = |fetch: &Fetch| now.ms_since(fetch.asked) < limits::PLACEMENT_PART_TIMEOUT_MS;
         let is_waiting = fetch.as_ref().is_some_and(waits);
         self.placements.fetch = Some(fetch.unwrap_or_else(|| Fetch::new(number, now)));
         if !is_waiting {

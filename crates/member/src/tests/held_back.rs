@@ -35,14 +35,14 @@ impl Fixture {
         let parameters = ChildSaParameters { inbound_spi, ..(*self.child.parameters).clone() };
         let (ike, later) = (self.child.ike, UnknownFields::NONE);
         let parameters = Box::new(parameters);
-        self.change(StateChange::PutChildSa { ike, parameters, replaces, later });
+        self.change(StateChange::PutChildSa { ike, parameters, replaces, unknown_fields: later });
         let child = self.state.child(inbound_spi).unwrap().clone();
         self.tables.add(&child, &self.state, 0);
         inbound_spi
     }
 
     fn remove(&mut self, inbound_spi: Spi) {
-        self.change(StateChange::DeleteChildSa { inbound_spi, under: None });
+        self.change(StateChange::DeleteChildSa { inbound_spi, expected_owner: None });
         self.tables.remove(&BTreeSet::from([inbound_spi]), &self.state, 0);
     }
 

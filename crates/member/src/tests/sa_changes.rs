@@ -54,9 +54,9 @@ fn disk(sas: u32) -> Recovered {
                 connection: "road".into(),
                 state: state_of_ike,
                 login_revision: 0,
-                later: later.clone(),
+                unknown_fields: later.clone(),
             },
-            StateChange::PutChildSa { ike, parameters, replaces: None, later },
+            StateChange::PutChildSa { ike, parameters, replaces: None, unknown_fields: later },
         ];
         index += 1;
         state.apply(index, &Command::Ike { owner, changes });
@@ -93,7 +93,7 @@ fn go_on(member: &mut Member, now: &mut Nanos) -> Option<OperatorReply> {
 fn closing_1000_sas_proceeds_in_batches_with_pauses() {
     let mut now = Nanos::from_secs(1);
     let mut member = Member::new(config(), disk(SAS), [3; 32], now).unwrap();
-    while !member.speaks(now) || !member.ike_is_complete() {
+    while !member.is_active_owner(now) || !member.ike_is_complete() {
         go_on(&mut member, &mut now);
     }
     let closing = |member: &Member| member.ike.sas().filter(|sa| sa.state == "closing").count();
@@ -125,5 +125,5 @@ fn closing_1000_sas_proceeds_in_batches_with_pauses() {
     for pair in slices.windows(2) {
         assert!(pair[1].0 >= pair[0].0.plus_ms(limits::SWEEP_PAUSE_MS), "{slices:?}");
     }
-    assert!(member.speaks(now));
+    assert!(member.is_active_owner(now));
 }

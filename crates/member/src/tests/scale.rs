@@ -3,7 +3,7 @@
 use super::*;
 use crate::MemberEvent;
 use crate::event::HandoverCause;
-use crate::succession::messages::{Bulletin, Fitness, MemberMessage};
+use crate::succession::messages::{Fitness, MemberMessage, StatusMessage};
 use crate::testing::{FIRST_SPI, disk_with};
 use holdfast_cluster::{Command, Mutation, limits::COMMAND_BYTES_MAX, set_mutation};
 use holdfast_crypto::SecretBytes;
@@ -46,7 +46,7 @@ fn standby_prepares_every_sa_before_owning_and_again_after_losing_ownership() {
         now = member.next_deadline().unwrap().clamp(now, end);
         member.handle_timeout(now);
     }
-    assert!(member.speaks(now));
+    assert!(member.is_active_owner(now));
     assert_eq!(member.sas.prepared(), 0, "all of them went to the workers");
 
     member.relinquish(now, crate::LossCause::Leadership);
@@ -247,9 +247,9 @@ fn offered(outputs: &[Output]) -> bool {
 fn handed_over_while_filling() -> [Vec<Output>; 2] {
     let mut now = Nanos::from_secs(1);
     let mut member = new_owner(&mut now);
-    let stations = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
-    let bulletin = Bulletin { incarnation: Incarnation(1), stations, fitness: Fitness::FIT };
-    member.succession.note_bulletin(now, MemberId(2), bulletin);
+    let port_macs = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
+    let bulletin = StatusMessage { incarnation: Incarnation(1), port_macs, fitness: Fitness::FIT };
+    member.succession.note_status(now, MemberId(2), bulletin);
     member.begin_handover(now, MemberId(2), HandoverCause::Operator, None);
     let mut phases = [Vec::new(), Vec::new()];
     for _ in 0..8 {
@@ -445,7 +445,9 @@ struct Proposed {
 impl Proposed {
     fn note(&mut self, now: Nanos, batch: &WriteBatch) {
         for entry in &batch.entries {
-            if let Ok(Command::CarryOn { ike_sas, children, .. }) = Command::decode(&entry.data) {
+            if let Ok(Command::AdoptRecords { ike_sas, children, .. }) =
+                Command::decode(&entry.data)
+            {
                 self.carried.push((now, ike_sas.len() + children.len()));
                 self.since += 1;
             }
@@ -544,7 +546,7 @@ fn a_changed_metric_reorders_the_policies_in_slices() {
     loop {
         let after = moved(&member);
         assert!(after - before <= limits::REVIEW_POLICIES_PER_ROUND, "{before} to {after}");
-        assert!(member.tables.is_whole(), "the member can take over meanwhile");
+        assert!(member.tables.is_complete(), "the member can take over meanwhile");
         before = after;
         let Some(due) = member.tables.reload_due() else { break };
         now = now.max(due);

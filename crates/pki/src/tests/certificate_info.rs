@@ -1,7 +1,7 @@
 //! Tests of the certificate details that clients need in order to trust the gateway.
 
 use super::*;
-use crate::Shown;
+use crate::CertificateInfo;
 use openssl::x509::X509;
 use rcgen::{PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 
@@ -18,7 +18,7 @@ fn trust_anchor_is_found_by_key_through_intermediate_cas() {
     let certificates = [middle.pem.as_str(), &own].concat();
     let shown = |authorities: &[&str]| {
         let authorities: Vec<&[u8]> = authorities.iter().map(|pem| pem.as_bytes()).collect();
-        Shown::new(certificates.as_bytes(), &authorities).unwrap()
+        CertificateInfo::new(certificates.as_bytes(), &authorities).unwrap()
     };
     let known = shown(&[&namesake.pem, &root.pem]);
     assert_eq!(known.anchor(), Some(der(&root.pem).as_slice()));
@@ -34,11 +34,11 @@ fn self_signed_certificate_is_its_own_trust_anchor() {
     for (key, bits) in [(&PKCS_ECDSA_P384_SHA384, Some(384)), (&PKCS_ED25519, None)] {
         let key = KeyPair::generate_for(key).unwrap();
         let own = alice().self_signed(&key).unwrap().pem();
-        let shown = Shown::new(own.as_bytes(), &[]).unwrap();
+        let shown = CertificateInfo::new(own.as_bytes(), &[]).unwrap();
         assert_eq!((shown.anchor(), shown.curve_bits()), (Some(der(&own).as_slice()), bits));
         assert!(!shown.is_rsa());
     }
     let root = TestCa::root(ca_parameters("root"));
-    assert_eq!(Shown::new(root.pem.as_bytes(), &[]).unwrap_err(), PkiError::Usage);
-    assert_eq!(Shown::new(b"", &[]).unwrap_err(), PkiError::Missing);
+    assert_eq!(CertificateInfo::new(root.pem.as_bytes(), &[]).unwrap_err(), PkiError::Usage);
+    assert_eq!(CertificateInfo::new(b"", &[]).unwrap_err(), PkiError::Missing);
 }

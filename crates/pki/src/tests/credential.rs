@@ -33,10 +33,10 @@ fn auth_method_matches_the_key_type_and_the_hashes_that_the_peer_announced() {
                 name: &alice_name(),
                 method,
                 data: &auth.data,
-                octets: SIGNED_BYTES,
+                signed_bytes: SIGNED_BYTES,
             };
             assert_eq!(trust.verify_peer(NOW, &presented).map(drop), Ok(()));
-            presented.octets = b"something else";
+            presented.signed_bytes = b"something else";
             assert_eq!(trust.verify_peer(NOW, &presented).map(drop), Err(PkiError::Signature));
         }
     }
@@ -101,7 +101,7 @@ fn missing_or_mismatched_certificate_and_key_give_specific_errors() {
     let authority_key = root.issuer.key().serialize_pem();
     let fault =
         |certificate: &[u8], key: &[u8]| Credential::from_pem(certificate, key).unwrap_err();
-    assert_eq!(fault(own, other.as_bytes()), PkiError::OtherKey);
+    assert_eq!(fault(own, other.as_bytes()), PkiError::KeyMismatch);
     assert_eq!(fault(own, own), PkiError::NoKey);
     assert_eq!(fault(own, &locked), PkiError::Passphrase);
     assert_eq!(fault(key.as_bytes(), key.as_bytes()), PkiError::Missing);

@@ -4,7 +4,7 @@ use super::revocation::{crl, root_and_issuing};
 use super::*;
 use crate::formats::write_pem;
 use crate::trust::read_certificates;
-use crate::{Wanted, plain_pem};
+use crate::{ItemKind, plain_pem};
 use openssl::nid::Nid;
 use openssl::pkcs7::{Pkcs7, Pkcs7Flags};
 use openssl::pkcs12::Pkcs12;
@@ -49,7 +49,7 @@ fn private_keys_are_read_in_every_supported_format() {
         };
         let traditional = String::from_utf8(traditional.unwrap()).unwrap();
         let read = |form: &[u8], passphrase: Option<&str>| {
-            let key = plain_pem(form, Wanted::Keys, passphrase)?;
+            let key = plain_pem(form, ItemKind::Keys, passphrase)?;
             Credential::from_pem(own.as_bytes(), key.as_bytes()).map(drop)
         };
         let plain = [key.private_key_to_der().unwrap(), key.private_key_to_pkcs8().unwrap()];
@@ -100,25 +100,25 @@ fn chains_are_read_in_every_supported_format_without_including_the_private_key()
         [key_text.as_str(), &text].concat().into_bytes(),
     ];
     for (at, form) in forms.into_iter().chain(mangled(&text)).enumerate() {
-        let chain = plain_pem(&form, Wanted::Certificates, None).unwrap();
+        let chain = plain_pem(&form, ItemKind::Certificates, None).unwrap();
         let read = Credential::from_pem(chain.as_bytes(), key_text.as_bytes());
         assert!(read.as_ref() == Ok(&expected) && !chain.contains("PRIVATE"), "{at}: {read:?}");
     }
     for cipher in [Nid::AES_256_CBC, Nid::PBE_WITHSHA1AND3_KEY_TRIPLEDES_CBC] {
         let bundle = bundle(cipher, "Zoë");
         let read = |wanted| plain_pem(&bundle, wanted, Some("Zoë")).unwrap();
-        let (chain, key) = (read(Wanted::Certificates), read(Wanted::Keys));
+        let (chain, key) = (read(ItemKind::Certificates), read(ItemKind::Keys));
         assert_eq!(Credential::from_pem(chain.as_bytes(), key.as_bytes()).as_ref(), Ok(&expected));
-        assert_eq!(plain_pem(&bundle, Wanted::Keys, None), Err(PkiError::Passphrase));
-        assert_eq!(plain_pem(&bundle, Wanted::Keys, Some("x")), Err(PkiError::WrongPassphrase));
+        assert_eq!(plain_pem(&bundle, ItemKind::Keys, None), Err(PkiError::Passphrase));
+        assert_eq!(plain_pem(&bundle, ItemKind::Keys, Some("x")), Err(PkiError::WrongPassphrase));
     }
 }
 
 #[test]
 fn pkcs12_bundle_encrypted_with_rc2_is_reported_as_obsolete() {
     let bundle = include_bytes!("rc2.p12.base64");
-    assert_eq!(plain_pem(bundle, Wanted::Keys, Some("word")), Err(PkiError::ObsoleteCipher));
-    assert_eq!(plain_pem(bundle, Wanted::Keys, Some("other")), Err(PkiError::WrongPassphrase));
+    assert_eq!(plain_pem(bundle, ItemKind::Keys, Some("word")), Err(PkiError::ObsoleteCipher));
+    assert_eq!(plain_pem(bundle, ItemKind::Keys, Some("other")), Err(PkiError::WrongPassphrase));
 }
 
 #[test]
@@ -126,13 +126,13 @@ fn plain_pem_is_unchanged_and_disabled_certificates_stay_disabled() {
     let (root, issuing) = root_and_issuing();
     let disabled = format!("# {}\n", issuing.pem.replace('\n', "\n# "));
     let text = format!("Our CA\r\n{}{disabled}", root.pem.replace('\n', "\r\n"));
-    assert_eq!(*plain_pem(text.as_bytes(), Wanted::Certificates, None).unwrap(), text);
+    assert_eq!(*plain_pem(text.as_bytes(), ItemKind::Certificates, None).unwrap(), text);
     let der = &read_certificates(issuing.pem.as_bytes()).unwrap()[0].der;
     let rejected = pem(
         "TRUSTED CERTIFICATE",
         &[&der[..], &b"\x30\x08\xa0\x06\x06\x04\x55\x1d\x25\0"[..]].concat(),
     );
-    assert_eq!(plain_pem(&rejected, Wanted::Certificates, None), Err(PkiError::Rejected));
+    assert_eq!(plain_pem(&rejected, ItemKind::Certificates, None), Err(PkiError::Rejected));
 }
 
 #[test]
@@ -140,11 +140,11 @@ fn conversion_to_pem_keeps_every_crl_of_a_file() {
     let (root, issuing) = root_and_issuing();
     let (first, second) = (crl(&root, &[1]), crl(&issuing, &[2]));
     for form in mangled(&second) {
-        let read = plain_pem(&[first.as_bytes(), &form].concat(), Wanted::Crls, None).unwrap();
+        let read = plain_pem(&[first.as_bytes(), &form].concat(), ItemKind::Crls, None).unwrap();
         assert_eq!(crate::crl::Crl::read_all(read.as_bytes()).unwrap().len(), 2);
     }
     let truncated = [first.as_str(), &second[..100]].concat();
-    assert_eq!(plain_pem(truncated.as_bytes(), Wanted::Crls, None), Err(PkiError::Crl));
+    assert_eq!(plain_pem(truncated.as_bytes(), ItemKind::Crls, None), Err(PkiError::Crl));
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn crls_in_der_and_pem_can_share_a_file_and_there_can_be_many() {
     let der = openssl::base64::decode_block(other.lines().nth(1).unwrap()).unwrap();
     let (text, der) = (text.as_bytes(), der.as_slice());
     let count = |parts: &[&[u8]]| {
-        let read = plain_pem(&parts.concat(), Wanted::Crls, None)?;
+        let read = plain_pem(&parts.concat(), ItemKind::Crls, None)?;
         crate::crl::Crl::read_all(read.as_bytes()).map(|all| all.len())
     };
     assert_eq!(count(&[der, text]), Ok(2));
@@ -175,7 +175,7 @@ fn file_with_a_plain_pem_ca_yields_only_its_plain_pem_certificates() {
         pem("TRUSTED CERTIFICATE", leaf.der()),
     ] {
         let file = [root.pem.as_bytes(), &other].concat();
-        let read = plain_pem(&file, Wanted::Certificates, None).unwrap();
+        let read = plain_pem(&file, ItemKind::Certificates, None).unwrap();
         assert_eq!(Trust::new(&[read.as_bytes()], &[]), Ok(root.trust()));
     }
 }

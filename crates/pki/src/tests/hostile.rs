@@ -44,7 +44,7 @@ fn signature_is_checked_only_with_the_key_of_the_verified_certificate() {
             name: &alice_name(),
             method: auth.method,
             data: &auth.data,
-            octets: SIGNED_BYTES,
+            signed_bytes: SIGNED_BYTES,
         };
         assert_eq!(root.trust().verify_peer(NOW, &presented), Err(error));
     }
@@ -113,7 +113,7 @@ fn certificate_with_the_wrong_key_usage_is_rejected() {
         name: &alice_name(),
         method: auth.method,
         data: &auth.data,
-        octets: SIGNED_BYTES,
+        signed_bytes: SIGNED_BYTES,
     };
     assert_eq!(root.trust().verify_peer(NOW, &presented), Err(PkiError::Usage));
 }
@@ -160,7 +160,7 @@ fn only_a_ca_with_key_cert_sign_can_issue_certificates() {
     assert_eq!(sign_and_verify(&root.trust(), &credential, &alice_name()), Err(PkiError::Usage));
     assert_eq!(
         Trust::new(&[plain.pem().as_bytes()], &[]).unwrap_err(),
-        PkiError::NoAuthority,
+        PkiError::NotCa,
         "a trust anchor must be a CA"
     );
 }
@@ -275,7 +275,10 @@ fn corrupted_certificates_and_auth_payloads_are_rejected() {
     let present = |certificates: &[&[u8]], method, data: &[u8]| {
         let name = &alice_name();
         trust
-            .verify_peer(NOW, &Presented { certificates, name, method, data, octets: SIGNED_BYTES })
+            .verify_peer(
+                NOW,
+                &Presented { certificates, name, method, data, signed_bytes: SIGNED_BYTES },
+            )
             .map(drop)
     };
     assert_eq!(present(&[], 14, &auth.data), Err(PkiError::Missing));

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::trust::read_certificates;
-use crate::{CaEntry, CaStore, CrlProblem, Wanted, plain_pem};
+use crate::{CaEntry, CaStore, CrlProblem, ItemKind, plain_pem};
 use rcgen::{CrlDistributionPoint, SerialNumber, SigningKey};
 use std::sync::Arc;
 
@@ -293,7 +293,7 @@ fn crl_in_a_certificate_file_rejects_only_the_certificates_that_it_lists() {
     let delta = List { extensions: vec![extension(27, true, &[2, 1, 1])], ..List::of(&root, &[]) };
     let (ca, key) = (root.pem.as_bytes(), root.issuer.key().serialize_pem());
     let read = |file: &[u8], crls: &[&[u8]]| {
-        Trust::new(&[plain_pem(file, Wanted::Certificates, None).unwrap().as_bytes()], crls)
+        Trust::new(&[plain_pem(file, ItemKind::Certificates, None).unwrap().as_bytes()], crls)
             .unwrap()
     };
     for file in [
@@ -307,7 +307,7 @@ fn crl_in_a_certificate_file_rejects_only_the_certificates_that_it_lists() {
         let trust = read(&file, &[]);
         assert_eq!(verdicts(&trust, &root), ONLY_7_REVOKED);
         assert_eq!(verdicts(&trust, &issuing), [None; 2]);
-        assert_eq!(trust.ends().1, None);
+        assert_eq!(trust.expiry_times().1, None);
         assert_ne!(trust, root.trust());
         assert_eq!(format!("{trust:?}"), format!("{:?}", root.trust()));
         assert_eq!(verdicts(&read(&file, &[crl(&root, &[]).as_bytes()]), &root), ONLY_7_REVOKED);

@@ -30,7 +30,7 @@ pub struct Conditions {
     /// The highest feature level that the members' configuration allows.
     pub level_max: u32,
     /// Whether the feature level rises only on an operator's command.
-    pub level_by_hand: bool,
+    pub manual_level_raise: bool,
     /// The model of TCP connections, or `None` to deliver each message independently.
     pub connections: Option<ConnectionConditions>,
 }
@@ -49,7 +49,7 @@ impl Default for Conditions {
             take_ownership: true,
             witnesses: BTreeSet::new(),
             level_max: u32::MAX,
-            level_by_hand: false,
+            manual_level_raise: false,
             connections: None,
         }
     }

@@ -18,7 +18,7 @@ pub struct Disk {
 
 impl Disk {
     /// Performs one file operation.
-    pub fn carry_out(&mut self, op: FileOp) {
+    pub fn perform(&mut self, op: FileOp) {
         match op {
             FileOp::Create { name, bytes } => {
                 let known = self.files.contains_key(&name);

@@ -40,7 +40,7 @@ impl Network {
     }
 
     /// Restores a stopped member's disk from an earlier copy.
-    pub fn put_back(&mut self, id: MemberId, disk: Disk) {
+    pub fn restore_disk(&mut self, id: MemberId, disk: Disk) {
         let node = self.node_mut(id);
         assert!(node.running.is_none(), "member {id} runs");
         node.disk = disk;
@@ -62,7 +62,7 @@ impl Network {
         let recovery = recover(&key(), &node.disk.files()).expect("the log is intact");
         let checkpoint = force_quorum(&config, &recovery.recovered).expect("a readable log");
         let (mut writer, ops) = WalWriter::start(key(), [7; 32], &recovery).expect("a segment");
-        ops.into_iter().for_each(|op| node.disk.carry_out(op));
+        ops.into_iter().for_each(|op| node.disk.perform(op));
         let batch = crate::WriteBatch {
             number: 1,
             must_sync: true,
@@ -71,7 +71,7 @@ impl Network {
             hard_state: None,
         };
         let ops = writer.write(&batch).expect("the batch fits the format");
-        ops.into_iter().for_each(|op| node.disk.carry_out(op));
+        ops.into_iter().for_each(|op| node.disk.perform(op));
         // This member's history now diverges from that of the others.
         self.hashes.clear();
     }
@@ -97,7 +97,7 @@ impl Network {
         config.term_floor = self.now_ns() / 1_000_000;
         config.join = joins;
         config.level_max = self.conditions.level_max;
-        config.level_by_hand = self.conditions.level_by_hand;
+        config.manual_level_raise = self.conditions.manual_level_raise;
         config.addresses =
             config.members.iter().map(|id| (*id, format!("10.99.0.{id}:7000"))).collect();
         config.addresses.extend(self.node(id).addresses.clone());
@@ -123,7 +123,7 @@ impl Network {
             recover(&WalKey::new(&WAL_KEY), &node.disk.files()).expect("the log is intact");
         let (writer, ops) =
             WalWriter::start(WalKey::new(&WAL_KEY), seed, &recovery).expect("a new segment");
-        ops.into_iter().for_each(|op| node.disk.carry_out(op));
+        ops.into_iter().for_each(|op| node.disk.perform(op));
         let replica = Replica::new(config, recovery.recovered, local).expect("a replica");
         node.running = Some(Running {
             replica,

@@ -353,7 +353,7 @@ impl Network {
         self.now_ns = self.now_ns.max(at);
         if message_first {
             if let Some((_, event)) = self.events.pop_first() {
-                self.happen(event);
+                self.handle_event(event);
             }
         } else if let Some((_, id)) = timer {
             self.with_replica(id, Replica::handle_timeout);
@@ -375,7 +375,7 @@ impl Network {
         self.events.insert((when_ns, self.sequence), event);
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         let member = match &event {
             Event::Deliver { to, .. } => *to,
             Event::SnapshotLost { from, .. } => *from,
@@ -411,7 +411,7 @@ impl Network {
             Event::Stored { member, boot, number, sync } => {
                 let node = self.node_mut(member);
                 if node.boot == boot && node.running.is_some() {
-                    sync.into_iter().for_each(|op| node.disk.carry_out(op));
+                    sync.into_iter().for_each(|op| node.disk.perform(op));
                     self.with_replica(member, |replica, now| replica.persisted(now, number));
                 }
             }
@@ -422,11 +422,11 @@ impl Network {
         while let Some(output) =
             self.node_mut(id).running.as_mut().and_then(|running| running.replica.poll_output())
         {
-            self.carry_out(id, output);
+            self.perform(id, output);
         }
     }
 
-    fn carry_out(&mut self, id: MemberId, output: Output) {
+    fn perform(&mut self, id: MemberId, output: Output) {
         match output {
             Output::Send { to, lane, bytes } => self.transmit(id, to, lane, bytes.into_vec()),
             Output::Persist(batch) => self.store(id, &batch),
@@ -454,7 +454,7 @@ impl Network {
                     running.replica.propose(now, &take).expect("a new leader may propose");
                 }
             }
-            Output::Others { others, .. } => {
+            Output::MembersChanged { others, .. } => {
                 if let Some(running) = &mut self.node_mut(id).running {
                     running.peers = others;
                 }
@@ -477,16 +477,16 @@ impl Network {
         }
         let twice = self.conditions.connections.is_some_and(|it| it.heartbeats_twice);
         if twice && lane == Lane::Heartbeat {
-            self.carry(
+            self.schedule_delivery(
                 (from, to, Lane::Append),
                 Event::Deliver { to, from, lane, bytes: bytes.clone() },
             );
         }
-        self.carry((from, to, lane), Event::Deliver { to, from, lane, bytes });
+        self.schedule_delivery((from, to, lane), Event::Deliver { to, from, lane, bytes });
     }
 
     /// Schedules the delivery of a message over a connection.
-    fn carry(&mut self, connection: Connection, message: Event) {
+    fn schedule_delivery(&mut self, connection: Connection, message: Event) {
         let (low, high) = self.conditions.delay_us;
         let mut at = self.now_ns + self.prng.between(low * 1_000, high * 1_000);
         let (from, to, _) = connection;
@@ -523,7 +523,7 @@ impl Network {
         }
         let mut ops = running.writer.write(batch).expect("the batch fits the format");
         let sync = ops.pop_if(|op| matches!(op, FileOp::Sync { .. }));
-        ops.into_iter().for_each(|op| node.disk.carry_out(op));
+        ops.into_iter().for_each(|op| node.disk.perform(op));
         let done = running.disk_free_at.max(now_ns) + took_ns;
         running.disk_free_at = done;
         self.at(done, Event::Stored { member: id, boot, number: batch.number, sync });

@@ -3,7 +3,7 @@
 
 use super::{others, settled};
 use crate::testing::Conditions;
-use holdfast_cluster::{Command, MemberCommand, Start};
+use holdfast_cluster::{Command, MemberCommand, ProcessIdentity};
 
 /// Registers a duplicate of a follower `times` times, each time between two messages from the
 /// follower itself. `above` selects whether the duplicate has the higher process number. Returns
@@ -11,9 +11,12 @@ use holdfast_cluster::{Command, MemberCommand, Start};
 fn heard_beside_its_copy(seed: u64, above: bool, times: u32) -> bool {
     let (mut network, owner) = settled(seed, Conditions::default());
     let member = others(&network, owner)[0];
-    let own = network.replica(member).expect("the member is running").start();
+    let own = network.replica(member).expect("the member is running").process_identity();
     let process = if above { own.process + 1 } else { own.process - 1 };
-    let copy = Command::Members(MemberCommand::Started(vec![(member, Start { process, ..own })]));
+    let copy = Command::Members(MemberCommand::Started(vec![(
+        member,
+        ProcessIdentity { process, ..own },
+    )]));
     for _ in 0..times {
         network.propose(owner, &copy).unwrap();
         network.run_for_ms(20);
@@ -25,7 +28,7 @@ fn heard_beside_its_copy(seed: u64, above: bool, times: u32) -> bool {
             .expect("the owner is running")
             .state()
             .membership()
-            .start(member);
+            .process(member);
         assert_eq!(named, Some(own), "seed {seed}: the owner names whom it hears");
     }
     assert_eq!(network.owner(), Some(owner), "seed {seed}");

@@ -16,7 +16,7 @@ use holdfast_cluster::{
 };
 use holdfast_crypto::{AeadAlgorithm, BlockMode, Composition, IntegrityAlgorithm};
 use holdfast_ipsec::{
-    AddressRange, ChildSaParameters, Encapsulation, Mode, ReplayEdge, SaKey, Selectors, Spi,
+    AddressRange, ChildSaParameters, Encapsulation, Mode, ReplaySnapshot, SaKey, Selectors, Spi,
     TrafficSelector,
 };
 use holdfast_packet::Nanos;
@@ -106,7 +106,7 @@ fn assert_common_content(state: &State) {
     assert_eq!(*busy.parameters, tunnel(0x1000, AeadAlgorithm::Aes256Gcm16));
     assert_eq!((busy.ike, busy.outbound_start, busy.outbound_high), (IkeSpi(0xa), 5_000, 14_097));
     assert_eq!((busy.floor, busy.horizon), (0, 1_128));
-    assert_eq!(busy.edge, ReplayEdge { right_edge: 900, unseen: vec![(880, 882)] });
+    assert_eq!(busy.edge, ReplaySnapshot { right_edge: 900, unseen: vec![(880, 882)] });
     assert_eq!((busy.inbound_bytes, busy.outbound_bytes), (50_000, 700_000));
     let idle = state.child(spi(0x2000)).unwrap();
     assert_eq!(*idle.parameters, transport_over_ipv6());
@@ -139,7 +139,7 @@ fn data_directory_of_feature_level_13_is_read_in_full() {
         assert_common_content(&state);
         assert_eq!((state.applied(), state.membership().level()), (31, 13));
         assert_eq!(state.owner().unwrap().epoch.0, 1_008);
-        assert_eq!(state.membership().start(THREE).unwrap().process, 1);
+        assert_eq!(state.membership().process(THREE).unwrap().process, 1);
 
         // The peer created this Child SA by a rekey, and then moved to another address.
         let moved = state.child(spi(0x4000)).unwrap();
@@ -155,10 +155,10 @@ fn data_directory_of_feature_level_13_is_read_in_full() {
         let settings = state.settings();
         assert_eq!((settings.generation(), settings.on_trial_s()), (2, Some(60)));
         let branch = r#"connection.branch 1 name = "branch""#;
-        assert_eq!(lines(settings.in_force()), [branch, r#"target.web2 3 name = "web2""#]);
-        let first = settings.after(&settings.back_to(1).unwrap());
+        assert_eq!(lines(settings.active()), [branch, r#"target.web2 3 name = "web2""#]);
+        let first = settings.after(&settings.rollback_edits(1).unwrap());
         assert_eq!(lines(&first), [branch, r#"target.web1 2 name = "web1""#]);
-        let notes = settings.revisions().map(|revision| revision.occasion.note.as_str());
+        let notes = settings.revisions().map(|revision| revision.metadata.note.as_str());
         assert_eq!(Vec::from_iter(notes), ["first", "replace web1"]);
         assert_eq!(state.hash(), 0x11a0_df47_2a6d_58f4, "the hash that the old release computed");
     }

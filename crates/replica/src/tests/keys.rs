@@ -21,7 +21,7 @@ fn put(spi: u64, key: [u8; 32]) -> StateChange {
         connection: "road".to_owned(),
         state: SecretBytes::new(key.to_vec()),
         login_revision: 0,
-        later: UnknownFields::NONE,
+        unknown_fields: UnknownFields::NONE,
     }
 }
 
@@ -57,7 +57,7 @@ fn key_of_a_deleted_sa_is_erased_from_all_members_files_within_ten_seconds() {
         assert!(readable(&mut network, id, &CLEARED), "the test finds what is there");
         assert!(!in_plain(&mut network, id, &CLEARED), "but not without the key");
     }
-    change(&mut network, owner, StateChange::DeleteIkeSa { spi: IkeSpi(1), under: None });
+    change(&mut network, owner, StateChange::DeleteIkeSa { spi: IkeSpi(1), expected_owner: None });
     network.run_for_ms(GONE_WITHIN_MS);
     for id in network.members() {
         assert!(!readable(&mut network, id, &CLEARED), "member {id} still has the key");
@@ -83,7 +83,7 @@ fn offline_member_erases_a_deleted_key_after_it_returns() {
     change(&mut network, owner, put(1, CLEARED));
     let away = super::others(&network, owner)[0];
     network.crash(away);
-    change(&mut network, owner, StateChange::DeleteIkeSa { spi: IkeSpi(1), under: None });
+    change(&mut network, owner, StateChange::DeleteIkeSa { spi: IkeSpi(1), expected_owner: None });
     network.run_for_ms(GONE_WITHIN_MS);
     assert!(readable(&mut network, away, &CLEARED), "it could not know");
     network.start(away);
@@ -117,7 +117,11 @@ fn frequent_sa_deletions_cause_at_most_one_snapshot_per_ten_seconds() {
     let mut snapshots = std::collections::BTreeSet::new();
     for number in 0..600 {
         change(&mut network, owner, put(number, CLEARED));
-        change(&mut network, owner, StateChange::DeleteIkeSa { spi: IkeSpi(number), under: None });
+        change(
+            &mut network,
+            owner,
+            StateChange::DeleteIkeSa { spi: IkeSpi(number), expected_owner: None },
+        );
         let disk = network.disk_mut(owner);
         let names = disk.files().iter().map(|file| file.name.to_owned()).collect::<Vec<_>>();
         snapshots.extend(names.into_iter().filter(|name| name.starts_with("snapshot-")));
@@ -128,10 +132,10 @@ fn frequent_sa_deletions_cause_at_most_one_snapshot_per_ten_seconds() {
 
 #[test]
 fn deleted_key_stays_on_disk_if_key_erasure_is_disabled() {
-    let compaction = Compaction { keys_gone_ms: u64::MAX, ..Compaction::default() };
+    let compaction = Compaction { key_erasure_ms: u64::MAX, ..Compaction::default() };
     let (mut network, owner) = settled(61, Conditions { compaction, ..Conditions::default() });
     change(&mut network, owner, put(1, CLEARED));
-    change(&mut network, owner, StateChange::DeleteIkeSa { spi: IkeSpi(1), under: None });
+    change(&mut network, owner, StateChange::DeleteIkeSa { spi: IkeSpi(1), expected_owner: None });
     network.run_for_ms(GONE_WITHIN_MS);
     assert!(readable(&mut network, owner, &CLEARED), "so the tests above do bite");
 }

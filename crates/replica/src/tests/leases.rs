@@ -185,11 +185,11 @@ fn heartbeat(sent: Nanos) -> Vec<u8> {
         term: 2,
         sent,
         echo: None,
-        told: false,
+        registered: false,
         promise_ns,
         process: 0,
         forgotten_until: 0,
-        note: None,
+        member_info: None,
         message,
     }
     .encode()

@@ -270,7 +270,7 @@ fn feature_level_waits_for_the_operator_if_any_member_requires_that() {
     for (at, id) in network.members().into_iter().enumerate() {
         network.conditions_mut().level_max = u32::MAX;
         // The last member allows an automatic raise, but the other two still block it.
-        network.conditions_mut().level_by_hand = at < 2;
+        network.conditions_mut().manual_level_raise = at < 2;
         network.crash(id);
         network.start(id);
         network.run_for_ms(500);

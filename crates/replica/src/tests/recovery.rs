@@ -125,11 +125,11 @@ fn a_heartbeat_is_answered_at_once_unless_its_term_is_not_stored_yet() {
             term: 5,
             sent: now,
             echo: None,
-            told: false,
+            registered: false,
             promise_ns,
             process: 0,
             forgotten_until: 0,
-            note: None,
+            member_info: None,
             message,
         };
         envelope.encode().unwrap().into_vec()

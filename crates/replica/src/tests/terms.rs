@@ -23,7 +23,7 @@ fn restored_member_does_not_elect_a_second_leader_in_a_forgotten_term() {
         let (voter, copy) = copies.into_iter().find(|(id, _)| *id != second).expect("the third");
         network.crash(voter);
         network.crash(second);
-        network.put_back(voter, copy);
+        network.restore_disk(voter, copy);
         // Neither of these two members knows about the second leader's term.
         network.start(first);
         network.start(voter);
@@ -68,7 +68,7 @@ fn restored_single_member_does_not_lead_a_forgotten_term_again() {
         network.run_until_owned();
         let led = term(&network, alone);
         network.crash(alone);
-        network.put_back(alone, copy);
+        network.restore_disk(alone, copy);
         network.run_for_ms(10);
         network.start(alone);
         network.run_until_owned();

@@ -59,11 +59,11 @@ fn follower_with(data: Vec<u8>) -> (Replica, Vec<Output>) {
         term: 2,
         sent,
         echo: None,
-        told: false,
+        registered: false,
         promise_ns,
         process: 0,
         forgotten_until: 0,
-        note: None,
+        member_info: None,
         message,
     };
     replica.handle_message(sent, TWO, envelope.encode().unwrap().into_vec()).unwrap();

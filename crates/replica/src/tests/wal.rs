@@ -26,12 +26,12 @@ fn batch(number: u64, entries: Vec<LogEntry>, commit: u64) -> WriteBatch {
 fn begin(disk: &mut Disk, seed: u8) -> WalWriter {
     let recovery = recover(&key(), &disk.files()).unwrap();
     let (writer, ops) = WalWriter::start(key(), [seed; 32], &recovery).unwrap();
-    ops.into_iter().for_each(|op| disk.carry_out(op));
+    ops.into_iter().for_each(|op| disk.perform(op));
     writer
 }
 
 fn store(disk: &mut Disk, writer: &mut WalWriter, batch: &WriteBatch) {
-    writer.write(batch).unwrap().into_iter().for_each(|op| disk.carry_out(op));
+    writer.write(batch).unwrap().into_iter().for_each(|op| disk.perform(op));
 }
 
 fn recovered(disk: &Disk) -> Recovered {
@@ -131,7 +131,7 @@ fn recovery_with_the_wrong_key_fails() {
     let mut writer = begin(&mut disk, 1);
     store(&mut disk, &mut writer, &batch(1, vec![entry(1, 1, 9)], 1));
     let other = recover(&WalKey::new(&[8; 32]), &disk.files());
-    assert!(matches!(other, Err(WalError::Sealed { .. })), "{other:?}");
+    assert!(matches!(other, Err(WalError::DecryptionFailed { .. })), "{other:?}");
 }
 
 #[test]
@@ -200,7 +200,10 @@ fn corrupt_byte_fails_recovery_unless_it_is_in_the_last_record() {
                     assert_eq!((torn.segment.as_str(), torn.offset), (&*name, last_record as u64));
                     assert_eq!(torn.bytes, (len - last_record) as u64);
                 }
-                Err(WalError::Damaged { file, offset, .. } | WalError::Sealed { file, offset }) => {
+                Err(
+                    WalError::Damaged { file, offset, .. }
+                    | WalError::DecryptionFailed { file, offset },
+                ) => {
                     assert!(at < last_record, "byte {at}");
                     assert_eq!(file, name);
                     assert!(offset <= at as u64, "byte {at} reported at {offset}");
@@ -281,7 +284,7 @@ fn a_crash_between_any_two_steps_of_a_start_or_a_checkpoint_loses_nothing() {
     for ops in [of_start, of_checkpoint] {
         for done in 0..=ops.len() {
             let mut crashed = disk.clone();
-            ops.iter().take(done).cloned().for_each(|op| crashed.carry_out(op));
+            ops.iter().take(done).cloned().for_each(|op| crashed.perform(op));
             let found = recovered(&crashed);
             assert_eq!(found.entries.last(), Some(&entry(2, 1, 9)), "{done} steps");
             assert_eq!(found.hard_state.commit, 2, "{done} steps");
@@ -290,7 +293,7 @@ fn a_crash_between_any_two_steps_of_a_start_or_a_checkpoint_loses_nothing() {
                 for len in 0..bytes.len() {
                     let mut torn = crashed.clone();
                     let bytes = bytes[..len].to_vec();
-                    torn.carry_out(crate::wal::FileOp::Create { name: name.clone(), bytes });
+                    torn.perform(crate::wal::FileOp::Create { name: name.clone(), bytes });
                     assert_eq!(recovered(&torn).entries.len(), 2, "{len} bytes of {name}");
                     begin(&mut torn, 3);
                     assert_eq!(recovered(&torn).entries.len(), 2, "{len} bytes of {name}");
@@ -310,7 +313,7 @@ fn crash_during_the_first_start_recovers_an_empty_log() {
     for len in 0..bytes.len() {
         let mut disk = Disk::default();
         let bytes = bytes[..len].to_vec();
-        disk.carry_out(crate::wal::FileOp::Create { name: name.clone(), bytes });
+        disk.perform(crate::wal::FileOp::Create { name: name.clone(), bytes });
         assert_eq!(recovered(&disk), Recovered::default(), "{len} bytes");
         begin(&mut disk, 2);
         assert_eq!(recovered(&disk), Recovered::default(), "{len} bytes");
@@ -325,7 +328,7 @@ proptest! {
     ) {
         let name = if of_snapshot { snapshot_name(1) } else { segment_name(2) };
         let mut disk = Disk::default();
-        disk.carry_out(crate::wal::FileOp::Create { name, bytes });
+        disk.perform(crate::wal::FileOp::Create { name, bytes });
         prop_assert!(recover(&key(), &disk.files()).is_err());
     }
 
@@ -343,7 +346,7 @@ proptest! {
             } else {
                 ops.pop();
             }
-            ops.into_iter().for_each(|op| disk.carry_out(op));
+            ops.into_iter().for_each(|op| disk.perform(op));
         }
         disk.crash(&mut prng);
         let found = recovered(&disk).entries.len() as u64;

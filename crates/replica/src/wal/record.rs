@@ -274,7 +274,8 @@ pub(super) fn scan(file: &str, bytes: &[u8], key: &WalKey) -> Result<Scan, WalEr
         };
         let record = open(key, &scan.header, &header_bytes, head_bytes, &head, sealed);
         let offset = at as u64;
-        scan.records.push(record.ok_or(WalError::Sealed { file: file.to_owned(), offset })?);
+        scan.records
+            .push(record.ok_or(WalError::DecryptionFailed { file: file.to_owned(), offset })?);
         scan.chain = chain;
         at += HEAD_LEN + sealed.len() + CHAIN_LEN;
     }

@@ -95,8 +95,9 @@ pub(super) fn decode(
     let (data, tag) =
         sealed.split_last_chunk::<TAG_LEN>().ok_or(damaged(HEADER_LEN, "the file is truncated"))?;
     let mut data = Zeroizing::new(data.to_vec());
-    key.0
-        .open_one(&nonce, header, &mut data, tag)
-        .map_err(|_| WalError::Sealed { file: file.clone(), offset: HEADER_LEN as u64 })?;
+    key.0.open_one(&nonce, header, &mut data, tag).map_err(|_| WalError::DecryptionFailed {
+        file: file.clone(),
+        offset: HEADER_LEN as u64,
+    })?;
     Ok(SnapshotImage { index, term, data: data.into() })
 }

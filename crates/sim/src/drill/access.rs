@@ -192,7 +192,7 @@ impl AccessChange {
         }
         watch.run_for_ms(world, PHASE_MS)?;
         // A successor must reach the same verdicts, whenever it started.
-        Disturbance::KillOwner.strike(world)?;
+        Disturbance::KillOwner.inject(world)?;
         watch.run_for_ms(world, PHASE_MS)?;
         if !watch.is_cut_off {
             return Err(format!("no member owned for {CUT_OFF_MS} ms after the change"));
@@ -237,7 +237,7 @@ impl AccessChange {
                     world.ask(*id, self.change.request());
                 }
             }
-            Step::Disturb(disturbance) => disturbance.strike(world)?,
+            Step::Disturb(disturbance) => disturbance.inject(world)?,
             Step::Evade(Evasion::LogInAgain) => each_peer(world, withdrawn, |it| it.connect(now)),
             Step::Evade(Evasion::RekeyIkeSa) => each_peer(world, withdrawn, |it| it.rekey_ike(now)),
             Step::Evade(Evasion::RekeyChildSa) => each_peer(world, withdrawn, |it| it.rekey(now)),
@@ -247,7 +247,7 @@ impl AccessChange {
 
     /// Repeats the change until it is in force, as an operator does whose command failed.
     fn put_in_force(self, world: &mut World, watch: &mut Watch) -> Result<(), String> {
-        for _ in 0..super::PATIENCE_MS / REPEAT_MS {
+        for _ in 0..super::TIMEOUT_MS / REPEAT_MS {
             watch.run_for_ms(world, REPEAT_MS)?;
             if enforcing_process(world).is_some() {
                 return Ok(());
@@ -261,7 +261,7 @@ impl AccessChange {
 }
 
 impl Disturbance {
-    fn strike(self, world: &mut World) -> Result<(), String> {
+    fn inject(self, world: &mut World) -> Result<(), String> {
         let owner = next_owner(world, None)?;
         match self {
             Self::KillOwner => world.kill(owner),

@@ -17,7 +17,7 @@ fn standbys(world: &World, owner: MemberId, random: &mut Prng) -> [MemberId; 2] 
     if random.chance(500) { [one, other] } else { [other, one] }
 }
 
-fn part(world: &mut World, one: MemberId, other: MemberId) {
+fn partition(world: &mut World, one: MemberId, other: MemberId) {
     world.cut(one, other);
     world.cut(other, one);
 }
@@ -36,8 +36,8 @@ pub(super) fn split_while_joint(world: &mut World, random: &mut Prng) -> Result<
     })?;
     // The old voters still use the old configuration, in which they are a majority.
     for other in others {
-        part(world, owner, other);
-        part(world, joining, other);
+        partition(world, owner, other);
+        partition(world, joining, other);
     }
     world.run_for_ms(150);
     world.heal();
@@ -92,9 +92,9 @@ pub(super) fn vote_while_promised(world: &mut World, random: &mut Prng) -> Resul
         let [candidate, voter] = standbys(world, owner, random);
         match random.below(4) {
             0 => {
-                part(world, owner, candidate);
+                partition(world, owner, candidate);
                 world.run_for_us(20_000 + random.below(20_000));
-                part(world, owner, voter);
+                partition(world, owner, voter);
                 restart(world, voter)?;
             }
             1 => {
@@ -106,9 +106,9 @@ pub(super) fn vote_while_promised(world: &mut World, random: &mut Prng) -> Resul
                 [candidate, voter].into_iter().for_each(|other| world.cut(other, owner));
             }
             _ => {
-                part(world, owner, candidate);
+                partition(world, owner, candidate);
                 world.run_for_us(random.below(22_000));
-                part(world, owner, voter);
+                partition(world, owner, voter);
             }
         }
         world.run_for_ms(70);
@@ -127,7 +127,7 @@ pub(super) fn forgotten_vote(world: &mut World, random: &mut Prng) -> Result<(),
     for (voter, copy) in copies.into_iter().filter(|(id, _)| ![first, second].contains(id)) {
         world.kill(voter);
         world.allow_exit(voter);
-        world.put_back(voter, copy);
+        world.restore_disk(voter, copy);
         restart(world, voter)?;
     }
     restart(world, first)?;

@@ -123,7 +123,7 @@ impl Row {
     }
 
     pub(super) fn check_invariants(&mut self, world: &mut World) {
-        self.faults.extend(world.verdict().iter().map(ToString::to_string));
+        self.faults.extend(world.final_violations().iter().map(ToString::to_string));
     }
 }
 

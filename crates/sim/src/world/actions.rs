@@ -121,7 +121,7 @@ impl World {
     }
 
     /// Restores a dead member's disk from an earlier copy.
-    pub fn put_back(&mut self, id: MemberId, copy: Disk) {
+    pub fn restore_disk(&mut self, id: MemberId, copy: Disk) {
         let acknowledged: Vec<_> = self.peers.iter().flat_map(Peer::acknowledged).collect();
         self.checks.history_forked(acknowledged);
         if let Some(node) =
@@ -238,7 +238,7 @@ impl World {
     /// had missed an announcement.
     pub fn set_peers_arp_entry(&mut self, id: MemberId) {
         let station = member_mac(id, 0);
-        self.peers.iter_mut().for_each(|peer| peer.mislead(station));
+        self.peers.iter_mut().for_each(|peer| peer.set_common_mac(station));
     }
 
     /// Delivers an event from a target to a member.
@@ -256,7 +256,9 @@ impl World {
 
     /// Makes a target send an unsolicited packet to a client behind a peer.
     pub fn send_from_target(&mut self, number: usize, client: Ipv4Addr) {
-        if let Some(frame) = self.targets.get(number).and_then(|target| target.call(client)) {
+        if let Some(frame) =
+            self.targets.get(number).and_then(|target| target.unsolicited_packet(client))
+        {
             self.forward(Side::Inside, Attachment::Host(number), frame);
         }
     }

@@ -12,7 +12,7 @@
 
 use holdfast_cluster::State;
 use holdfast_datapath::{WorkerCommand, WorkerEvent};
-use holdfast_ipsec::{ReplayEdge, SequenceRange};
+use holdfast_ipsec::{ReplaySnapshot, SequenceRange};
 
 /// The conversion between packet numbers and frame numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,7 +92,7 @@ impl Aggregation {
                     // of a frame.
                     let next = |next| self.first(next).max(child.outbound_start);
                     sa.outbound_next = sa.outbound_next.map(next);
-                    if let Some(ReplayEdge { right_edge, unseen }) = &mut sa.edge {
+                    if let Some(ReplaySnapshot { right_edge, unseen }) = &mut sa.edge {
                         *right_edge = self.last(*right_edge).max(child.edge.right_edge);
                         for (first, last) in unseen {
                             (*first, *last) = (self.first(*first), self.last(*last));

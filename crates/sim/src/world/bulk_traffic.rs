@@ -18,7 +18,7 @@ const SAS_PER_ENTRY: usize = 2_048;
 const ENTRY_PAUSE_MS: u64 = 10;
 
 /// The timeout for all members to apply the last entry and prepare its SAs.
-const PATIENCE_MS: u64 = 10_000;
+const TIMEOUT_MS: u64 = 10_000;
 
 impl World {
     /// Makes the owner commit [`crowd_sas`](super::Setup::crowd_sas) extra Child SAs under a peer's
@@ -31,7 +31,7 @@ impl World {
         let put = |sa| {
             let parameters = Box::new(crowd.parameters(sa)?);
             let later = UnknownFields::NONE;
-            Some(StateChange::PutChildSa { ike, parameters, replaces: None, later })
+            Some(StateChange::PutChildSa { ike, parameters, replaces: None, unknown_fields: later })
         };
         // All reservations are made first, because each one searches the children of the IKE SA.
         let entry = |first| {
@@ -42,7 +42,7 @@ impl World {
             self.nodes.get_mut(&owner)?.propose(self.now, changes)?;
             self.run_for_ms(ENTRY_PAUSE_MS);
         }
-        self.run_until(PATIENCE_MS, |world| {
+        self.run_until(TIMEOUT_MS, |world| {
             world.nodes().all(|(id, node)| {
                 let member = node.member();
                 member.state().children().len() == total

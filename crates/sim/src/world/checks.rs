@@ -314,7 +314,7 @@ impl Checks {
     }
 
     /// Records which SA pair a member now uses for an outbound SPI.
-    pub(crate) fn named(&mut self, member: MemberId, outbound: Spi, pair: Spi) {
+    pub(crate) fn outbound_installed(&mut self, member: MemberId, outbound: Spi, pair: Spi) {
         self.pairs.insert((member, outbound.get()), pair);
     }
 
@@ -329,7 +329,7 @@ impl Checks {
         frame: &[u8],
     ) {
         // A frame relayed to another member does not originate from this member.
-        if passed_on(frame) {
+        if is_relayed(frame) {
             return;
         }
         let Some(sent) = Sent::parse(frame) else { return };
@@ -541,7 +541,7 @@ fn esp(packet: &[u8]) -> Option<Kind> {
 }
 
 /// Returns whether a frame is addressed to a member's port, which means that it is being relayed.
-pub(super) fn passed_on(frame: &[u8]) -> bool {
+pub(super) fn is_relayed(frame: &[u8]) -> bool {
     let is_members = |mac: MacAddr| matches!(mac.0, [2, 0, 0, _, 0, _]);
     ethernet::View::parse(frame).is_ok_and(|view| is_members(view.destination()))
 }
@@ -562,7 +562,7 @@ mod tests {
     /// Returns the number of violations.
     fn forget(checks: &mut Checks, pair: u32, meanwhile: impl FnOnce(&mut Checks)) -> usize {
         let pair = Spi::new(pair).expect("an SPI");
-        checks.named(OWNER, pair, pair);
+        checks.outbound_installed(OWNER, pair, pair);
         meanwhile(checks);
         checks.acknowledged(Nanos::ZERO, OWNER, pair, false);
         checks.violations().len()

@@ -27,7 +27,7 @@ impl World {
         let process = node.member().process();
         let others: Vec<MemberId> = self.nodes.keys().copied().filter(|id| *id != dead).collect();
         for to in others {
-            let random = &mut self.guardians;
+            let random = &mut self.crash_monitors;
             let soon_us = PROOF_US + self.setup.delay_us + random.below(self.setup.jitter_us + 1);
             let late_us = random.below(LATE_US_MAX);
             let news = match random.below(8) {

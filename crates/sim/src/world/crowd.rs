@@ -6,7 +6,7 @@
 //! of its SA. The crowd checks its own frames for a missing lease, a repeated nonce and a repeated
 //! delivery.
 
-use super::checks::{Violation, passed_on};
+use super::checks::{Violation, is_relayed};
 use super::node::SentFrame;
 use holdfast_cluster::MemberId;
 use holdfast_crypto::{AeadAlgorithm, AeadBurst, OpenJob, Portable, SealJob, TAG_LEN};
@@ -236,7 +236,7 @@ impl Crowd {
         sent: SentFrame,
     ) -> Option<Violation> {
         let SentFrame { side, has_lease, frame } = sent;
-        if passed_on(&frame) {
+        if is_relayed(&frame) {
             self.relayed.push((side, sa, frame));
             return None;
         }

@@ -52,7 +52,7 @@ impl World {
     }
 
     /// Removes the partition and the delay from one direction of the management network.
-    pub fn mend(&mut self, from: MemberId, to: MemberId) {
+    pub fn heal_link(&mut self, from: MemberId, to: MemberId) {
         self.cut.remove(&(from, to));
         self.slow.remove(&(from, to));
     }

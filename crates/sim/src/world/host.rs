@@ -67,7 +67,7 @@ impl Target {
 
     /// Returns an unsolicited packet to a client, or `None` if the gateway's MAC address is
     /// unknown.
-    pub(crate) fn call(&self, client: Ipv4Addr) -> Option<Vec<u8>> {
+    pub(crate) fn unsolicited_packet(&self, client: Ipv4Addr) -> Option<Vec<u8>> {
         let [service, _] = self.addresses.services;
         let call = frame::udp_packet(service, 7, client, 7, b"call");
         self.gateway_mac.map(|mac| frame::ethernet_frame(mac, self.mac, &call))

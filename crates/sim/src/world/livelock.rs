@@ -8,7 +8,7 @@ const STEPS_MAX: u32 = 100_000;
 
 /// A count of the steps at the current instant that could repeat forever.
 #[derive(Debug, Default)]
-pub(super) struct Spin {
+pub(super) struct LivelockDetector {
     moment: Nanos,
     /// The number of the last event that was queued before this moment.
     queued_before: u64,
@@ -21,15 +21,21 @@ impl World {
     /// Events that were queued before the current instant do not count. Their number is finite, but
     /// a replay of recorded traffic can make it exceed any limit.
     pub(super) fn check_progress(&mut self) {
-        if self.spin.moment != self.now {
-            self.spin = Spin { moment: self.now, queued_before: self.queued, steps: 0 };
+        if self.livelock.moment != self.now {
+            self.livelock =
+                LivelockDetector { moment: self.now, queued_before: self.queued, steps: 0 };
         }
         let next = self.queue.first_key_value().map(|(key, _)| *key);
-        if next.is_some_and(|key| key <= (self.now, self.spin.queued_before)) {
+        if next.is_some_and(|key| key <= (self.now, self.livelock.queued_before)) {
             return;
         }
-        self.spin.steps = self.spin.steps.saturating_add(1);
-        assert!(self.spin.steps < STEPS_MAX, "the world spins at {:?}: {}", self.now, self.stuck());
+        self.livelock.steps = self.livelock.steps.saturating_add(1);
+        assert!(
+            self.livelock.steps < STEPS_MAX,
+            "the world spins at {:?}: {}",
+            self.now,
+            self.stuck()
+        );
     }
 
     /// Describes the deadlines and the event that are due.

@@ -35,11 +35,11 @@ impl Login {
     }
 
     /// Configures the peer at `address` to authenticate with this method.
-    pub(super) fn equip(self, client: &mut ClientConfig, address: Ipv4Addr) {
+    pub(super) fn configure_client(self, client: &mut ClientConfig, address: Ipv4Addr) {
         if self == Self::Key {
             return;
         }
-        client.trust = certificates::trust(certificates::AUTHORITY).ok();
+        client.trust = certificates::trust(certificates::CA).ok();
         if self == Self::Certificate {
             client.credential = certificates::credential(certificates::CLIENT).ok();
             client.identity = Identity::Email("client@example.org".to_owned());
@@ -55,7 +55,7 @@ fn user_at(address: Ipv4Addr) -> String {
 
 /// Adds the credentials and connections that `peers` need. Each method gets a copy of the
 /// connection `all`, for clients in `networks`.
-pub(super) fn admit(
+pub(super) fn configure_gateway(
     ike: &mut IkeConfig,
     all: &Connection,
     networks: impl Fn(u8) -> Vec<TrafficSelector>,
@@ -70,7 +70,7 @@ pub(super) fn admit(
         if ike.connections.iter().any(|known| known.name == name) {
             continue;
         }
-        let remote_auth = match (login, certificates::trust(certificates::AUTHORITY)) {
+        let remote_auth = match (login, certificates::trust(certificates::CA)) {
             (Login::Certificate, Ok(trust)) => RemoteAuth::Certificate(trust),
             _ => RemoteAuth::Eap(Offer::Passwords),
         };

@@ -29,23 +29,23 @@ pub struct Weather {
 
 /// The outcome for one packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum PacketOutcome {
     Lost,
     Corrupt,
     Carried { twice: bool },
 }
 
 impl Weather {
-    pub(crate) fn fate(&self, random: &mut Prng) -> Fate {
+    pub(crate) fn outcome(&self, random: &mut Prng) -> PacketOutcome {
         let calm = self.loss_per_mille | self.duplicate_per_mille | self.corrupt_per_mille == 0;
         if calm {
-            Fate::Carried { twice: false }
+            PacketOutcome::Carried { twice: false }
         } else if random.chance(self.loss_per_mille) {
-            Fate::Lost
+            PacketOutcome::Lost
         } else if random.chance(self.corrupt_per_mille) {
-            Fate::Corrupt
+            PacketOutcome::Corrupt
         } else {
-            Fate::Carried { twice: random.chance(self.duplicate_per_mille) }
+            PacketOutcome::Carried { twice: random.chance(self.duplicate_per_mille) }
         }
     }
 

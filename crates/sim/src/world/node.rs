@@ -9,7 +9,7 @@ use super::crowd::CrowdCipher;
 use super::disk::Disk;
 use super::faults::DiskHealth;
 use super::nic::{Driver, Nic};
-use super::radius::Directory;
+use super::radius::RadiusServer;
 use holdfast_cluster::{Command, MemberId, StateChange, TargetId};
 use holdfast_datapath::{
     COMMAND_RING, Counters, EVENT_RING, EventReceiver, HELD_PACKETS_MIN, Handoff, LeaseCell,
@@ -69,7 +69,7 @@ struct WorkerSlot {
     stalled: bool,
     watch: WorkerWatchdog,
     /// The stall state that was last reported to the member.
-    told_stuck: bool,
+    reported_stuck: bool,
     polled: Nanos,
     worker: Worker<MemoryPort>,
     commands: RingSender<WorkerCommand>,
@@ -95,7 +95,7 @@ pub(crate) struct NodeOutputs {
     /// withdrawn later in the same instant.
     pub(crate) frames: Vec<SentFrame>,
     /// The newly installed outbound SPIs, each with the ID of its SA pair.
-    pub(crate) named: Vec<(Spi, Spi)>,
+    pub(crate) installed: Vec<(Spi, Spi)>,
     /// Child SAs that were deleted or are about to be.
     pub(crate) removed: Vec<Spi>,
     pub(crate) halted: Option<String>,
@@ -134,7 +134,7 @@ pub struct Node {
     events: Vec<(Nanos, MemberEvent)>,
     notices: Vec<(Nanos, TargetId, OwnerAnnouncement)>,
     replies: BTreeMap<u64, OperatorReply>,
-    directory: Directory,
+    radius: RadiusServer,
     /// The accounting messages sent to the RADIUS server.
     accounting: Vec<Accounting>,
 }
@@ -226,14 +226,14 @@ impl Node {
         clock: Clock,
         now: Nanos,
     ) -> Result<Self, MemberError> {
-        let stations =
+        let port_macs =
             PortMacs { outside: member_mac(config.id, 0), inside: member_mac(config.id, 1) };
         let own_of = |first: Option<Ipv4Addr>| {
             first.map(|first| Ipv4Addr::from_bits(first.to_bits() + config.id.0 as u32))
         };
         let traffic = config.traffic.clone().map(|traffic| {
             let own = MemberAddresses { v4: traffic.own.v4.map(own_of), ..traffic.own };
-            Traffic { stations, own, ..traffic }
+            Traffic { port_macs, own, ..traffic }
         });
         let config = MemberConfig { incarnation: disk.boot(), traffic, ..config.clone() };
         let lease = LeaseCell::new();
@@ -266,7 +266,7 @@ impl Node {
             events: Vec::new(),
             notices: Vec::new(),
             replies: BTreeMap::new(),
-            directory: Directory::default(),
+            radius: RadiusServer::default(),
             accounting: Vec::new(),
         })
     }
@@ -341,7 +341,7 @@ impl Node {
 
     /// Returns whether the Raft replica holds the leader lease, from which an owner's workers get
     /// their lease.
-    pub(crate) fn leads(&self, now: Nanos) -> bool {
+    pub(crate) fn has_leader_lease(&self, now: Nanos) -> bool {
         let lease = testing::replica(&self.member).lease_until(self.clock.read(now));
         self.run_state != RunState::Dead && lease.is_some()
     }
@@ -502,13 +502,13 @@ impl Node {
                 {
                     self.member.handle(local, input);
                     self.member_due = self.member.next_deadline();
-                    self.carry_out(now, outputs);
+                    self.process_outputs(now, outputs);
                 }
                 if self.is_free(now) && self.member_due.is_some_and(|due| due <= local) {
                     self.member.handle_timeout(local);
                     self.member_due = self.member.next_deadline();
                 }
-                self.carry_out(now, outputs);
+                self.process_outputs(now, outputs);
                 if self.is_free(now) {
                     self.take_events(now, outputs);
                 }
@@ -536,7 +536,7 @@ impl Node {
                 let input = Input::Worker { worker: ring as u32, event };
                 self.member.handle(self.clock.read(now), input);
                 self.member_due = self.member.next_deadline();
-                self.carry_out(now, outputs);
+                self.process_outputs(now, outputs);
             } else {
                 empty_rings += 1;
             }
@@ -545,7 +545,7 @@ impl Node {
         }
     }
 
-    fn carry_out(&mut self, now: Nanos, outputs: &mut NodeOutputs) {
+    fn process_outputs(&mut self, now: Nanos, outputs: &mut NodeOutputs) {
         while let Some(output) = self.member.poll_output() {
             match output {
                 Output::SendMember { to, lane, bytes } => {
@@ -559,7 +559,7 @@ impl Node {
                 }
                 Output::Worker { worker, mut command } => {
                     if let WorkerCommand::InstallOutbound { id, sa } = &command {
-                        outputs.named.push((sa.spi(), *id));
+                        outputs.installed.push((sa.spi(), *id));
                     }
                     self.controller.charge_command(now, &command);
                     self.aggregation.convert_command(&mut command);
@@ -583,7 +583,7 @@ impl Node {
                 }
                 Output::Others { .. } | Output::Discard(_) => {}
                 Output::AskServer { ike, question, .. } => {
-                    let answer = self.directory.answer(ike, &question);
+                    let answer = self.radius.answer(ike, &question);
                     self.inbox.push_back(Input::ServerAnswered { ike, answer });
                 }
                 Output::RunJob(job) => self.inbox.push_back(Input::JobDone(job.run())),
@@ -680,7 +680,7 @@ impl Node {
             // CPU.
             let stopped = || Some(ThreadState { runnable: false, cpu_ns: 0 });
             let stalled = slot.watch.is_stuck(local, polls, stopped);
-            if std::mem::replace(&mut slot.told_stuck, stalled) != stalled {
+            if std::mem::replace(&mut slot.reported_stuck, stalled) != stalled {
                 self.inbox.push_back(Input::WorkerStalled { worker, stalled });
             }
         }
@@ -693,13 +693,13 @@ fn start_workers(
     lease: &LeaseCell,
     publisher: &mut TablesPublisher,
 ) -> Vec<WorkerSlot> {
-    let Some(Traffic { stations, workers, .. }) = &config.traffic else { return Vec::new() };
+    let Some(Traffic { port_macs, workers, .. }) = &config.traffic else { return Vec::new() };
     let start = |handoff| {
         let (commands, worker_commands) = ring(COMMAND_RING);
         let (worker_events, events) = event_rings(EVENT_RING, *workers);
         let worker = Worker::new(WorkerParts {
-            outside: MemoryPort::new(stations.outside, MTU),
-            inside: MemoryPort::new(stations.inside, MTU),
+            outside: MemoryPort::new(port_macs.outside, MTU),
+            inside: MemoryPort::new(port_macs.inside, MTU),
             commands: worker_commands,
             events: worker_events,
             lease: lease.clone(),
@@ -714,7 +714,7 @@ fn start_workers(
         WorkerSlot {
             stalled: false,
             watch: WorkerWatchdog::new(config.timing),
-            told_stuck: false,
+            reported_stuck: false,
             polled: Nanos::ZERO,
             worker,
             commands,

@@ -9,7 +9,7 @@ use super::login::Login;
 use super::setup::PASSWORD;
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::testing::Peer as User;
-use holdfast_ike::testing::{Client, ClientConfig, Stubborn, certificates};
+use holdfast_ike::testing::{Client, ClientConfig, RekeyRefusal, certificates};
 use holdfast_ike::{Identity, Outcome, SyncSupport};
 use holdfast_ipsec::{
     ChildSaParameters, Encapsulation, InboundSa, OutboundSa, SequenceRange, Spi, TrafficSelector,
@@ -32,10 +32,10 @@ const RESPONSE_FLAG: u8 = 0x20;
 const FLAGS_OFFSET: usize = 19;
 
 /// The timeout after which a persistent peer restarts its handshake.
-const HANDSHAKE_PATIENCE_MS: u64 = 2_000;
+const HANDSHAKE_TIMEOUT_MS: u64 = 2_000;
 
 /// The time to wait for an ARP reply before asking again.
-const ASK_AGAIN_MS: u64 = 100;
+const RESOLVE_RETRY_MS: u64 = 100;
 
 /// The parameters of a simulated peer.
 #[derive(Debug, Clone)]
@@ -89,7 +89,7 @@ pub struct Peer {
     client: Ipv4Addr,
     common: Ipv4Addr,
     /// The destination of the client's requests.
-    called: Ipv4Addr,
+    destination: Ipv4Addr,
     common_mac: Option<MacAddr>,
     asked: Option<Nanos>,
     answers_to_arp: Vec<Vec<u8>>,
@@ -137,7 +137,7 @@ pub struct Peer {
     /// Whether the peer reconnects whenever it has no SA pair.
     persistent: bool,
     /// Whether the IKE engine was touched since its output was last polled.
-    ike_stirred: bool,
+    ike_dirty: bool,
     /// Whether the peer neither sends nor receives.
     silent: bool,
     /// Whether the peer sends but drops all IP packets from the cluster.
@@ -145,7 +145,7 @@ pub struct Peer {
     /// Whether the peer drops the cluster's IKE requests, and nothing else.
     ignores_requests: bool,
     /// The time without a reply after which the peer reconnects, also during a handshake.
-    patience_ms: Option<u64>,
+    reconnect_timeout_ms: Option<u64>,
     ipv6: bool,
     outside_v6: bool,
     /// The offset that the peer's NAT adds to its ports.
@@ -219,7 +219,7 @@ impl Peer {
         config.transport = setup.client == setup.address;
         config.per_worker = setup.per_worker;
         config.offer(setup.ike_proposal);
-        setup.login.equip(&mut config, setup.address);
+        setup.login.configure_client(&mut config, setup.address);
         let mut ike = Client::new(config, setup.seed);
         ike.ike().set_clock(Nanos::ZERO, certificates::UNIX_S);
         Self {
@@ -227,7 +227,7 @@ impl Peer {
             address: setup.address,
             client: setup.client,
             common: setup.common,
-            called: setup.calls.unwrap_or(setup.common),
+            destination: setup.calls.unwrap_or(setup.common),
             common_mac: None,
             asked: None,
             answers_to_arp: Vec::new(),
@@ -257,11 +257,11 @@ impl Peer {
             connected: Nanos::ZERO,
             gone: BTreeSet::new(),
             persistent: false,
-            ike_stirred: false,
+            ike_dirty: false,
             silent: false,
             deaf: false,
             ignores_requests: false,
-            patience_ms: None,
+            reconnect_timeout_ms: None,
             ipv6: setup.ipv6,
             outside_v6: setup.outside_v6,
             port_shift: 0,
@@ -270,7 +270,7 @@ impl Peer {
 
     /// Returns the IKE engine and marks it for polling.
     fn ike(&mut self) -> &mut Client {
-        self.ike_stirred = true;
+        self.ike_dirty = true;
         &mut self.ike
     }
 
@@ -288,10 +288,10 @@ impl Peer {
 
     /// Initiates a connection as a gateway that also responds to the cluster's attempts, unlike
     /// [`Self::connect`].
-    pub fn dial(&mut self, now: Nanos) {
+    pub fn initiate(&mut self, now: Nanos) {
         let common = self.ends().1;
         // A connection without traffic selectors has nothing to initiate.
-        let _ = self.ike().ike().dial(now, "gateway", common);
+        let _ = self.ike().ike().initiate_connection(now, "gateway", common);
     }
 
     /// Returns whether the tunnel can carry traffic.
@@ -307,8 +307,8 @@ impl Peer {
     }
 
     /// Sets the destination address of the client's requests.
-    pub fn call(&mut self, address: Ipv4Addr) {
-        self.called = address;
+    pub fn set_destination(&mut self, address: Ipv4Addr) {
+        self.destination = address;
     }
 
     /// Sets the payload size of requests, and thus of replies, to `len` bytes.
@@ -317,13 +317,13 @@ impl Peer {
     }
 
     /// Requires this proposal when Child SAs are rekeyed. See [`Client::insist_on`].
-    pub fn insist_on(&mut self, proposal: &str) {
+    pub fn require_proposal(&mut self, proposal: &str) {
         self.ike().insist_on(proposal);
     }
 
     /// Makes the peer refuse rekeys that the other side initiates.
-    pub fn be_stubborn(&mut self, stubborn: Stubborn) {
-        self.ike().be_stubborn(stubborn);
+    pub fn refuse_rekeys(&mut self, stubborn: RekeyRefusal) {
+        self.ike().refuse_rekeys(stubborn);
     }
 
     /// Makes the peer refuse all new Child SAs, including rekeys.
@@ -391,7 +391,7 @@ impl Peer {
     }
 
     /// Makes the peer reconnect whenever it has no Child SA left.
-    pub fn persist(&mut self) {
+    pub fn keep_reconnecting(&mut self) {
         self.persistent = true;
     }
 
@@ -417,10 +417,10 @@ impl Peer {
         self.ignores_requests = ignores;
     }
 
-    /// Makes the peer reconnect after `patience_ms` without a reply. `None` restores the default
+    /// Makes the peer reconnect after `reconnect_timeout_ms` without a reply. `None` restores the default
     /// behavior.
     pub fn set_reconnect_timeout(&mut self, patience_ms: Option<u64>) {
-        self.patience_ms = patience_ms;
+        self.reconnect_timeout_ms = patience_ms;
     }
 
     /// Sends an authentic ESP packet whose inner source address is outside the peer's traffic
@@ -439,7 +439,7 @@ impl Peer {
     }
 
     /// Sets the local traffic selector that the peer proposes from now on.
-    pub fn ask_for(&mut self, clients: TrafficSelector) {
+    pub fn set_local_ts(&mut self, clients: TrafficSelector) {
         self.ike().ask_for(vec![clients]);
     }
 
@@ -448,7 +448,7 @@ impl Peer {
     }
 
     /// Overwrites the MAC address that the peer has cached for the common address.
-    pub(crate) fn mislead(&mut self, station: MacAddr) {
+    pub(crate) fn set_common_mac(&mut self, station: MacAddr) {
         self.common_mac = Some(station);
     }
 
@@ -488,7 +488,7 @@ impl Peer {
             self.out.clear();
             return Vec::new();
         }
-        let Some(mac) = self.common_mac else { return self.ask(now) };
+        let Some(mac) = self.common_mac else { return self.resolve_common_address(now) };
         let own = self.mac;
         let addressed = |mut frame: Vec<u8>| {
             ethernet::set_addresses(&mut frame, mac, own);
@@ -517,10 +517,10 @@ impl Peer {
     /// owner's death is restarted, because the next owner does not know it.
     fn reconnect(&mut self, now: Nanos) {
         let closed = self.ike.established() && self.pairs.is_empty();
-        let patience_ms = self.patience_ms.unwrap_or(HANDSHAKE_PATIENCE_MS);
+        let patience_ms = self.reconnect_timeout_ms.unwrap_or(HANDSHAKE_TIMEOUT_MS);
         let tried_ms = now.ms_since(self.connected);
         let hangs = !self.ike.established() && tried_ms >= patience_ms;
-        let gives_up = self.patience_ms.is_some()
+        let gives_up = self.reconnect_timeout_ms.is_some()
             && self.interval_us.is_some()
             && tried_ms.min(now.ms_since(self.answered)) >= patience_ms;
         if self.persistent && (closed || hangs || gives_up || self.ike.failure().is_some()) {
@@ -534,9 +534,9 @@ impl Peer {
 
     /// Resolves the common address by ARP or neighbor discovery, which must succeed before anything
     /// else is sent.
-    fn ask(&mut self, now: Nanos) -> Vec<Vec<u8>> {
+    fn resolve_common_address(&mut self, now: Nanos) -> Vec<Vec<u8>> {
         let mut frames: Vec<Vec<u8>> = self.answers_to_arp.drain(..).collect();
-        let due = self.asked.is_none_or(|asked| now.ms_since(asked) >= ASK_AGAIN_MS);
+        let due = self.asked.is_none_or(|asked| now.ms_since(asked) >= RESOLVE_RETRY_MS);
         if due && !self.out.is_empty() {
             self.asked = Some(now);
             frames.push(match self.ends() {
@@ -558,7 +558,7 @@ impl Peer {
     }
 
     fn run_ike(&mut self) {
-        if !std::mem::take(&mut self.ike_stirred) {
+        if !std::mem::take(&mut self.ike_dirty) {
             return;
         }
         while let Some(ready) = self.ike.poll_ready() {
@@ -575,15 +575,15 @@ impl Peer {
         }
         self.follow_children();
         while let Some(outcome) = self.ike.poll_outcome() {
-            if let Outcome::CountOn { spi, packets } = outcome {
-                self.count_on(spi, packets);
+            if let Outcome::AdvanceSequence { spi, packets } = outcome {
+                self.skip_sequence_numbers(spi, packets);
             }
         }
     }
 
     /// Skips outbound sequence numbers, as a cluster requests after a failover (RFC 6311 section
     /// 5.2).
-    fn count_on(&mut self, spi: Spi, packets: u64) {
+    fn skip_sequence_numbers(&mut self, spi: Spi, packets: u64) {
         if let Some(pair) = self.pairs.get_mut(&spi) {
             let next = pair.outbound.range().next().saturating_add(packets);
             let rest = SequenceRange::new(next, u64::MAX);
@@ -660,9 +660,9 @@ impl Peer {
         let mut payload = [id.as_slice(), &self.client.octets(), MARKER].concat();
         payload.resize(payload.len().max(self.payload_len), 0);
         let inner = if self.ipv6 {
-            frame::udp_packet_v6(v6_of(source), port, v6_of(self.called), 7, &payload)
+            frame::udp_packet_v6(v6_of(source), port, v6_of(self.destination), 7, &payload)
         } else {
-            frame::udp_packet(source, port, self.called, 7, &payload)
+            frame::udp_packet(source, port, self.destination, 7, &payload)
         };
         let mut buf = HeapBuf::from_frame(&inner);
         let sealed = match (pair.outbound.is_transport(), self.ipv6) {

@@ -2,7 +2,7 @@
 //! test password.
 
 use super::setup::PASSWORD;
-use holdfast_eap::radius::{Answer, Conversation, Question, Terms};
+use holdfast_eap::radius::{Answer, Authorization, Conversation, Question};
 use holdfast_eap::{Authenticator, Offer, PasswordHash, Reply, User};
 use holdfast_ike::IkeSpi;
 use std::collections::BTreeMap;
@@ -12,11 +12,11 @@ pub const INTERIM_S: u32 = 20;
 
 /// The server's EAP conversations with one member.
 #[derive(Debug, Default)]
-pub(crate) struct Directory {
+pub(crate) struct RadiusServer {
     conversations: BTreeMap<IkeSpi, Authenticator>,
 }
 
-impl Directory {
+impl RadiusServer {
     pub(crate) fn answer(&mut self, ike: IkeSpi, question: &Question) -> Answer {
         // The EAP identifier of the response that starts the conversation.
         let identifier = question.eap.get(1).copied().unwrap_or_default();
@@ -31,10 +31,10 @@ impl Directory {
             Reply::Success(success) => Answer::Accept {
                 msk: Some(success.msk),
                 user_name: Some(success.identity),
-                terms: Terms {
+                terms: Authorization {
                     class: vec![b"staff".to_vec()],
                     interim_s: Some(INTERIM_S),
-                    ..Terms::default()
+                    ..Authorization::default()
                 },
             },
             _ => Answer::Reject,

@@ -17,9 +17,9 @@
 
 use super::{RunState, World};
 use holdfast_cluster::{MemberId, Setting, SettingMap};
-use holdfast_datapath::{Spread, TunnelRules};
+use holdfast_datapath::{Affinity, TunnelRules};
 use holdfast_eap::PasswordHash;
-use holdfast_ike::testing::certificates::{self, AUTHORITY, OTHER_AUTHORITY};
+use holdfast_ike::testing::certificates::{self, CA, OTHER_CA};
 use holdfast_ike::{Identity, RemoteAuth, Start};
 use holdfast_ipsec::TrafficSelector;
 use holdfast_member::{MemberConfig, SharedConfig, Traffic, testing};
@@ -86,7 +86,7 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
             connection.psk = key.as_bytes().into();
         }
         if let Some(cas) = text("ca", &connection.name) {
-            let pem = [OTHER_AUTHORITY, if cas == "both" { AUTHORITY } else { "" }].concat();
+            let pem = [OTHER_CA, if cas == "both" { CA } else { "" }].concat();
             connection.remote_auth = RemoteAuth::Certificate(certificates::trust(&pem).ok()?);
         }
         let name = text("renamed", &connection.name).map(str::to_owned);
@@ -110,7 +110,7 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
         let as_started = ike.users.get(name).filter(|_| password == AS_STARTED).cloned();
         Some((name.to_owned(), as_started.unwrap_or_else(|| PasswordHash::of(password))))
     });
-    let spread = if settings.contains_key("spread") { Spread::Identity } else { tunnel.spread };
+    let spread = if settings.contains_key("spread") { Affinity::Identity } else { tunnel.spread };
     Ok(SharedConfig {
         credentials: ike.credentials.clone(),
         connections,

@@ -2,15 +2,15 @@
 
 use super::dual_stack::{select_v6, v6_of};
 use super::host::{Target, TargetAddresses};
-use super::login::{Login, admit};
+use super::login::{Login, configure_gateway};
 use super::nic::{Driver, Nic};
 use super::peer::PeerSetup;
 use super::settings::settings_of;
 use holdfast_cluster::{Incarnation, MemberId, Mutation, SettingMap, TargetId, set_mutation};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::{
-    AddressesV6, FurtherCommon, HELD_PACKETS_MIN, MemberAddresses, OutsideV6, PortMacs, Prefix,
-    Spread, TunnelRules,
+    AddressesV6, Affinity, FurtherCommon, HELD_PACKETS_MIN, MemberAddresses, OutsideV6, PortMacs,
+    Prefix, TunnelRules,
 };
 use holdfast_eap::{Offer, PasswordHash};
 use holdfast_ike::{
@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 pub(super) const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
 /// A second common address.
-const FURTHER_COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 101);
+const SECOND_COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 101);
 pub(super) const INSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
 
 /// A second service address of the targets, for clients that route the common address outside the
@@ -47,7 +47,7 @@ pub(crate) const PASSWORD: &str = "a password of the test bed";
 const PSK: &[u8] = b"a pre-shared key of the test bed";
 
 /// The time for which flows stay assigned to an unresponsive target.
-const TARGET_PATIENCE_MS: u64 = 30_000;
+const TARGET_TIMEOUT_MS: u64 = 30_000;
 
 /// The parameters that fully determine a simulation.
 #[derive(Debug, Clone)]
@@ -156,7 +156,7 @@ pub struct Setup {
     /// dies.
     pub guardians: bool,
     /// The affinity key by which new flows are load-balanced over the targets.
-    pub spread: Spread,
+    pub spread: Affinity,
     /// A bug to inject on purpose, to show that the checks detect it.
     pub mutation: Option<Mutation>,
 }
@@ -209,7 +209,7 @@ impl Default for Setup {
             by_server: false,
             level_max: u32::MAX,
             guardians: false,
-            spread: Spread::Connection,
+            spread: Affinity::Connection,
             mutation: None,
         }
     }
@@ -273,7 +273,7 @@ pub(super) fn peer_setup(setup: &Setup, number: u8) -> PeerSetup {
         address,
         login,
         client: if setup.transport { address } else { Ipv4Addr::new(10, network, 0, host) },
-        common: if setup.further_common { FURTHER_COMMON } else { COMMON },
+        common: if setup.further_common { SECOND_COMMON } else { COMMON },
         psk: PSK.to_vec(),
         seed: Prng::new(!setup.seed ^ u64::from(number) << 32).seed(),
         esn: setup.esn,
@@ -295,8 +295,8 @@ fn subnets(setup: &Setup) -> Vec<TrafficSelector> {
 }
 
 fn further_commons(setup: &Setup) -> Arc<[FurtherCommon]> {
-    let prefix = Prefix { address: FURTHER_COMMON.into(), length: 24 };
-    let further = FurtherCommon { address: FURTHER_COMMON.into(), prefix, gateway: None };
+    let prefix = Prefix { address: SECOND_COMMON.into(), length: 24 };
+    let further = FurtherCommon { address: SECOND_COMMON.into(), prefix, gateway: None };
     if setup.further_common { [further].into() } else { Arc::default() }
 }
 
@@ -358,7 +358,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
         std::iter::once(TrafficSelector::prefix(network, 16)).chain(v6).collect()
     };
     let logins = (0..setup.peers).map(|peer| (login_of(setup, peer), address_of_peer(peer)));
-    admit(&mut ike, &connection, networks, logins);
+    configure_gateway(&mut ike, &connection, networks, logins);
     if setup.users {
         let offer = if setup.by_server { Offer::Relay } else { Offer::Passwords };
         ike.connections.iter_mut().for_each(|it| it.remote_auth = RemoteAuth::Eap(offer));
@@ -402,7 +402,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
                 further_commons: further_commons(setup),
                 mapped_ports: Arc::default(),
             },
-            stations: PortMacs { outside: MacAddr::ZERO, inside: MacAddr::ZERO },
+            port_macs: PortMacs { outside: MacAddr::ZERO, inside: MacAddr::ZERO },
             virtual_router: setup.per_worker.then_some(51),
             own: if setup.phones { OWN_FROM } else { MemberAddresses::default() },
             ike,
@@ -415,7 +415,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
                     weight: 1,
                     delivery: setup.delivery,
                     follows_load: false,
-                    patience_ms: TARGET_PATIENCE_MS,
+                    patience_ms: TARGET_TIMEOUT_MS,
                     member: None,
                     check: None,
                     slow_start_ms: 0,

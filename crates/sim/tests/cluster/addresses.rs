@@ -21,7 +21,7 @@ fn narrower_selector_wins_over_an_overlapping_subnet_also_after_failover() {
     for wide_is_first in [false, true] {
         let mut world = world(Setup { peers: 2, ..Setup::default() });
         world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("an owner");
-        world.peers_mut()[1].ask_for(TrafficSelector::prefix(NETWORK, 16));
+        world.peers_mut()[1].set_local_ts(TrafficSelector::prefix(NETWORK, 16));
         let order = if wide_is_first { [1, 0] } else { [0, 1] };
         for number in order {
             let now = world.now();

@@ -21,7 +21,7 @@ fn until_both_stand(world: &mut World) {
         let children = owner.map(|node| node.member().state().children().len());
         children == Some(2) && world.peers().iter().all(|peer| peer.sending().is_some())
     };
-    world.run_until(3 * limits::REDIAL_MS_MAX, stand).expect("both tunnels");
+    world.run_until(3 * limits::INITIATE_RETRY_MS_MAX, stand).expect("both tunnels");
     world.run_for_ms(100);
 }
 

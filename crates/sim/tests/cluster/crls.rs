@@ -2,7 +2,7 @@
 
 use super::*;
 use holdfast_ike::RemoteAuth;
-use holdfast_ike::testing::certificates::AUTHORITY;
+use holdfast_ike::testing::certificates::CA as CA_WITHOUT_CRL;
 use holdfast_member::MemberConfig;
 use holdfast_pki::{CrlProblem, Trust};
 use holdfast_sim::world::traffic_of;
@@ -56,9 +56,9 @@ fn status_reports_an_expired_crl_once_and_only_after_its_next_update() {
 
 #[test]
 fn status_reports_a_crl_of_another_ca_once() {
-    let problem = trust(AUTHORITY).problems().pop_first().expect("a problem");
+    let problem = trust(CA_WITHOUT_CRL).problems().pop_first().expect("a problem");
     assert!(matches!(problem, CrlProblem::Unbound(_)), "{problem}");
-    let mut world = restarted_with(|config| use_ca(config, AUTHORITY));
+    let mut world = restarted_with(|config| use_ca(config, CA_WITHOUT_CRL));
     let expected = (format!("connection peers: {problem}"), problem.remedy().to_owned());
     assert_eq!(crl_problems(&mut world), [expected]);
 }

@@ -129,7 +129,7 @@ fn member_with_a_diverged_common_address_takes_over_only_as_a_last_resort() {
         );
         assert_eq!(status(&mut world, ONE).cluster.successors_ready, Some(1));
         // The member must count as started, or a rolling restart could not change the addresses.
-        assert!(world.node(TWO).unwrap().member().has_taken_its_place());
+        assert!(world.node(TWO).unwrap().member().has_joined());
         let reply = ask(&mut world, ONE, OperatorRequest::handover(Some(TWO)));
         let OperatorReply::Refused(Failure { message, .. }) = reply else { panic!("{reply:?}") };
         assert!(message.contains("[addresses] differ from the owner's"), "{message}");

@@ -37,7 +37,8 @@ fn gets_the_address(deaf: bool, silent: bool) -> bool {
     world.peers_mut()[0].set_deaf(deaf);
     world.peers_mut()[0].set_silent(silent);
     let now = world.now();
-    world.peers_mut()[1].ask_for(holdfast_ipsec::TrafficSelector::host([10, 77, 0, 10].into()));
+    world.peers_mut()[1]
+        .set_local_ts(holdfast_ipsec::TrafficSelector::host([10, 77, 0, 10].into()));
     world.peers_mut()[1].connect(now);
     world.run_for_ms(3_000);
     assert_eq!(world.peers_mut()[1].ike_sas(), 1, "the login has ended");

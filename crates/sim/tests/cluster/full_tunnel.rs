@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 /// Sends traffic to `address` for 300 ms, and asserts that no gap between replies exceeds
 /// `silence_max_ms`.
 fn call(world: &mut World, address: Ipv4Addr, silence_max_ms: u64) {
-    world.peers_mut().iter_mut().for_each(|peer| peer.call(address));
+    world.peers_mut().iter_mut().for_each(|peer| peer.set_destination(address));
     let start = world.now();
     world.run_for_ms(300);
     for peer in world.peers() {
@@ -36,7 +36,7 @@ fn full_tunnel_clients_reach_service_inside_host_and_routed_host_across_failover
     // The owner shares the learned MAC addresses with the standbys.
     world.run_for_ms(5_000);
     for address in [HOST, BEYOND, SERVICE] {
-        world.peers_mut().iter_mut().for_each(|peer| peer.call(address));
+        world.peers_mut().iter_mut().for_each(|peer| peer.set_destination(address));
         let first = owner(&world);
         assert_fast_failover(&mut world);
         call(&mut world, address, 5);

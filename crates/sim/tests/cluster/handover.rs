@@ -224,7 +224,7 @@ fn found_no_successor(world: &World, to: MemberId) -> bool {
 
 /// Asserts that the only violation, if any, is the exit of the removed member.
 fn assert_lawful_but_for_the_removed(world: &mut World, removed: MemberId) {
-    let mut violations = world.verdict();
+    let mut violations = world.final_violations();
     violations.retain(|violation| {
         !matches!(violation, Violation::Halted { member, reason }
             if *member == removed && reason.contains("was removed from the cluster"))

@@ -7,7 +7,7 @@ use holdfast_member::{DialReply, DialState, RequestedSettings, SettingsRequest, 
 
 /// A timeout that covers the longest pause between two attempts and all retransmissions of an
 /// attempt.
-const REDIAL_PATIENCE_MS: u64 = 2 * limits::REDIAL_MS_MAX;
+const RETRY_TIMEOUT_MS: u64 = 2 * limits::INITIATE_RETRY_MS_MAX;
 
 fn dials(start: Start) -> Setup {
     Setup { start: Some(start), ..Setup::default() }
@@ -52,13 +52,13 @@ fn the_dial(world: &mut World, member: MemberId) -> DialReply {
 fn cluster_initiates_at_startup_and_again_after_the_peer_deletes_the_sa() {
     let mut world = up(dials(Start::Now));
     assert_one_tunnel(&mut world);
-    world.run_for_ms(limits::DIAL_STEADY_MS);
+    world.run_for_ms(limits::CONNECTION_STABLE_MS);
     for _ in 0..2 {
         let (now, before) = (world.now(), world.peers()[0].sending());
         world.peers_mut()[0].delete_ike(now);
         let ms = until_up(&mut world, TIMEOUT_MS, before);
         assert!(ms <= 100, "up again after {ms} ms");
-        world.run_for_ms(limits::DIAL_STEADY_MS);
+        world.run_for_ms(limits::CONNECTION_STABLE_MS);
     }
     assert_one_tunnel(&mut world);
     let owner = owner(&world);
@@ -78,7 +78,7 @@ fn initiation_to_an_unreachable_peer_is_retried_until_it_returns() {
     let dial = the_dial(&mut world, member);
     assert_eq!(dial.refusal.map(|reason| reason.name()), Some("peer_unresponsive"));
     world.peers_mut()[0].set_silent(false);
-    until_up(&mut world, REDIAL_PATIENCE_MS, None);
+    until_up(&mut world, RETRY_TIMEOUT_MS, None);
     assert_one_tunnel(&mut world);
     assert_eq!(the_dial(&mut world, member).refusal, None);
 }
@@ -104,7 +104,7 @@ fn failover_during_initiation_leaves_exactly_one_tunnel() {
         world.run_for_us(after_us);
         world.kill(first);
         takeover_done(&mut world, first);
-        until_up(&mut world, REDIAL_PATIENCE_MS, None);
+        until_up(&mut world, RETRY_TIMEOUT_MS, None);
         world.run_for_ms(limits::DUPLICATE_IKE_SA_MS);
         println!("killed after {after_us} us");
         assert_one_tunnel(&mut world);
@@ -145,7 +145,7 @@ fn simultaneous_initiation_leaves_exactly_one_tunnel() {
         world.run_until(TIMEOUT_MS, begun).expect("an attempt");
         world.run_for_us(before_us);
         let now = world.now();
-        world.peers_mut()[0].dial(now);
+        world.peers_mut()[0].initiate(now);
         world.run_for_ms(2 * limits::DUPLICATE_IKE_SA_MS);
         println!("{before_us} us apart");
         assert_one_tunnel(&mut world);
@@ -185,7 +185,7 @@ fn connection_start_initiates_the_tunnel_and_reports_the_result() {
     let now = world.now();
     world.peers_mut()[0].delete_ike(now);
     let elsewhere = holdfast_ipsec::TrafficSelector::host([10, 99, 0, 1].into());
-    world.peers_mut()[0].ask_for(elsewhere);
+    world.peers_mut()[0].set_local_ts(elsewhere);
     world.run_for_ms(TIMEOUT_MS);
     assert_eq!(world.peers()[0].sending(), None, "no traffic triggers the connection any more");
     match ask(&mut world, member, start("site0")) {
@@ -228,7 +228,7 @@ fn on_traffic_connection_is_initiated_only_by_a_packet_from_a_target() {
     calls(&mut world);
     assert!(world.peers()[0].sending().is_some(), "the traffic triggers the connection");
     assert_one_tunnel(&mut world);
-    world.run_for_ms(limits::DIAL_STEADY_MS);
+    world.run_for_ms(limits::CONNECTION_STABLE_MS);
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, None);
     world.peers_mut()[0].delete_ike(now);
@@ -271,7 +271,7 @@ fn run_with_insistent_peer(world: &mut World, seconds: u64) -> u64 {
     for _ in 0..2 * seconds {
         let now = world.now();
         if world.peers_mut()[0].ike_sas() < 2 {
-            world.peers_mut()[0].dial(now);
+            world.peers_mut()[0].initiate(now);
         }
         world.run_for_ms(500);
     }
@@ -298,7 +298,7 @@ fn both_ike_sas_stay_if_the_peer_initiates_after_every_delete_also_after_a_takeo
     }
     let now = world.now();
     world.peers_mut()[0].delete_ike(now);
-    world.run_for_ms(2 * limits::DIAL_LOOK_MS);
+    world.run_for_ms(2 * limits::INITIATE_CHECK_MS);
     assert!(!is_reported(&mut world));
     assert_one_tunnel(&mut world);
 }

@@ -50,8 +50,8 @@ fn standby_too_distant_to_keep_a_lease_is_not_ready_and_status_says_why() {
         told.iter().any(|(_, action)| action.contains("lease allows at most 19.7 ms")),
         "{told:?}"
     );
-    world.mend(TWO, WITNESS);
-    world.mend(WITNESS, TWO);
+    world.heal_link(TWO, WITNESS);
+    world.heal_link(WITNESS, TWO);
     world.run_until(TIMEOUT_MS, |world| world.owner() == Some(TWO)).expect("an owner");
     assert_invariants(&mut world);
 }
@@ -82,7 +82,7 @@ fn handover_to_a_member_with_excessive_round_trip_time_is_refused() {
 
 #[test]
 fn successor_keeps_its_lease_up_to_the_documented_round_trip_time() {
-    for (timing, longest_ms) in [(Timing::BRISK, 11), (Timing::DEFAULT, 19), (Timing::RELAXED, 158)]
+    for (timing, longest_ms) in [(Timing::FAST, 11), (Timing::DEFAULT, 19), (Timing::RELAXED, 158)]
     {
         assert_eq!(timing.round_trip_ns_max() / 1_000_000, longest_ms);
         for seed in seeds(5) {

@@ -1,7 +1,7 @@
 //! Logins that are interrupted by a failover, and clients that refuse rekeys by the cluster.
 
 use super::*;
-use holdfast_ike::testing::Stubborn;
+use holdfast_ike::testing::RekeyRefusal;
 use holdfast_sim::world::Login;
 
 /// Returns a simulation whose peer has begun to log in and sends traffic as soon as it can. With
@@ -12,7 +12,7 @@ fn arriving(login: Login, seed: u64, persists: bool) -> World {
     let now = world.now();
     let peer = &mut world.peers_mut()[0];
     if persists {
-        peer.persist();
+        peer.keep_reconnecting();
     }
     peer.connect(now);
     peer.set_traffic(now, Some(1_000));
@@ -64,11 +64,11 @@ fn eap_login_survives_failover_with_only_a_retransmission() {
 
 #[test]
 fn a_client_that_refuses_rekeys_keeps_its_sa_through_a_takeover() {
-    for (seed, stubborn) in (1..).zip([Stubborn::Refuses(12_345), Stubborn::IsSilent]) {
+    for (seed, stubborn) in (1..).zip([RekeyRefusal::Refuses(12_345), RekeyRefusal::IsSilent]) {
         let logins = vec![Login::Password];
         let mut world = connected(Setup { seed, logins, ..Setup::default() });
         let before = world.peers()[0].sending();
-        world.peers_mut()[0].be_stubborn(stubborn);
+        world.peers_mut()[0].refuse_rekeys(stubborn);
         let first = owner(&world);
         world.kill(first);
         takeover_ms(&mut world, first);

@@ -170,7 +170,7 @@ fn count(world: &World, wanted: impl Fn(&MemberEvent) -> bool) -> usize {
 
 /// Asserts that no invariant was violated. Prints all events on failure.
 fn assert_invariants(world: &mut World) {
-    let violations = world.verdict();
+    let violations = world.final_violations();
     if !violations.is_empty() {
         for (id, node) in world.nodes() {
             for (at, event) in node.events() {

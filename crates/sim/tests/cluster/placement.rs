@@ -3,7 +3,7 @@
 use super::*;
 use holdfast_api::{FlowListRequest, RequestKind, ResponseKind};
 use holdfast_cluster::{TargetId, level};
-use holdfast_datapath::Spread;
+use holdfast_datapath::Affinity;
 use holdfast_ike::testing::certificates::UNIX_S;
 use holdfast_ipsec::TrafficSelector;
 use holdfast_member::{RequestedSettings, SettingsRequest, TargetEvent, TargetReport};
@@ -302,7 +302,7 @@ const SITES: u8 = 8;
 fn sites(setup: Setup) -> World {
     let mut world = world(Setup { peers: 1 + SITES, ..setup });
     for (site, peer) in (0..).zip(world.peers_mut()).skip(1) {
-        peer.ask_for(TrafficSelector::prefix(Ipv4Addr::new(10, 77, site, 0), 24));
+        peer.set_local_ts(TrafficSelector::prefix(Ipv4Addr::new(10, 77, site, 0), 24));
     }
     world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("an owner");
     let now = world.now();
@@ -338,7 +338,7 @@ fn targets_by_site(world: &mut World, hosts: Range<u8>) -> Vec<BTreeSet<String>>
 
 #[test]
 fn identity_affinity_keeps_a_site_on_one_target_across_reconnects_and_failover() {
-    let mut world = sites(Setup { spread: Spread::Identity, ..Setup::default() });
+    let mut world = sites(Setup { spread: Affinity::Identity, ..Setup::default() });
     let first = targets_by_site(&mut world, 1..21);
     assert!(first.iter().all(|targets| targets.len() == 1), "{first:?}");
     assert!(first.iter().any(|targets| *targets != first[0]), "{first:?}");

@@ -61,7 +61,7 @@ fn sync_policy_rekeys_if_the_peer_lacks_replay_counter_sync() {
 #[test]
 fn each_new_owner_rekeys_a_peer_that_requires_another_dh_group() {
     let mut world = connected(Setup { members: 5, ..Setup::default() });
-    world.peers_mut()[0].insist_on("aes256gcm16-modp2048");
+    world.peers_mut()[0].require_proposal("aes256gcm16-modp2048");
     for kill in 1..=3 {
         let now = world.now();
         world.peers_mut()[0].set_traffic(now, Some(50_000));

@@ -14,9 +14,9 @@ fn state(world: &World, member: MemberId) -> &State {
 }
 
 fn standing_owners(state: &State) -> Vec<Owner> {
-    let ike = state.ike_sas().map(|(_, record)| record.standing.owner);
+    let ike = state.ike_sas().map(|(_, record)| record.ownership.owner);
     let mut owners: Vec<Owner> =
-        ike.chain(state.children().map(|child| child.standing.owner)).collect();
+        ike.chain(state.children().map(|child| child.ownership.owner)).collect();
     owners.sort();
     owners.dedup();
     owners

@@ -71,7 +71,7 @@ fn repeatedly_restoring_all_members_from_backup_reuses_no_sequence_number() {
             world.run_for_ms(1_000);
             switch_off(&mut world);
             for (id, copy) in &copies {
-                world.put_back(*id, copy.clone());
+                world.restore_disk(*id, copy.clone());
             }
             switch_on(&mut world, false);
             let ms = served_after_ms(&mut world);
@@ -94,10 +94,10 @@ fn checker_detects_nonce_reuse_if_a_leader_trusts_a_restored_log() {
     served_after_ms(&mut world);
     world.run_for_ms(1_000);
     switch_off(&mut world);
-    copies.into_iter().for_each(|(id, copy)| world.put_back(id, copy));
+    copies.into_iter().for_each(|(id, copy)| world.restore_disk(id, copy));
     switch_on(&mut world, false);
     world.run_for_ms(3_000);
-    let violations = world.verdict();
+    let violations = world.final_violations();
     let twice = |it: &holdfast_sim::world::Violation| it.to_string().contains("NumberTwice");
     assert!(violations.iter().any(twice), "{violations:?}");
 }
@@ -118,7 +118,7 @@ fn election_with_a_rolled_back_voter_reuses_no_sequence_number() {
         world.run_for_ms(1_000);
         world.kill(owner);
         world.kill(back);
-        world.put_back(back, copy);
+        world.restore_disk(back, copy);
         world.heal();
         world.restart(back, false).unwrap();
         served_after_ms(&mut world);
@@ -142,7 +142,7 @@ fn member_with_entries_that_the_majority_lost_adopts_the_majoritys_log() {
         assert!(applied(&world, behind) < applied(&world, first), "seed {seed}: only two have it");
         world.kill(first);
         world.kill(back);
-        world.put_back(back, copy);
+        world.restore_disk(back, copy);
         world.heal();
         world.restart(back, false).unwrap();
         served_after_ms(&mut world);

@@ -550,7 +550,7 @@ fn texts(settings: &SettingMap) -> Vec<(&str, &[u8])> {
 #[test]
 fn config_with_1000_connections_can_be_applied_on_the_owner_or_a_standby() {
     let mut world = configured(Setup::default());
-    let mut whole = settings(&mut world, MemberId(1)).settings.in_force().clone();
+    let mut whole = settings(&mut world, MemberId(1)).settings.active().clone();
     let (first, other) = (owner(&world), others(&world)[0]);
     for (revision, at) in [(2, first), (3, other)] {
         for number in 0..1_000 {
@@ -563,7 +563,7 @@ fn config_with_1000_connections_can_be_applied_on_the_owner_or_a_standby() {
             .run_until(1_000, |world| all_use(world, revision))
             .expect("all members use the revision");
         let reply = settings(&mut world, other);
-        assert!(texts(reply.settings.in_force()) == texts(&whole), "revision {revision}");
+        assert!(texts(reply.settings.active()) == texts(&whole), "revision {revision}");
     }
     assert_invariants(&mut world);
 }
@@ -571,7 +571,7 @@ fn config_with_1000_connections_can_be_applied_on_the_owner_or_a_standby() {
 #[test]
 fn multipart_config_change_with_a_lost_part_changes_nothing() {
     let mut world = configured(Setup::default());
-    let mut whole = settings(&mut world, MemberId(1)).settings.in_force().clone();
+    let mut whole = settings(&mut world, MemberId(1)).settings.active().clone();
     for number in 0..1_000 {
         let text = format!("10.78.0.0/16 {}", "x".repeat(1_500));
         whole.insert(format!("connection.c{number}"), setting(number + 1_000, &text));
@@ -581,7 +581,7 @@ fn multipart_config_change_with_a_lost_part_changes_nothing() {
     let question = world.ask(other, OperatorRequest::ChangeSettings(Box::new(wish)));
     // At most the first parts have reached the owner.
     world.kill(first);
-    world.run_for_ms(holdfast_member::limits::SETTINGS_ORDER_MS + 1_000);
+    world.run_for_ms(holdfast_member::limits::SETTINGS_REQUEST_TIMEOUT_MS + 1_000);
     let reply = world.answer(other, question);
     assert!(matches!(reply, Some(OperatorReply::Refused(_))), "{reply:?}");
     let at = owner(&world);

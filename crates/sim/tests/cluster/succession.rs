@@ -57,7 +57,7 @@ fn silence_of_a_stuck_worker(timing: Timing) -> u64 {
 
 #[test]
 fn an_owner_with_a_stuck_worker_is_replaced_as_fast_as_a_dead_one() {
-    for (timing, bound_ms) in [(Timing::DEFAULT, 45), (Timing::BRISK, 23), (Timing::RELAXED, 250)] {
+    for (timing, bound_ms) in [(Timing::DEFAULT, 45), (Timing::FAST, 23), (Timing::RELAXED, 250)] {
         let silence = silence_of_a_stuck_worker(timing);
         println!("silent for {silence} ms");
         assert!(silence <= bound_ms, "silent for {silence} ms, {timing:?}");

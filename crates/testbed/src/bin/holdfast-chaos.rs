@@ -9,8 +9,8 @@ use holdfast_testbed::chaos::{ChaosOptions, run};
 use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::member::{Profile, Programs};
-use holdfast_testbed::report::Promise;
-use holdfast_testbed::time::Wall;
+use holdfast_testbed::report::Check;
+use holdfast_testbed::time::Timestamp;
 use holdfast_testbed::tool::{clean_up_on_panic, counted, exit_code, write_json};
 use holdfast_testbed::wait::catch_signals;
 use std::path::PathBuf;
@@ -75,7 +75,7 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     }
     catch_signals()?;
     clean_up_on_panic();
-    let programs = Programs::in_folder_or_found(arguments.programs.as_deref())?;
+    let programs = Programs::in_dir_or_found(arguments.programs.as_deref())?;
     let profile = if arguments.relaxed { Profile::Relaxed } else { Profile::Default };
     let time = Duration::from_secs_f64(arguments.minutes.clamp(0.1, 10_000.0) * 60.0);
     if arguments.calm {
@@ -92,7 +92,7 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     let options = ChaosOptions {
         programs,
         profile,
-        seed: arguments.seed.unwrap_or(Wall::now().0 / 1_000_000_000),
+        seed: arguments.seed.unwrap_or(Timestamp::now().0 / 1_000_000_000),
         faults: if arguments.only.is_empty() { Fault::all() } else { arguments.only.concat() },
         time,
         keep: arguments.keep.clone(),
@@ -126,7 +126,7 @@ fn run_without_faults(
     Ok(report.ok)
 }
 
-fn print_checks(checks: &[Promise]) {
+fn print_checks(checks: &[Check]) {
     for check in checks {
         println!("{}", check.line("FAIL"));
     }

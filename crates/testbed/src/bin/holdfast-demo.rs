@@ -67,7 +67,7 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     }
     catch_signals()?;
     clean_up_on_panic();
-    let programs = Programs::in_folder_or_found(arguments.programs.as_deref())?;
+    let programs = Programs::in_dir_or_found(arguments.programs.as_deref())?;
     let options = DemoOptions {
         programs,
         profile: if arguments.relaxed { Profile::Relaxed } else { Profile::Default },

@@ -83,7 +83,7 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     }
     catch_signals()?;
     clean_up_on_panic();
-    let programs = Programs::in_folder_or_found(arguments.programs.as_deref())?;
+    let programs = Programs::in_dir_or_found(arguments.programs.as_deref())?;
     let options = FailoverOptions {
         programs,
         profile: if arguments.relaxed { Profile::Relaxed } else { Profile::Default },
@@ -92,8 +92,8 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
         handovers: arguments.handovers,
         sas: arguments.sas.clone(),
         guardians: arguments.guardians,
-        by: arguments.by.clone(),
-        rivals: arguments.rivals,
+        kill_command: arguments.by.clone(),
+        baselines: arguments.rivals,
         keep: arguments.keep.clone(),
     };
     let results = run(&options, &mut |line: &str| println!("{line}"))?;

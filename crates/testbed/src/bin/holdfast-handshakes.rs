@@ -53,7 +53,7 @@ fn perform(arguments: &Arguments) -> Result<(), TestbedError> {
         arguments.only.as_ref().is_none_or(|word| gateway.name().contains(word))
     };
     let options = HandshakeOptions {
-        programs: Programs::in_folder_or_found(arguments.programs.as_deref())?,
+        programs: Programs::in_dir_or_found(arguments.programs.as_deref())?,
         peers: arguments.peers,
         rounds: arguments.rounds,
         gateways: Gateway::ALL.into_iter().filter(is_wanted).collect(),

@@ -47,13 +47,13 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     }
     catch_signals()?;
     clean_up_on_panic();
-    let programs = Programs::in_folder_or_found(arguments.programs.as_deref())?;
+    let programs = Programs::in_dir_or_found(arguments.programs.as_deref())?;
     let matrix = run(&Options::new(programs, arguments.only.clone()), &mut print_row)?;
     let passed = matrix.rows.iter().filter(|row| row.passed).count();
     println!("\nPassed: {passed} of {}", matrix.rows.len());
     let is_reported = |profile: &&Profile| {
         let mut names =
-            profile.ways.iter().map(|(way, _)| format!("{}-{}", profile.name, way.word()));
+            profile.auth_methods.iter().map(|(way, _)| format!("{}-{}", profile.name, way.label()));
         names.any(|name| matrix.rows.iter().any(|row| row.name.starts_with(&name)))
     };
     PROFILES.iter().filter(is_reported).for_each(print_client);
@@ -74,7 +74,7 @@ fn print_row(row: &Row) {
 /// Prints the client that a profile represents and, for an emulated client, the emulation's details
 /// and the source of its settings.
 fn print_client(profile: &Profile) {
-    let Profile { name, client, stand_in: emulation_notes, source, .. } = profile;
+    let Profile { name, client, emulation_notes, source, .. } = profile;
     println!("\n{name}: {client}");
     if !emulation_notes.is_empty() {
         println!("  emulated with strongSwan: {emulation_notes}\n  settings taken from: {source}");

@@ -3,7 +3,7 @@
 
 use clap::Parser;
 use holdfast_testbed::error::TestbedError;
-use holdfast_testbed::load::{Lab, Load, Outcome, Way};
+use holdfast_testbed::load::{Lab, Load, LoadDirection, Outcome};
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::report::Machine;
 use holdfast_testbed::tool::{clean_up_on_panic, write_json};
@@ -66,18 +66,20 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
         "traffic", "owner", "packets/s", "sent", "lost", "loss %", "max gap ms"
     );
     let mut outcomes = Vec::new();
-    for (way, frames) in [(Way::Answers, &arguments.answers), (Way::Requests, &arguments.requests)]
-    {
+    for (direction, frames) in [
+        (LoadDirection::Answers, &arguments.answers),
+        (LoadDirection::Requests, &arguments.requests),
+    ] {
         for kill_owner in [false, true] {
             let (frames, time) = (frames.clone(), Duration::from_secs(arguments.seconds));
-            let load = Load { way, frames, packets_per_s: arguments.pps, time, kill_owner };
+            let load = Load { direction, frames, packets_per_s: arguments.pps, time, kill_owner };
             let outcome = lab.measure(&load)?;
             print_outcome(&outcome);
             outcomes.push(outcome);
         }
     }
     let ok = outcomes.iter().all(|o| o.owner_killed || o.loss_percent <= arguments.loss);
-    let report = Report { ok, outcomes, machine: Machine::this() };
+    let report = Report { ok, outcomes, machine: Machine::current() };
     if let Some(path) = &arguments.json {
         write_json(path, &report)?;
     }

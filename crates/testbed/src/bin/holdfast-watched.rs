@@ -6,7 +6,7 @@ use clap::Parser;
 use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::member::{Profile, Programs};
-use holdfast_testbed::monitored::{Watched, WatchedOptions};
+use holdfast_testbed::monitored::{MonitoredCluster, MonitoredOptions};
 use holdfast_testbed::tool::{clean_up_on_panic, counted, exit_code};
 use holdfast_testbed::wait::catch_signals;
 use std::process::{Command, ExitCode, ExitStatus};
@@ -50,25 +50,32 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     clean_up_on_panic();
     let (programs, tunnels) = (Programs::find()?, arguments.tunnels);
     println!("Starting 3 members and {} ...", counted(tunnels, "tunnel"));
-    let mut watched =
-        Watched::build(&WatchedOptions { programs, profile: Profile::Default, tunnels })?;
+    let mut watched = MonitoredCluster::build(&MonitoredOptions {
+        programs,
+        profile: Profile::Default,
+        tunnels,
+    })?;
     let outcome = show(&mut watched, arguments);
-    outcome.inspect_err(|_| println!("{}", watched.last_words()))
+    outcome.inspect_err(|_| println!("{}", watched.log_tail()))
 }
 
-fn show(watched: &mut Watched, arguments: &Arguments) -> Result<bool, TestbedError> {
+fn show(watched: &mut MonitoredCluster, arguments: &Arguments) -> Result<bool, TestbedError> {
     println!("Killing the owner twice ...");
     watched.fail_owner()?;
-    watched.be_busy(BETWEEN_KILLS)?;
+    watched.generate_traffic(BETWEEN_KILLS)?;
     let owner = watched.fail_owner()?;
     println!("Member {owner} is the owner. Sending traffic for {} s ...", arguments.seconds);
-    watched.be_busy(Duration::from_secs(arguments.seconds))?;
+    watched.generate_traffic(Duration::from_secs(arguments.seconds))?;
     run(watched, &arguments.command, owner).map(|status| status.success())
 }
 
-fn run(watched: &Watched, words: &[String], owner: u8) -> Result<ExitStatus, TestbedError> {
+fn run(
+    watched: &MonitoredCluster,
+    words: &[String],
+    owner: u8,
+) -> Result<ExitStatus, TestbedError> {
     let mut command = Command::new("ip");
-    command.args(["netns", "exec", watched.place()?.name()]).args(words);
+    command.args(["netns", "exec", watched.exporter_namespace()?.name()]).args(words);
     command.env("OWNER", owner.to_string());
     for number in watched.cluster.numbers() {
         command.env(format!("PAGE_{number}"), format!("http://{}/", watched.address(number)));

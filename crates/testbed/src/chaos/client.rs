@@ -11,7 +11,7 @@ use crate::peer::{Connection, StrongSwan};
 use crate::peers::{connection_tables, identity, inner, join, key};
 use crate::probe::{ProbeLog, Prober};
 use crate::testbed::Testbed;
-use crate::time::Wall;
+use crate::time::Timestamp;
 use crate::topology::{COMMON, ECHO_PORT};
 use crate::web::Content;
 use std::net::SocketAddrV4;
@@ -20,10 +20,10 @@ use std::time::Duration;
 
 /// The probe interval of each client. The first client probes every millisecond to measure outages;
 /// the others only keep their SAs in use.
-const PACES: [Duration; 3] =
+const PROBE_INTERVALS: [Duration; 3] =
     [Duration::from_millis(1), Duration::from_millis(5), Duration::from_millis(20)];
 /// The number of clients.
-pub const CLIENTS: u8 = PACES.len() as u8;
+pub const CLIENTS: u8 = PROBE_INTERVALS.len() as u8;
 
 /// Short SA lifetimes, so that the members also initiate rekeys.
 const LIFETIMES: &str = "child_lifetime_s = 60\nike_lifetime_s = 90\n";
@@ -52,7 +52,7 @@ pub struct Client {
 
 /// The probes, TCP resets and downloads that one client recorded during a chaos test.
 #[derive(Debug)]
-pub struct Seen {
+pub struct Observations {
     /// The send and reply times of the client's UDP echo probes.
     pub probes: ProbeLog,
     /// The segments on the client's tunnel device that open, close or reset a TCP connection.
@@ -63,7 +63,7 @@ pub struct Seen {
 
 /// The numbers of downloads and TCP resets, summed over all clients of a chaos test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Tally {
+pub struct Totals {
     /// TCP resets on the clients' tunnel devices.
     pub resets: Resets,
     /// Frames that the tunnel captures missed.
@@ -76,12 +76,12 @@ pub struct Tally {
     pub sha256_mismatches: u64,
 }
 
-impl Tally {
+impl Totals {
     /// Adds up the observations in `seen`, and checks the downloads against `content`.
     ///
     /// # Errors
     /// Fails if a capture cannot be read.
-    pub fn of(seen: &[Seen], content: &Content) -> Result<Self, TestbedError> {
+    pub fn of(seen: &[Observations], content: &Content) -> Result<Self, TestbedError> {
         let mut tally = Self::default();
         for file in seen.iter().filter_map(|seen| seen.resets.as_ref()) {
             tally.resets.read(file)?;
@@ -119,7 +119,7 @@ impl Client {
         swan.initiate()?;
         let file = testbed.memory_path(&format!("client{number}-tunnel.pcap"));
         let resets = Capture::start(host, "ipsec0", Direction::Both, resets::FILTER, &file)?;
-        let pace = PACES.get(usize::from(number - 1)).copied().unwrap_or_default();
+        let pace = PROBE_INTERVALS.get(usize::from(number - 1)).copied().unwrap_or_default();
         let prober = Prober::start_paced(host, SocketAddrV4::new(COMMON, ECHO_PORT), pace)?;
         let download = Some(Download::start(host)?);
         Ok(Self {
@@ -141,7 +141,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the download cannot start.
-    pub fn keep_busy(&mut self, testbed: &Testbed) -> Result<(), TestbedError> {
+    pub fn restart_download(&mut self, testbed: &Testbed) -> Result<(), TestbedError> {
         if self.download.as_ref().is_some_and(|download| !download.is_done()) {
             return Ok(());
         }
@@ -165,7 +165,7 @@ impl Client {
     /// Returns whether a probe reply arrived within the last `time`.
     pub fn is_served(&self, time: Duration) -> bool {
         let newest = self.prober.as_ref().and_then(Prober::last_answer).unwrap_or_default();
-        Wall::now().ms_since(newest) <= time.as_secs_f64() * 1e3
+        Timestamp::now().ms_since(newest) <= time.as_secs_f64() * 1e3
     }
 
     /// Initiates a rekey. Errors are ignored, because a rekey may already be in progress or there
@@ -182,27 +182,27 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the negotiation fails.
-    pub fn begin_anew(&mut self) -> Result<(), TestbedError> {
+    pub fn reconnect(&mut self) -> Result<(), TestbedError> {
         // The gateway may no longer know the SA.
-        let _ = self.swan.control(&["--terminate", "--ike", "home", "--force", "--timeout", "1"]);
+        let _ = self.swan.swanctl(&["--terminate", "--ike", "home", "--force", "--timeout", "1"]);
         self.swan.initiate().map(drop)
     }
 
     /// Returns the last lines of charon's log.
-    pub fn last_words(&self) -> String {
-        self.swan.last_words(20)
+    pub fn log_tail(&self) -> String {
+        self.swan.log_tail(20)
     }
 
     /// Stops the client and returns its observations. A download in progress is not counted.
     ///
     /// # Errors
     /// Fails if the completeness of the capture cannot be determined.
-    pub fn finish(mut self) -> Result<Seen, TestbedError> {
+    pub fn finish(mut self) -> Result<Observations, TestbedError> {
         let probes = match self.prober.take() {
             Some(prober) => prober.finish()?,
             None => ProbeLog::default(),
         };
         let resets = self.resets.take().map(Capture::finish).transpose()?;
-        Ok(Seen { probes, resets, downloads: std::mem::take(&mut self.downloads) })
+        Ok(Observations { probes, resets, downloads: std::mem::take(&mut self.downloads) })
     }
 }

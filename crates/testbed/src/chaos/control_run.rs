@@ -10,7 +10,7 @@
 //! Only the members' ARP packets are captured. At full load, complete captures would exhaust memory
 //! and add load of their own.
 
-use super::client::{CLIENTS, Client, Seen, Tally};
+use super::client::{CLIENTS, Client, Observations, Totals};
 use super::fault::Rekey;
 use super::inject::restart_if_ended;
 use super::prepare_cluster;
@@ -19,19 +19,19 @@ use crate::capture::{Capture, Direction};
 use crate::demo::Progress;
 use crate::error::TestbedError;
 use crate::member::{Cluster, Profile, Programs};
-use crate::packet_filter::{Way, cut};
-use crate::report::{Machine, Promise};
+use crate::packet_filter::{FilterDirection, add_drop_rule};
+use crate::report::{Check, Machine};
 use crate::testbed::{Testbed, TestbedOptions};
-use crate::time::{Wall, rounded};
+use crate::time::{Timestamp, rounded};
 use crate::tool::counted;
 use crate::topology::Size;
-use crate::wait::let_pass;
+use crate::wait::sleep_for;
 use crate::wire::{Sender, Tap};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 
 /// The timeout for the cluster to become ready, as in the chaos test.
-const SETTLE_LIMIT: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The size of each download, large enough for TCP to reach full speed.
 const DOWNLOAD_BYTES: u64 = 32 << 20;
 /// The rate limit that lets nginx send at full speed.
@@ -96,20 +96,20 @@ pub struct ControlReport {
     /// The machine that ran the test.
     pub machine: Machine,
     /// Each guarantee, with the measured result and whether it held.
-    pub promises: Vec<Promise>,
+    pub promises: Vec<Check>,
 }
 
 impl ControlReport {
-    fn judge(&mut self) {
+    fn evaluate(&mut self) {
         self.promises = vec![
-            Promise::zero("owner change in the packet captures", self.owner_changes),
-            Promise::zero("failover reported by the members", self.epochs),
-            Promise::zero("unexpected exit of a member", self.ended),
-            Promise::zero("download with a wrong SHA-256", self.sha256_mismatches),
-            Promise::zero("incomplete download", self.downloads_failed),
-            Promise::zero("TCP reset", self.tcp_resets),
-            Promise::zero("frame missed by the packet captures", self.capture_dropped_frames),
-            Promise::new(
+            Check::zero("owner change in the packet captures", self.owner_changes),
+            Check::zero("failover reported by the members", self.epochs),
+            Check::zero("unexpected exit of a member", self.ended),
+            Check::zero("download with a wrong SHA-256", self.sha256_mismatches),
+            Check::zero("incomplete download", self.downloads_failed),
+            Check::zero("TCP reset", self.tcp_resets),
+            Check::zero("frame missed by the packet captures", self.capture_dropped_frames),
+            Check::new(
                 "the cluster carried traffic",
                 format!("{}, {} Mbit/s", counted(self.downloads, "download"), self.mbit_per_s),
                 self.downloads > 0,
@@ -127,7 +127,7 @@ pub fn run(
     options: &ControlOptions,
     progress: &mut dyn Progress,
 ) -> Result<ControlReport, TestbedError> {
-    let mut calm = ControlRun::set(options, progress)?;
+    let mut calm = ControlRun::start(options, progress)?;
     let begin = Instant::now();
     for round in 1_u64.. {
         if begin.elapsed() >= options.time {
@@ -146,11 +146,11 @@ pub fn run(
         profile: options.profile.name().to_owned(),
         minutes: rounded(begin.elapsed().as_secs_f64() / 60.0),
         loss_percent: options.loss_percent,
-        machine: Machine::this(),
+        machine: Machine::current(),
         ..ControlReport::default()
     };
     calm.finish(&mut report)?;
-    report.judge();
+    report.evaluate();
     Ok(report)
 }
 
@@ -160,13 +160,13 @@ struct ControlRun {
     clients: Vec<Client>,
     cluster: Cluster,
     testbed: Testbed,
-    begin: Wall,
+    begin: Timestamp,
     first_epoch: u64,
     ended: u64,
 }
 
 impl ControlRun {
-    fn set(options: &ControlOptions, progress: &mut dyn Progress) -> Result<Self, TestbedError> {
+    fn start(options: &ControlOptions, progress: &mut dyn Progress) -> Result<Self, TestbedError> {
         progress.report_line("Creating the network and the targets; starting 3 members ...");
         let testbed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 3 },
@@ -175,16 +175,16 @@ impl ControlRun {
         })?;
         let mut cluster = prepare_cluster(&testbed, &options.programs, options.profile)?;
         cluster.start_all(&testbed)?;
-        cluster.wait_for_owner(SETTLE_LIMIT)?;
+        cluster.wait_for_owner(SETTLE_TIMEOUT)?;
         let connect =
-            |number| Client::connect(&testbed, number, testbed.folder(&format!("client{number}")));
+            |number| Client::connect(&testbed, number, testbed.dir(&format!("client{number}")));
         let clients = (1..=CLIENTS).map(connect).collect::<Result<_, _>>()?;
-        cluster.wait_until_ready(SETTLE_LIMIT)?;
+        cluster.wait_until_ready(SETTLE_TIMEOUT)?;
         let announcements = capture_announcements(&testbed)?;
         for number in cluster.numbers() {
-            lose(&testbed, number, options.loss_percent)?;
+            drop_management_packets(&testbed, number, options.loss_percent)?;
         }
-        let begin = Wall::now();
+        let begin = Timestamp::now();
         let mut calm =
             Self { announcements, clients, cluster, testbed, begin, first_epoch: 0, ended: 0 };
         calm.first_epoch = calm.epoch()?;
@@ -197,7 +197,7 @@ impl ControlRun {
 
     fn round(&mut self, round: u64) -> Result<(), TestbedError> {
         for client in &mut self.clients {
-            client.keep_busy(&self.testbed)?;
+            client.restart_download(&self.testbed)?;
         }
         if round.is_multiple_of(ROUNDS_TO_REKEY) {
             let rekey =
@@ -207,7 +207,7 @@ impl ControlRun {
         for number in self.cluster.numbers() {
             self.ended += u64::from(restart_if_ended(&self.testbed, &mut self.cluster, number)?);
         }
-        let_pass(ROUND)
+        sleep_for(ROUND)
     }
 
     /// Returns the highest ownership epoch that any member reports.
@@ -226,15 +226,15 @@ impl ControlRun {
     fn finish(self, report: &mut ControlReport) -> Result<(), TestbedError> {
         report.epochs = self.epoch()?.saturating_sub(self.first_epoch);
         report.ended = self.ended;
-        let end = Wall::now();
-        let seen: Vec<Seen> =
+        let end = Timestamp::now();
+        let seen: Vec<Observations> =
             self.clients.into_iter().map(Client::finish).collect::<Result<_, _>>()?;
         if let Some(first) = seen.first() {
             let gap = first.probes.outage(self.begin, end);
             report.longest_gap_ms = rounded(gap.outage_ms);
             (report.probes_sent, report.probes_lost) = (gap.probes_sent, gap.probes_lost);
         }
-        let tally = Tally::of(&seen, &self.testbed.content)?;
+        let tally = Totals::of(&seen, &self.testbed.content)?;
         report.tcp_resets = tally.resets.total();
         report.capture_dropped_frames = tally.capture_dropped_frames;
         report.downloads = tally.downloads;
@@ -265,11 +265,15 @@ fn capture_announcements(testbed: &Testbed) -> Result<Vec<(Sender, Capture)>, Te
 }
 
 /// Drops `percent` of the management packets at `member`, in each direction.
-fn lose(testbed: &Testbed, member: u8, percent: f64) -> Result<(), TestbedError> {
+fn drop_management_packets(
+    testbed: &Testbed,
+    member: u8,
+    percent: f64,
+) -> Result<(), TestbedError> {
     let host = testbed.topology.member(member)?;
     let which = format!("numgen random mod 10000 < {}", (percent * 100.0).round());
-    cut(host, LOSSY, Way::In, &format!("iifname mgmt {which}"))?;
-    cut(host, LOSSY, Way::Out, &format!("oifname mgmt {which}"))
+    add_drop_rule(host, LOSSY, FilterDirection::In, &format!("iifname mgmt {which}"))?;
+    add_drop_rule(host, LOSSY, FilterDirection::Out, &format!("oifname mgmt {which}"))
 }
 
 #[cfg(test)]
@@ -279,7 +283,7 @@ mod tests {
     fn broken(mutate: impl FnOnce(&mut ControlReport)) -> Vec<String> {
         let mut report = ControlReport { downloads: 2, ..ControlReport::default() };
         mutate(&mut report);
-        report.judge();
+        report.evaluate();
         assert_eq!(report.ok, report.promises.iter().all(|check| check.kept));
         report.promises.into_iter().filter(|p| !p.kept).map(|p| p.promise).collect()
     }

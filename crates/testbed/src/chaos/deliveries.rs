@@ -32,13 +32,13 @@ impl Deliveries {
     pub fn read(files: &[&Path]) -> Result<Self, TestbedError> {
         let mut deliveries = Self::default();
         for file in files {
-            read_frames(file, |_, frame| deliveries.take(frame))?;
+            read_frames(file, |_, frame| deliveries.record(frame))?;
         }
         Ok(deliveries)
     }
 
     /// Records one frame that was sent to a target.
-    pub fn take(&mut self, frame: &[u8]) {
+    pub fn record(&mut self, frame: &[u8]) {
         if let Some(probe) = probe(frame) {
             self.probes += 1;
             self.repeated += u64::from(!self.seen.insert(probe));
@@ -75,10 +75,10 @@ mod tests {
     fn repeated_probe_number_counts_as_a_replay() {
         let mut deliveries = Deliveries::default();
         for number in [1, 2, 3, 2] {
-            deliveries.take(&frame(ECHO_PORT, number));
+            deliveries.record(&frame(ECHO_PORT, number));
         }
-        deliveries.take(&frame(80, 1));
-        deliveries.take(&[0; 20]);
+        deliveries.record(&frame(80, 1));
+        deliveries.record(&[0; 20]);
         assert_eq!((deliveries.probes, deliveries.repeated), (4, 1));
     }
 }

@@ -186,15 +186,15 @@ impl Fault {
 
 /// One step of the fault schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Turn {
+pub struct Step {
     /// The fault to inject.
     pub fault: Fault,
     /// Whether the fault hits the owner rather than a standby.
-    pub meets_owner: bool,
+    pub hits_owner: bool,
     /// The index that selects the standby, and the client that rekeys.
     pub choice: u8,
     /// The duration of the fault.
-    pub lasts_ms: u64,
+    pub duration_ms: u64,
     /// The pause before the fault is injected.
     pub pause_ms: u64,
     /// The rekey that a client starts just before the fault. Rekeys in flight are the hard case.
@@ -214,29 +214,29 @@ pub enum Rekey {
 
 /// An endless, reproducible fault schedule. Every fault occurs once before any fault is repeated.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct Schedule {
     random: Prng,
     faults: Vec<Fault>,
     profile: Profile,
-    hand: Vec<Fault>,
+    remaining: Vec<Fault>,
 }
 
-impl Plan {
+impl Schedule {
     /// Creates the fault schedule that `seed` draws from `faults`, for members with this timing.
     pub fn new(seed: u64, faults: &[Fault], profile: Profile) -> Self {
-        Self { random: Prng::new(seed), faults: faults.to_vec(), profile, hand: Vec::new() }
+        Self { random: Prng::new(seed), faults: faults.to_vec(), profile, remaining: Vec::new() }
     }
 
     /// Returns the next step of the schedule.
-    pub fn next_turn(&mut self) -> Turn {
-        if self.hand.is_empty() {
-            self.hand.extend(&self.faults);
+    pub fn next_step(&mut self) -> Step {
+        if self.remaining.is_empty() {
+            self.remaining.extend(&self.faults);
             self.shuffle();
         }
-        let fault = self.hand.pop().unwrap_or(Fault::Kill);
+        let fault = self.remaining.pop().unwrap_or(Fault::Kill);
         let random = &mut self.random;
         // Two thirds of the faults hit the owner. Faults of a standby must have no visible effect.
-        let meets_owner = random.below(3) > 0 || fault == Fault::Handover;
+        let hits_owner = random.below(3) > 0 || fault == Fault::Handover;
         let rekey = match random.below(4) {
             0 => Rekey::Child,
             1 => Rekey::Ike,
@@ -249,20 +249,20 @@ impl Plan {
             // The durations range from shorter than an election to much longer.
             [60, 300, 1_000, 2_500][random.below(4) as usize]
         };
-        Turn {
+        Step {
             fault,
-            meets_owner,
+            hits_owner,
             choice,
-            lasts_ms: lasts_ms + random.below(200),
+            duration_ms: lasts_ms + random.below(200),
             pause_ms: 300 + random.below(1_200),
             rekey,
         }
     }
 
     fn shuffle(&mut self) {
-        for last in (1..self.hand.len()).rev() {
+        for last in (1..self.remaining.len()).rev() {
             let other = self.random.below(last as u64 + 1) as usize;
-            self.hand.swap(last, other);
+            self.remaining.swap(last, other);
         }
     }
 }
@@ -272,9 +272,9 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    fn turns(seed: u64) -> Vec<Turn> {
-        let mut plan = Plan::new(seed, &Fault::all(), Profile::Default);
-        (0..60).map(|_| plan.next_turn()).collect()
+    fn turns(seed: u64) -> Vec<Step> {
+        let mut plan = Schedule::new(seed, &Fault::all(), Profile::Default);
+        (0..60).map(|_| plan.next_step()).collect()
     }
 
     #[test]
@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn partial_fault_is_injected_for_longer_than_its_failover_limit() {
         for turn in turns(3).iter().filter(|turn| turn.fault.is_partial()) {
-            assert!(turn.fault.limit_ms(Profile::Default).is_some_and(|ms| ms < turn.lasts_ms));
+            assert!(turn.fault.limit_ms(Profile::Default).is_some_and(|ms| ms < turn.duration_ms));
         }
     }
 
@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn faults_hit_both_owners_and_standbys() {
-        let met = turns(1).iter().filter(|turn| turn.meets_owner).count();
+        let met = turns(1).iter().filter(|turn| turn.hits_owner).count();
         assert!((20..60).contains(&met), "{met}");
     }
 }

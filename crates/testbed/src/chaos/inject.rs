@@ -2,15 +2,15 @@
 
 use super::disk::{Disk, Stall};
 use super::fault::Fault;
-use crate::cleanup::folder_in;
+use crate::cleanup::temp_dir_in;
 use crate::error::TestbedError;
 use crate::impair::Link;
 use crate::member::Cluster;
-use crate::packet_filter::{Way, cut, lift};
+use crate::packet_filter::{FilterDirection, add_drop_rule, remove_rules};
 use crate::process::run;
 use crate::testbed::Testbed;
-use crate::time::Wall;
-use crate::wait::let_pass;
+use crate::time::Timestamp;
+use crate::wait::sleep_for;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,9 +19,9 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// The name of the nftables rules that partition a member in one direction.
-const CUT: &str = "chaos";
+const PARTITION_RULES: &str = "chaos";
 /// A command prefix that restarts a member with its clocks shifted by days.
-const OTHER_CLOCK: [&str; 5] =
+const SHIFTED_CLOCK: [&str; 5] =
     ["unshare", "--time", "--boottime=777777", "--monotonic=777777", "--"];
 /// A Python script that stops a single thread with ptrace for a given number of seconds.
 const STOP_THREAD: &str = "
@@ -38,23 +38,23 @@ time.sleep(float(sys.argv[2]))
 
 /// The fault injector, which owns the members' disks.
 #[derive(Debug)]
-pub struct Faults {
+pub struct FaultInjector {
     // Drop order matters: disks must be unmounted before their images are removed.
     disks: BTreeMap<u8, Disk>,
     _images: TempDir,
 }
 
-impl Faults {
+impl FaultInjector {
     /// Gives every member its own disk. Call this before the members start.
     ///
     /// # Errors
     /// Fails if a disk cannot be created or mounted.
     pub fn prepare(testbed: &Testbed) -> Result<Self, TestbedError> {
-        let images = folder_in(Path::new(crate::cleanup::MEMORY_FOLDER))?;
+        let images = temp_dir_in(Path::new(crate::cleanup::TMPFS_DIR))?;
         let mut disks = BTreeMap::new();
         for number in (1..).take(testbed.topology.members.len()) {
             let image = images.path().join(format!("m{number}.img"));
-            let disk = Disk::mount_new(&image, &testbed.folder(&format!("m{number}/data")))?;
+            let disk = Disk::mount_new(&image, &testbed.dir(&format!("m{number}/data")))?;
             disks.insert(number, disk);
         }
         Ok(Self { disks, _images: images })
@@ -73,14 +73,14 @@ impl Faults {
     ///
     /// # Errors
     /// Fails if the testbed cannot inject the fault.
-    pub fn begin(
+    pub fn inject(
         &self,
         testbed: &Testbed,
         cluster: &mut Cluster,
         member: u8,
         fault: Fault,
         duration: Duration,
-    ) -> Result<(Wall, Option<Stall>), TestbedError> {
+    ) -> Result<(Timestamp, Option<Stall>), TestbedError> {
         let at = match fault {
             Fault::Kill | Fault::KillTwice | Fault::ClockJump => cluster.kill(member),
             Fault::Zombie | Fault::KernelPanic => cluster.signal(member, Signal::STOP),
@@ -92,29 +92,31 @@ impl Faults {
                 Ok(at)
             }
             Fault::LinkDown(link) => {
-                let at = Wall::now();
+                let at = Timestamp::now();
                 set_link(testbed, member, link, false).map(|()| at)
             }
             Fault::Deaf | Fault::Mute => {
-                let at = Wall::now();
-                cut_one_way(testbed, member, fault == Fault::Deaf).map(|()| at)
+                let at = Timestamp::now();
+                partition_one_way(testbed, member, fault == Fault::Deaf).map(|()| at)
             }
             Fault::FullDisk => {
-                let at = Wall::now();
+                let at = Timestamp::now();
                 self.disk(member)?.fill().map(|()| at)
             }
             Fault::FailingDisk => {
-                let at = Wall::now();
+                let at = Timestamp::now();
                 self.disk(member)?.inject_error().map(|()| at)
             }
             Fault::StuckWorker => stop_worker(testbed, cluster, member, duration),
-            Fault::Handover => Ok(Wall::now()),
+            Fault::Handover => Ok(Timestamp::now()),
             Fault::Impaired(link, how) => {
-                let at = Wall::now();
+                let at = Timestamp::now();
                 how.begin(&testbed.topology, member, link).map(|()| at)
             }
-            Fault::SlowDisk => return Ok((Wall::now(), Some(self.disk(member)?.slow_down()?))),
-            Fault::StalledDisk => return Ok((Wall::now(), Some(self.disk(member)?.stall()?))),
+            Fault::SlowDisk => {
+                return Ok((Timestamp::now(), Some(self.disk(member)?.slow_down()?)));
+            }
+            Fault::StalledDisk => return Ok((Timestamp::now(), Some(self.disk(member)?.stall()?))),
         };
         Ok((at?, None))
     }
@@ -123,7 +125,7 @@ impl Faults {
     ///
     /// # Errors
     /// Fails if the testbed cannot revert the fault.
-    pub fn end(
+    pub fn revert(
         &mut self,
         testbed: &Testbed,
         cluster: &mut Cluster,
@@ -131,23 +133,23 @@ impl Faults {
         fault: Fault,
     ) -> Result<(), TestbedError> {
         match fault {
-            Fault::Kill | Fault::KillTwice => cluster.bury(member),
+            Fault::Kill | Fault::KillTwice => cluster.reap(member),
             Fault::KernelPanic => {
                 cluster.kill(member)?;
-                cluster.bury(member)
+                cluster.reap(member)
             }
             Fault::ClockJump => {
-                cluster.bury(member)?;
-                return cluster.start_under(testbed, member, &OTHER_CLOCK);
+                cluster.reap(member)?;
+                return cluster.start_wrapped(testbed, member, &SHIFTED_CLOCK);
             }
             Fault::Zombie => return cluster.signal(member, Signal::CONT).map(drop),
             Fault::PowerOff => {
                 Link::ALL.into_iter().try_for_each(|link| set_link(testbed, member, link, true))?;
-                cluster.bury(member)
+                cluster.reap(member)
             }
             Fault::LinkDown(link) => return set_link(testbed, member, link, true),
             Fault::Deaf | Fault::Mute => {
-                return lift(testbed.topology.member(member)?, CUT);
+                return remove_rules(testbed.topology.member(member)?, PARTITION_RULES);
             }
             Fault::FullDisk => self.disk(member)?.free_space(),
             Fault::FailingDisk => {
@@ -156,7 +158,7 @@ impl Faults {
                 if cluster.process_id(member).is_some() {
                     cluster.kill(member)?;
                 }
-                cluster.bury(member)?;
+                cluster.reap(member)?;
                 self.disks.get_mut(&member).ok_or(TestbedError::Interrupted)?.repair()
             }
             Fault::Impaired(link, how) => return how.end(&testbed.topology, member, link),
@@ -180,7 +182,7 @@ pub fn restart_if_ended(
     if cluster.process_id(member).is_some() {
         return Ok(false);
     }
-    cluster.bury(member)?;
+    cluster.reap(member)?;
     cluster.start(testbed, member)?;
     Ok(true)
 }
@@ -189,14 +191,14 @@ pub fn restart_if_ended(
 /// pulled.
 fn set_link(testbed: &Testbed, member: u8, link: Link, up: bool) -> Result<(), TestbedError> {
     let state = if up { "up" } else { "down" };
-    testbed.topology.wires.links(&format!("link set {} {state}\n", link.far_end(member)))
+    testbed.topology.bridges.ip_batch(&format!("link set {} {state}\n", link.far_end(member)))
 }
 
-fn cut_one_way(testbed: &Testbed, member: u8, incoming: bool) -> Result<(), TestbedError> {
+fn partition_one_way(testbed: &Testbed, member: u8, incoming: bool) -> Result<(), TestbedError> {
     let host = testbed.topology.member(member)?;
     match incoming {
-        true => cut(host, CUT, Way::In, "iifname mgmt"),
-        false => cut(host, CUT, Way::Out, "oifname mgmt"),
+        true => add_drop_rule(host, PARTITION_RULES, FilterDirection::In, "iifname mgmt"),
+        false => add_drop_rule(host, PARTITION_RULES, FilterDirection::Out, "oifname mgmt"),
     }
 }
 
@@ -206,18 +208,18 @@ fn stop_worker(
     cluster: &mut Cluster,
     member: u8,
     duration: Duration,
-) -> Result<Wall, TestbedError> {
+) -> Result<Timestamp, TestbedError> {
     let fault = |detail: String| TestbedError::Answer { program: "bed".to_owned(), detail };
     let id = cluster.process_id(member);
     let id = id.ok_or_else(|| fault(format!("member {member} does not run")))?;
     let thread = worker_thread(id).ok_or_else(|| fault("found no worker thread".to_owned()))?;
-    let script = testbed.folder("stop-thread.py");
+    let script = testbed.dir("stop-thread.py");
     fs::write(&script, STOP_THREAD).map_err(|e| TestbedError::file("write", &script, e))?;
-    let at = Wall::now();
+    let at = Timestamp::now();
     let seconds = duration.as_secs_f64().to_string();
     run("python3", &[&script.display().to_string(), &thread.to_string(), &seconds])?;
     // Give the thread time to resume after its tracer has exited.
-    let_pass(Duration::from_millis(1))?;
+    sleep_for(Duration::from_millis(1))?;
     Ok(at)
 }
 

@@ -6,8 +6,8 @@ use super::resets::Resets;
 use super::split_brain::Owners;
 use crate::failover::stats::Summary;
 use crate::impair::Link;
-use crate::report::{Machine, Promise};
-use crate::time::Wall;
+use crate::report::{Check, Machine};
+use crate::time::Timestamp;
 use crate::tool::counted;
 use crate::wire::{OutsideAnalysis, RepeatDetails};
 use serde::Serialize;
@@ -46,10 +46,10 @@ pub struct FaultRecord {
     pub settled_after_ms: f64,
     /// The time at which the fault began.
     #[serde(skip)]
-    pub at: Wall,
+    pub at: Timestamp,
     /// The time at which the cluster had recovered.
     #[serde(skip)]
-    pub end: Wall,
+    pub end: Timestamp,
 }
 
 impl FaultRecord {
@@ -175,7 +175,7 @@ pub struct Report {
     /// The machine that ran the test.
     pub machine: Machine,
     /// Each guarantee, with the measured result and whether it held.
-    pub promises: Vec<Promise>,
+    pub promises: Vec<Check>,
 }
 
 impl Report {
@@ -200,9 +200,9 @@ impl Report {
     }
 
     /// Adds the results from the captures of one round, which started at `begin`.
-    pub fn add_wires(
+    pub fn add_captures(
         &mut self,
-        begin: Wall,
+        begin: Timestamp,
         wire: &OutsideAnalysis,
         owners: &Owners,
         deliveries: &Deliveries,
@@ -210,7 +210,7 @@ impl Report {
         self.duplicate_spi_seq += wire.repeats.duplicate_numbers;
         self.duplicate_spi_iv += wire.repeats.duplicate_ivs;
         self.repeated_frames += wire.repeats.repeated_frames;
-        self.repeats.extend(wire.repeats.told(begin));
+        self.repeats.extend(wire.repeats.details(begin));
         self.esp_packets += wire.esp_of_client
             + wire.esp_of_member.values().map(|times| times.len() as u64).sum::<u64>();
         self.clear_packets += wire.clear_packets_of_members;
@@ -224,7 +224,7 @@ impl Report {
     }
 
     /// Computes the summary statistics and checks the guarantees.
-    pub fn judge(&mut self) {
+    pub fn evaluate(&mut self) {
         let mut outages: BTreeMap<String, Vec<f64>> = BTreeMap::new();
         for record in &self.episodes {
             outages.entry(record.kind()).or_default().push(record.outage_ms);
@@ -239,15 +239,15 @@ impl Report {
         let summaries = outages.into_iter().filter_map(|(name, ms)| Some((name, Summary::of(ms)?)));
         self.outage = summaries.collect();
         self.promises = vec![
-            Promise::zero("ESP sequence number used twice", self.duplicate_spi_seq),
-            Promise::zero("ESP IV (nonce) used twice", self.duplicate_spi_iv),
-            Promise::zero("replayed ESP packet accepted", self.replays_accepted),
-            Promise::zero("IKE message sent by a standby", self.ike_from_non_owner),
-            Promise::zero(
+            Check::zero("ESP sequence number used twice", self.duplicate_spi_seq),
+            Check::zero("ESP IV (nonce) used twice", self.duplicate_spi_iv),
+            Check::zero("replayed ESP packet accepted", self.replays_accepted),
+            Check::zero("IKE message sent by a standby", self.ike_from_non_owner),
+            Check::zero(
                 "cleartext packet from a member on the outside network",
                 self.clear_packets,
             ),
-            Promise::new(
+            Check::new(
                 "no split brain (two owners at once)".to_owned(),
                 format!(
                     "{:.1} ms of overlap; {} from interrupted bursts",
@@ -256,9 +256,9 @@ impl Report {
                 ),
                 self.owners_at_once_ms == 0.0,
             ),
-            Promise::zero("download with a wrong SHA-256", self.sha256_mismatches),
-            Promise::zero("TCP reset of an open flow", self.tcp_resets_by_kind.while_open),
-            Promise::new(
+            Check::zero("download with a wrong SHA-256", self.sha256_mismatches),
+            Check::zero("TCP reset of an open flow", self.tcp_resets_by_kind.while_open),
+            Check::new(
                 SERVICE_IN_TIME,
                 format!(
                     "{late} over the limit; at most {:.0} ms without service",
@@ -266,15 +266,12 @@ impl Report {
                 ),
                 late == 0,
             ),
-            Promise::zero(
-                "faulty member missing from `holdfast status`",
-                unreported.count() as u64,
-            ),
-            Promise::zero("SA that failed to recover", self.unrecovered_sas),
-            Promise::zero("fault from which the cluster did not recover", self.unsettled),
-            Promise::zero("unexpected exit of a member", self.unexpected_ends),
-            Promise::zero("frame missed by the packet captures", self.capture_dropped_frames),
-            Promise::new(
+            Check::zero("faulty member missing from `holdfast status`", unreported.count() as u64),
+            Check::zero("SA that failed to recover", self.unrecovered_sas),
+            Check::zero("fault from which the cluster did not recover", self.unsettled),
+            Check::zero("unexpected exit of a member", self.unexpected_ends),
+            Check::zero("frame missed by the packet captures", self.capture_dropped_frames),
+            Check::new(
                 "the test included faults, probes, replays and downloads".to_owned(),
                 format!(
                     "{}, {} delivered, {} sent, {}",
@@ -333,7 +330,7 @@ mod tests {
     fn broken(mutate: impl FnOnce(&mut Report)) -> Vec<String> {
         let mut report = calm();
         mutate(&mut report);
-        report.judge();
+        report.evaluate();
         report.promises.into_iter().filter(|p| !p.kept).map(|p| p.promise).collect()
     }
 
@@ -350,7 +347,7 @@ mod tests {
         let mut report = calm();
         report.tcp_resets_by_kind.by_target_after_close = 80;
         report.episodes = vec![episode(5_000.0, 0.0, None), episode(1_100.0, 200.0, Some(1_000))];
-        report.judge();
+        report.evaluate();
         assert!(report.ok);
         assert_eq!((report.tcp_resets, report.longest_without_service_ms), (80, 5_000.0));
     }

@@ -20,7 +20,7 @@
 use crate::capture::read_frames;
 use crate::error::TestbedError;
 use crate::frame::{Frame, parse_ethernet};
-use crate::time::Wall;
+use crate::time::Timestamp;
 use crate::topology::{COMMON, INSIDE};
 use crate::wire::{Sender, Tap};
 use std::collections::BTreeMap;
@@ -48,7 +48,7 @@ pub struct Owners {
 /// A frame that a member sent on behalf of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct OwnerFrame {
-    at: Wall,
+    at: Timestamp,
     member: u8,
     announces: bool,
 }
@@ -56,7 +56,7 @@ struct OwnerFrame {
 /// All frames that members sent on behalf of the cluster.
 #[derive(Debug, Default)]
 pub struct OwnerFrames {
-    spoken: Vec<OwnerFrame>,
+    frames: Vec<OwnerFrame>,
 }
 
 impl OwnerFrames {
@@ -67,13 +67,13 @@ impl OwnerFrames {
     pub fn read(outside: &[Tap], inside: &[Tap]) -> Result<Self, TestbedError> {
         let mut speech = Self::default();
         let sides =
-            [(outside, speaks_outside as fn(&Frame) -> Option<bool>), (inside, speaks_inside)];
+            [(outside, classify_outside as fn(&Frame) -> Option<bool>), (inside, classify_inside)];
         for (taps, speaks) in sides {
             for tap in taps {
                 let Sender::Member(member) = tap.sender else { continue };
                 read_frames(&tap.file.path, |at, frame| {
                     if let Some(announces) = parse_ethernet(frame).and_then(|f| speaks(&f)) {
-                        speech.note(at, member, announces);
+                        speech.record(at, member, announces);
                     }
                 })?;
             }
@@ -82,16 +82,16 @@ impl OwnerFrames {
     }
 
     /// Records a frame that `member` sent on behalf of the cluster.
-    pub fn note(&mut self, at: Wall, member: u8, announces: bool) {
-        self.spoken.push(OwnerFrame { at, member, announces });
+    pub fn record(&mut self, at: Timestamp, member: u8, announces: bool) {
+        self.frames.push(OwnerFrame { at, member, announces });
     }
 
     /// Checks every ownership period for frames from other members.
     pub fn owners(&mut self) -> Owners {
-        self.spoken.sort();
+        self.frames.sort();
         let mut found = Owners::default();
         let mut present: Option<Ownership> = None;
-        for frame in &self.spoken {
+        for frame in &self.frames {
             match &mut present {
                 Some(ownership) if ownership.member == frame.member => {}
                 Some(ownership) if !frame.announces => {
@@ -100,14 +100,14 @@ impl OwnerFrames {
                 _ if frame.announces => {
                     found.changes += u64::from(present.is_some());
                     if let Some(ended) = present.replace(Ownership::of(frame)) {
-                        ended.judge(&mut found);
+                        ended.evaluate(&mut found);
                     }
                 }
                 _ => {}
             }
         }
         if let Some(last) = present {
-            last.judge(&mut found);
+            last.evaluate(&mut found);
         }
         found
     }
@@ -116,9 +116,9 @@ impl OwnerFrames {
 /// The period from one member's announcement until another member's announcement.
 struct Ownership {
     member: u8,
-    begin: Wall,
+    begin: Timestamp,
     /// The times of other members' frames during the period.
-    late: BTreeMap<u8, Vec<Wall>>,
+    late: BTreeMap<u8, Vec<Timestamp>>,
 }
 
 impl Ownership {
@@ -126,7 +126,7 @@ impl Ownership {
         Self { member: frame.member, begin: frame.at, late: BTreeMap::new() }
     }
 
-    fn judge(&self, found: &mut Owners) {
+    fn evaluate(&self, found: &mut Owners) {
         for late in self.late.values() {
             let (Some(&first), Some(&last)) = (late.first(), late.last()) else { continue };
             if late.len() <= BURST_FRAMES && last.ms_since(first) <= BURST_MS {
@@ -141,7 +141,7 @@ impl Ownership {
 
 /// Returns whether an outside frame is an owner announcement, or `None` if it was not sent on
 /// behalf of the cluster.
-fn speaks_outside(frame: &Frame) -> Option<bool> {
+fn classify_outside(frame: &Frame) -> Option<bool> {
     match frame {
         Frame::Arp(arp) => (arp.sender == COMMON).then(|| arp.announces(COMMON)),
         Frame::Ipv4(packet) => (packet.source == COMMON).then_some(false),
@@ -151,7 +151,7 @@ fn speaks_outside(frame: &Frame) -> Option<bool> {
 
 /// Returns whether an inside frame is an owner announcement, or `None` if it was not sent on behalf
 /// of the cluster.
-fn speaks_inside(frame: &Frame) -> Option<bool> {
+fn classify_inside(frame: &Frame) -> Option<bool> {
     match frame {
         Frame::Arp(arp) => (arp.sender == INSIDE).then(|| arp.announces(INSIDE)),
         Frame::Ipv4(packet) => {
@@ -168,45 +168,45 @@ mod tests {
 
     /// Analyses one frame per millisecond from each member in its range, plus the `late` frames.
     /// The first frame of each range is an announcement.
-    fn speech(owners: &[(std::ops::Range<u64>, u8)], late: &[(u64, u8)]) -> Owners {
+    fn analyse_frames(owners: &[(std::ops::Range<u64>, u8)], late: &[(u64, u8)]) -> Owners {
         let mut frames = OwnerFrames::default();
-        let at = |ms| Wall::default().plus_ms(ms);
+        let at = |ms| Timestamp::default().plus_ms(ms);
         for (range, member) in owners {
-            range.clone().for_each(|ms| frames.note(at(ms), *member, ms == range.start));
+            range.clone().for_each(|ms| frames.record(at(ms), *member, ms == range.start));
         }
-        late.iter().for_each(|&(ms, member)| frames.note(at(ms), member, false));
+        late.iter().for_each(|&(ms, member)| frames.record(at(ms), member, false));
         frames.owners()
     }
 
     #[test]
     fn consecutive_owners_are_not_split_brain() {
-        let owners = speech(&[(0..100, 1), (150..152, 2), (200..300, 1)], &[]);
+        let owners = analyse_frames(&[(0..100, 1), (150..152, 2), (200..300, 1)], &[]);
         assert_eq!((owners.changes, owners.owners_at_once_ms, owners.residual_frames), (2, 0.0, 0));
     }
 
     #[test]
     fn overlapping_owners_are_split_brain() {
-        let owners = speech(&[(0..100, 1), (50..200, 2)], &[]);
+        let owners = analyse_frames(&[(0..100, 1), (50..200, 2)], &[]);
         assert_eq!((owners.owners_at_once_ms, owners.residual_frames), (49.0, 0));
     }
 
     #[test]
     fn previous_owner_that_keeps_sending_is_split_brain() {
         let zombie: Vec<_> = (500..540).map(|ms| (ms, 1)).collect();
-        let owners = speech(&[(0..100, 1), (150..1000, 2)], &zombie);
+        let owners = analyse_frames(&[(0..100, 1), (150..1000, 2)], &zombie);
         assert_eq!(owners.owners_at_once_ms, 389.0);
     }
 
     #[test]
     fn remainder_of_one_burst_is_not_split_brain() {
-        let owners = speech(&[(0..100, 1), (150..1000, 2)], &[(500, 1); 10]);
+        let owners = analyse_frames(&[(0..100, 1), (150..1000, 2)], &[(500, 1); 10]);
         assert_eq!((owners.owners_at_once_ms, owners.residual_frames), (0.0, 10));
         assert_eq!(owners.residual_latest_ms, 350.0);
     }
 
     #[test]
     fn two_late_bursts_are_split_brain() {
-        let owners = speech(&[(0..100, 1), (150..1000, 2)], &[(300, 1), (600, 1)]);
+        let owners = analyse_frames(&[(0..100, 1), (150..1000, 2)], &[(300, 1), (600, 1)]);
         assert_eq!(owners.owners_at_once_ms, 450.0);
     }
 }

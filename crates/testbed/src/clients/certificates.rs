@@ -3,7 +3,7 @@
 
 use super::profiles::Identity;
 use crate::error::TestbedError;
-use crate::guest::Place;
+use crate::guest::Location;
 use crate::peer::GATEWAY_IDENTITY;
 use crate::topology::{COMMON, PRIVATE};
 use openssl::pkey::PKey;
@@ -19,7 +19,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// The DNS name and e-mail address of a remote-access client.
-pub(super) const PERSON: [&str; 2] = ["laptop.holdfast.example", "ann@holdfast.example"];
+pub(super) const REMOTE_USER: [&str; 2] = ["laptop.holdfast.example", "ann@holdfast.example"];
 /// The DNS name and e-mail address of an office gateway.
 pub(super) const OFFICE: [&str; 2] = ["office.holdfast.example", "office@holdfast.example"];
 /// The maximum number of unrelated CAs that a client lists in its certificate request.
@@ -29,33 +29,33 @@ const OTHERS: usize = 40;
 /// `.key` file for each of `gateway`, `person` and `office`, and unrelated CAs in `others`.
 #[derive(Debug)]
 pub(super) struct Certificates {
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
 }
 
 impl Certificates {
     /// Creates all certificates, for clients at the locations in `outside`.
-    pub(super) fn make(dir: PathBuf, outside: &[Place]) -> Result<Self, TestbedError> {
+    pub(super) fn create(dir: PathBuf, outside: &[Location]) -> Result<Self, TestbedError> {
         let others = dir.join("others");
         fs::create_dir_all(&others).map_err(|e| TestbedError::file("create", &others, e))?;
-        let company = authority(&dir, "company", rsa()?)?;
-        let offices = authority(&dir, "offices", rsa()?)?;
+        let company = create_ca(&dir, "company", rsa()?)?;
+        let offices = create_ca(&dir, "offices", rsa()?)?;
         for number in 0..OTHERS {
-            authority(&others, &format!("other-{number}"), KeyPair::generate().map_err(fault)?)?;
+            create_ca(&others, &format!("other-{number}"), KeyPair::generate().map_err(fault)?)?;
         }
         let addresses = outside.iter().map(|location| location.own_address());
         let addresses: Vec<Ipv4Addr> = addresses.chain([PRIVATE]).collect();
         issue(&company, &dir, "gateway", &names(&[GATEWAY_IDENTITY], &[COMMON])?)?;
-        issue(&company, &dir, "person", &names(&PERSON, &[])?)?;
+        issue(&company, &dir, "person", &names(&REMOTE_USER, &[])?)?;
         issue(&offices, &dir, "office", &names(&OFFICE, &addresses)?)?;
-        Ok(Self { folder: dir })
+        Ok(Self { dir })
     }
 
     /// Installs the client keys, the company CA and `others` unrelated CAs in a client's `swanctl`
     /// directory.
-    pub(super) fn hand_over(&self, swanctl: &Path, others: usize) -> Result<(), TestbedError> {
+    pub(super) fn install(&self, swanctl: &Path, others: usize) -> Result<(), TestbedError> {
         for name in ["person.key", "office.key"] {
             let copy = swanctl.join("private").join(name);
-            fs::copy(self.folder.join(name), &copy)
+            fs::copy(self.dir.join(name), &copy)
                 .map_err(|e| TestbedError::file("write", &copy, e))?;
         }
         let trusted = swanctl.join("x509ca");
@@ -65,7 +65,7 @@ impl Certificates {
         let others = (0..others.min(OTHERS)).map(|number| format!("others/other-{number}.pem"));
         for (number, name) in others.chain(["company.pem".to_owned()]).enumerate() {
             let copy = trusted.join(format!("{number}.pem"));
-            fs::copy(self.folder.join(name), &copy)
+            fs::copy(self.dir.join(name), &copy)
                 .map_err(|e| TestbedError::file("write", &copy, e))?;
         }
         Ok(())
@@ -74,10 +74,10 @@ impl Certificates {
 
 /// Returns the client's IKE identity, matching its certificate, or `None` if the identity is the
 /// subject.
-pub(super) fn called(
+pub(super) fn identity_of(
     identity: Identity,
     [name, email]: [&str; 2],
-    location: Place,
+    location: Location,
 ) -> Option<String> {
     match identity {
         Identity::Address => Some(location.own_address().to_string()),
@@ -103,7 +103,7 @@ fn named(name: &str) -> CertificateParams {
     parameters
 }
 
-fn authority(
+fn create_ca(
     dir: &Path,
     name: &str,
     key: KeyPair,

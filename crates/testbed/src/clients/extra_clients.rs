@@ -3,15 +3,15 @@
 //! one cluster and network, and each has its own host, address and download.
 
 use super::certificates::Certificates;
-use super::profiles::{PROFILES, Profile, Way};
-use super::settings::{self, SERVICE, of_client, of_daemon};
+use super::profiles::{AuthMethod, PROFILES, Profile};
+use super::settings::{self, SERVICE, charon_config, client_config};
 use crate::capture::{Capture, CaptureFile, Direction};
 use crate::error::TestbedError;
 use crate::fetch::{Download, DownloadLog};
-use crate::guest::Place;
+use crate::guest::Location;
 use crate::member::Cluster;
 use crate::namespace::Namespace;
-use crate::peer::{StrongSwan, prepare_folder};
+use crate::peer::{StrongSwan, create_swanctl_dirs};
 use crate::peers::outer;
 use crate::testbed::{FinishedCaptures, Testbed};
 use crate::topology::{COMMON, HTTP_PORT};
@@ -21,9 +21,9 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 /// The display name of the testbed's default client.
 pub(crate) const OFFICE: &str = "office, pre-shared key";
 /// The additional clients: short name, display name, emulated profile and authentication method.
-const KINDS: [(&str, &str, &str, Way); 2] = [
-    ("phone", "phone, username and password", "apple", Way::Password),
-    ("laptop", "laptop, certificate", "windows", Way::Certificate),
+const KINDS: [(&str, &str, &str, AuthMethod); 2] = [
+    ("phone", "phone, username and password", "apple", AuthMethod::Password),
+    ("laptop", "laptop, certificate", "windows", AuthMethod::Certificate),
 ];
 /// The capture filter for TCP resets on a tunnel device.
 const RESETS_ONLY: &str = "tcp[tcpflags] & tcp-rst != 0";
@@ -39,29 +39,29 @@ impl ExtraClientConfig {
     /// the targets.
     pub(crate) fn write(testbed: &Testbed) -> Result<Self, TestbedError> {
         settings::serve(testbed)?;
-        let locations: Vec<Place> =
-            (2..).take(KINDS.len()).map(|n| Place::Outside(outer(n))).collect();
-        let certificates = Certificates::make(testbed.folder("certificates"), &locations)?;
+        let locations: Vec<Location> =
+            (2..).take(KINDS.len()).map(|n| Location::Outside(outer(n))).collect();
+        let certificates = Certificates::create(testbed.dir("certificates"), &locations)?;
         Ok(Self { certificates })
     }
 
     /// Returns the members' connections for the additional clients, to be appended to the default
     /// connection.
     pub(crate) fn connections(&self) -> String {
-        settings::of_members(&self.certificates, outer(2))
+        settings::member_config(&self.certificates, outer(2))
     }
 
     /// Adds the service address and gateway identity to the members' configuration. Call this
     /// before the members start.
-    pub(crate) fn hand_in(&self, cluster: &Cluster) -> Result<(), TestbedError> {
+    pub(crate) fn apply(&self, cluster: &Cluster) -> Result<(), TestbedError> {
         cluster.change_settings(|text| settings::for_clients(text, &[COMMON, SERVICE]))
     }
 }
 
 /// One of the demo's additional VPN clients, with its own host.
 #[derive(Debug)]
-struct Companion {
-    called: &'static str,
+struct ExtraClient {
+    display_name: &'static str,
     outside: Capture,
     tunnel: Option<Capture>,
     download: Option<Download>,
@@ -73,14 +73,14 @@ struct Companion {
 /// The demo's additional VPN clients: a phone with a password and a laptop with a certificate.
 #[derive(Debug, Default)]
 pub(crate) struct ExtraClients {
-    all: Vec<Companion>,
+    all: Vec<ExtraClient>,
 }
 
 /// The download and the TCP resets that one of the demo's additional clients recorded.
 #[derive(Debug)]
-pub(crate) struct Seen {
+pub(crate) struct Observations {
     /// The client's display name.
-    pub(crate) called: &'static str,
+    pub(crate) display_name: &'static str,
     /// The client's download.
     pub(crate) download: DownloadLog,
     /// TCP resets on the client's tunnel device.
@@ -94,22 +94,22 @@ impl ExtraClients {
         testbed: &Testbed,
         extra_config: &ExtraClientConfig,
     ) -> Result<Self, TestbedError> {
-        let join =
-            |(number, (name, called, profile, way)): (u8, (&str, &'static str, &str, Way))| {
-                let unknown = || TestbedError::Answer {
-                    program: "bed".to_owned(),
-                    detail: profile.to_owned(),
-                };
-                let profile = PROFILES.iter().find(|it| it.name == profile).ok_or_else(unknown)?;
-                let mac = [0x02, 0x68, 0x66, 0x02, number, 0x01];
-                let host = testbed.topology.join_outside(name, outer(number), mac)?;
-                let file = testbed.memory_path(&format!("{name}-out.pcap"));
-                let end = format!("{name}-out");
-                let outside =
-                    Capture::start(&testbed.topology.wires, &end, Direction::In, "", &file)?;
-                let swan = start(testbed, &host, name, outer(number), profile, way, extra_config)?;
-                Ok(Companion { called, outside, tunnel: None, download: None, swan, host })
-            };
+        let join = |(number, (name, display_name, profile, way)): (
+            u8,
+            (&str, &'static str, &str, AuthMethod),
+        )| {
+            let unknown =
+                || TestbedError::Answer { program: "bed".to_owned(), detail: profile.to_owned() };
+            let profile = PROFILES.iter().find(|it| it.name == profile).ok_or_else(unknown)?;
+            let mac = [0x02, 0x68, 0x66, 0x02, number, 0x01];
+            let host = testbed.topology.join_outside(name, outer(number), mac)?;
+            let file = testbed.memory_path(&format!("{name}-out.pcap"));
+            let end = format!("{name}-out");
+            let outside =
+                Capture::start(&testbed.topology.bridges, &end, Direction::In, "", &file)?;
+            let swan = start(testbed, &host, name, outer(number), profile, way, extra_config)?;
+            Ok(ExtraClient { display_name, outside, tunnel: None, download: None, swan, host })
+        };
         let all = (2..).zip(KINDS).map(join).collect::<Result<_, TestbedError>>()?;
         Ok(Self { all })
     }
@@ -126,8 +126,8 @@ impl ExtraClients {
     }
 
     /// Returns the clients' display names.
-    pub(crate) fn called(&self) -> impl Iterator<Item = &'static str> {
-        self.all.iter().map(|it| it.called)
+    pub(crate) fn display_names(&self) -> impl Iterator<Item = &'static str> {
+        self.all.iter().map(|it| it.display_name)
     }
 
     /// Starts a download of the large file on each client.
@@ -145,13 +145,16 @@ impl ExtraClients {
     }
 
     /// Stops the clients and adds the captures of their links to `wires`.
-    pub(crate) fn finish(self, wires: &mut FinishedCaptures) -> Result<Vec<Seen>, TestbedError> {
-        let finish = |it: Companion| {
+    pub(crate) fn finish(
+        self,
+        wires: &mut FinishedCaptures,
+    ) -> Result<Vec<Observations>, TestbedError> {
+        let finish = |it: ExtraClient| {
             let download = it.download.map(Download::finish).transpose()?.unwrap_or_default();
             let tunnel: Option<CaptureFile> = it.tunnel.map(Capture::finish).transpose()?;
             let tcp_resets = tunnel.as_ref().map_or(Ok(0), tcp_resets)?;
             wires.outside.push(Tap { sender: Sender::Client, file: it.outside.finish()? });
-            Ok(Seen { called: it.called, download, tcp_resets })
+            Ok(Observations { display_name: it.display_name, download, tcp_resets })
         };
         self.all.into_iter().map(finish).collect()
     }
@@ -164,13 +167,13 @@ fn start(
     name: &str,
     address: Ipv4Addr,
     profile: &Profile,
-    auth_method: Way,
+    auth_method: AuthMethod,
     extra_config: &ExtraClientConfig,
 ) -> Result<StrongSwan, TestbedError> {
-    let dir = testbed.folder(name);
-    prepare_folder(&dir)?;
+    let dir = testbed.dir(name);
+    create_swanctl_dirs(&dir)?;
     let certificates = &extra_config.certificates;
-    certificates.hand_over(&dir.join("swanctl"), profile.other_authorities)?;
-    let settings = of_client(profile, auth_method, Place::Outside(address), certificates);
-    StrongSwan::start_with(host, &dir, &settings, &of_daemon(profile.daemon, &dir))
+    certificates.install(&dir.join("swanctl"), profile.unrelated_cas)?;
+    let settings = client_config(profile, auth_method, Location::Outside(address), certificates);
+    StrongSwan::start_with(host, &dir, &settings, &charon_config(profile.daemon, &dir))
 }

@@ -2,11 +2,11 @@
 //! software.
 
 use super::certificates::Certificates;
-use super::profiles::{Profile, Way};
-use super::settings::{DIALLED_INNER, OFFICE_INNER, SERVICE};
+use super::profiles::{AuthMethod, Profile};
+use super::settings::{OFFICE_INNER, RESPONDER_INNER, SERVICE};
 use super::software::Software;
 use crate::error::TestbedError;
-use crate::guest::{Guest, Place};
+use crate::guest::{Guest, Location};
 use crate::testbed::Testbed;
 use crate::topology::HTTP_PORT;
 use crate::wait::wait_until;
@@ -18,16 +18,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// A timeout longer than any successful exchange, including a retransmission.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A host for clients.
 #[derive(Debug)]
 pub(super) struct Host {
-    pub(super) place: Place,
+    pub(super) location: Location,
     pub(super) guest: Guest,
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     /// The current client's authentication method.
-    pub(super) way: Cell<Way>,
+    pub(super) auth_method: Cell<AuthMethod>,
     software: &'static dyn Software,
     /// The length of the software's log when the current client was configured.
     log_bytes: Cell<usize>,
@@ -45,14 +45,14 @@ pub(super) struct OperatorFiles<'a> {
 
 /// The SPIs of the SAs between a client and the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct SaSet {
     pub(super) ike: BTreeSet<String>,
     pub(super) child: BTreeSet<String>,
 }
 
-impl Standing {
+impl SaSet {
     /// Parses the output of `swanctl --list-sas`.
-    pub(super) fn of_strongswan(list: &str) -> Self {
+    pub(super) fn from_swanctl(list: &str) -> Self {
         let (mut ike, mut child) = (BTreeSet::new(), BTreeSet::new());
         // A replaced Child SA remains listed for a few seconds.
         let mut is_installed = false;
@@ -74,15 +74,15 @@ impl Standing {
     }
 
     /// Returns whether there is exactly one IKE SA with one pair of Child SAs.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_complete(&self) -> bool {
         (self.ike.len(), self.child.len()) == (1, 2)
     }
 
     /// Returns whether these SAs are the result of rekeying `before`. There must be one IKE SA,
     /// which is new exactly if `ike` is set, and one pair of Child SAs, which must be new if
     /// `child` is set.
-    fn follows(&self, before: &Self, ike: bool, child: bool) -> bool {
-        self.is_whole()
+    fn is_rekey_of(&self, before: &Self, ike: bool, child: bool) -> bool {
+        self.is_complete()
             && self.ike.is_disjoint(&before.ike) == ike
             && (!child || self.child.is_disjoint(&before.child))
     }
@@ -93,34 +93,34 @@ impl Host {
     pub(super) fn boot(
         testbed: &Testbed,
         name: &str,
-        location: Place,
+        location: Location,
         software: &'static dyn Software,
         packages: &Path,
     ) -> Result<Self, TestbedError> {
         let guest = software.boot(testbed, name, location, packages)?;
-        let dir = testbed.folder(name);
+        let dir = testbed.dir(name);
         guest.write("get", GET)?;
         guest.run(&format!(
-            "ip addr add {OFFICE_INNER}/32 dev lo && ip addr add {DIALLED_INNER}/32 dev lo\n"
+            "ip addr add {OFFICE_INNER}/32 dev lo && ip addr add {RESPONDER_INNER}/32 dev lo\n"
         ))?;
-        let (auth_method, log_bytes) = (Cell::new(Way::Psk), Cell::default());
-        Ok(Self { place: location, guest, folder: dir, way: auth_method, software, log_bytes })
+        let (auth_method, log_bytes) = (Cell::new(AuthMethod::Psk), Cell::default());
+        Ok(Self { location, guest, dir, auth_method, software, log_bytes })
     }
 
     /// Configures the host as the client in `profile`.
     pub(super) fn configure(
         &self,
         profile: &Profile,
-        auth_method: Way,
+        auth_method: AuthMethod,
         operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError> {
         self.log_bytes.set(self.log().len());
-        self.way.set(auth_method);
+        self.auth_method.set(auth_method);
         self.software.configure(self, profile, auth_method, operator_files)
     }
 
     fn log(&self) -> String {
-        let log = fs::read(self.folder.join(self.software.log())).unwrap_or_default();
+        let log = fs::read(self.dir.join(self.software.log())).unwrap_or_default();
         String::from_utf8_lossy(&log).into_owned()
     }
 
@@ -143,7 +143,7 @@ impl Host {
     }
 
     /// Sends a request of several packets to a target and checks the response.
-    pub(super) fn call(&self) -> Result<(), TestbedError> {
+    pub(super) fn request(&self) -> Result<(), TestbedError> {
         let answer = self.guest.run(&self.get(WHO))?;
         if answer.contains("target") {
             return Ok(());
@@ -152,7 +152,7 @@ impl Host {
     }
 
     /// Starts a download, which [`Self::finish_download`] waits for.
-    pub(super) fn begin_download(&self) -> Result<u32, TestbedError> {
+    pub(super) fn start_download(&self) -> Result<u32, TestbedError> {
         self.guest.begin(&format!("{} | sha256sum\n", self.get(&format!("/{LARGE_FILE}")).trim()))
     }
 
@@ -163,48 +163,48 @@ impl Host {
     }
 
     fn get(&self, path: &str) -> String {
-        let get = self.folder.join("get");
+        let get = self.dir.join("get");
         format!("timeout 20 bash {} {SERVICE} {HTTP_PORT} {path}\n", get.display())
     }
 
     /// Returns the SAs between the client and the cluster.
-    pub(super) fn list_sas(&self) -> Result<Standing, TestbedError> {
+    pub(super) fn list_sas(&self) -> Result<SaSet, TestbedError> {
         self.software.list_sas(self)
     }
 
     /// Rekeys the IKE SA if `ike` is set, otherwise the Child SA, and waits for completion.
-    pub(super) fn renew(&self, ike: bool) -> Result<(), TestbedError> {
+    pub(super) fn rekey(&self, ike: bool) -> Result<(), TestbedError> {
         let before = self.list_sas()?;
         self.software.rekey(self, ike)?;
-        let timeout = self.software.rekey_timeout().unwrap_or(PATIENCE);
+        let timeout = self.software.rekey_timeout().unwrap_or(TIMEOUT);
         self.wait_for(&before, ike, !ike, timeout)
     }
 
     /// Waits until the selected SAs in `before` have been rekeyed.
-    pub(super) fn wait_for_renewal(
+    pub(super) fn wait_for_rekey(
         &self,
-        before: &Standing,
+        before: &SaSet,
         ike: bool,
         child: bool,
     ) -> Result<(), TestbedError> {
-        self.wait_for(before, ike, child, PATIENCE)
+        self.wait_for(before, ike, child, TIMEOUT)
     }
 
     fn wait_for(
         &self,
-        before: &Standing,
+        before: &SaSet,
         ike: bool,
         child: bool,
         timeout: Duration,
     ) -> Result<(), TestbedError> {
         wait_until("new keys", timeout, || {
-            Ok(self.list_sas()?.follows(before, ike, child).then_some(()))
+            Ok(self.list_sas()?.is_rekey_of(before, ike, child).then_some(()))
         })
     }
 
     /// Returns the most relevant error in the current client's log.
-    pub(super) fn complaint(&self) -> Option<String> {
-        self.log().get(self.log_bytes.get()..).and_then(complaint_in)
+    pub(super) fn last_error(&self) -> Option<String> {
+        self.log().get(self.log_bytes.get()..).and_then(find_error)
     }
 }
 
@@ -220,7 +220,7 @@ const ERROR_PATTERNS: [&str; 8] = [
     "failed",
 ];
 
-fn complaint_in(log: &str) -> Option<String> {
+fn find_error(log: &str) -> Option<String> {
     let of = |mark: &&str| log.lines().rev().find(|line| line.contains(*mark));
     let line = ERROR_PATTERNS.iter().find_map(of)?;
     // Strip the prefix with the time, thread and subsystem.
@@ -246,15 +246,16 @@ mod tests {
 
     #[test]
     fn rekeyed_sas_are_distinguished_from_the_previous_sas() {
-        let before = Standing::of_strongswan(BEFORE);
+        let before = SaSet::from_swanctl(BEFORE);
         assert_eq!((before.ike.len(), before.child.len()), (1, 2));
-        let child = Standing::of_strongswan(
-            &BEFORE.replace("c3b4f5a1", "c0ffee00").replace("1a2b3c4d", "2"),
+        let child =
+            SaSet::from_swanctl(&BEFORE.replace("c3b4f5a1", "c0ffee00").replace("1a2b3c4d", "2"));
+        assert!(child.is_rekey_of(&before, false, true) && !child.is_rekey_of(&before, true, true));
+        let ike = SaSet::from_swanctl(&BEFORE.replace("1c49b0bb3d77d1cb", "2c49b0bb3d77d1cb"));
+        assert!(ike.is_rekey_of(&before, true, false) && !ike.is_rekey_of(&before, true, true));
+        assert!(
+            !before.is_rekey_of(&before, false, true) && !before.is_rekey_of(&before, true, false)
         );
-        assert!(child.follows(&before, false, true) && !child.follows(&before, true, true));
-        let ike = Standing::of_strongswan(&BEFORE.replace("1c49b0bb3d77d1cb", "2c49b0bb3d77d1cb"));
-        assert!(ike.follows(&before, true, false) && !ike.follows(&before, true, true));
-        assert!(!before.follows(&before, false, true) && !before.follows(&before, true, false));
     }
 
     #[test]
@@ -262,8 +263,8 @@ mod tests {
         let log = "10:00:00.1 09[ENC] parsed IKE_AUTH response 1 [ N(NO_PROP) ]\n\
                    10:00:00.2 09[IKE] received NO_PROPOSAL_CHOSEN notify error\n\
                    10:00:00.3 09[IKE] establishing connection 'home' failed\n";
-        let found = complaint_in(log);
+        let found = find_error(log);
         assert_eq!(found.as_deref(), Some("received NO_PROPOSAL_CHOSEN notify error"));
-        assert_eq!(complaint_in("10:00 09[IKE] all is well"), None);
+        assert_eq!(find_error("10:00 09[IKE] all is well"), None);
     }
 }

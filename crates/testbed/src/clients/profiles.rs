@@ -9,7 +9,7 @@ use super::software::{CharonCmd, Libreswan, NetworkManager, OpenIked, Software, 
 
 /// A client's authentication method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum AuthMethod {
     /// Both sides use a pre-shared key.
     Psk,
     /// Both sides use certificates.
@@ -18,9 +18,9 @@ pub enum Way {
     Password,
 }
 
-impl Way {
+impl AuthMethod {
     /// Returns the method's label in row names.
-    pub const fn word(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Psk => "psk",
             Self::Certificate => "certificate",
@@ -73,11 +73,11 @@ pub struct Profile {
     pub(super) software: &'static dyn Software,
     /// Known or unverified differences between the emulation and the real client. Empty if the real
     /// client runs.
-    pub stand_in: &'static str,
+    pub emulation_notes: &'static str,
     /// The source of the information in this profile.
     pub source: &'static str,
     /// The supported authentication methods, each with the identity type that the client sends.
-    pub ways: &'static [(Way, Identity)],
+    pub auth_methods: &'static [(AuthMethod, Identity)],
     /// The gateway identity that the client expects.
     pub gateway: Gateway,
     /// The addresses and traffic selectors that the client requests.
@@ -93,19 +93,22 @@ pub struct Profile {
     /// Daemon settings, one per line.
     pub daemon: &'static str,
     /// The number of unrelated CAs that the client trusts and lists in its certificate request.
-    pub other_authorities: usize,
+    pub unrelated_cas: usize,
     /// Whether the client waits for the gateway to initiate. Such a client is never behind a NAT.
-    pub is_dialled: bool,
+    pub is_responder: bool,
 }
 
 /// Defaults for a site-to-site gateway: its address as its identity, one network, no MOBIKE.
-const SITE: Profile = Profile {
+const SITE_TO_SITE: Profile = Profile {
     name: "",
     client: "",
     software: &Swanctl,
-    stand_in: "the payloads are strongSwan's",
+    emulation_notes: "the payloads are strongSwan's",
     source: "",
-    ways: &[(Way::Psk, Identity::Address), (Way::Certificate, Identity::Address)],
+    auth_methods: &[
+        (AuthMethod::Psk, Identity::Address),
+        (AuthMethod::Certificate, Identity::Address),
+    ],
     gateway: Gateway::Addressed,
     inner: Inner::Network,
     ike: &[],
@@ -113,32 +116,33 @@ const SITE: Profile = Profile {
     connection: "mobike = no",
     child: "",
     daemon: "signature_authentication = no\nfollow_redirects = no",
-    other_authorities: 0,
-    is_dialled: false,
+    unrelated_cas: 0,
+    is_responder: false,
 };
 
 /// Defaults for a remote-access client: an address from the gateway and a full tunnel.
-const PERSON: Profile = Profile {
-    ways: &[
-        (Way::Psk, Identity::Name),
-        (Way::Certificate, Identity::Name),
-        (Way::Password, Identity::Name),
+const REMOTE_ACCESS: Profile = Profile {
+    auth_methods: &[
+        (AuthMethod::Psk, Identity::Name),
+        (AuthMethod::Certificate, Identity::Name),
+        (AuthMethod::Password, Identity::Name),
     ],
     gateway: Gateway::Asked,
     inner: Inner::Lease,
     connection: "",
     daemon: "",
-    ..SITE
+    ..SITE_TO_SITE
 };
 
 /// Defaults for a real client, which uses its own configuration instead of the emulation fields.
-const REAL: Profile = Profile { stand_in: "", source: "the program itself", ..PERSON };
+const REAL: Profile =
+    Profile { emulation_notes: "", source: "the program itself", ..REMOTE_ACCESS };
 
 /// AWS site-to-site VPN. By default it is the responder and uses a pre-shared key.
 const AWS: Profile = Profile {
-    stand_in: "the payloads were not compared with the real product's",
+    emulation_notes: "the payloads were not compared with the real product's",
     source: "EC2 API, ModifyVpnTunnelOptionsSpecification",
-    ways: &[(Way::Psk, Identity::Address)],
+    auth_methods: &[(AuthMethod::Psk, Identity::Address)],
     inner: Inner::Any,
     ike: &[
         "aes128-aes256-sha1-sha256-sha384-sha512-modp1024-modp2048-modp3072-modp4096-modp6144-modp8192-\
@@ -152,7 +156,7 @@ const AWS: Profile = Profile {
     ],
     connection: "mobike = no\nrekey_time = 28800s\ndpd_delay = 10s",
     child: "rekey_time = 1h",
-    ..SITE
+    ..SITE_TO_SITE
 };
 
 /// The profiles of all VPN clients in the interoperability tests.
@@ -160,23 +164,26 @@ pub const PROFILES: &[Profile] = &[
     Profile {
         name: "strongswan",
         client: "strongSwan, swanctl",
-        stand_in: "",
+        emulation_notes: "",
         source: "the program itself",
-        ways: &[
-            (Way::Psk, Identity::Name),
-            (Way::Certificate, Identity::Subject),
-            (Way::Password, Identity::Email),
+        auth_methods: &[
+            (AuthMethod::Psk, Identity::Name),
+            (AuthMethod::Certificate, Identity::Subject),
+            (AuthMethod::Password, Identity::Email),
         ],
         gateway: Gateway::Asked,
         connection: "",
         daemon: "",
-        ..SITE
+        ..SITE_TO_SITE
     },
     Profile {
         name: "charon-cmd",
         client: "strongSwan, charon-cmd",
         software: &CharonCmd,
-        ways: &[(Way::Certificate, Identity::Name), (Way::Password, Identity::Name)],
+        auth_methods: &[
+            (AuthMethod::Certificate, Identity::Name),
+            (AuthMethod::Password, Identity::Name),
+        ],
         gateway: Gateway::Addressed,
         ..REAL
     },
@@ -189,9 +196,12 @@ pub const PROFILES: &[Profile] = &[
     Profile {
         name: "strongswan-app",
         client: "strongSwan for Android",
-        stand_in: "uses swanctl with the app's settings",
+        emulation_notes: "uses swanctl with the app's settings",
         source: "strongSwan, src/frontends/android, version 2.6",
-        ways: &[(Way::Certificate, Identity::Subject), (Way::Password, Identity::Email)],
+        auth_methods: &[
+            (AuthMethod::Certificate, Identity::Subject),
+            (AuthMethod::Password, Identity::Email),
+        ],
         esp: &[
             "aes256gcm16-aes128gcm16-chacha20poly1305-ecp256-curve25519-modp3072",
             "aes256-aes192-aes128-sha384-sha256-sha512-sha1-ecp256-curve25519-modp3072",
@@ -200,14 +210,17 @@ pub const PROFILES: &[Profile] = &[
         ],
         connection: "encap = yes\nrekey_time = 10h",
         child: "rekey_time = 2h",
-        ..PERSON
+        ..REMOTE_ACCESS
     },
     Profile {
         name: "windows",
         client: "Windows 10 and 11, default settings",
-        stand_in: "sends no vendor IDs or DHCPINFORM; accepts rekeys that Windows refuses behind NAT",
+        emulation_notes: "sends no vendor IDs or DHCPINFORM; accepts rekeys that Windows refuses behind NAT",
         source: "strongSwan-docs, interop/windows*; charon logs published by users",
-        ways: &[(Way::Certificate, Identity::Subject), (Way::Password, Identity::Address)],
+        auth_methods: &[
+            (AuthMethod::Certificate, Identity::Subject),
+            (AuthMethod::Password, Identity::Address),
+        ],
         gateway: Gateway::Addressed,
         ike: &[
             "3des-sha1-modp1024",
@@ -226,13 +239,13 @@ pub const PROFILES: &[Profile] = &[
         esp: &["aes256-sha1", "aes128-sha1", "3des-sha1", "des-sha1", "null-sha1"],
         child: "rekey_time = 1h\nrekey_bytes = 209715200",
         daemon: "signature_authentication = no\nfollow_redirects = no\nfragment_size = 576",
-        other_authorities: 40,
-        ..PERSON
+        unrelated_cas: 40,
+        ..REMOTE_ACCESS
     },
     Profile {
         name: "apple",
         client: "iOS, iPadOS, macOS",
-        stand_in: "omits duplicate proposals; offers all proposals in an IKE SA rekey; the payload order differs",
+        emulation_notes: "omits duplicate proposals; offers all proposals in an IKE SA rekey; the payload order differs",
         source: "libreswan issue 1450, strongSwan issue 2861, strongSwan-docs, interop/ios",
         ike: &[
             "aes256gcm16-prfsha256-ecp256",
@@ -244,12 +257,12 @@ pub const PROFILES: &[Profile] = &[
         connection: "rekey_time = 48m\nsend_certreq = no",
         child: "rekey_time = 24m",
         daemon: "signature_authentication = no",
-        ..PERSON
+        ..REMOTE_ACCESS
     },
     Profile {
         name: "android",
         client: "Android 12 and later",
-        stand_in: "sends the username in EAP-Identity, unlike Android; the order of transforms and payloads differs",
+        emulation_notes: "sends the username in EAP-Identity, unlike Android; the order of transforms and payloads differs",
         source: "AOSP, VpnIkev2Utils.java; docker-ipsec-vpn-server issue 472",
         ike: &[
             "aes256ctr-aes256-aes192ctr-aes192-aes128ctr-aes128-sha512-sha384-sha256-aesxcbc-aescmac-\
@@ -266,13 +279,13 @@ pub const PROFILES: &[Profile] = &[
         connection: "encap = yes\nrekey_time = 2h\nsend_certreq = no",
         child: "rekey_time = 1h",
         daemon: "follow_redirects = no",
-        ..PERSON
+        ..REMOTE_ACCESS
     },
     Profile {
         name: "libreswan",
         client: "libreswan",
         software: &Libreswan,
-        ways: SITE.ways,
+        auth_methods: SITE_TO_SITE.auth_methods,
         inner: Inner::Network,
         ..REAL
     },
@@ -280,16 +293,22 @@ pub const PROFILES: &[Profile] = &[
         name: "openiked",
         client: "OpenIKED on Linux",
         software: &OpenIked,
-        ways: &[(Way::Psk, Identity::Name), (Way::Certificate, Identity::Name)],
+        auth_methods: &[
+            (AuthMethod::Psk, Identity::Name),
+            (AuthMethod::Certificate, Identity::Name),
+        ],
         inner: Inner::Network,
         ..REAL
     },
     Profile {
         name: "openiked-openbsd",
         client: "OpenIKED on OpenBSD",
-        stand_in: "uses an X.509 certificate, whereas OpenIKED defaults to raw public keys",
+        emulation_notes: "uses an X.509 certificate, whereas OpenIKED defaults to raw public keys",
         source: "OpenIKED, parse.y",
-        ways: &[(Way::Psk, Identity::Name), (Way::Certificate, Identity::Name)],
+        auth_methods: &[
+            (AuthMethod::Psk, Identity::Name),
+            (AuthMethod::Certificate, Identity::Name),
+        ],
         ike: &[
             "aes256-aes192-aes128-3des-sha256-sha384-sha512-sha1-\
              curve25519-ecp521-ecp384-ecp256-modp4096-modp3072-modp2048-modp1536-modp1024",
@@ -302,22 +321,22 @@ pub const PROFILES: &[Profile] = &[
         ],
         child: "rekey_time = 3h\nrekey_bytes = 4294967296",
         daemon: "follow_redirects = no",
-        ..SITE
+        ..SITE_TO_SITE
     },
     Profile {
         name: "cisco",
         client: "Cisco IOS-XE",
-        stand_in: "the key lengths are unverified; sends no vendor IDs and no empty configuration request",
+        emulation_notes: "the key lengths are unverified; sends no vendor IDs and no empty configuration request",
         source: "Cisco TechNote 115934; a debug log of IOS-XE 16.7",
         ike: &["aes256-aes192-aes128-sha512-sha384-sha256-sha1-md5-modp1536-modp1024"],
         esp: &["aes128-sha1"],
         connection: "mobike = no\nrekey_time = 24h",
-        ..SITE
+        ..SITE_TO_SITE
     },
     Profile {
         name: "fortigate",
         client: "FortiGate",
-        stand_in: "the IKE_SA_INIT request is unverified",
+        emulation_notes: "the IKE_SA_INIT request is unverified",
         source: "FortiGate's manual; strongSwan-docs, interop/fortinet",
         ike: &[
             "aes128-sha256-modp2048-modp1536",
@@ -336,32 +355,32 @@ pub const PROFILES: &[Profile] = &[
         ],
         connection: "mobike = no\nrekey_time = 24h",
         child: "rekey_time = 12h",
-        ..SITE
+        ..SITE_TO_SITE
     },
     Profile {
         name: "srx",
         client: "Juniper SRX",
-        stand_in: "the payloads were not compared with the real product's",
+        emulation_notes: "the payloads were not compared with the real product's",
         source: "Junos, the proposal set `standard`",
         ike: &["3des-sha1-modp1024", "aes128-sha1-modp1024"],
         esp: &["3des-sha1-modp1024", "aes128-sha1-modp1024"],
-        ..SITE
+        ..SITE_TO_SITE
     },
     Profile {
         name: "paloalto",
         client: "Palo Alto",
-        stand_in: "the payloads were not compared with the real product's",
+        emulation_notes: "the payloads were not compared with the real product's",
         source: "PAN-OS, the default profiles",
         ike: &["aes128-sha1-modp1024", "3des-sha1-modp1024"],
         esp: &["aes128-sha1-modp1024", "3des-sha1-modp1024"],
         connection: "mobike = no\nrekey_time = 8h",
         child: "rekey_time = 1h",
-        ..SITE
+        ..SITE_TO_SITE
     },
     Profile {
         name: "azure",
         client: "Azure VPN gateway, default policy",
-        stand_in: "the IKE_SA_INIT request and the lifetimes are unverified",
+        emulation_notes: "the IKE_SA_INIT request and the lifetimes are unverified",
         source: "azure-docs, vpn-gateway-about-vpn-devices; libreswan issue 765",
         inner: Inner::Any,
         ike: &[
@@ -380,30 +399,30 @@ pub const PROFILES: &[Profile] = &[
         ],
         connection: "mobike = no\nrekey_time = 28800s",
         child: "rekey_time = 27000s",
-        ..SITE
+        ..SITE_TO_SITE
     },
-    Profile { name: "aws", client: "AWS site-to-site VPN", is_dialled: true, ..AWS },
+    Profile { name: "aws", client: "AWS site-to-site VPN", is_responder: true, ..AWS },
     Profile {
         name: "aws-starts",
         client: "AWS site-to-site VPN, startup action `start`",
-        ways: SITE.ways,
+        auth_methods: SITE_TO_SITE.auth_methods,
         ..AWS
     },
     Profile {
         name: "pfsense",
         client: "pfSense, OPNsense",
-        stand_in: "uses swanctl with the web interface's settings; the operator chooses the algorithms",
+        emulation_notes: "uses swanctl with the web interface's settings; the operator chooses the algorithms",
         source: "the pfSense and OPNsense manuals",
-        ways: &[
-            (Way::Psk, Identity::Address),
-            (Way::Certificate, Identity::Subject),
-            (Way::Password, Identity::Name),
+        auth_methods: &[
+            (AuthMethod::Psk, Identity::Address),
+            (AuthMethod::Certificate, Identity::Subject),
+            (AuthMethod::Password, Identity::Name),
         ],
         ike: &["aes256-sha256-modp2048"],
         esp: &["aes256gcm16-modp2048"],
         connection: "rekey_time = 8h",
         daemon: "",
-        ..SITE
+        ..SITE_TO_SITE
     },
 ];
 
@@ -419,12 +438,12 @@ mod tests {
         for profile in PROFILES {
             assert!(!profile.client.is_empty() && !profile.source.is_empty(), "{}", profile.name);
             let ways: BTreeSet<_> =
-                profile.ways.iter().map(|(auth_method, _)| auth_method.word()).collect();
-            assert_eq!(ways.len(), profile.ways.len(), "{}", profile.name);
+                profile.auth_methods.iter().map(|(auth_method, _)| auth_method.label()).collect();
+            assert_eq!(ways.len(), profile.auth_methods.len(), "{}", profile.name);
             assert!(!ways.is_empty(), "{}", profile.name);
             let is_itself =
                 profile.name == "strongswan" || profile.software.packaged_program().is_some();
-            assert_eq!(profile.stand_in.is_empty(), is_itself, "{}", profile.name);
+            assert_eq!(profile.emulation_notes.is_empty(), is_itself, "{}", profile.name);
         }
     }
 }

@@ -19,7 +19,7 @@ const TEMPLATE: &str = include_str!("../../../eap/tests/radiusd.conf");
 
 /// Starts the server and waits until it takes requests.
 pub(super) fn start(testbed: &Testbed) -> Result<Process, TestbedError> {
-    let dir = testbed.folder("radius");
+    let dir = testbed.dir("radius");
     let [config, log] = ["radiusd.conf", "log"].map(|name| dir.join(name));
     let text = TEMPLATE
         .replace("127.0.0.0/8", &format!("{}/24", management_address(0)))
@@ -34,7 +34,7 @@ pub(super) fn start(testbed: &Testbed) -> Result<Process, TestbedError> {
     command.push(dir.as_os_str());
     let mut server =
         Process::start(testbed.topology.target(HOST)?, "freeradius", &log, &[], &command)?;
-    wait_until("the RADIUS server", super::PATIENCE, || {
+    wait_until("the RADIUS server", super::TIMEOUT, || {
         server.expect_running()?;
         let text = fs::read_to_string(&log).unwrap_or_default();
         Ok(text.contains("Ready to process requests").then_some(()))

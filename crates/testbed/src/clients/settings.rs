@@ -1,10 +1,10 @@
 //! Configuration for both ends: the members' connections, and a client's swanctl.conf.
 
-use super::certificates::{Certificates, OFFICE, PERSON, called};
-use super::profiles::{Gateway, Inner, Profile, Way};
+use super::certificates::{Certificates, OFFICE, REMOTE_USER, identity_of};
+use super::profiles::{AuthMethod, Gateway, Inner, Profile};
 use super::radius;
 use crate::error::TestbedError;
-use crate::guest::Place;
+use crate::guest::Location;
 use crate::peer::{Daemon, GATEWAY_IDENTITY};
 use crate::testbed::Testbed;
 use crate::topology::COMMON;
@@ -19,14 +19,14 @@ pub(super) const SERVICE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 8);
 pub(super) const OFFICE_NETWORK: &str = "10.77.80.0/24";
 pub(super) const OFFICE_INNER: Ipv4Addr = Ipv4Addr::new(10, 77, 80, 1);
 /// The network, client address and connection name of the office to which the gateway initiates.
-const DIALLED_NETWORK: &str = "10.77.81.0/24";
-pub(super) const DIALLED_INNER: Ipv4Addr = Ipv4Addr::new(10, 77, 81, 1);
-pub(super) const DIALLED: &str = "dialled";
-const DIALLED_KEY: &str = "for an office that is dialled, of no value";
+const RESPONDER_NETWORK: &str = "10.77.81.0/24";
+pub(super) const RESPONDER_INNER: Ipv4Addr = Ipv4Addr::new(10, 77, 81, 1);
+pub(super) const RESPONDER: &str = "dialled";
+const RESPONDER_KEY: &str = "for an office that is dialled, of no value";
 const LEASES: &str = "10.77.200.0/24";
 const OTHER_LEASES: &str = "10.77.201.0/24";
 pub(super) const OFFICE_KEY: &str = "for offices of the test bed, of no value";
-const PERSON_KEY: &str = "for people of the test bed, of no value";
+const REMOTE_USER_KEY: &str = "for people of the test bed, of no value";
 pub(super) const USER: &str = "ann";
 pub(super) const PASSWORD: &str = "of no value";
 
@@ -44,7 +44,7 @@ esp_proposals = ["aes256gcm16-aes128gcm16", "aes256-aes128-sha256", "aes256-sha5
 /// Adds the service address to all targets.
 pub(super) fn serve(testbed: &Testbed) -> Result<(), TestbedError> {
     let add = format!("addr add {SERVICE}/32 dev lo\n");
-    testbed.topology.targets.iter().try_for_each(|target| target.links(&add))
+    testbed.topology.targets.iter().try_for_each(|target| target.ip_batch(&add))
 }
 
 /// Returns a member's configuration with `services` as the service addresses, and with the common
@@ -60,19 +60,19 @@ pub(super) fn for_clients(member: &str, services: &[Ipv4Addr]) -> String {
 }
 
 /// Returns the name of the members' remote-access connection for an authentication method.
-pub(super) const fn connection_of_people(auth_method: Way) -> &'static str {
+pub(super) const fn remote_access_connection(auth_method: AuthMethod) -> &'static str {
     match auth_method {
-        Way::Psk => "people",
-        Way::Certificate => "people-by-certificate",
-        Way::Password => "people-by-password",
+        AuthMethod::Psk => "people",
+        AuthMethod::Certificate => "people-by-certificate",
+        AuthMethod::Password => "people-by-password",
     }
 }
 
 /// Returns the members' configuration to append to the default connection. It has one connection
 /// per authentication method for remote-access users and for offices, and one connection that the
 /// gateway initiates to `office`.
-pub(super) fn of_members(certificates: &Certificates, office: Ipv4Addr) -> String {
-    let at = certificates.folder.display();
+pub(super) fn member_config(certificates: &Certificates, office: Ipv4Addr) -> String {
+    let at = certificates.dir.display();
     let mut text = format!(
         "{PROPOSALS}
 [[credential]]
@@ -100,24 +100,24 @@ password = \"{PASSWORD}\"
     let lease = "pool = \"people\"";
     for (name, auth, inner) in [
         ("offices", format!("psk = \"{OFFICE_KEY}\""), network.as_str()),
-        (connection_of_people(Way::Psk), format!("psk = \"{PERSON_KEY}\""), lease),
+        (remote_access_connection(AuthMethod::Psk), format!("psk = \"{REMOTE_USER_KEY}\""), lease),
         (
             "offices by certificate",
             "auth = \"certificate\"\nauthorities = [\"offices\"]".to_owned(),
             &network,
         ),
         (
-            connection_of_people(Way::Certificate),
+            remote_access_connection(AuthMethod::Certificate),
             "auth = \"certificate\"\nauthorities = [\"company\"]".to_owned(),
             lease,
         ),
-        (connection_of_people(Way::Password), "auth = \"eap\"".to_owned(), lease),
+        (remote_access_connection(AuthMethod::Password), "auth = \"eap\"".to_owned(), lease),
         (
-            DIALLED,
+            RESPONDER,
             format!(
-                "psk = \"{DIALLED_KEY}\"\nremote_id = \"{office}\"\nremote_addresses = [\"{office}\"]"
+                "psk = \"{RESPONDER_KEY}\"\nremote_id = \"{office}\"\nremote_addresses = [\"{office}\"]"
             ),
-            &format!("remote_ts = [\"{DIALLED_NETWORK}\"]"),
+            &format!("remote_ts = [\"{RESPONDER_NETWORK}\"]"),
         ),
     ] {
         let _ = write!(text, "\n[[connection]]\nname = \"{name}\"\n{auth}\n{inner}\n{PROPOSALS}");
@@ -125,7 +125,7 @@ password = \"{PASSWORD}\"
     text
 }
 
-/// Returns an `eap-tls` and a `radius` connection, to follow [`of_members`]. Their pool has no DNS
+/// Returns an `eap-tls` and a `radius` connection, to follow [`member_config`]. Their pool has no DNS
 /// server, so a row fails if its client is given one of these connections.
 pub(super) fn other_logins() -> String {
     format!(
@@ -156,37 +156,40 @@ pool = \"others\"
 }
 
 /// Returns a client's swanctl.conf for one authentication method and location.
-pub(super) fn of_client(
+pub(super) fn client_config(
     profile: &Profile,
-    auth_method: Way,
-    location: Place,
+    auth_method: AuthMethod,
+    location: Location,
     certificates: &Certificates,
 ) -> String {
-    let at = certificates.folder.display();
+    let at = certificates.dir.display();
     // Any client that logs in with a password gets an address lease.
-    let is_person = profile.inner == Inner::Lease || auth_method == Way::Password;
+    let is_person = profile.inner == Inner::Lease || auth_method == AuthMethod::Password;
     let own = if is_person { "person" } else { "office" };
-    let key = match profile.is_dialled {
-        true => DIALLED_KEY,
-        false if is_person => PERSON_KEY,
+    let key = match profile.is_responder {
+        true => RESPONDER_KEY,
+        false if is_person => REMOTE_USER_KEY,
         false => OFFICE_KEY,
     };
-    let identity =
-        profile.ways.iter().find(|(its, _)| *its == auth_method).map(|(_, identity)| *identity);
-    let called =
-        identity.and_then(|it| called(it, if is_person { PERSON } else { OFFICE }, location));
+    let identity = profile
+        .auth_methods
+        .iter()
+        .find(|(its, _)| *its == auth_method)
+        .map(|(_, identity)| *identity);
+    let called = identity
+        .and_then(|it| identity_of(it, if is_person { REMOTE_USER } else { OFFICE }, location));
     let id = called.map(|name| format!("id = {name}")).unwrap_or_default();
     let local = match auth_method {
-        Way::Psk => format!("auth = psk\n{id}"),
-        Way::Certificate => format!("auth = pubkey\ncerts = {at}/{own}.pem\n{id}"),
-        Way::Password => format!("auth = eap-mschapv2\neap_id = {USER}\n{id}"),
+        AuthMethod::Psk => format!("auth = psk\n{id}"),
+        AuthMethod::Certificate => format!("auth = pubkey\ncerts = {at}/{own}.pem\n{id}"),
+        AuthMethod::Password => format!("auth = eap-mschapv2\neap_id = {USER}\n{id}"),
     };
     // strongSwan sends the configured remote identity as IDr.
     let gateway = match profile.gateway {
         Gateway::Asked => format!("id = {GATEWAY_IDENTITY}"),
         Gateway::Addressed => String::new(),
     };
-    let remote = if auth_method == Way::Psk { "psk" } else { "pubkey" };
+    let remote = if auth_method == AuthMethod::Psk { "psk" } else { "pubkey" };
     let (lease, selectors) = match profile.inner {
         _ if is_person => ("vips = 0.0.0.0, ::", "remote_ts = 0.0.0.0/0, ::/0".to_owned()),
         Inner::Any => ("", "local_ts = 0.0.0.0/0\nremote_ts = 0.0.0.0/0".to_owned()),
@@ -236,7 +239,7 @@ secret = \"{PASSWORD}\"
 }
 
 /// Returns the configuration of a client's charon, with additional `settings`.
-pub(super) fn of_daemon(settings: &str, dir: &Path) -> Daemon {
+pub(super) fn charon_config(settings: &str, dir: &Path) -> Daemon {
     Daemon {
         // gcrypt provides MD4 and DES, which OpenSSL is phasing out.
         plugins: "eap-identity eap-mschapv2 gcrypt resolve".to_owned(),
@@ -251,23 +254,23 @@ mod tests {
     use crate::clients::profiles::PROFILES;
     use crate::topology::PRIVATE;
 
-    fn told(client: &str, auth_method: Way, location: Place) -> String {
+    fn config_for(client: &str, auth_method: AuthMethod, location: Location) -> String {
         let profile = PROFILES.iter().find(|profile| profile.name == client).expect("a client");
-        of_client(profile, auth_method, location, &Certificates { folder: "/c".into() })
+        client_config(profile, auth_method, location, &Certificates { dir: "/c".into() })
     }
 
     #[test]
     fn client_configuration_uses_the_identity_and_proposals_of_its_profile() {
         let outside = Ipv4Addr::new(198, 51, 100, 77);
-        let office = told("srx", Way::Psk, Place::Outside(outside));
+        let office = config_for("srx", AuthMethod::Psk, Location::Outside(outside));
         assert!(office.contains(&format!("id = {outside}\n")) && !office.contains("example"));
         assert!(
             office.contains(&format!("local_ts = {OFFICE_NETWORK}")) && !office.contains("vips")
         );
-        let windows = told("windows", Way::Password, Place::BehindNat(outside));
+        let windows = config_for("windows", AuthMethod::Password, Location::BehindNat(outside));
         assert!(windows.contains(&format!("id = {PRIVATE}\n")) && windows.contains("vips"));
         assert!(windows.contains("proposals = 3des-sha1-modp1024, 3des-sha256-modp1024"));
-        let subject = told("windows", Way::Certificate, Place::Outside(outside));
+        let subject = config_for("windows", AuthMethod::Certificate, Location::Outside(outside));
         assert!(subject.contains("certs = /c/person.pem\n\n}"), "{subject}");
     }
 }

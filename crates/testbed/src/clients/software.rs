@@ -21,17 +21,17 @@ pub(super) use network_manager::NetworkManager;
 pub(super) use openiked::OpenIked;
 pub(super) use swanctl::Swanctl;
 
-use super::host::{Host, OperatorFiles, Standing};
-use super::profiles::{Profile, Way};
+use super::host::{Host, OperatorFiles, SaSet};
+use super::profiles::{AuthMethod, Profile};
 use crate::error::TestbedError;
-use crate::guest::{Guest, Place};
+use crate::guest::{Guest, Location};
 use crate::testbed::Testbed;
 use std::fmt::Debug;
 use std::path::Path;
 use std::time::Duration;
 
 /// The text that charon logs when it receives a DNS server.
-const RESOLVER_TOLD: &str = "installing DNS server";
+const DNS_SERVER_LOGGED: &str = "installing DNS server";
 
 /// A VPN client program.
 pub(super) trait Software: Debug + Sync {
@@ -45,7 +45,7 @@ pub(super) trait Software: Debug + Sync {
         &self,
         testbed: &Testbed,
         name: &str,
-        location: Place,
+        location: Location,
         packages: &Path,
     ) -> Result<Guest, TestbedError> {
         Guest::boot(testbed, name, location, Some(packages))
@@ -56,7 +56,7 @@ pub(super) trait Software: Debug + Sync {
         &self,
         host: &Host,
         profile: &Profile,
-        auth_method: Way,
+        auth_method: AuthMethod,
         operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError>;
 
@@ -67,7 +67,7 @@ pub(super) trait Software: Debug + Sync {
     fn disconnect(&self, host: &Host) -> Result<(), TestbedError>;
 
     /// Returns the SAs that the client reports.
-    fn list_sas(&self, host: &Host) -> Result<Standing, TestbedError>;
+    fn list_sas(&self, host: &Host) -> Result<SaSet, TestbedError>;
 
     /// Starts a rekey of the IKE SA if `ike` is set, otherwise of the Child SA.
     fn rekey(&self, host: &Host, ike: bool) -> Result<(), TestbedError>;
@@ -84,6 +84,6 @@ pub(super) trait Software: Debug + Sync {
 
     /// Returns whether the client uses the DNS server that came with its address lease.
     fn has_resolver(&self, host: &Host) -> Result<bool, TestbedError> {
-        Ok(host.has_logged(RESOLVER_TOLD))
+        Ok(host.has_logged(DNS_SERVER_LOGGED))
     }
 }

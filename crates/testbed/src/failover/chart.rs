@@ -11,8 +11,8 @@ const RIGHT: f64 = 28.0;
 const TOP: f64 = 96.0;
 const ROW: f64 = 54.0;
 const DOT: f64 = 3.0;
-const PARTS_ROW: f64 = 34.0;
-const PARTS_BAR: f64 = 18.0;
+const PHASES_ROW: f64 = 34.0;
+const PHASES_BAR: f64 = 18.0;
 /// The approximate width of a character in the small font.
 const CHARACTER: f64 = 6.2;
 /// The lower end of the axis, in milliseconds.
@@ -34,7 +34,7 @@ pub fn svg(results: &Results) -> String {
     let with_parts: Vec<&Series> =
         results.series.iter().filter(|series| !series.parts.is_empty()).collect();
     let parts_top = TOP + ROW * results.series.len() as f64 + 92.0;
-    let height = parts_top + PARTS_ROW * with_parts.len() as f64 + 40.0;
+    let height = parts_top + PHASES_ROW * with_parts.len() as f64 + 40.0;
     let machine = &results.machine;
     let title = "Outage during a failover";
     let mut out = format!(
@@ -57,7 +57,7 @@ pub fn svg(results: &Results) -> String {
     for (index, series) in results.series.iter().enumerate() {
         draw_row(&mut out, &axis, results, series, TOP + ROW * index as f64);
     }
-    draw_parts(&mut out, &with_parts, parts_top);
+    draw_phases(&mut out, &with_parts, parts_top);
     out.push_str("</svg>\n");
     out
 }
@@ -183,7 +183,7 @@ fn span(ms: f64) -> String {
 }
 
 /// Draws one bar per series with the median of each phase, on a separate linear axis.
-fn draw_parts(out: &mut String, series: &[&Series], top: f64) {
+fn draw_phases(out: &mut String, series: &[&Series], top: f64) {
     let total = |series: &Series| series.parts.iter().map(|phase| phase.time.p50_ms).sum::<f64>();
     let longest = series.iter().map(|s| total(s)).fold(1.0, f64::max);
     if series.is_empty() {
@@ -198,14 +198,14 @@ fn draw_parts(out: &mut String, series: &[&Series], top: f64) {
         top - 14.0
     );
     for (index, series) in series.iter().enumerate() {
-        let y = top + PARTS_ROW * index as f64;
+        let y = top + PHASES_ROW * index as f64;
         let mut x = LEFT;
         for (number, phase) in series.parts.iter().enumerate() {
             let width = phase.time.p50_ms / longest * (WIDTH - LEFT - RIGHT - 60.0);
             let _ = write!(
                 out,
                 "<rect class=\"p{number}\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" \
-                 height=\"{PARTS_BAR}\"><title>{} {:.1} ms</title></rect>",
+                 height=\"{PHASES_BAR}\"><title>{} {:.1} ms</title></rect>",
                 phase.name, phase.time.p50_ms
             );
             x += width;
@@ -227,7 +227,7 @@ fn draw_parts(out: &mut String, series: &[&Series], top: f64) {
         );
     }
     let mut x = LEFT;
-    let y = top + PARTS_ROW * series.len() as f64 + 6.0;
+    let y = top + PHASES_ROW * series.len() as f64 + 6.0;
     let names = series.first().map(|series| series.parts.as_slice()).unwrap_or_default();
     for (number, phase) in names.iter().enumerate() {
         let _ = write!(
@@ -250,8 +250,8 @@ pub fn escaped(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::phases::Parts;
-    use super::super::results::Measured;
+    use super::super::phases::Phases;
+    use super::super::results::Measurement;
     use super::*;
 
     #[test]
@@ -263,9 +263,9 @@ mod tests {
             (System::StrongswanDpd, 2800.0),
             (System::StrongswanHa, 3800.0),
         ] {
-            let phases = Parts { detect_ms: 30.0, agree_ms: 5.0, ..Parts::default() };
+            let phases = Phases { detect_ms: 30.0, agree_ms: 5.0, ..Phases::default() };
             let phases = (system == System::HoldfastKill).then_some(phases);
-            let measured = Measured { outage_ms, parts: phases, ..Measured::default() };
+            let measured = Measurement { outage_ms, parts: phases, ..Measurement::default() };
             results.add(system.clone(), 1, measured);
             results.add(system, 1, measured);
         }

@@ -1,17 +1,17 @@
 //! Holdfast's part of the failover benchmark: one cluster whose owner is killed repeatedly.
 
 use super::baseline::recover;
-use super::phases::{cut, events};
-use super::results::{Measured, Results, System};
+use super::phases::{events, split};
+use super::results::{Measurement, Results, System};
 use crate::error::TestbedError;
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
 use crate::peer::{Connection, StrongSwan};
 use crate::probe::{ProbeLog, Prober};
 use crate::swarm::{Swarm, connection_table};
 use crate::testbed::{Captures, Testbed, TestbedOptions};
-use crate::time::{Wall, rounded};
+use crate::time::{Timestamp, rounded};
 use crate::topology::Size;
-use crate::wait::{let_pass, wait_until};
+use crate::wait::{sleep_for, wait_until};
 use crate::wire::OutsideAnalysis;
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,7 +19,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The timeout for the cluster to become ready, which is slow with many SAs.
-const SETTLE_LIMIT: Duration = Duration::from_secs(120);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause before each failure, which lets the effects of the previous action subside.
 const QUIET: Duration = Duration::from_millis(600);
 /// The measurement window after a failure. The killed member restarts when the window ends.
@@ -35,11 +35,11 @@ const PHASES: u64 = 13;
 
 /// The record of an injected failure, for the final analysis.
 #[derive(Debug, Clone, Copy)]
-struct Caused {
+struct InjectedFailure {
     kind: Kind,
     sas: u32,
-    measured: Measured,
-    end: Wall,
+    measured: Measurement,
+    end: Timestamp,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub(crate) struct Holdfast {
     cluster: Cluster,
     testbed: Testbed,
     profile: Profile,
-    caused: Vec<Caused>,
+    failures: Vec<InjectedFailure>,
     sas: u32,
 }
 
@@ -80,7 +80,7 @@ impl Holdfast {
         let mut cluster = Cluster::prepare(&testbed, options)?;
         let captures = testbed.start_member_captures()?;
         cluster.start_all(&testbed)?;
-        cluster.wait_for_owner(SETTLE_LIMIT)?;
+        cluster.wait_for_owner(SETTLE_TIMEOUT)?;
         let client = testbed.start_client(&Connection::default())?;
         client.initiate()?;
         let prober = testbed.start_prober()?;
@@ -93,10 +93,10 @@ impl Holdfast {
             cluster,
             testbed,
             profile,
-            caused: Vec::new(),
+            failures: Vec::new(),
             sas: 1,
         };
-        holdfast.cluster.wait_until_ready(SETTLE_LIMIT)?;
+        holdfast.cluster.wait_until_ready(SETTLE_TIMEOUT)?;
         Ok(holdfast)
     }
 
@@ -105,8 +105,8 @@ impl Holdfast {
         let more = sas > self.sas;
         self.swarm.grow_to(sas.saturating_sub(1) as usize)?;
         self.sas = sas;
-        self.cluster.wait_until_warm(SETTLE_LIMIT)?;
-        if more { let_pass(SETTLED) } else { Ok(()) }
+        self.cluster.wait_until_warm(SETTLE_TIMEOUT)?;
+        if more { sleep_for(SETTLED) } else { Ok(()) }
     }
 
     fn prober(&self) -> Result<&Prober, TestbedError> {
@@ -115,20 +115,20 @@ impl Holdfast {
 
     /// Waits until the cluster is ready, pauses for a time that varies by round, and returns the
     /// owner.
-    fn calm_down(&mut self) -> Result<u8, TestbedError> {
-        let owner = self.cluster.wait_until_warm(SETTLE_LIMIT)?;
-        let phase = Duration::from_millis(self.caused.len() as u64 % PHASES);
-        let_pass(QUIET + phase)?;
+    fn settle(&mut self) -> Result<u8, TestbedError> {
+        let owner = self.cluster.wait_until_warm(SETTLE_TIMEOUT)?;
+        let phase = Duration::from_millis(self.failures.len() as u64 % PHASES);
+        sleep_for(QUIET + phase)?;
         Ok(owner)
     }
 
     /// Returns the longest gap between probe replies during `time` without any failure.
     pub(crate) fn quiet_gap_ms(&mut self, time: Duration) -> Result<f64, TestbedError> {
-        self.calm_down()?;
-        let from = Wall::now();
-        let_pass(time)?;
+        self.settle()?;
+        let from = Timestamp::now();
+        sleep_for(time)?;
         let log = self.prober()?.log();
-        Ok(rounded(log.outage(from, Wall::now()).outage_ms))
+        Ok(rounded(log.outage(from, Timestamp::now()).outage_ms))
     }
 
     /// Kills the owner, waits for recovery, restarts the killed member and returns the outage in
@@ -139,17 +139,17 @@ impl Holdfast {
         guarded: bool,
         by: Option<&str>,
     ) -> Result<f64, TestbedError> {
-        self.cluster.set_guardians(&self.testbed, guarded, SETTLE_LIMIT)?;
-        let owner = self.calm_down()?;
+        self.cluster.set_guardians(&self.testbed, guarded, SETTLE_TIMEOUT)?;
+        let owner = self.settle()?;
         let at = match by {
             None => self.cluster.kill(owner)?,
-            Some(command) => self.cluster.end_by(owner, command)?,
+            Some(command) => self.cluster.kill_with(owner, command)?,
         };
         let measured = recover(self.prober()?, at)?;
-        self.cluster.bury(owner)?;
+        self.cluster.reap(owner)?;
         let end = self.end_window(at)?;
         let kind = if guarded { Kind::GuardedKill } else { Kind::Kill };
-        self.caused.push(Caused { kind, sas: self.sas, measured, end });
+        self.failures.push(InjectedFailure { kind, sas: self.sas, measured, end });
         self.cluster.start(&self.testbed, owner)?;
         Ok(measured.outage_ms)
     }
@@ -157,27 +157,27 @@ impl Holdfast {
     /// Performs a planned switchover to the next member. Returns the outage in milliseconds, and
     /// the error if the switchover was refused. The outage is recorded in either case.
     pub(crate) fn hand_over(&mut self) -> Result<(f64, Option<TestbedError>), TestbedError> {
-        let owner = self.calm_down()?;
+        let owner = self.settle()?;
         let numbers = self.cluster.numbers();
         let place = numbers.iter().position(|number| *number == owner).unwrap_or(0);
         let next = numbers.get((place + 1) % numbers.len()).copied().unwrap_or(owner);
-        let at = Wall::now();
-        let refused = self.cluster.ask(owner, &["handover", "--to", &next.to_string()]).err();
+        let at = Timestamp::now();
+        let refused = self.cluster.run_cli(owner, &["handover", "--to", &next.to_string()]).err();
         if refused.is_none() {
-            wait_until("the handover", SETTLE_LIMIT, || {
+            wait_until("the handover", SETTLE_TIMEOUT, || {
                 Ok((self.cluster.status(next)?.owner() == Some(next)).then_some(()))
             })?;
         }
         let measured = recover(self.prober()?, at)?;
         let end = self.end_window(at)?;
-        self.caused.push(Caused { kind: Kind::Handover, sas: self.sas, measured, end });
+        self.failures.push(InjectedFailure { kind: Kind::Handover, sas: self.sas, measured, end });
         Ok((measured.outage_ms, refused))
     }
 
-    fn end_window(&self, at: Wall) -> Result<Wall, TestbedError> {
-        let end = at.plus_ms(WINDOW_MS).max(Wall::now());
-        wait_until("the end of the window", SETTLE_LIMIT, || {
-            Ok((Wall::now() >= end).then_some(()))
+    fn end_window(&self, at: Timestamp) -> Result<Timestamp, TestbedError> {
+        let end = at.plus_ms(WINDOW_MS).max(Timestamp::now());
+        wait_until("the end of the window", SETTLE_TIMEOUT, || {
+            Ok((Timestamp::now() >= end).then_some(()))
         })?;
         Ok(end)
     }
@@ -201,8 +201,8 @@ impl Holdfast {
                 (number, events(&text))
             })
             .collect();
-        for caused in &self.caused {
-            let Caused { kind, sas, mut measured, end } = *caused;
+        for caused in &self.failures {
+            let InjectedFailure { kind, sas, mut measured, end } = *caused;
             let outage = probes.outage(measured.at.minus_ms(BEFORE_MS), end);
             measured.outage_ms = rounded(outage.outage_ms);
             measured.probes_lost = outage.probes_lost;
@@ -218,7 +218,7 @@ impl Holdfast {
                         _ => System::HoldfastKill,
                     };
                     let phases =
-                        |(member, log): (u8, &Vec<_>)| cut(measured.at, end, member, log, &wire);
+                        |(member, log): (u8, &Vec<_>)| split(measured.at, end, member, log, &wire);
                     measured.parts = log.and_then(phases);
                     killed
                 }
@@ -229,12 +229,12 @@ impl Holdfast {
     }
 
     /// Returns the last lines of every member's log.
-    pub(crate) fn last_words(&self) -> String {
-        self.cluster.last_words(12)
+    pub(crate) fn log_tail(&self) -> String {
+        self.cluster.log_tail(12)
     }
 
     /// Copies captures and logs to `dir`.
-    pub(crate) fn keep(&self, dir: &Path) -> Result<(), TestbedError> {
+    pub(crate) fn save_files(&self, dir: &Path) -> Result<(), TestbedError> {
         self.testbed.save_files(dir).map(drop)
     }
 }

@@ -57,7 +57,7 @@ pub(crate) struct Lab {
     pub(crate) client: Namespace,
     a: Namespace,
     b: Namespace,
-    wires: Namespace,
+    bridges: Namespace,
 }
 
 impl Lab {
@@ -68,10 +68,11 @@ impl Lab {
             client: create("client")?,
             a: create("a")?,
             b: create("b")?,
-            wires: create("wires")?,
+            bridges: create("wires")?,
         };
-        lab.wires
-            .links("link add wire type bridge forward_delay 0 stp_state 0\nlink set wire up\n")?;
+        lab.bridges.ip_batch(
+            "link add wire type bridge forward_delay 0 stp_state 0\nlink set wire up\n",
+        )?;
         lab.connect(&lab.client, "client", CLIENT, CLIENT_MAC)?;
         for side in Side::BOTH {
             lab.connect(lab.gateway(side), side.name(), side.address(), side.mac())?;
@@ -86,12 +87,12 @@ impl Lab {
         address: Ipv4Addr,
         mac: &str,
     ) -> Result<(), TestbedError> {
-        let wires = self.wires.name();
-        host.links(&format!(
+        let wires = self.bridges.name();
+        host.ip_batch(&format!(
             "link add eth0 address {mac} type veth peer name {end} netns {wires}\n\
              link set eth0 up\naddr add {address}/24 dev eth0\n"
         ))?;
-        self.wires.links(&format!("link set {end} master wire\nlink set {end} up\n"))?;
+        self.bridges.ip_batch(&format!("link set {end} master wire\nlink set {end} up\n"))?;
         // Disable offloads, as in Holdfast's testbed, where no NIC fills in checksums.
         host.run(&["ethtool", "-K", "eth0", "tx", "off", "tso", "off", "gso", "off"]).map(drop)
     }
@@ -105,17 +106,18 @@ impl Lab {
 
     /// Disconnects a gateway, as if its host had lost power.
     pub(crate) fn unplug(&self, side: Side) -> Result<(), TestbedError> {
-        self.wires.links(&format!("link set {} down\n", side.name()))
+        self.bridges.ip_batch(&format!("link set {} down\n", side.name()))
     }
 
     pub(crate) fn plug(&self, side: Side) -> Result<(), TestbedError> {
-        self.wires.links(&format!("link set {} up\n", side.name()))
+        self.bridges.ip_batch(&format!("link set {} up\n", side.name()))
     }
 
     /// Points the client's neighbour entry for the shared address at a gateway. This is faster than
     /// any gratuitous ARP.
     pub(crate) fn point_client_at(&self, side: Side) -> Result<(), TestbedError> {
         let mac = side.mac();
-        self.client.links(&format!("neigh replace {SHARED} lladdr {mac} nud permanent dev eth0\n"))
+        self.client
+            .ip_batch(&format!("neigh replace {SHARED} lladdr {mac} nud permanent dev eth0\n"))
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! All members and captures take their timestamps from the same system clock.
 
-use crate::time::Wall;
+use crate::time::Timestamp;
 use crate::wire::OutsideAnalysis;
 use serde::Serialize;
 use time::OffsetDateTime;
@@ -16,7 +16,7 @@ use time::format_description::well_known::Rfc3339;
 
 /// The consecutive phases of one failover, which add up to the time until the first ESP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Default)]
-pub struct Parts {
+pub struct Phases {
     /// The time from the kill until the new owner starts an election.
     pub detect_ms: f64,
     /// The time until a majority has elected the new owner.
@@ -30,7 +30,7 @@ pub struct Parts {
     pub first_packet_ms: f64,
 }
 
-impl Parts {
+impl Phases {
     /// Returns the name and duration of each phase, in order.
     pub fn named(&self) -> [(&'static str, f64); 5] {
         [
@@ -47,7 +47,7 @@ impl Parts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Event {
     /// The time of the event.
-    pub at: Wall,
+    pub at: Timestamp,
     /// The type of the event.
     pub kind: EventKind,
 }
@@ -56,9 +56,9 @@ pub struct Event {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventKind {
     /// The member knows of no leader in its term.
-    NobodyLeads,
+    NoLeader,
     /// The given member is the Raft leader.
-    Leads(u8),
+    Leader(u8),
     /// The member became the owner.
     OwnershipTaken,
 }
@@ -73,8 +73,8 @@ fn parse_line(line: &str) -> Option<Event> {
     let kind = match field(line, "event")? {
         "ownership_taken" => EventKind::OwnershipTaken,
         "leader_changed" => match field(line, "leader") {
-            None => EventKind::NobodyLeads,
-            Some(leader) => EventKind::Leads(leader.parse().ok()?),
+            None => EventKind::NoLeader,
+            Some(leader) => EventKind::Leader(leader.parse().ok()?),
         },
         _ => return None,
     };
@@ -89,33 +89,33 @@ fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// Parses a UTC time such as `2026-11-25T21:32:24.194306Z` (RFC 3339).
-fn parse_time(text: &str) -> Option<Wall> {
+fn parse_time(text: &str) -> Option<Timestamp> {
     let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
-    u64::try_from(time.unix_timestamp_nanos()).ok().map(Wall)
+    u64::try_from(time.unix_timestamp_nanos()).ok().map(Timestamp)
 }
 
 /// Splits the failover to `successor`, after a kill at `kill`, into its phases. Returns `None` if a
 /// milestone is missing from the log before `end`, or from the capture.
-pub fn cut(
-    kill: Wall,
-    end: Wall,
+pub fn split(
+    kill: Timestamp,
+    end: Timestamp,
     successor: u8,
     log: &[Event],
     wire: &OutsideAnalysis,
-) -> Option<Parts> {
+) -> Option<Phases> {
     let in_time = |event: &&Event| event.at >= kill && event.at <= end;
     let first = |kind| log.iter().filter(in_time).find(|e| e.kind == kind).map(|e| e.at);
-    let elected = first(EventKind::Leads(successor))?;
+    let elected = first(EventKind::Leader(successor))?;
     // The member may be without a leader for a while before it starts an election, so use the last
     // such event.
-    let vacancies = log.iter().filter(in_time).filter(|e| e.kind == EventKind::NobodyLeads);
+    let vacancies = log.iter().filter(in_time).filter(|e| e.kind == EventKind::NoLeader);
     let stood = vacancies.map(|e| e.at).filter(|at| *at <= elected).max()?;
     let owned = first(EventKind::OwnershipTaken)?;
     let announced = wire.announcements.iter().find(|a| a.at >= kill && a.member == successor)?.at;
     let spoke = wire.first_esp_after(successor, kill)?;
     // The log line is written concurrently with the announcement and may be slightly later.
     let announced_after = announced.max(owned);
-    Some(Parts {
+    Some(Phases {
         detect_ms: stood.ms_since(kill),
         agree_ms: elected.ms_since(stood),
         install_ms: owned.ms_since(elected),
@@ -139,11 +139,14 @@ not a line of a log";
 
     #[test]
     fn log_timestamps_are_parsed_as_nanoseconds_since_the_epoch() {
-        assert_eq!(parse_time("1970-01-01T00:00:00.5Z"), Some(Wall(500_000_000)));
+        assert_eq!(parse_time("1970-01-01T00:00:00.5Z"), Some(Timestamp(500_000_000)));
         // 2024-02-29 and 2026-11-25, from `date -u +%s`.
-        assert_eq!(parse_time("2024-02-29T12:00:00.0Z"), Some(Wall(1_709_208_000_000_000_000)));
+        assert_eq!(
+            parse_time("2024-02-29T12:00:00.0Z"),
+            Some(Timestamp(1_709_208_000_000_000_000))
+        );
         let logged = parse_time("2026-11-25T21:32:24.194306Z");
-        assert_eq!(logged, Some(Wall(1_795_642_344_194_306_000)));
+        assert_eq!(logged, Some(Timestamp(1_795_642_344_194_306_000)));
         assert_eq!(parse_time("yesterday"), None);
     }
 
@@ -151,24 +154,24 @@ not a line of a log";
     fn failover_is_split_into_phases_that_add_up() {
         let log = events(LOG);
         assert_eq!(log.len(), 4);
-        let at = |ms: u64| Wall(log[0].at.0 - 40_000_000).plus_ms(ms);
+        let at = |ms: u64| Timestamp(log[0].at.0 - 40_000_000).plus_ms(ms);
         let mut wire = OutsideAnalysis::default();
         wire.announcements.push(Announcement { at: at(47), member: 2 });
         wire.esp_of_member.insert(2, vec![at(50)]);
-        let phases = cut(at(0), at(1000), 2, &log, &wire).expect("every milestone is there");
+        let phases = split(at(0), at(1000), 2, &log, &wire).expect("every milestone is there");
         assert_eq!(phases.named().map(|(_, ms)| ms.round()), [41.0, 2.0, 3.0, 1.0, 3.0]);
-        assert_eq!(cut(at(0), at(1000), 3, &log, &wire), None, "another member's takeover");
-        assert_eq!(cut(at(60), at(1000), 2, &log, &wire), None, "another kill's takeover");
+        assert_eq!(split(at(0), at(1000), 3, &log, &wire), None, "another member's takeover");
+        assert_eq!(split(at(60), at(1000), 2, &log, &wire), None, "another kill's takeover");
     }
 
     #[test]
     fn announce_phase_is_zero_if_the_arp_precedes_the_log_line() {
         let log = events(LOG);
-        let at = |ms: u64| Wall(log[0].at.0 - 40_000_000).plus_ms(ms);
+        let at = |ms: u64| Timestamp(log[0].at.0 - 40_000_000).plus_ms(ms);
         let mut wire = OutsideAnalysis::default();
         wire.announcements.push(Announcement { at: at(45), member: 2 });
         wire.esp_of_member.insert(2, vec![at(45)]);
-        let phases = cut(at(0), at(1000), 2, &log, &wire).expect("every milestone is there");
+        let phases = split(at(0), at(1000), 2, &log, &wire).expect("every milestone is there");
         assert_eq!((phases.announce_ms, phases.first_packet_ms), (0.0, 0.0));
     }
 }

@@ -1,10 +1,10 @@
 //! The results of the failover benchmark: one row per failure and a summary per system, as a table,
 //! CSV and JSON.
 
-use super::phases::Parts;
+use super::phases::Phases;
 use super::stats::Summary;
 use crate::report::Machine;
-use crate::time::{Wall, rounded};
+use crate::time::{Timestamp, rounded};
 use crate::tool::counted;
 use serde::Serialize;
 use std::fmt::Write;
@@ -73,10 +73,10 @@ impl System {
 
 /// One failure and its outage.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Default)]
-pub struct Measured {
+pub struct Measurement {
     /// The time at which the failure was injected.
     #[serde(skip)]
-    pub at: Wall,
+    pub at: Timestamp,
     /// The longest gap between replies to the 1 kHz prober.
     pub outage_ms: f64,
     /// Probes that were never answered.
@@ -86,7 +86,7 @@ pub struct Measured {
     /// Whether service recovered on its own within the timeout.
     pub recovered: bool,
     /// The phases of the failover, if every milestone was seen.
-    pub parts: Option<Parts>,
+    pub parts: Option<Phases>,
 }
 
 /// The result of one failure in the failover benchmark.
@@ -100,7 +100,7 @@ pub struct Row {
     pub round: usize,
     /// The outage that was measured for this failure.
     #[serde(flatten)]
-    pub measured: Measured,
+    pub measured: Measurement,
 }
 
 /// The summary of all failover measurements of one system with one number of SAs.
@@ -119,12 +119,12 @@ pub struct Series {
     /// The number of rounds in which service did not recover.
     pub not_recovered: usize,
     /// Statistics for each phase of the failover, where known.
-    pub parts: Vec<Part>,
+    pub parts: Vec<PhaseSummary>,
 }
 
 /// Statistics for one phase over many failovers.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Part {
+pub struct PhaseSummary {
     /// The name of the phase.
     pub name: &'static str,
     /// The duration of the phase.
@@ -152,7 +152,7 @@ pub struct Results {
 
 impl Results {
     /// Adds a measurement.
-    pub fn add(&mut self, system: System, sas: u32, measured: Measured) {
+    pub fn add(&mut self, system: System, sas: u32, measured: Measurement) {
         let before = self.rows.iter().filter(|row| row.system == system && row.sas == sas);
         let round = before.count() + 1;
         self.rows.push(Row { system, sas, round, measured });
@@ -170,12 +170,12 @@ impl Results {
 
     fn series_of(&self, system: System, sas: u32) -> Option<Series> {
         let rows = || self.rows.iter().filter(|row| row.system == system && row.sas == sas);
-        let measured: Vec<&Measured> = rows().map(|row| &row.measured).collect();
-        let phases: Vec<Parts> = measured.iter().filter_map(|m| m.parts).collect();
-        let names = Parts::default().named().map(|(name, _)| name);
+        let measured: Vec<&Measurement> = rows().map(|row| &row.measured).collect();
+        let phases: Vec<Phases> = measured.iter().filter_map(|m| m.parts).collect();
+        let names = Phases::default().named().map(|(name, _)| name);
         let phase = |(index, name): (usize, &'static str)| {
             let lengths = phases.iter().filter_map(|p| p.named().get(index).map(|(_, ms)| *ms));
-            Summary::of(lengths).map(|time| Part { name, time })
+            Summary::of(lengths).map(|time| PhaseSummary { name, time })
         };
         Some(Series {
             outage: Summary::of(measured.iter().map(|m| m.outage_ms))?,
@@ -230,7 +230,7 @@ impl Results {
 
     /// Formats all rows as CSV.
     pub fn csv(&self) -> String {
-        let names = Parts::default().named().map(|(name, _)| name.replace(' ', "_") + "_ms");
+        let names = Phases::default().named().map(|(name, _)| name.replace(' ', "_") + "_ms");
         let mut out = format!(
             "system,sas,round,outage_ms,probes_lost,longest_send_gap_ms,recovered,{}\n",
             names.join(",")
@@ -264,17 +264,18 @@ mod tests {
     fn results() -> Results {
         let mut results = Results::default();
         for outage_ms in [40.0, 50.0, 60.0] {
-            let phases = Parts { detect_ms: outage_ms - 10.0, ..Parts::default() };
-            let measured = Measured {
+            let phases = Phases { detect_ms: outage_ms - 10.0, ..Phases::default() };
+            let measured = Measurement {
                 outage_ms,
                 recovered: true,
                 probes_lost: 3,
                 parts: Some(phases),
-                ..Measured::default()
+                ..Measurement::default()
             };
             results.add(System::HoldfastKill, 2, measured);
         }
-        let measured = Measured { outage_ms: 2500.0, recovered: false, ..Measured::default() };
+        let measured =
+            Measurement { outage_ms: 2500.0, recovered: false, ..Measurement::default() };
         results.add(System::StrongswanDpd, 2, measured);
         results.summarise();
         results

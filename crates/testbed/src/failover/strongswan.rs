@@ -4,15 +4,15 @@
 //! The benchmark itself moves the shared address, immediately and without ARP, so the measured
 //! outage is due to IKE and ESP alone.
 
-use super::baseline::{Rival, recover};
+use super::baseline::{BaselineSystem, recover};
 use super::lab::{Lab, SHARED, Side};
-use super::results::Measured;
+use super::results::Measurement;
 use crate::error::TestbedError;
 use crate::peer::{Daemon, PRE_SHARED_KEY, StrongSwan};
 use crate::probe::Prober;
-use crate::time::Wall;
+use crate::time::Timestamp;
 use crate::topology::ECHO_PORT;
-use crate::wait::{let_pass, wait_until};
+use crate::wait::{sleep_for, wait_until};
 use crate::web::Echo;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
@@ -23,14 +23,14 @@ const SERVICE: Ipv4Addr = Ipv4Addr::new(10, 79, 2, 1);
 /// The duration of traffic before each failure.
 const TRAFFIC: Duration = Duration::from_secs(3);
 /// The maximum wait for a gateway's `ha` role. The first node waits for a peer before it serves.
-const ACTIVE_LIMIT: Duration = Duration::from_secs(15);
-const SETTLE_LIMIT: Duration = Duration::from_secs(20);
+const ROLE_TIMEOUT: Duration = Duration::from_secs(15);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of probe replies that shows a working tunnel.
 const WORKING_ANSWERS: u64 = 100;
 
 /// The failover method of a pair of gateways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum FailoverMethod {
     /// The client detects the failure and negotiates a new tunnel.
     DeadPeerDetection,
     /// The gateways share SAs; heartbeat 100 ms, timeout 300 ms.
@@ -40,7 +40,7 @@ pub(crate) enum Way {
 /// Two gateways, a client, and a prober that uses the client's tunnel.
 #[derive(Debug)]
 pub(crate) struct Gateways {
-    way: Way,
+    method: FailoverMethod,
     prober: Option<Prober>,
     // Drop order matters: processes must stop before their namespaces are removed.
     client: Option<StrongSwan>,
@@ -48,25 +48,25 @@ pub(crate) struct Gateways {
     b: Option<StrongSwan>,
     _echoes: [Echo; 2],
     lab: Lab,
-    folder: PathBuf,
+    dir: PathBuf,
     active: Side,
 }
 
 impl Gateways {
     /// Builds the network. Gateways and client start with the first measurement.
-    pub(crate) fn build(method: Way, dir: &Path) -> Result<Self, TestbedError> {
+    pub(crate) fn build(method: FailoverMethod, dir: &Path) -> Result<Self, TestbedError> {
         let lab = Lab::build()?;
         let echo = |side| {
             let gateway = lab.gateway(side);
             // Both gateways have the address. The client's neighbour entry selects which one gets
             // the packets.
             gateway.run(&["sysctl", "-q", "-w", "net.ipv4.conf.all.arp_ignore=8"])?;
-            gateway.links(&format!(
+            gateway.ip_batch(&format!(
                 "addr add {SHARED}/32 dev eth0\nlink add service type bridge\n\
                  link set service up\naddr add {SERVICE}/24 dev service\n"
             ))?;
             for (other, mac) in side.neighbours() {
-                gateway.links(&format!(
+                gateway.ip_batch(&format!(
                     "neigh replace {other} lladdr {mac} nud permanent dev eth0\n"
                 ))?;
             }
@@ -75,26 +75,26 @@ impl Gateways {
         let echoes = [echo(Side::A)?, echo(Side::B)?];
         for (other, mac) in Side::BOTH.map(|side| (side.address(), side.mac())) {
             let entry = format!("neigh replace {other} lladdr {mac} nud permanent dev eth0\n");
-            lab.client.links(&entry)?;
+            lab.client.ip_batch(&entry)?;
         }
         Ok(Self {
-            way: method,
+            method,
             prober: None,
             client: None,
             a: None,
             b: None,
             _echoes: echoes,
             lab,
-            folder: dir.to_owned(),
+            dir: dir.to_owned(),
             active: Side::A,
         })
     }
 
     fn start_gateway(&mut self, side: Side) -> Result<(), TestbedError> {
-        let dir = self.folder.join(side.name());
-        let daemon = match self.way {
-            Way::DeadPeerDetection => Daemon::default(),
-            Way::HaPlugin => ha_plugin(side),
+        let dir = self.dir.join(side.name());
+        let daemon = match self.method {
+            FailoverMethod::DeadPeerDetection => Daemon::default(),
+            FailoverMethod::HaPlugin => ha_plugin(side),
         };
         let gateway = self.lab.gateway(side);
         let started = StrongSwan::start_with(gateway, &dir, &gateway_configuration(), &daemon)?;
@@ -115,9 +115,9 @@ impl Gateways {
                 .to_owned(),
             ..Daemon::default()
         };
-        let (dir, text) = (self.folder.join("client"), client_configuration());
+        let (dir, text) = (self.dir.join("client"), client_configuration());
         let client = StrongSwan::start_with(&self.lab.client, &dir, &text, &daemon)?;
-        client.control(&["--initiate", "--child", "rival", "--timeout", "20"])?;
+        client.swanctl(&["--initiate", "--child", "rival", "--timeout", "20"])?;
         self.client = Some(client);
         let server = SocketAddrV4::new(SERVICE, ECHO_PORT);
         self.prober = Some(Prober::start(&self.lab.client, server)?);
@@ -127,7 +127,7 @@ impl Gateways {
     fn wait_until_working(&self) -> Result<(), TestbedError> {
         let answered = || self.prober.as_ref().map_or(0, Prober::answered);
         let before = answered();
-        wait_until("traffic through the rival's tunnel", SETTLE_LIMIT, || {
+        wait_until("traffic through the rival's tunnel", SETTLE_TIMEOUT, || {
             Ok((answered() > before + WORKING_ANSWERS).then_some(()))
         })
     }
@@ -140,21 +140,21 @@ impl Gateways {
         self.active = Side::A;
         self.lab.point_client_at(Side::A)?;
         self.start_gateway(Side::A)?;
-        if self.way == Way::HaPlugin {
-            self.wait_for_word(Side::A, "activating")?;
+        if self.method == FailoverMethod::HaPlugin {
+            self.wait_for_log(Side::A, "activating")?;
         }
         self.start_gateway(Side::B)?;
-        if self.way == Way::HaPlugin {
-            self.wait_for_word(Side::B, "deactivated")?;
-            let_pass(Duration::from_secs(1))?;
+        if self.method == FailoverMethod::HaPlugin {
+            self.wait_for_log(Side::B, "deactivated")?;
+            sleep_for(Duration::from_secs(1))?;
         }
         self.start_client()
     }
 
-    fn wait_for_word(&mut self, side: Side, word: &str) -> Result<(), TestbedError> {
+    fn wait_for_log(&mut self, side: Side, word: &str) -> Result<(), TestbedError> {
         let slot = self.slot(side);
-        let words = || slot.as_ref().map(|swan| swan.last_words(200)).unwrap_or_default();
-        let logged = wait_until("the ha plugin's role", ACTIVE_LIMIT, || {
+        let words = || slot.as_ref().map(|swan| swan.log_tail(200)).unwrap_or_default();
+        let logged = wait_until("the ha plugin's role", ROLE_TIMEOUT, || {
             Ok(words().contains(word).then_some(()))
         });
         // The plugin's log messages differ between releases, so a timeout is acceptable: it has had
@@ -162,9 +162,9 @@ impl Gateways {
         if let Err(TestbedError::Timeout { .. }) = logged { Ok(()) } else { logged }
     }
 
-    fn kill_active(&mut self) -> Result<Wall, TestbedError> {
+    fn kill_active(&mut self) -> Result<Timestamp, TestbedError> {
         let (active, next) = (self.active, self.active.other());
-        let at = Wall::now();
+        let at = Timestamp::now();
         if let Some(gateway) = self.slot(active) {
             gateway.kill_now();
         }
@@ -175,22 +175,22 @@ impl Gateways {
     }
 }
 
-impl Rival for Gateways {
-    fn measure(&mut self) -> Result<Measured, TestbedError> {
-        if self.client.is_none() || self.way == Way::HaPlugin {
+impl BaselineSystem for Gateways {
+    fn measure(&mut self) -> Result<Measurement, TestbedError> {
+        if self.client.is_none() || self.method == FailoverMethod::HaPlugin {
             self.start_pair()?;
         }
-        let_pass(TRAFFIC)?;
+        sleep_for(TRAFFIC)?;
         let killed = self.active;
         let at = self.kill_active()?;
         let prober = self.prober.as_ref().ok_or(TestbedError::Interrupted)?;
         let measured = recover(prober, at)?;
         *self.slot(killed) = None;
         self.lab.plug(killed)?;
-        match self.way {
-            Way::DeadPeerDetection => self.start_gateway(killed)?,
+        match self.method {
+            FailoverMethod::DeadPeerDetection => self.start_gateway(killed)?,
             // Stop everything between measurements.
-            Way::HaPlugin => {
+            FailoverMethod::HaPlugin => {
                 self.prober = None;
                 (self.client, self.a, self.b) = (None, None, None);
             }

@@ -1,15 +1,15 @@
 //! The baseline that moves only an IP address: two keepalived routers with the fastest VRRP timing,
 //! without SAs or a quorum.
 
-use super::baseline::{Rival, recover};
+use super::baseline::{BaselineSystem, recover};
 use super::lab::{Lab, SHARED, Side};
-use super::results::Measured;
+use super::results::Measurement;
 use crate::error::TestbedError;
 use crate::probe::Prober;
 use crate::process::{Process, run};
-use crate::time::Wall;
+use crate::time::Timestamp;
 use crate::topology::ECHO_PORT;
-use crate::wait::{let_pass, wait_until};
+use crate::wait::{sleep_for, wait_until};
 use crate::web::Echo;
 use std::fs;
 use std::net::SocketAddrV4;
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// The smallest advertisement interval that keepalived accepts.
 const ADVERT_S: &str = "0.01";
-const SETTLE_LIMIT: Duration = Duration::from_secs(20);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause before each kill, and after the killed router is restarted.
 const PAUSE: Duration = Duration::from_millis(700);
 
@@ -31,7 +31,7 @@ pub(crate) struct Keepalived {
     b: Option<Process>,
     _echoes: [Echo; 2],
     lab: Lab,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Keepalived {
@@ -48,7 +48,7 @@ impl Keepalived {
         let echoes = [echo(Side::A)?, echo(Side::B)?];
         let prober = Prober::start(&lab.client, address)?;
         let mut baseline =
-            Self { prober, a: None, b: None, _echoes: echoes, lab, folder: dir.to_owned() };
+            Self { prober, a: None, b: None, _echoes: echoes, lab, dir: dir.to_owned() };
         baseline.start_router(Side::A)?;
         baseline.start_router(Side::B)?;
         baseline.wait_for_master()?;
@@ -57,7 +57,7 @@ impl Keepalived {
 
     fn start_router(&mut self, side: Side) -> Result<(), TestbedError> {
         let name = side.name();
-        let file = |kind: &str| self.folder.join(format!("{name}.{kind}"));
+        let file = |kind: &str| self.dir.join(format!("{name}.{kind}"));
         // PID files of a previous daemon would look like a running daemon.
         for kind in ["pid", "vpid"] {
             let _ = fs::remove_file(file(kind));
@@ -120,7 +120,7 @@ vrrp_instance rival {{
     }
 
     fn wait_for_master(&mut self) -> Result<Side, TestbedError> {
-        wait_until("one keepalived master", SETTLE_LIMIT, || {
+        wait_until("one keepalived master", SETTLE_TIMEOUT, || {
             for process in [&mut self.a, &mut self.b].into_iter().flatten() {
                 process.expect_running()?;
             }
@@ -135,10 +135,10 @@ vrrp_instance rival {{
 
     /// Simulates a power failure. The link goes down first, so that the dying process cannot
     /// release the address gracefully.
-    fn power_off(&mut self, side: Side) -> Result<Wall, TestbedError> {
-        let file = self.folder.join(format!("{}.vpid", side.name()));
+    fn power_off(&mut self, side: Side) -> Result<Timestamp, TestbedError> {
+        let file = self.dir.join(format!("{}.vpid", side.name()));
         let child = fs::read_to_string(&file).map_err(|e| TestbedError::file("read", &file, e))?;
-        let at = Wall::now();
+        let at = Timestamp::now();
         self.lab.unplug(side)?;
         // Kill the child first: killing the parent would make the child exit gracefully. The child
         // may already be gone.
@@ -148,18 +148,18 @@ vrrp_instance rival {{
     }
 }
 
-impl Rival for Keepalived {
-    fn measure(&mut self) -> Result<Measured, TestbedError> {
+impl BaselineSystem for Keepalived {
+    fn measure(&mut self) -> Result<Measurement, TestbedError> {
         let master = self.wait_for_master()?;
-        let_pass(PAUSE)?;
+        sleep_for(PAUSE)?;
         let at = self.power_off(master)?;
         let measured = recover(&self.prober, at)?;
         let gateway = self.lab.gateway(master);
         // A host that lost power would no longer have the address.
-        let _ = gateway.links(&format!("addr del {SHARED}/24 dev eth0\n"));
+        let _ = gateway.ip_batch(&format!("addr del {SHARED}/24 dev eth0\n"));
         self.lab.plug(master)?;
         self.start_router(master)?;
-        let_pass(PAUSE)?;
+        sleep_for(PAUSE)?;
         self.wait_for_master()?;
         Ok(measured)
     }

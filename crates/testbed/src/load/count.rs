@@ -7,7 +7,7 @@ use crate::process::run_with_input;
 
 /// The point at which a host counts packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum At {
+pub(super) enum CountPoint {
     /// Packets are counted when they arrive at the host. They are then dropped, so that the host
     /// sends no ICMP errors for them.
     Arrival,
@@ -19,10 +19,14 @@ pub(super) enum At {
 ///
 /// # Errors
 /// Fails if nft rejects the rule.
-pub(super) fn count(host: &Namespace, at: At, rule: &str) -> Result<(), TestbedError> {
+pub(super) fn start_counting(
+    host: &Namespace,
+    at: CountPoint,
+    rule: &str,
+) -> Result<(), TestbedError> {
     let (name, hook, verdict) = match at {
-        At::Arrival => ("arrived", "prerouting", "drop"),
-        At::Departure => ("departed", "postrouting", "accept"),
+        CountPoint::Arrival => ("arrived", "prerouting", "drop"),
+        CountPoint::Departure => ("departed", "postrouting", "accept"),
     };
     let rules = format!(
         "add table ip load\nadd counter ip load {name}\n\
@@ -36,8 +40,8 @@ pub(super) fn count(host: &Namespace, at: At, rule: &str) -> Result<(), TestbedE
 ///
 /// # Errors
 /// Fails if the counter does not exist.
-pub(super) fn counted(host: &Namespace, at: At) -> Result<u64, TestbedError> {
-    let name = if at == At::Arrival { "arrived" } else { "departed" };
+pub(super) fn packet_count(host: &Namespace, at: CountPoint) -> Result<u64, TestbedError> {
+    let name = if at == CountPoint::Arrival { "arrived" } else { "departed" };
     let output = host.run(&["nft", "list", "counter", "ip", "load", name])?;
     packets(&output).ok_or(TestbedError::Answer { program: "nft".to_owned(), detail: output })
 }

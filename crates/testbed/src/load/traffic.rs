@@ -34,7 +34,7 @@ const FORWARDING: &str = "--vdev net_af_packet0,iface=generator,qdisc_bypass=0 -
 /// # Errors
 /// Fails if the links or sysctls cannot be set.
 pub(super) fn prepare_host(host: &Namespace) -> Result<(), TestbedError> {
-    host.links(&format!(
+    host.ip_batch(&format!(
         "link add feed address {NEXT_HOP} type veth peer name generator\n\
          link set feed up\nlink set generator up\n"
     ))?;

@@ -9,13 +9,13 @@ use std::time::Duration;
 /// The monitor's command prompt.
 const PROMPT: &[u8] = b"(qemu) ";
 /// The read timeout. The monitor responds immediately unless the VM is stuck.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends a command to the monitor socket at `path` and returns its output.
-pub(super) fn order(path: &Path, command: &str) -> Result<String, TestbedError> {
+pub(super) fn send_command(path: &Path, command: &str) -> Result<String, TestbedError> {
     let fault = |e| TestbedError::file("ask", path, e);
     let mut monitor = UnixStream::connect(path).map_err(fault)?;
-    monitor.set_read_timeout(Some(PATIENCE)).map_err(fault)?;
+    monitor.set_read_timeout(Some(TIMEOUT)).map_err(fault)?;
     until_prompt(&mut monitor).map_err(fault)?;
     monitor.write_all(format!("{command}\n").as_bytes()).map_err(fault)?;
     let answer = until_prompt(&mut monitor).map_err(fault)?;

@@ -7,7 +7,7 @@ use crate::topology::machine_mac;
 
 /// A NIC model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Card {
+pub enum NicModel {
     /// The paravirtual NIC of KVM.
     Virtio,
     /// Intel 82574L.
@@ -20,7 +20,7 @@ pub enum Card {
     Igbvf,
 }
 
-impl Card {
+impl NicModel {
     /// All NIC models.
     pub const ALL: [Self; 5] = [Self::Virtio, Self::E1000e, Self::Vmxnet3, Self::Igb, Self::Igbvf];
 
@@ -74,7 +74,7 @@ impl Side {
 /// A NIC and its PCI location.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Slot {
-    pub(crate) card: Card,
+    pub(crate) model: NicModel,
     pub(crate) side: Side,
     /// The number of the NIC's own PCI bus.
     bus: u8,
@@ -84,16 +84,16 @@ pub(crate) struct Slot {
 const FIRST_PORT: u8 = 3;
 
 /// Returns the name of a NIC's TAP device on the host, which is also its QEMU netdev ID.
-pub(crate) fn wire(nic: Card, side: Side) -> String {
+pub(crate) fn tap_name(nic: NicModel, side: Side) -> String {
     format!("{}-{}", nic.name(), side.name())
 }
 
 /// Assigns slots to a pair of each model, the outside NIC first.
-pub(crate) fn slots(nics: &[Card]) -> Vec<[Slot; 2]> {
+pub(crate) fn slots(nics: &[NicModel]) -> Vec<[Slot; 2]> {
     let buses = (1..).step_by(2);
     let pair = |(&nic, bus)| {
         [(Side::Outside, bus), (Side::Inside, bus + 1)].map(|(side, bus)| Slot {
-            card: nic,
+            model: nic,
             side,
             bus,
         })
@@ -103,18 +103,18 @@ pub(crate) fn slots(nics: &[Card]) -> Vec<[Slot; 2]> {
 
 impl Slot {
     /// Returns the name of this NIC's TAP device on the host.
-    pub(crate) fn wire(self) -> String {
-        wire(self.card, self.side)
+    pub(crate) fn tap_name(self) -> String {
+        tap_name(self.model, self.side)
     }
 
     /// Returns the PCI address of the function that DPDK uses.
     pub(crate) fn address(self) -> String {
-        let function = if self.card.is_virtual_function() { "10.0" } else { "00.0" };
+        let function = if self.model.is_virtual_function() { "10.0" } else { "00.0" };
         format!("0000:{:02x}:{function}", self.bus)
     }
 
     /// Returns the PCI address of the physical function.
-    fn lender(self) -> String {
+    fn physical_function(self) -> String {
         format!("0000:{:02x}:00.0", self.bus)
     }
 
@@ -125,8 +125,8 @@ impl Slot {
 
     /// Returns the QEMU arguments for the NIC.
     pub(crate) fn arguments(self, number: u8) -> String {
-        let Self { card: nic, bus, .. } = self;
-        let (wire, port) = (self.wire(), bus - 1 + FIRST_PORT);
+        let Self { model: nic, bus, .. } = self;
+        let (wire, port) = (self.tap_name(), bus - 1 + FIRST_PORT);
         // The physical function needs a different MAC address from its virtual function.
         let mac = if nic.is_virtual_function() {
             machine_mac(number, 0x80 | bus)
@@ -142,8 +142,8 @@ impl Slot {
     }
 
     /// Returns a guest script that creates and configures the virtual function.
-    pub(crate) fn lending(self, number: u8) -> String {
-        let (lender, mac) = (self.lender(), self.mac(number));
+    pub(crate) fn create_vf_script(self, number: u8) -> String {
+        let (lender, mac) = (self.physical_function(), self.mac(number));
         format!(
             "cd /sys/bus/pci/devices/{lender}; port=$(ls net); ip link set $port up; \
              echo 0 >sriov_drivers_autoprobe; [ $(cat sriov_numvfs) = 1 ] || echo 1 >sriov_numvfs; \
@@ -153,7 +153,7 @@ impl Slot {
 
     /// Returns a guest script that makes the physical function reset the virtual function.
     pub(crate) fn reset(self) -> String {
-        let lender = self.lender();
+        let lender = self.physical_function();
         format!(
             "port=$(ls /sys/bus/pci/devices/{lender}/net); ip link set $port down; ip link set $port up"
         )

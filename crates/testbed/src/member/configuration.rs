@@ -62,7 +62,7 @@ impl Cluster {
         for name in
             ["ca.pem".to_owned(), format!("member-{number}.pem"), format!("member-{number}.key")]
         {
-            fs::copy(self.folder.join(&name), dir.join(&name)).map_err(write)?;
+            fs::copy(self.dir.join(&name), dir.join(&name)).map_err(write)?;
         }
         Ok(())
     }

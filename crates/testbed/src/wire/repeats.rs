@@ -15,14 +15,14 @@
 
 use super::Sender;
 use crate::frame::Esp;
-use crate::time::{Wall, rounded};
+use crate::time::{Timestamp, rounded};
 use serde::Serialize;
 use std::collections::hash_map::{DefaultHasher, Entry};
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
 
 /// The maximum number of repeats of each kind that are reported in detail. All repeats are counted.
-const TOLD_MAX: usize = 32;
+const DETAILS_MAX: usize = 32;
 /// The distance from a repeated sequence number within which to look for missing numbers: twice a
 /// port's ring size.
 const NEAR_NUMBERS: u32 = 1_024;
@@ -31,8 +31,8 @@ const MISSING_MAX: usize = 8;
 
 /// The time, sender and content hash of one captured ESP frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Sighting {
-    at: Wall,
+struct Observation {
+    at: Timestamp,
     sender: Sender,
     /// A hash of the captured bytes.
     digest: u64,
@@ -46,8 +46,8 @@ struct Repeat {
     number: bool,
     /// Whether the IV was seen before.
     iv: bool,
-    first: Sighting,
-    again: Sighting,
+    first: Observation,
+    again: Observation,
 }
 
 impl Repeat {
@@ -114,7 +114,7 @@ impl std::fmt::Display for RepeatDetails {
 #[derive(Debug, Default)]
 pub struct Repeats {
     /// The first observation of each SPI and sequence number.
-    numbers: HashMap<(u32, u32), Sighting>,
+    numbers: HashMap<(u32, u32), Observation>,
     /// The sequence number with which each SPI and IV first appeared.
     ivs: HashMap<(u32, u64), u32>,
     /// The lowest and highest sequence numbers of each SPI.
@@ -130,10 +130,10 @@ pub struct Repeats {
 
 impl Repeats {
     /// Records an ESP packet and the captured bytes of its frame.
-    pub(super) fn take(&mut self, at: Wall, sender: Sender, esp: Esp, frame: &[u8]) {
+    pub(super) fn record(&mut self, at: Timestamp, sender: Sender, esp: Esp, frame: &[u8]) {
         let mut hasher = DefaultHasher::new();
         frame.hash(&mut hasher);
-        let snapshot = Sighting { at, sender, digest: hasher.finish() };
+        let snapshot = Observation { at, sender, digest: hasher.finish() };
         let Esp { spi, sequence, iv } = esp;
         let (low, high) = self.span.entry(spi).or_insert((sequence, sequence));
         (*low, *high) = ((*low).min(sequence), (*high).max(sequence));
@@ -168,20 +168,20 @@ impl Repeats {
         let told = |repeats: &[Repeat]| {
             repeats.iter().filter(|other| other.is_same_frame() == repeat.is_same_frame()).count()
         };
-        if told(&self.found) < TOLD_MAX {
+        if told(&self.found) < DETAILS_MAX {
             self.found.push(repeat);
         }
     }
 
     /// Returns the details of the first repeated ESP sequence numbers, IVs and frames, with times
     /// relative to `begin`.
-    pub fn told(&self, begin: Wall) -> Vec<RepeatDetails> {
+    pub fn details(&self, begin: Timestamp) -> Vec<RepeatDetails> {
         let mut found: Vec<&Repeat> = self.found.iter().collect();
         found.sort_by_key(|repeat| (repeat.is_same_frame(), repeat.first.at));
-        found.into_iter().map(|repeat| self.tell(repeat, begin)).collect()
+        found.into_iter().map(|repeat| self.describe(repeat, begin)).collect()
     }
 
-    fn tell(&self, repeat: &Repeat, begin: Wall) -> RepeatDetails {
+    fn describe(&self, repeat: &Repeat, begin: Timestamp) -> RepeatDetails {
         let Repeat { esp: Esp { spi, sequence, iv }, first, again, .. } = *repeat;
         let (low, high) = self.span.get(&spi).copied().unwrap_or((sequence, sequence));
         let missing = |near: &mut dyn Iterator<Item = u32>| -> Vec<u32> {
@@ -220,8 +220,8 @@ mod tests {
         Esp { spi: 7, sequence, iv }
     }
 
-    fn at(ms: u64) -> Wall {
-        Wall::default().plus_ms(ms)
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::default().plus_ms(ms)
     }
 
     fn counts(repeats: &Repeats) -> [u64; 3] {
@@ -231,8 +231,8 @@ mod tests {
     #[test]
     fn identical_esp_frame_from_the_same_sender_is_not_a_duplicate() {
         let mut repeats = Repeats::default();
-        repeats.take(at(1), FIRST, esp(5, 5), b"bytes");
-        repeats.take(at(2), FIRST, esp(5, 5), b"bytes");
+        repeats.record(at(1), FIRST, esp(5, 5), b"bytes");
+        repeats.record(at(2), FIRST, esp(5, 5), b"bytes");
         assert_eq!(counts(&repeats), [0, 0, 1]);
     }
 
@@ -240,8 +240,8 @@ mod tests {
     fn sequence_number_with_other_bytes_or_another_sender_is_a_duplicate() {
         for (sender, bytes) in [(FIRST, b"other"), (SECOND, b"bytes")] {
             let mut repeats = Repeats::default();
-            repeats.take(at(1), FIRST, esp(5, 5), b"bytes");
-            repeats.take(at(2), sender, esp(5, 5), bytes);
+            repeats.record(at(1), FIRST, esp(5, 5), b"bytes");
+            repeats.record(at(2), sender, esp(5, 5), bytes);
             assert_eq!(counts(&repeats), [1, 1, 0]);
         }
     }
@@ -249,8 +249,8 @@ mod tests {
     #[test]
     fn iv_reused_with_another_sequence_number_counts_only_as_a_duplicate_iv() {
         let mut repeats = Repeats::default();
-        repeats.take(at(1), FIRST, esp(5, 5), b"bytes");
-        repeats.take(at(2), FIRST, esp(6, 5), b"bytes and more");
+        repeats.record(at(1), FIRST, esp(5, 5), b"bytes");
+        repeats.record(at(2), FIRST, esp(6, 5), b"bytes and more");
         assert_eq!(counts(&repeats), [0, 1, 0]);
     }
 
@@ -258,10 +258,10 @@ mod tests {
     fn duplicate_is_reported_with_times_senders_and_missing_sequence_numbers() {
         let mut repeats = Repeats::default();
         for number in (1..=600).filter(|number| ![88, 90, 603].contains(number)) {
-            repeats.take(at(number), FIRST, esp(number as u32, number), &number.to_be_bytes());
+            repeats.record(at(number), FIRST, esp(number as u32, number), &number.to_be_bytes());
         }
-        repeats.take(at(2_000), SECOND, esp(600, 600), b"other");
-        let output = repeats.told(at(0));
+        repeats.record(at(2_000), SECOND, esp(600, 600), b"other");
+        let output = repeats.details(at(0));
         let [repeat] = output.as_slice() else { panic!("{output:?}") };
         assert_eq!((repeat.first_at_s, repeat.again_after_ms), (0.6, 1_400.0));
         assert_eq!(
@@ -278,9 +278,9 @@ mod tests {
     #[test]
     fn earlier_duplicate_is_reported_first_regardless_of_file_order() {
         let mut repeats = Repeats::default();
-        repeats.take(at(9), SECOND, esp(5, 5), b"bytes");
-        repeats.take(at(2), FIRST, esp(5, 5), b"other");
-        let output = repeats.told(at(0));
+        repeats.record(at(9), SECOND, esp(5, 5), b"bytes");
+        repeats.record(at(2), FIRST, esp(5, 5), b"other");
+        let output = repeats.details(at(0));
         assert_eq!(output.first().map(|repeat| repeat.first_from.as_str()), Some("member 1"));
     }
 
@@ -288,12 +288,12 @@ mod tests {
     fn many_identical_esp_frames_do_not_hide_a_duplicate_sequence_number() {
         let mut repeats = Repeats::default();
         for _ in 0..1_000 {
-            repeats.take(at(1), FIRST, esp(5, 5), b"bytes");
+            repeats.record(at(1), FIRST, esp(5, 5), b"bytes");
         }
-        repeats.take(at(2), SECOND, esp(5, 5), b"bytes");
+        repeats.record(at(2), SECOND, esp(5, 5), b"bytes");
         assert_eq!(counts(&repeats), [1, 1, 999]);
-        let output = repeats.told(at(0));
-        assert_eq!(output.len(), TOLD_MAX + 1);
+        let output = repeats.details(at(0));
+        assert_eq!(output.len(), DETAILS_MAX + 1);
         assert_eq!(output.first().map(|repeat| repeat.same_frame), Some(false));
     }
 }

@@ -12,8 +12,8 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
-fn at(ms: u64) -> Wall {
-    Wall::default().plus_ms(ms)
+fn at(ms: u64) -> Timestamp {
+    Timestamp::default().plus_ms(ms)
 }
 
 fn frame(from: Ipv4Addr, to: Ipv4Addr, protocol: u8, payload: &[u8]) -> Vec<u8> {
@@ -37,7 +37,7 @@ fn announcement(member: u8) -> Vec<u8> {
 fn wire(frames: &[(u64, Sender, Vec<u8>)]) -> OutsideAnalysis {
     let mut wire = OutsideAnalysis::default();
     for (ms, sender, bytes) in frames {
-        wire.take(at(*ms), *sender, bytes);
+        wire.record(at(*ms), *sender, bytes);
     }
     wire.sort();
     wire
@@ -101,7 +101,7 @@ fn frames_forwarded_between_members_are_not_attributed_to_the_forwarder() {
         passed_on[..6].copy_from_slice(&mac);
         let wire = wire(&[(1, Sender::Client, sealed), (2, FIRST, passed_on)]);
         assert_eq!(
-            (wire.passed_on, wire.repeats.duplicate_numbers, wire.esp_of_member.len()),
+            (wire.forwarded, wire.repeats.duplicate_numbers, wire.esp_of_member.len()),
             (1, 0, 0)
         );
     }
@@ -130,8 +130,8 @@ fn rekey_count_includes_only_requests_from_the_given_member() {
         (14, Sender::Client, ike_frame(Ike::CREATE_CHILD_SA, false, 6)),
         (15, SECOND, ike_frame(Ike::CREATE_CHILD_SA, false, 1)),
     ]);
-    assert_eq!(wire.renewals(2, at(0), at(100)), 2);
-    assert_eq!(wire.renewals(1, at(0), at(100)), 0);
+    assert_eq!(wire.rekeys_by(2, at(0), at(100)), 2);
+    assert_eq!(wire.rekeys_by(1, at(0), at(100)), 0);
 }
 
 #[test]
@@ -162,11 +162,11 @@ fn target_traffic_on_the_outside_network_is_detected_by_port_and_address() {
 fn replies_that_bypass_the_members_are_detected() {
     let mut inside = InsideAnalysis::default();
     let mut answer = frame(COMMON, CLIENT_INNER, 6, &[0; 20]);
-    inside.take(Sender::Target(1), &answer, 3);
+    inside.record(Sender::Target(1), &answer, 3);
     answer[..6].copy_from_slice(&member_inside_mac(3));
-    inside.take(Sender::Target(2), &answer, 3);
-    assert_eq!((inside.answers, inside.answers_around_members), (2, 1));
-    assert_eq!(inside.answers_of_target, BTreeMap::from([(1, 1), (2, 1)]));
+    inside.record(Sender::Target(2), &answer, 3);
+    assert_eq!((inside.replies, inside.replies_bypassing_members), (2, 1));
+    assert_eq!(inside.replies_per_target, BTreeMap::from([(1, 1), (2, 1)]));
 }
 
 fn write_pcap(path: &Path, link: DataLink, packets: &[(u64, Vec<u8>)]) -> CaptureFile {

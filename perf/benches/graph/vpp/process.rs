@@ -14,10 +14,10 @@ use tempfile::TempDir;
 /// The VPP crypto engines that may have the fastest AES-GCM.
 const ENGINES: [&str; 2] = ["native", "ipsecmb"];
 /// The timeout for VPP's startup and for one run.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between status queries. Each query takes VPP's only thread away from processing
 /// packets.
-const LOOK: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// The VPP node that takes the place of a NIC driver.
 const GENERATOR: &str = "pg-input";
 
@@ -25,7 +25,7 @@ const GENERATOR: &str = "pg-input";
 pub(super) struct Vpp {
     child: Child,
     control: PathBuf,
-    folder: TempDir,
+    dir: TempDir,
     direction: Direction,
 }
 
@@ -33,7 +33,7 @@ pub(super) struct Vpp {
 struct Node {
     name: String,
     packets: u64,
-    cycles_a_packet: f64,
+    cycles_per_packet: f64,
 }
 
 impl Vpp {
@@ -60,20 +60,20 @@ impl Vpp {
             .stderr(log)
             .spawn()
             .expect("VPP starts");
-        let vpp = Self { child, control: build.join("bin/vppctl"), folder: dir, direction };
+        let vpp = Self { child, control: build.join("bin/vppctl"), dir, direction };
         vpp.wait_for("its start", || {
-            vpp.ask("show packet-generator").contains(&PACKETS.to_string()).then_some(())
+            vpp.vppctl("show packet-generator").contains(&PACKETS.to_string()).then_some(())
         });
         vpp
     }
 
     pub(super) fn version(&self) -> String {
-        self.ask("show version").split(" built").next().unwrap_or_default().to_owned()
+        self.vppctl("show version").split(" built").next().unwrap_or_default().to_owned()
     }
 
     /// Returns the entries of [`ENGINES`] that this VPP build provides.
     pub(super) fn engines(&self) -> Vec<&'static str> {
-        let all = self.ask("show crypto engines");
+        let all = self.vppctl("show crypto engines");
         let engines: Vec<_> = ENGINES.into_iter().filter(|name| all.contains(name)).collect();
         assert!(!engines.is_empty(), "this VPP has none of the engines {ENGINES:?}: {all}");
         engines
@@ -85,28 +85,29 @@ impl Vpp {
         for bits in [128, 256] {
             for suffix in ["", "-icv16-aad8"] {
                 let output =
-                    self.ask(&format!("set crypto handler aes-{bits}-gcm{suffix} {engine}"));
+                    self.vppctl(&format!("set crypto handler aes-{bits}-gcm{suffix} {engine}"));
                 assert!(output.trim().is_empty(), "VPP does not take {engine}: {output}");
             }
         }
-        self.ask("clear runtime");
-        self.ask("packet-generator enable-stream replay");
+        self.vppctl("clear runtime");
+        self.vppctl("packet-generator enable-stream replay");
         let nodes = self.wait_for("the end of a run", || {
-            let nodes: Vec<_> = self.ask("show runtime").lines().filter_map(Node::parse).collect();
+            let nodes: Vec<_> =
+                self.vppctl("show runtime").lines().filter_map(Node::parse).collect();
             (passed(&nodes, GENERATOR) >= PACKETS).then_some(nodes)
         });
         let (_, to) = configuration::interfaces(self.direction);
         for node in [format!("esp4-{}-tun", self.direction.name()), format!("{to}-tx")] {
             let count = passed(&nodes, &node);
-            assert_eq!(count, PACKETS, "through {node}: {}", self.ask("show errors"));
+            assert_eq!(count, PACKETS, "through {node}: {}", self.vppctl("show errors"));
         }
         let graph = nodes.iter().filter(|node| node.name != GENERATOR);
-        graph.map(|node| node.cycles_a_packet * node.packets as f64).sum::<f64>() / PACKETS as f64
+        graph.map(|node| node.cycles_per_packet * node.packets as f64).sum::<f64>() / PACKETS as f64
     }
 
-    fn ask(&self, command: &str) -> String {
+    fn vppctl(&self, command: &str) -> String {
         let mut control = Command::new(&self.control);
-        control.arg("-s").arg(self.folder.path().join("cli")).args(command.split(' '));
+        control.arg("-s").arg(self.dir.path().join("cli")).args(command.split(' '));
         let output = control.stdin(Stdio::null()).output().expect("vppctl starts");
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
@@ -114,12 +115,12 @@ impl Vpp {
     fn wait_for<T>(&self, what: &str, look: impl Fn() -> Option<T>) -> T {
         let start = Instant::now();
         loop {
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
             if let Some(found) = look() {
                 return found;
             }
-            let log = || fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
-            assert!(start.elapsed() < PATIENCE, "VPP never came to {what}: {}", log());
+            let log = || fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
+            assert!(start.elapsed() < TIMEOUT, "VPP never came to {what}: {}", log());
         }
     }
 }
@@ -143,7 +144,7 @@ impl Node {
     fn parse(line: &str) -> Option<Self> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [name, .., packets, _, cycles, _] = *words else { return None };
-        let (packets, cycles_a_packet) = (packets.parse().ok()?, cycles.parse().ok()?);
-        Some(Self { name: name.to_owned(), packets, cycles_a_packet })
+        let (packets, cycles_per_packet) = (packets.parse().ok()?, cycles.parse().ok()?);
+        Some(Self { name: name.to_owned(), packets, cycles_per_packet })
     }
 }

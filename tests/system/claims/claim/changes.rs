@@ -1,7 +1,7 @@
 //! Tests that configuration changes to other connections do not disturb a running download.
 
-use super::expect_whole;
-use crate::common::{PATIENCE, Plan, Scene, programs};
+use super::expect_complete_download;
+use crate::common::{TIMEOUT, TestPlan, TestSetup, programs};
 use holdfast_testbed::fetch::Download;
 use holdfast_testbed::topology::Size;
 use holdfast_testbed::wait::wait_until;
@@ -39,12 +39,12 @@ fn network(number: u32) -> String {
 
 /// Makes a change through `member` and retries until it has a definite result. A request is refused
 /// while there is no owner, and its outcome is unknown if the owner dies during it.
-fn make(setup: &Scene, member: u8, number: u32, key: &Path) {
+fn make(setup: &TestSetup, member: u8, number: u32, key: &Path) {
     let words = change(number, key);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let is_refused = number % 10 == 9;
-    let done = wait_until(&format!("change {number}"), PATIENCE, || {
-        Ok(match setup.cluster.ask(member, &words) {
+    let done = wait_until(&format!("change {number}"), TIMEOUT, || {
+        Ok(match setup.cluster.run_cli(member, &words) {
             Ok(_) => {
                 assert!(!is_refused, "member {REFUSING} cannot use change {number}");
                 Some(())
@@ -54,12 +54,12 @@ fn make(setup: &Scene, member: u8, number: u32, key: &Path) {
             .then_some(()),
         })
     });
-    done.inspect_err(|_| setup.explain()).expect("in time");
+    done.inspect_err(|_| setup.print_logs()).expect("in time");
 }
 
 /// Kills the owner while another thread makes the changes that start at `first`. Returns the killed
 /// member.
-fn kill_the_owner_meanwhile(setup: &mut Scene, asked: u8, first: u32, key: &Path) -> u8 {
+fn kill_the_owner_meanwhile(setup: &mut TestSetup, asked: u8, first: u32, key: &Path) -> u8 {
     let (owner, socket) = (setup.owner().0, setup.cluster.socket(asked));
     let created = AtomicU32::new(0);
     std::thread::scope(|scope| {
@@ -71,23 +71,23 @@ fn kill_the_owner_meanwhile(setup: &mut Scene, asked: u8, first: u32, key: &Path
                 created.fetch_add(1, Ordering::Relaxed);
             }
         });
-        let started = wait_until("changes", PATIENCE, || {
+        let started = wait_until("changes", TIMEOUT, || {
             Ok((created.load(Ordering::Relaxed) >= 3).then_some(()))
         });
         started.expect("some changes");
         setup.cluster.kill(owner).expect("the owner runs");
         changes.join().expect("the CLI runs");
     });
-    setup.cluster.bury(owner).expect("the killed member is reaped");
+    setup.cluster.reap(owner).expect("the killed member is reaped");
     owner
 }
 
-fn shown(setup: &Scene, member: u8) -> Option<Value> {
-    setup.cluster.ask(member, &["config", "show"]).ok()
+fn shown(setup: &TestSetup, member: u8) -> Option<Value> {
+    setup.cluster.run_cli(member, &["config", "show"]).ok()
 }
 
 /// Returns whether every member uses the current revision and all have the same settings.
-fn agree(setup: &Scene) -> bool {
+fn agree(setup: &TestSetup) -> bool {
     let all: Vec<Value> = (1..=3).filter_map(|member| shown(setup, member)).collect();
     let same = |field: &str| all.iter().all(|it| it[field] == all[0][field]);
     all.len() == 3
@@ -98,37 +98,37 @@ fn agree(setup: &Scene) -> bool {
 
 /// Returns `download` if it is still running. Otherwise checks its result and starts a new
 /// download.
-fn renewed(setup: &Scene, download: Download) -> Download {
+fn renewed(setup: &TestSetup, download: Download) -> Download {
     if !download.is_done() {
         return download;
     }
-    expect_whole(setup, download);
+    expect_complete_download(setup, download);
     setup.testbed.start_download().expect("a download")
 }
 
-fn key(setup: &Scene) -> PathBuf {
-    let file = setup.testbed.folder("others.psk");
+fn key(setup: &TestSetup) -> PathBuf {
+    let file = setup.testbed.dir("others.psk");
     fs::write(&file, "not the key of the download\n").expect("a file");
     file
 }
 
 /// Returns a member that is neither the owner nor `REFUSING`.
-fn standby(setup: &mut Scene) -> u8 {
+fn standby(setup: &mut TestSetup) -> u8 {
     let owner = setup.owner().0;
     [1, 2].into_iter().find(|member| *member != owner).expect("two members")
 }
 
 /// Builds a test setup with three members, one of which does not listen for target agents.
-fn setup() -> Scene {
-    let plan = Plan {
+fn setup() -> TestSetup {
+    let plan = TestPlan {
         size: Size { members: 3, targets: 2 },
         large_file_bytes: 8 << 20,
         limit_bytes_per_s: 1 << 20,
-        ..Plan::default()
+        ..TestPlan::default()
     };
     let setup = plan.build_with(|cluster, testbed| {
         for member in (1..=3).filter(|member| *member != REFUSING) {
-            let file = cluster.settings(member).expect("a member's file");
+            let file = cluster.config_path(member).expect("a member's file");
             let text = fs::read_to_string(file).expect("its settings");
             let port = 7_000 + u16::from(member);
             let listen = format!("[targets]\nlisten = \"127.0.0.1:{port}\"\n");
@@ -155,7 +155,7 @@ fn download_survives_repeated_changes_to_other_connections() {
         if number == one_off.start {
             let member = standby(&mut setup);
             setup.cluster.kill(member).expect("the member is killed");
-            setup.cluster.bury(member).expect("the killed member is reaped");
+            setup.cluster.reap(member).expect("the killed member is reaped");
             off = Some(member);
         } else if number == with_a_kill {
             let asked = standby(&mut setup);
@@ -171,7 +171,7 @@ fn download_survives_repeated_changes_to_other_connections() {
         make(&setup, asked[number as usize % asked.len()], number, &key);
         download = renewed(&setup, download);
     }
-    expect_whole(&setup, download);
+    expect_complete_download(&setup, download);
     setup.wait_for("all members to agree", agree);
     let text = shown(&setup, 1).expect("a configuration")["settings"].to_string();
     for last in (changes - OTHERS..changes).filter(|number| number % 10 != 9) {

@@ -1,8 +1,8 @@
 //! Claim 9: the communications are IPsec, with unmodified peers.
 
-use super::{c1, expect_whole, plan};
-use crate::common::{Plan, Scene, assert_wire_invariants};
-use holdfast_testbed::hostile::{Stranger, ipv4};
+use super::{c1, expect_complete_download, plan};
+use crate::common::{TestPlan, TestSetup, assert_wire_invariants};
+use holdfast_testbed::hostile::{UnauthenticatedHost, ipv4};
 use holdfast_testbed::peer::{Connection, StrongSwan};
 use holdfast_testbed::peers::{identity, inner, key, outer};
 use holdfast_testbed::topology::CLIENT_INNER;
@@ -14,7 +14,7 @@ const TCP: u8 = 6;
 #[test]
 fn claim_09_traffic_is_standard_ipsec_with_unmodified_peers() {
     // This uses tunnel mode. Transport mode is not offered.
-    let plan = Plan { clients: 2, ..plan() };
+    let plan = TestPlan { clients: 2, ..plan() };
     let mut setup = plan.build().expect("the testbed starts");
     // The first client uses strongSwan's default proposals, and the second asks for a stronger
     // suite.
@@ -31,30 +31,30 @@ fn claim_09_traffic_is_standard_ipsec_with_unmodified_peers() {
     setup.swan(2).initiate().expect("the tunnel comes up");
     let (d1, _) = setup.owner();
     setup.wait_until_current(d1);
-    let before = setup.before(&[1, 2]);
+    let before = setup.stored_ike_sas(&[1, 2]);
     let download = c1(&setup);
 
-    let takeover = setup.lose(d1);
+    let takeover = setup.fail_over_from(d1);
     let d2 = takeover.to;
     // The peers' own tools show that the new SA with the common address is up and the old SA is
     // gone, without any operator action.
     setup.wait_until_reestablished(&before);
-    setup.wait_for_words(setup.swan(1), "received DELETE for IKE_SA home[1]", 1);
+    setup.wait_for_log(setup.swan(1), "received DELETE for IKE_SA home[1]", 1);
     let list = setup.swan(2).list().expect("swanctl lists");
     assert!(list.contains("ESP:AES_GCM_16-256") && list.contains("TUNNEL"), "{list}");
-    expect_whole(&setup, download);
+    expect_complete_download(&setup, download);
     // The peers can rekey the new SAs like any others.
     for number in [1, 2] {
         let old = setup.running_sas(d2);
         setup.swan(number).rekey_child().expect("a rekey starts");
         setup.wait_for("the Child SA to be new", |setup| !old.is_subset(&setup.running_sas(d2)));
-        let old = setup.before(&[number]);
+        let old = setup.stored_ike_sas(&[number]);
         setup.swan(number).rekey_ike().expect("a rekey starts");
-        setup.wait_for("the IKE SA to be new", |setup| setup.before(&[number]) != old);
+        setup.wait_for("the IKE SA to be new", |setup| setup.stored_ike_sas(&[number]) != old);
         setup.expect_traffic_of(number);
     }
-    who_has_not_the_key_does_not_get_in(&mut setup);
-    what_is_not_protected_does_not_get_in(&setup, d2);
+    assert_wrong_key_is_refused(&mut setup);
+    assert_cleartext_is_dropped(&setup, d2);
 
     let outside = setup.captured().outside().expect("captures");
     takeover.expect_restarted(&outside, &[1, 2]);
@@ -68,14 +68,14 @@ fn claim_09_traffic_is_standard_ipsec_with_unmodified_peers() {
 }
 
 /// Restarts the second client with other settings.
-fn reconfigure(setup: &mut Scene, connection: &Connection) {
-    let dir = setup.testbed.folder("client2");
+fn reconfigure(setup: &mut TestSetup, connection: &Connection) {
+    let dir = setup.testbed.dir("client2");
     let peer = setup.peers.first_mut().expect("a second client");
     peer.swan.stop();
     peer.swan = StrongSwan::start_client(&peer.host, &dir, connection).expect("charon starts");
 }
 
-fn who_has_not_the_key_does_not_get_in(setup: &mut Scene) {
+fn assert_wrong_key_is_refused(setup: &mut TestSetup) {
     setup.swan(2).terminate().expect("a DELETE is answered");
     let wrong = Connection {
         pre_shared_key: "not the right one".to_owned(),
@@ -94,9 +94,9 @@ fn who_has_not_the_key_does_not_get_in(setup: &mut Scene) {
 
 /// Asserts that cleartext packets of a protected flow are dropped, whether they come from the
 /// client's outer or inner address.
-fn what_is_not_protected_does_not_get_in(setup: &Scene, owner: u8) {
+fn assert_cleartext_is_dropped(setup: &TestSetup, owner: u8) {
     let before = setup.dropped(owner, "protocol_unsupported");
-    let hostile_host = Stranger::join(&setup.testbed.topology).expect("a host");
+    let hostile_host = UnauthenticatedHost::join(&setup.testbed.topology).expect("a host");
     let clear = [CLIENT_INNER, outer(1)].map(|source| ipv4(source, TCP, &[0; 20]));
     hostile_host.send(clear.to_vec()).expect("sent");
     setup.wait_for("both to be counted", |setup| {

@@ -1,17 +1,21 @@
 //! Claims 1, 20 and 22: provide, detect, restart, route, process.
 
-use super::{c1, expect_one_record_for_each_sa, expect_progress, expect_whole, names, plan};
-use crate::common::{Plan, Scene, Takeover, assert_wire_invariants, programs};
+use super::{
+    c1, expect_complete_download, expect_one_record_for_each_sa, expect_progress, names, plan,
+};
+use crate::common::{Takeover, TestPlan, TestSetup, assert_wire_invariants, programs};
 use holdfast_testbed::fetch::short_connections;
 use holdfast_testbed::frame::Ike;
-use holdfast_testbed::hostile::{ClientCapture, Kind, Message, PORT_NAT_TRAVERSAL, Stranger, udp};
-use holdfast_testbed::links::{EveryLink, Links, Wire};
+use holdfast_testbed::hostile::{
+    ClientCapture, Kind, Message, PORT_NAT_TRAVERSAL, UnauthenticatedHost, udp,
+};
+use holdfast_testbed::links::{FinishedLinkCaptures, LinkCaptures, Network};
 use holdfast_testbed::member::Programs;
 use holdfast_testbed::namespace::Namespace;
-use holdfast_testbed::packet_filter::{Way, cut, lift};
+use holdfast_testbed::packet_filter::{FilterDirection, add_drop_rule, remove_rules};
 use holdfast_testbed::peer::{Connection, Daemon, StrongSwan};
 use holdfast_testbed::peers::{identity, inner, key, outer};
-use holdfast_testbed::time::Wall;
+use holdfast_testbed::time::Timestamp;
 use holdfast_testbed::topology::{CLIENT_OUTER, COMMON, management_address, target_address};
 use holdfast_testbed::wire::Sender;
 use std::fs;
@@ -21,11 +25,11 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 const NEIGHBOUR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
 const NEIGHBOUR_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x04, 0x01, 0x02];
 /// A host that poses as a restarted client 3.
-const DOUBLE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 60);
-const DOUBLE_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x04, 0x01, 0x01];
+const IMPOSTOR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 60);
+const IMPOSTOR_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x04, 0x01, 0x01];
 
 /// Enables DPD on the first client, so that it detects a dead gateway within a few seconds.
-fn with_dpd(plan: Plan) -> Plan {
+fn with_dpd(plan: TestPlan) -> TestPlan {
     let connection = Connection {
         connection_settings: "dpd_delay = 4s".to_owned(),
         child_settings: "dpd_action = restart".to_owned(),
@@ -33,13 +37,13 @@ fn with_dpd(plan: Plan) -> Plan {
     };
     let settings = "retransmit_tries = 2\n  retransmit_timeout = 1.0\n  retransmit_base = 1.0";
     let daemon = Daemon { settings: settings.to_owned(), ..Daemon::default() };
-    Plan { connection, daemon, ..plan }
+    TestPlan { connection, daemon, ..plan }
 }
 
 #[test]
 fn claim_01_new_owner_reestablishes_tunnels_from_the_replicated_records() {
     let mut setup =
-        with_dpd(Plan { clients: 3, ..plan() }).connected().expect("the testbed starts");
+        with_dpd(TestPlan { clients: 3, ..plan() }).connected().expect("the testbed starts");
     let (d1, _) = setup.owner();
     // (a) Every standby has one record for each active SA.
     let given = setup.wait_until_current(d1);
@@ -49,10 +53,10 @@ fn claim_01_new_owner_reestablishes_tunnels_from_the_replicated_records() {
     let given = setup.wait_until_current(d1);
     assert_eq!(given.connections(), names(&["bed", "client2"]));
 
-    let before = setup.before(&[1, 2]);
+    let before = setup.stored_ike_sas(&[1, 2]);
     let download = c1(&setup);
     // The owner is killed and its links are down, so it sends nothing more.
-    let takeover = setup.lose(d1);
+    let takeover = setup.fail_over_from(d1);
     // (b)
     let output = setup.failure_log_line(takeover.to, d1);
     assert!(output.contains("cause=\"") && output.contains("detected_in_ms="), "{output}");
@@ -60,15 +64,15 @@ fn claim_01_new_owner_reestablishes_tunnels_from_the_replicated_records() {
     setup.wait_until_reestablished(&before);
     let numbers = sequence_numbers(&setup, takeover.to);
     assert!(download.bytes() < setup.testbed.content.bytes, "the failure met it in its middle");
-    expect_whole(&setup, download);
+    expect_complete_download(&setup, download);
     // (e) The sequence numbers of both directions rise on the backup, and the target has no SA at
     // all.
     let later = sequence_numbers(&setup, takeover.to);
     assert!(later.0 > numbers.0 && later.1 > numbers.1, "{numbers:?}, then {later:?}");
     let target = setup.testbed.topology.target(1).expect("a target");
     assert_eq!(target.run(&["ip", "xfrm", "state"]).expect("ip").trim(), "");
-    a_changed_octet_is_dropped_at(&setup, takeover.to);
-    what_no_policy_covers_goes_its_own_way(&setup, takeover.to);
+    assert_modified_esp_is_dropped(&setup, takeover.to);
+    assert_unprotected_flow_bypasses_members(&setup, takeover.to);
     assert!(setup.ike_sas(3).is_empty(), "client 3 was notified");
 
     let links = setup.captured();
@@ -78,7 +82,7 @@ fn claim_01_new_owner_reestablishes_tunnels_from_the_replicated_records() {
     let about_3 = takeover.first_ike(&outside, outer(3));
     assert!(about_3.is_none(), "without a record nobody is restarted: {about_3:?}");
     takeover.expect_routed(&links, 1, 3);
-    no_answer_was_taken_by(&links, takeover.to);
+    assert_no_reply_reached(&links, takeover.to);
     assert_wire_invariants(&outside);
 
     nothing_is_restarted_from_an_empty_store(&mut setup);
@@ -88,14 +92,15 @@ fn claim_01_new_owner_reestablishes_tunnels_from_the_replicated_records() {
 /// record is not restored. A host with the identity and key of client 3 connects with
 /// INITIAL_CONTACT and then disconnects. This removes the old record, and client 3 is told that its
 /// IKE SA is gone.
-fn the_record_of_client_3_is_removed(setup: &mut Scene, owner: u8) {
-    let host = setup.testbed.topology.join_outside("double", DOUBLE, DOUBLE_MAC).expect("a host");
-    host.links(&format!("addr add {}/32 dev lo\n", inner(3))).expect("its inner address");
+fn the_record_of_client_3_is_removed(setup: &mut TestSetup, owner: u8) {
+    let host =
+        setup.testbed.topology.join_outside("double", IMPOSTOR, IMPOSTOR_MAC).expect("a host");
+    host.ip_batch(&format!("addr add {}/32 dev lo\n", inner(3))).expect("its inner address");
     let (identity, inner, pre_shared_key) = (identity(3), inner(3), key(3));
     let connection = Connection { identity, inner, pre_shared_key, ..Connection::default() };
-    let dir = setup.testbed.folder("double");
+    let dir = setup.testbed.dir("double");
     let mut double = StrongSwan::start_client(&host, &dir, &connection).expect("charon");
-    double.initiate().inspect_err(|_| setup.explain()).expect("the client connects");
+    double.initiate().inspect_err(|_| setup.print_logs()).expect("the client connects");
     double.terminate().expect("a DELETE is answered");
     double.stop();
     setup.wait_for("the record to be gone", |setup| {
@@ -105,8 +110,8 @@ fn the_record_of_client_3_is_removed(setup: &mut Scene, owner: u8) {
 
 /// Returns the highest sequence numbers granted for sending and allowed for receiving, over all
 /// Child SAs.
-fn sequence_numbers(setup: &Scene, owner: u8) -> (u64, u64) {
-    let list = setup.cluster.ask(owner, &["sa", "list"]).expect("SAs");
+fn sequence_numbers(setup: &TestSetup, owner: u8) -> (u64, u64) {
+    let list = setup.cluster.run_cli(owner, &["sa", "list"]).expect("SAs");
     let children = list["child_sas"].as_array().cloned().unwrap_or_default();
     let highest = |field: &str| children.iter().filter_map(|c| c[field].as_u64()).max();
     (
@@ -117,10 +122,10 @@ fn sequence_numbers(setup: &Scene, owner: u8) -> (u64, u64) {
 
 /// Asserts that an ESP packet with one changed byte is dropped for its ICV. Its sequence number is
 /// raised far above the packets in flight, so that it is not dropped as a replay.
-fn a_changed_octet_is_dropped_at(setup: &Scene, owner: u8) {
+fn assert_modified_esp_is_dropped(setup: &TestSetup, owner: u8) {
     let mut client_capture = ClientCapture::start(&setup.testbed).expect("a capture");
     setup.expect_traffic_of(1);
-    let hostile_host = Stranger::join(&setup.testbed.topology).expect("a host");
+    let hostile_host = UnauthenticatedHost::join(&setup.testbed.topology).expect("a host");
     let before = setup.dropped(owner, "icv_mismatch");
     let messages = client_capture.messages(Kind::Esp).expect("a capture");
     let mut changed = messages.last().expect("ESP of the client").content.clone();
@@ -137,14 +142,14 @@ fn a_changed_octet_is_dropped_at(setup: &Scene, owner: u8) {
 
 /// Checks flow "c0": a host on the inside network uses the first target's service. No policy covers
 /// the replies, so the target sends them directly.
-fn what_no_policy_covers_goes_its_own_way(setup: &Scene, owner: u8) {
+fn assert_unprotected_flow_bypasses_members(setup: &TestSetup, owner: u8) {
     let host: Namespace = setup
         .testbed
         .topology
         .join_inside("neighbour", NEIGHBOUR, NEIGHBOUR_MAC)
         .expect("an additional host");
     let route = format!("route add {COMMON}/32 via {}\n", target_address(1));
-    host.links(&route).expect("a route");
+    host.ip_batch(&route).expect("a route");
     let connections = short_connections(&host, 5).expect("threads start");
     assert_eq!(connections.failures, Vec::<String>::new());
     assert_eq!(
@@ -154,9 +159,9 @@ fn what_no_policy_covers_goes_its_own_way(setup: &Scene, owner: u8) {
     );
 }
 
-fn no_answer_was_taken_by(links: &Links, owner: u8) {
+fn assert_no_reply_reached(links: &FinishedLinkCaptures, owner: u8) {
     let by =
-        |sender| links.frames_between(Wire::Inside, sender, NEIGHBOUR).expect("captures").len();
+        |sender| links.frames_between(Network::Inside, sender, NEIGHBOUR).expect("captures").len();
     assert!(by(Sender::Target(1)) > 0, "answered by the target itself");
     assert_eq!(by(Sender::Member(owner)), 0);
 }
@@ -164,19 +169,19 @@ fn no_answer_was_taken_by(links: &Links, owner: u8) {
 /// Runs the negative control for claim 1 (c), which restores tunnels from replicated records: the
 /// same members with an empty store. One member owns the address but initiates nothing. The client
 /// with DPD reconnects by itself, and the other client does not.
-fn nothing_is_restarted_from_an_empty_store(setup: &mut Scene) {
+fn nothing_is_restarted_from_an_empty_store(setup: &mut TestSetup) {
     for member in setup.cluster.running() {
         setup.cluster.kill(member).expect("the member is killed");
     }
     for member in setup.cluster.numbers() {
-        setup.cluster.bury(member).expect("the killed member is reaped");
+        setup.cluster.reap(member).expect("the killed member is reaped");
         setup.plug(member, true);
-        let data = setup.testbed.folder(&format!("m{member}")).join("data");
+        let data = setup.testbed.dir(&format!("m{member}")).join("data");
         fs::remove_dir_all(data).expect("it had a disk");
     }
-    let links = EveryLink::start(&setup.testbed, 3).expect("captures");
-    let from = Wall::now();
-    let before = setup.before(&[1]);
+    let links = LinkCaptures::start(&setup.testbed, 3).expect("captures");
+    let from = Timestamp::now();
+    let before = setup.stored_ike_sas(&[1]);
     setup.cluster.start_all(&setup.testbed).expect("the members start");
     let (owner, _) = setup.owner();
     assert_eq!(setup.store(owner).expect("a store").records.len(), 0);
@@ -185,7 +190,7 @@ fn nothing_is_restarted_from_an_empty_store(setup: &mut Scene) {
         let own = |line: &String| line.contains("ESTABLISHED") && line.contains("_i*");
         now.values().any(own) && now.keys().all(|name| !before[&1].contains(name))
     });
-    println!("client 1 took {:.0} ms to find out", Wall::now().ms_since(from));
+    println!("client 1 took {:.0} ms to find out", Timestamp::now().ms_since(from));
     let outside = links.finish().expect("captures").outside().expect("readable");
     assert!(outside.ownership().iter().any(|change| change.member == owner), "it owns");
     let started = |m: &&holdfast_testbed::wire::IkeMessage| m.header.exchange == Ike::SA_INIT;
@@ -202,14 +207,14 @@ fn nothing_is_restarted_from_an_empty_store(setup: &mut Scene) {
 #[test]
 fn claim_20_cluster_survives_a_hung_owner_and_a_one_way_partition() {
     let mut setup =
-        Plan { large_file_bytes: 8 << 20, ..plan() }.connected().expect("the testbed starts");
+        TestPlan { large_file_bytes: 8 << 20, ..plan() }.connected().expect("the testbed starts");
     let (d1, _) = setup.owner();
     let given = setup.wait_until_current(d1);
     expect_one_record_for_each_sa(&setup, d1, &given);
     let download = c1(&setup);
 
     // The owner hangs, and later resumes as if nothing had happened.
-    let before = setup.before(&[1]);
+    let before = setup.stored_ike_sas(&[1]);
     let at = setup.cluster.freeze(d1, true).expect("the member is suspended");
     let hang = Takeover { at, from: d1, to: setup.wait_for_new_owner(d1) };
     let output = setup.failure_log_line(hang.to, d1);
@@ -222,26 +227,27 @@ fn claim_20_cluster_survives_a_hung_owner_and_a_one_way_partition() {
 
     // A one-way partition: the owner receives from the other members, but its own messages are
     // lost.
-    let before = setup.before(&[1]);
+    let before = setup.stored_ike_sas(&[1]);
     let host = setup.testbed.topology.member(d2).expect("a member");
-    let at = Wall::now();
-    cut(host, "mute", Way::Out, "oifname mgmt").expect("a drop rule");
+    let at = Timestamp::now();
+    add_drop_rule(host, "mute", FilterDirection::Out, "oifname mgmt").expect("a drop rule");
     let mute = Takeover { at, from: d2, to: setup.wait_for_new_owner(d2) };
     let output = setup.failure_log_line(mute.to, d2);
     assert!(output.contains("cause=\"silent\""), "{output}");
     setup.wait_until_reestablished(&before);
-    lift(setup.testbed.topology.member(d2).expect("a member"), "mute")
+    remove_rules(setup.testbed.topology.member(d2).expect("a member"), "mute")
         .expect("the drop rules are removed");
     setup.wait_until_current(mute.to);
     assert!(download.bytes() < setup.testbed.content.bytes, "both failures met it in its middle");
-    expect_whole(&setup, download);
+    expect_complete_download(&setup, download);
 
     let links = setup.captured();
     let outside = links.outside().expect("captures");
     // Means for providing: the owner's messages to every other member on the management network.
     for other in (1..=3).filter(|member| *member != d1) {
         let to = management_address(other);
-        let words = links.frames_between(Wire::Management, Sender::Member(d1), to).expect("frames");
+        let words =
+            links.frames_between(Network::Management, Sender::Member(d1), to).expect("frames");
         assert!(words.iter().any(|(when, _)| *when < hang.at), "to member {other}");
     }
     // Means for restarting, routing and processing: the current owner. There are never two owners,
@@ -257,26 +263,26 @@ fn claim_20_cluster_survives_a_hung_owner_and_a_one_way_partition() {
 }
 
 /// A command that hides the directory in its first argument and executes the remaining arguments.
-const WITHOUT: [&str; 3] = ["sh", "-c", "mount -t tmpfs none \"$0\" && exec \"$@\""];
+const HIDE_DIRECTORY: [&str; 3] = ["sh", "-c", "mount -t tmpfs none \"$0\" && exec \"$@\""];
 
 #[test]
 fn claim_22_shipped_binaries_fail_over_on_bare_hosts() {
     // The medium holds two binaries, and the hosts see no source or build tree.
     let medium = tempfile::tempdir().expect("a directory");
     let built = programs();
-    let shipped = Programs::in_folder(medium.path());
+    let shipped = Programs::in_dir(medium.path());
     for (from, to) in [(&built.holdfastd, &shipped.holdfastd), (&built.holdfast, &shipped.holdfast)]
     {
         fs::copy(from, to).expect("copied");
     }
     let source = env!("CARGO_MANIFEST_DIR");
-    let [sh, c, script] = WITHOUT;
-    let plan = Plan { programs: shipped, ..plan() };
+    let [sh, c, script] = HIDE_DIRECTORY;
+    let plan = TestPlan { programs: shipped, ..plan() };
     let mut setup = plan
         .build_with(|cluster, testbed| {
             let all = cluster.numbers();
             all.into_iter()
-                .try_for_each(|n| cluster.start_under(testbed, n, &[sh, c, script, source]))
+                .try_for_each(|n| cluster.start_wrapped(testbed, n, &[sh, c, script, source]))
         })
         .expect("the testbed starts");
     setup.connect_all().expect("the tunnel comes up");
@@ -288,12 +294,12 @@ fn claim_22_shipped_binaries_fail_over_on_bare_hosts() {
     }
     let given = setup.wait_until_current(d1);
     expect_one_record_for_each_sa(&setup, d1, &given);
-    let before = setup.before(&[1]);
+    let before = setup.stored_ike_sas(&[1]);
     let download = c1(&setup);
-    let takeover = setup.lose(d1);
+    let takeover = setup.fail_over_from(d1);
     setup.failure_log_line(takeover.to, d1);
     setup.wait_until_reestablished(&before);
-    expect_whole(&setup, download);
+    expect_complete_download(&setup, download);
     let links = setup.captured();
     let outside = links.outside().expect("captures");
     takeover.expect_restarted(&outside, &[1]);

@@ -1,20 +1,22 @@
 //! Claims 4, 6, 7 and 10: reading, clearing and writing the common storage (the replicated store).
 
-use super::{c1, expect_one_record_for_each_sa, expect_whole, names, plan};
-use crate::common::{Plan, Record, Scene, Store, assert_wire_invariants, log_keys, logged_key};
+use super::{c1, expect_complete_download, expect_one_record_for_each_sa, names, plan};
+use crate::common::{
+    Record, Store, TestPlan, TestSetup, assert_wire_invariants, log_keys, logged_key,
+};
 use holdfast_cluster::{
     Command, Effect, Epoch, IkeSpi, Incarnation, MemberId, Owner, RecordName, Refusal, State,
     StateChange, UnknownFields,
 };
 use holdfast_crypto::SecretBytes;
-use holdfast_testbed::links::Wire;
-use holdfast_testbed::packet_filter::{Way, cut};
+use holdfast_testbed::links::Network;
+use holdfast_testbed::packet_filter::{FilterDirection, add_drop_rule};
 use holdfast_testbed::peer::{
     CLIENT_IDENTITY, Daemon, GATEWAY_IDENTITY, PRE_SHARED_KEY, StrongSwan,
 };
-use holdfast_testbed::time::Wall;
+use holdfast_testbed::time::Timestamp;
 use holdfast_testbed::topology::{CLIENT_INNER, COMMON, ECHO_PORT, HTTP_PORT, management_address};
-use holdfast_testbed::wait::let_pass;
+use holdfast_testbed::wait::sleep_for;
 use holdfast_testbed::wire::Sender;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,26 +28,28 @@ const STORE: u8 = 3;
 
 #[test]
 fn claim_04_new_owner_reads_sa_records_from_the_replicated_store() {
-    let plan = Plan { clients: 2, witnesses: vec![STORE], ..plan() };
+    let plan = TestPlan { clients: 2, witnesses: vec![STORE], ..plan() };
     let mut setup = plan.build().expect("the testbed starts");
     setup.client.initiate().expect("the tunnel comes up");
     let (d1, _) = setup.owner();
     let d2 = 3 - d1;
     setup.wait_until_current(d1);
-    a_copy_that_is_down_is_an_alarm_and_stops_nothing(&mut setup, d1);
+    assert_lost_replica_only_degrades_status(&mut setup, d1);
 
     // Cut all traffic between the two distributors (full members), so that the backup can learn of
     // a new SA only from the store.
-    let separated = Wall::now();
+    let separated = Timestamp::now();
     for (one, other) in [(d1, d2), (d2, d1)] {
         let (host, other) = (setup.testbed.topology.member(one), management_address(other));
         let host = host.expect("a member");
-        cut(host, "apart", Way::In, &format!("ip saddr {other}")).expect("a drop rule");
-        cut(host, "apart", Way::Out, &format!("ip daddr {other}")).expect("a drop rule");
+        add_drop_rule(host, "apart", FilterDirection::In, &format!("ip saddr {other}"))
+            .expect("a drop rule");
+        add_drop_rule(host, "apart", FilterDirection::Out, &format!("ip daddr {other}"))
+            .expect("a drop rule");
     }
     log_keys(setup.swan(2));
     setup.swan(2).initiate().expect("the second client connects");
-    let connections = |setup: &Scene, member| setup.store(member).map(|s| s.connections());
+    let connections = |setup: &TestSetup, member| setup.store(member).map(|s| s.connections());
     let both = names(&["bed", "client2"]);
     setup.wait_for("the store to have it", |setup| {
         connections(setup, STORE).is_ok_and(|connections| connections == both)
@@ -54,10 +58,10 @@ fn claim_04_new_owner_reads_sa_records_from_the_replicated_store() {
     // The store is encrypted at rest, so no file contains identities or keys.
     let key = logged_key(setup.swan(2));
     let secrets = [CLIENT_IDENTITY.as_bytes(), PRE_SHARED_KEY.as_bytes(), &key];
-    in_no_file_of_any_member(&setup, &secrets);
+    assert_no_secrets_on_disk(&setup, &secrets);
 
-    let before = setup.before(&[1, 2]);
-    let takeover = setup.lose(d1);
+    let before = setup.stored_ike_sas(&[1, 2]);
+    let takeover = setup.fail_over_from(d1);
     assert_eq!(takeover.to, d2);
     setup.wait_until_reestablished(&before);
     for number in [1, 2] {
@@ -69,7 +73,7 @@ fn claim_04_new_owner_reads_sa_records_from_the_replicated_store() {
     takeover.expect_restarted(&outside, &[1, 2]);
     assert_wire_invariants(&outside);
     let (owner, backup) = (Sender::Member(d1), management_address(d2));
-    let words = links.frames_between(Wire::Management, owner, backup).expect("frames");
+    let words = links.frames_between(Network::Management, owner, backup).expect("frames");
     assert!(
         words.iter().all(|(at, _)| *at < separated.plus_ms(200)),
         "the information came from the store alone"
@@ -78,9 +82,9 @@ fn claim_04_new_owner_reads_sa_records_from_the_replicated_store() {
 
 /// Checks that traffic continues and the status is degraded while one copy of the store is down.
 /// When the copy returns, it catches up without any peer noticing.
-fn a_copy_that_is_down_is_an_alarm_and_stops_nothing(setup: &mut Scene, owner: u8) {
+fn assert_lost_replica_only_degrades_status(setup: &mut TestSetup, owner: u8) {
     setup.cluster.kill(STORE).expect("the member is killed");
-    setup.cluster.bury(STORE).expect("the killed member is reaped");
+    setup.cluster.reap(STORE).expect("the killed member is reaped");
     setup.wait_for("the alarm", |setup| {
         let Ok(status) = setup.cluster.status(owner) else { return false };
         let problem = status.0["problems"].to_string().contains(&format!("member {STORE}"));
@@ -95,12 +99,12 @@ fn a_copy_that_is_down_is_an_alarm_and_stops_nothing(setup: &mut Scene, owner: u
 }
 
 /// Returns the data directory of a member.
-fn data(setup: &Scene, member: u8) -> PathBuf {
-    setup.testbed.folder(&format!("m{member}")).join("data")
+fn data(setup: &TestSetup, member: u8) -> PathBuf {
+    setup.testbed.dir(&format!("m{member}")).join("data")
 }
 
 /// Asserts that no file in any member's data directory contains one of `secrets`.
-fn in_no_file_of_any_member(setup: &Scene, secrets: &[&[u8]]) {
+fn assert_no_secrets_on_disk(setup: &TestSetup, secrets: &[&[u8]]) {
     for member in setup.cluster.numbers() {
         let mut bytes = 0;
         for entry in fs::read_dir(data(setup, member)).expect("a data directory") {
@@ -123,7 +127,7 @@ fn expect_free_of(path: &Path, secrets: &[&[u8]]) -> usize {
 
 #[test]
 fn claim_06_inherited_sa_records_are_deleted_from_the_store_after_a_failover() {
-    let plan = Plan { clients: 3, ..plan() };
+    let plan = TestPlan { clients: 3, ..plan() };
     let mut setup = plan.build().expect("the testbed starts");
     log_keys(&setup.client);
     setup.connect_all().expect("the tunnels come up");
@@ -131,11 +135,11 @@ fn claim_06_inherited_sa_records_are_deleted_from_the_store_after_a_failover() {
     let old = setup.wait_until_current(d1);
     assert_eq!(old.owners, BTreeSet::from([(u64::from(d1), epoch)]), "set(n)");
     let key = logged_key(&setup.client);
-    let before = setup.before(&[1, 3]);
+    let before = setup.stored_ike_sas(&[1, 3]);
     let peer = setup.peers.first().expect("the second client");
     peer.plug(false).expect("the link changes state");
 
-    let takeover = setup.lose(d1);
+    let takeover = setup.fail_over_from(d1);
     let d2 = takeover.to;
     setup.wait_until_reestablished(&before);
     let new = setup.wait_until_current(d2);
@@ -163,7 +167,7 @@ fn claim_06_inherited_sa_records_are_deleted_from_the_store_after_a_failover() {
     assert_eq!(again.records, new.records);
     // Wait longer than the timeout of an unanswered rekey, and longer than the key of a deleted SA
     // may be kept.
-    let_pass(Duration::from_secs(3)).expect("nothing interrupts");
+    sleep_for(Duration::from_secs(3)).expect("nothing interrupts");
     let kept = setup.wait_until_current(d1);
     assert_eq!(spis(&kept, "client2"), spis(&again, "client2"), "still there");
     assert_eq!(kept.connections(), names(&["bed", "client2", "client3"]));
@@ -176,7 +180,7 @@ fn claim_06_inherited_sa_records_are_deleted_from_the_store_after_a_failover() {
         setup.expect_traffic_of(number);
     }
     // (v)
-    in_no_file_of_any_member(&setup, &[&key]);
+    assert_no_secrets_on_disk(&setup, &[&key]);
     a_delete_by_a_stale_owner_is_refused();
 
     // (ii) Only one member took over, however many tried.
@@ -203,10 +207,14 @@ fn a_delete_by_a_stale_owner_is_refused() {
         spi,
         connection: "bed".to_owned(),
         state: SecretBytes::new(vec![7; 64]),
-        later: UnknownFields::NONE,
+        unknown_fields: UnknownFields::NONE,
     };
-    let carry_on =
-        |owner, from| Command::CarryOn { owner, from, ike_sas: vec![spi], children: Vec::new() };
+    let carry_on = |owner, from| Command::AdoptRecords {
+        owner,
+        from,
+        ike_sas: vec![spi],
+        children: Vec::new(),
+    };
     let mut state = State::new();
     let mut apply = |command: &Command| state.apply(state.applied() + 1, command);
     apply(&Command::TakeOwnership { owner: first });
@@ -217,7 +225,7 @@ fn a_delete_by_a_stale_owner_is_refused() {
     apply(&carry_on(again, second));
     let delete = |owner, under| Command::Ike {
         owner,
-        changes: vec![StateChange::DeleteIkeSa { spi, under: Some(under) }],
+        changes: vec![StateChange::DeleteIkeSa { spi, expected_owner: Some(under) }],
     };
     let stale = Refusal::StaleRecord { record: RecordName::Ike(spi), named: first, stands: again };
     assert_eq!(apply(&delete(again, first)), [Effect::Refused(stale)], "of an old timer");
@@ -228,7 +236,7 @@ fn a_delete_by_a_stale_owner_is_refused() {
 
 #[test]
 fn claim_07_sas_of_the_new_owner_are_written_to_the_replicated_store() {
-    let plan = Plan { clients: 3, witnesses: vec![STORE], ..plan() };
+    let plan = TestPlan { clients: 3, witnesses: vec![STORE], ..plan() };
     let mut setup = plan.build().expect("the testbed starts");
     for number in [1, 2] {
         setup.swan(number).initiate().expect("the tunnel comes up");
@@ -236,8 +244,8 @@ fn claim_07_sas_of_the_new_owner_are_written_to_the_replicated_store() {
     let (d1, _) = setup.owner();
     let d2 = 3 - d1;
     setup.wait_until_current(d1);
-    let before = setup.before(&[1, 2]);
-    let first = setup.lose(d1);
+    let before = setup.stored_ike_sas(&[1, 2]);
+    let first = setup.fail_over_from(d1);
     assert_eq!(first.to, d2);
     setup.wait_until_reestablished(&before);
     let stored = setup.wait_until_current(d2);
@@ -247,11 +255,11 @@ fn claim_07_sas_of_the_new_owner_are_written_to_the_replicated_store() {
     let old = setup.running_sas(d2);
     setup.swan(1).rekey_child().expect("a rekey starts");
     setup.wait_for("the rekey", |setup| !old.is_subset(&setup.running_sas(d2)));
-    let changed = Wall::now();
+    let changed = Timestamp::now();
     setup.wait_for("the record to follow", |setup| {
         setup.store(STORE).is_ok_and(|store| store.records != stored.records)
     });
-    println!("in the store {:.0} ms after it was seen", Wall::now().ms_since(changed));
+    println!("in the store {:.0} ms after it was seen", Timestamp::now().ms_since(changed));
     setup.swan(3).initiate().expect("the third client connects");
     setup.swan(2).terminate().expect("a DELETE is answered");
     let given = setup.wait_until_current(d2);
@@ -260,9 +268,9 @@ fn claim_07_sas_of_the_new_owner_are_written_to_the_replicated_store() {
 
     // The first owner has been down all this time, and the second is down when it returns. The
     // first can therefore have learned of the changes only from the store.
-    let before = setup.before(&[1, 3]);
+    let before = setup.stored_ike_sas(&[1, 3]);
     let at = setup.power_off(d2);
-    let back = Wall::now();
+    let back = Timestamp::now();
     setup.power_on(d1);
     assert_eq!(setup.wait_for_new_owner(d2), d1);
     let second = crate::common::Takeover { at, from: d2, to: d1 };
@@ -280,7 +288,7 @@ fn claim_07_sas_of_the_new_owner_are_written_to_the_replicated_store() {
     second.expect_restarted(&outside, &[1, 3]);
     assert_wire_invariants(&outside);
     let (backup, returned) = (Sender::Member(d2), management_address(d1));
-    let words = links.frames_between(Wire::Management, backup, returned).expect("frames");
+    let words = links.frames_between(Network::Management, backup, returned).expect("frames");
     let late = words.iter().filter(|(at, _)| *at > back).count();
     assert_eq!(late, 0, "the information came from the store alone");
 }
@@ -331,7 +339,7 @@ fn two_ike_sas_config() -> String {
 }
 
 /// Returns the number of Child SAs of each IKE SA.
-fn families(store: &Store) -> BTreeMap<String, usize> {
+fn child_counts(store: &Store) -> BTreeMap<String, usize> {
     let mut families = BTreeMap::new();
     for relation in store.of("relation") {
         *families.entry(relation.ike_spi.clone()).or_default() += 1;
@@ -341,29 +349,33 @@ fn families(store: &Store) -> BTreeMap<String, usize> {
 
 #[test]
 fn claim_10_ike_sas_child_sas_and_their_relations_are_in_the_store() {
-    let plan = Plan { settings: "liveness_s = 0".to_owned(), ..plan() };
+    let plan = TestPlan { settings: "liveness_s = 0".to_owned(), ..plan() };
     let mut setup = plan.build().expect("the testbed starts");
     setup.client.stop();
-    let (host, dir) = (&setup.testbed.topology.client, setup.testbed.folder("kin"));
+    let (host, dir) = (&setup.testbed.topology.client, setup.testbed.dir("kin"));
     setup.client = StrongSwan::start_with(host, &dir, &two_ike_sas_config(), &Daemon::default())
         .expect("charon starts");
     for child in ["web", "echo", "ping", "other"] {
-        let up = setup.client.control(&["--initiate", "--child", child, "--timeout", "20"]);
-        up.inspect_err(|_| setup.explain()).expect("it comes up");
+        let up = setup.client.swanctl(&["--initiate", "--child", child, "--timeout", "20"]);
+        up.inspect_err(|_| setup.print_logs()).expect("it comes up");
     }
     let (d1, _) = setup.owner();
     let given = setup.wait_until_current(d1);
     let counts = ["ike_sa", "child_sa", "relation"].map(|kind| given.of(kind).len());
     assert_eq!(counts, [2, 4, 4], "{given:#?}");
     expect_one_record_for_each_sa(&setup, d1, &given);
-    let kin = families(&given);
+    let kin = child_counts(&given);
     assert_eq!(kin.values().copied().collect::<BTreeSet<_>>(), BTreeSet::from([1, 3]));
     let download = c1(&setup);
 
-    let takeover = setup.lose(d1);
-    expect_whole(&setup, download);
+    let takeover = setup.fail_over_from(d1);
+    expect_complete_download(&setup, download);
     let stored = setup.wait_until_current(takeover.to);
-    assert_eq!(families(&stored), kin, "each Child SA with its own IKE SA, whatever was rekeyed");
+    assert_eq!(
+        child_counts(&stored),
+        kin,
+        "each Child SA with its own IKE SA, whatever was rekeyed"
+    );
     let list = setup.client.list().expect("swanctl lists");
     let ike_sas = list.lines().filter(|line| line.contains("IKEv2")).count();
     let children = list.lines().filter(|line| line.contains("INSTALLED")).count();
@@ -376,14 +388,17 @@ fn claim_10_ike_sas_child_sas_and_their_relations_are_in_the_store() {
     // Control: deleting one Child SA removes its record and its relation, and nothing else. The
     // command's result is ignored, because a Child SA exists twice during a rekey and the client
     // reports an error for the one that is already gone.
-    let _output = setup.client.control(&["--terminate", "--child", "ping"]);
+    let _output = setup.client.swanctl(&["--terminate", "--child", "ping"]);
     setup.wait_for("the record of one child to be gone", |setup| {
         setup.store(takeover.to).is_ok_and(|s| s.of("child_sa").len() == 3)
     });
     let left = setup.wait_until_current(takeover.to);
     let counts = ["ike_sa", "child_sa", "relation"].map(|kind| left.of(kind).len());
     assert_eq!(counts, [2, 3, 3]);
-    assert_eq!(families(&left).values().copied().collect::<BTreeSet<_>>(), BTreeSet::from([1, 2]));
+    assert_eq!(
+        child_counts(&left).values().copied().collect::<BTreeSet<_>>(),
+        BTreeSet::from([1, 2])
+    );
 
     let outside = setup.captured().outside().expect("captures");
     assert_eq!(outside.negotiations(takeover.at, takeover.at.plus_ms(60_000)), 0, "carried on");

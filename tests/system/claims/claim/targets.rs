@@ -1,12 +1,12 @@
 //! Claim 5 (the backup obtains the information, establishes the SAs and notifies the targets) and
 //! claim 8 (traffic that was distributed to the backup becomes local).
 
-use super::{c1, expect_whole, plan};
-use crate::common::{Plan, Scene, Takeover, assert_wire_invariants, pinned_to};
+use super::{c1, expect_complete_download, plan};
+use crate::common::{Takeover, TestPlan, TestSetup, assert_wire_invariants, pinned_to};
 use holdfast_testbed::capture::Direction;
-use holdfast_testbed::hostile::{Stranger, udp_between};
-use holdfast_testbed::links::{InnerPacket, Links, Wire};
-use holdfast_testbed::packet_filter::{Way, cut, lift};
+use holdfast_testbed::hostile::{UnauthenticatedHost, udp_between};
+use holdfast_testbed::links::{FinishedLinkCaptures, InnerPacket, Network};
+use holdfast_testbed::packet_filter::{FilterDirection, add_drop_rule, remove_rules};
 use holdfast_testbed::target_agent::Delivery;
 use holdfast_testbed::topology::{
     CLIENT_INNER, COMMON, ECHO_PORT, NOTICE_PORT, Size, member_target_address,
@@ -18,7 +18,7 @@ use std::net::SocketAddrV4;
 
 #[test]
 fn claim_05_new_owner_establishes_sas_and_notifies_the_targets() {
-    let plan = Plan {
+    let plan = TestPlan {
         size: Size { members: 3, targets: 3 },
         clients: 2,
         delivery: Some(Delivery::Marked),
@@ -27,43 +27,45 @@ fn claim_05_new_owner_establishes_sas_and_notifies_the_targets() {
     let mut setup = plan.connected().expect("the testbed starts");
     let (d1, epoch) = setup.wait_until_followed();
     setup.wait_until_current(d1);
-    let terms = setup.terms(d1);
-    let before = setup.before(&[1, 2]);
+    let terms = setup.sa_parameters(d1);
+    let before = setup.stored_ike_sas(&[1, 2]);
     let download = c1(&setup);
 
     // The second target's agent is stopped, and the third receives no owner announcements.
-    setup.followers_mut().stop(2).expect("the agent stops");
+    setup.target_agents_mut().stop(2).expect("the agent stops");
     let third = setup.testbed.topology.target(3).expect("a target");
-    cut(third, "unheard", Way::In, &format!("tcp sport {NOTICE_PORT}")).expect("a drop rule");
-    let takeover = setup.lose(d1);
+    add_drop_rule(third, "unheard", FilterDirection::In, &format!("tcp sport {NOTICE_PORT}"))
+        .expect("a drop rule");
+    let takeover = setup.fail_over_from(d1);
     let d2 = takeover.to;
     let (owner, later) = setup.wait_until_followed_by(&[1], epoch);
     assert_eq!(owner, d2);
     // The target list shows which targets have acknowledged the new owner and which have not.
     setup.wait_for("the third to be told again", |setup| {
-        told(setup, d2, 3)["attempts"].as_u64() > Some(1)
+        target_entry(setup, d2, 3)["attempts"].as_u64() > Some(1)
     });
-    let (first, second, third) = (told(&setup, d2, 1), told(&setup, d2, 2), told(&setup, d2, 3));
+    let (first, second, third) =
+        (target_entry(&setup, d2, 1), target_entry(&setup, d2, 2), target_entry(&setup, d2, 3));
     assert_eq!((&first["notice"], &first["epoch"]), (&"acknowledged".into(), &later.into()));
     assert_ne!(second["notice"], "acknowledged");
     assert_eq!(third["notice"], "pending");
     assert_eq!(setup.followers().owner(3), Some((u64::from(d1), epoch)), "it still believes");
     // The third target finally gets the announcement, and the second gets it after its restart.
-    lift(setup.testbed.topology.target(3).expect("a target"), "unheard")
+    remove_rules(setup.testbed.topology.target(3).expect("a target"), "unheard")
         .expect("the drop rules are removed");
-    let Scene { followers: agents, testbed, .. } = &mut setup;
+    let TestSetup { target_agents: agents, testbed, .. } = &mut setup;
     agents.as_mut().expect("programs").start(testbed, 2).expect("it starts");
     assert_eq!(setup.wait_until_followed_after(epoch), (d2, later));
-    assert_eq!(setup.stations(), [pinned_to(d2)].into());
+    assert_eq!(setup.neighbor_entries(), [pinned_to(d2)].into());
 
     // The new SAs have the same peers, identities, algorithms and selectors.
     setup.wait_until_reestablished(&before);
     setup.wait_until_current(d2);
-    assert_eq!(setup.terms(d2), terms);
+    assert_eq!(setup.sa_parameters(d2), terms);
     setup.expect_flow_path(d2, "target1", "distributed");
-    let given = told(&setup, d2, 1)["connections"].as_u64();
+    let given = target_entry(&setup, d2, 1)["connections"].as_u64();
     assert!(given >= Some(1), "counted for the target that has them: {given:?}");
-    expect_whole(&setup, download);
+    expect_complete_download(&setup, download);
     in_this_order(&setup, d2, ["owner_failed", "ownership_taken", "target_acknowledged"]);
 
     // An announcement with the stale epoch redirects no target.
@@ -78,12 +80,12 @@ fn claim_05_new_owner_establishes_sas_and_notifies_the_targets() {
 }
 
 /// Returns a target's entry in a member's `target list`.
-fn told(setup: &Scene, member: u8, target: usize) -> Value {
-    let list = setup.cluster.ask(member, &["target", "list"]).expect("a list");
+fn target_entry(setup: &TestSetup, member: u8, target: usize) -> Value {
+    let list = setup.cluster.run_cli(member, &["target", "list"]).expect("a list");
     list["targets"][target - 1].clone()
 }
 
-fn in_this_order(setup: &Scene, member: u8, events: [&str; 3]) {
+fn in_this_order(setup: &TestSetup, member: u8, events: [&str; 3]) {
     let log = setup.log_of(member);
     let last = |event: &str| log.rfind(&format!("event=\"{event}\"")).expect("the event is logged");
     let first = |event: &str| log.find(&format!("event=\"{event}\"")).expect("the event is logged");
@@ -91,15 +93,18 @@ fn in_this_order(setup: &Scene, member: u8, events: [&str; 3]) {
     assert!(last(failed) < last(taken) && last(taken) < first(acknowledged), "{events:?}");
 }
 
-fn marked_packets_and_notices_come_from_the_backup(links: &Links, takeover: &Takeover) {
-    let inside = links.inner_packets(Wire::Inside).expect("captures");
+fn marked_packets_and_notices_come_from_the_backup(
+    links: &FinishedLinkCaptures,
+    takeover: &Takeover,
+) {
+    let inside = links.inner_packets(Network::Inside).expect("captures");
     let own = inside.iter().filter(|packet| packet.sender == Sender::Member(takeover.to));
     let (marked, clear): (Vec<&InnerPacket>, Vec<_>) = own.partition(|packet| packet.marked);
     assert!(!marked.is_empty() && clear.is_empty(), "{} in clear", clear.len());
     for target in [1, 3] {
         let to = target_management_address(target);
         let words = links
-            .frames_between(Wire::Management, Sender::Member(takeover.to), to)
+            .frames_between(Network::Management, Sender::Member(takeover.to), to)
             .expect("frames");
         assert!(words.iter().any(|(at, _)| *at > takeover.at), "nothing to target {target}");
     }
@@ -113,14 +118,14 @@ const MARKED: &str = "udp dst port 6080";
 #[test]
 fn claim_08_flows_to_a_target_on_the_new_owners_host_are_delivered_locally() {
     // The third member is a witness, so `SERVING` is certain to be the next owner.
-    let plan = Plan {
+    let plan = TestPlan {
         clients: 2,
         witnesses: vec![3],
         large_file_bytes: 14 << 20,
         limit_bytes_per_s: 1 << 20,
         settings: String::new(),
         delivery: Some(Delivery::Marked),
-        serving: Some((SERVING, 1 << 20)),
+        member_target: Some((SERVING, 1 << 20)),
         captured: false,
         ..plan()
     };
@@ -130,7 +135,7 @@ fn claim_08_flows_to_a_target_on_the_new_owners_host_are_delivered_locally() {
     }
     let (_, name) = setup.testbed.member_target().expect("a target on a member");
     let number = setup.followers().numbers().into_iter().max().expect("targets");
-    let local = |setup: &Scene| {
+    let local = |setup: &TestSetup| {
         setup.followers().status(number).expect("a status")["owner"]["local"] == true
     };
     // Flow "c2" is served by the member's own host, and flow "c1" by a separate target.
@@ -145,7 +150,7 @@ fn claim_08_flows_to_a_target_on_the_new_owners_host_are_delivered_locally() {
     assert!(marked > 0, "it comes marked over the inside wire");
 
     setup.wait_until_current(1);
-    let takeover = setup.lose(1);
+    let takeover = setup.fail_over_from(1);
     assert_eq!(takeover.to, SERVING);
     setup.wait_until_followed();
     assert!(local(&setup));
@@ -160,7 +165,7 @@ fn claim_08_flows_to_a_target_on_the_new_owners_host_are_delivered_locally() {
     assert_eq!((on_its_link, sent_to_it), (0, 0), "nothing of it is on the inside wire any more");
     assert_eq!(connections_of(&setup, SERVING, &name), 1, "counted once");
     setup.what_was_distributed_before_is_refused(number, SERVING);
-    what_comes_in_clear_is_dropped(&setup, SERVING);
+    assert_cleartext_is_dropped(&setup, SERVING);
 
     // The reverse case: the first member returns and becomes the owner again.
     setup.power_on(1);
@@ -173,13 +178,13 @@ fn claim_08_flows_to_a_target_on_the_new_owners_host_are_delivered_locally() {
     setup.hand_over(1, SERVING);
     assert!(local(&setup));
     setup.expect_flow_path(SERVING, &name, "local");
-    assert_eq!(expect_whole(&setup, c2).target, name);
-    assert_eq!(expect_whole(&setup, c1).target, "target1");
+    assert_eq!(expect_complete_download(&setup, c2).target, name);
+    assert_eq!(expect_complete_download(&setup, c1).target, "target1");
 }
 
 /// Counts the first client's active TCP flows to `target` in the flow list.
-fn connections_of(setup: &Scene, owner: u8, target: &str) -> usize {
-    let list = setup.cluster.ask(owner, &["flow", "list"]).expect("flows");
+fn connections_of(setup: &TestSetup, owner: u8, target: &str) -> usize {
+    let list = setup.cluster.run_cli(owner, &["flow", "list"]).expect("flows");
     let flows = list["flows"].as_array().cloned().unwrap_or_default();
     let from = format!("{CLIENT_INNER}:");
     let of_it = |flow: &&Value| {
@@ -194,9 +199,9 @@ fn connections_of(setup: &Scene, owner: u8, target: &str) -> usize {
 
 /// Asserts that traffic that belongs in the tunnel is dropped if it arrives on the outside in
 /// cleartext.
-fn what_comes_in_clear_is_dropped(setup: &Scene, owner: u8) {
+fn assert_cleartext_is_dropped(setup: &TestSetup, owner: u8) {
     let before = setup.dropped(owner, "udp_port");
-    let hostile_host = Stranger::join(&setup.testbed.topology).expect("a host");
+    let hostile_host = UnauthenticatedHost::join(&setup.testbed.topology).expect("a host");
     let from = SocketAddrV4::new(CLIENT_INNER, 5555);
     let clear = udp_between(from, SocketAddrV4::new(COMMON, ECHO_PORT), b"in clear");
     hostile_host.send(vec![clear; 5]).expect("sent");

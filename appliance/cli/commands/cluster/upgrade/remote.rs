@@ -9,9 +9,9 @@ use std::time::Duration;
 use std::{io, thread};
 
 /// The time limit for a read-only command, and for a handover.
-pub(super) const QUICK: Duration = Duration::from_secs(60);
+pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit for copying a file, installing it, or restarting a daemon.
-pub(super) const SLOW: Duration = Duration::from_secs(20 * 60);
+pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 /// A member that is reached by SSH.
 pub(super) struct Remote<'a> {

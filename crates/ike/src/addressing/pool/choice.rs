@@ -11,7 +11,7 @@ use super::ranges::{Ranges, address_of, default_address_hash};
 use crate::IkeSpi;
 use crate::context::{SaContext, Settings};
 use crate::policy::config::Connection;
-use crate::sa::liveness::{Inquiry, Presence};
+use crate::sa::liveness::{Presence, ProbePass};
 use crate::sa::{IkeSa, SaTable};
 
 /// The number of obstacles after which the search for a free address gives up. An obstacle is a run
@@ -56,7 +56,7 @@ impl IkeSa {
     fn probe_holders(
         &self,
         cx: &mut SaContext<'_>,
-        inquiry: &mut Inquiry,
+        inquiry: &mut ProbePass,
         address: IpAddr,
     ) -> Presence {
         // A peer of a connection without a pool has claimed the address.
@@ -68,7 +68,12 @@ impl IkeSa {
     }
 
     /// Probes the address holders in a full pool, and chooses the address of a dead peer.
-    fn reclaim(&self, cx: &mut SaContext<'_>, inquiry: &mut Inquiry, dynamic: &Dynamic) -> Choice {
+    fn reclaim(
+        &self,
+        cx: &mut SaContext<'_>,
+        inquiry: &mut ProbePass,
+        dynamic: &Dynamic,
+    ) -> Choice {
         // The SPI is random, so in a large pool each attempt to log in looks at other holders.
         let ranges = dynamic.ranges.starting_at(self.local_spi.0.into());
         let now = inquiry.now;
@@ -94,7 +99,7 @@ impl Login<'_> {
     pub(super) fn choose_address(
         &self,
         cx: &mut SaContext<'_>,
-        inquiry: &mut Inquiry,
+        inquiry: &mut ProbePass,
         wish: IpAddr,
     ) -> Choice {
         let Login { sa, connection, pool } = *self;

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use super::Login;
 use crate::IkeSpi;
 use crate::context::SaContext;
-use crate::sa::liveness::{Inquiry, Presence, STARTS_MAX};
+use crate::sa::liveness::{Presence, ProbePass, STARTS_MAX};
 use crate::sa::{IkeSa, Phase, SaTable};
 
 /// The maximum number of IKE SAs for which an identity is treated as one user, whose devices are
@@ -62,7 +62,7 @@ impl Login<'_> {
     pub(super) fn check_device_limit(
         &self,
         cx: &mut SaContext<'_>,
-        inquiry: &mut Inquiry,
+        inquiry: &mut ProbePass,
     ) -> (Presence, Vec<IkeSpi>) {
         let limit = self.pool.devices_per_user;
         if limit == 0 {
@@ -103,7 +103,7 @@ impl Login<'_> {
     }
 }
 
-impl Inquiry {
+impl ProbePass {
     pub(super) fn probe_all(&mut self, cx: &mut SaContext<'_>, holders: &[IkeSpi]) -> Presence {
         holders.iter().map(|holder| self.probe(cx, *holder)).max().unwrap_or(Presence::Gone)
     }

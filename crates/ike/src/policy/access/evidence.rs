@@ -10,7 +10,7 @@ use subtle::ConstantTimeEq;
 
 use crate::Refusal;
 use crate::codec::Malformed;
-use crate::persist::record::{In, Out, Read};
+use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::{PeerProof, RemoteAuth};
 
@@ -23,7 +23,7 @@ pub(crate) struct Authenticated {
     pub(crate) connection: String,
     /// A fingerprint of the peer's key, or of the CAs of its connection. Records of the first
     /// releases have none.
-    pub(crate) key_mark: Option<SecretBytes>,
+    pub(crate) key_fingerprint: Option<SecretBytes>,
     /// `None` for a login below cluster level 15.
     pub(crate) login: Option<Arc<Login>>,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Login {
 /// The method by which a peer proved its identity, and the CA or server that vouched for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {
-    /// The pre-shared key whose fingerprint is [`Authenticated::key_mark`].
+    /// The pre-shared key whose fingerprint is [`Authenticated::key_fingerprint`].
     Key,
     /// A signature in IKE_AUTH.
     Certificate(CertificatePath),
@@ -73,11 +73,11 @@ impl Authenticated {
     pub(super) fn new(
         identity: Identity,
         connection: &Connection,
-        key_mark: Option<SecretBytes>,
+        key_fingerprint: Option<SecretBytes>,
         evidence: Evidence,
     ) -> Self {
         let login = Some(Arc::new(Login { evidence, at: None }));
-        Self { identity, connection: connection.name.clone(), key_mark, login }
+        Self { identity, connection: connection.name.clone(), key_fingerprint, login }
     }
 
     /// Verifies an AUTH payload as `connection` requires. Also returns the index of the matching
@@ -97,7 +97,7 @@ impl Authenticated {
             }
             RemoteAuth::Certificate(trust) if peer.method != METHOD_SHARED_KEY => {
                 let path = peer.verify_certificate(trust)?;
-                (0, connection.key_mark(peer.identity), Evidence::Certificate(path))
+                (0, connection.key_fingerprint(peer.identity), Evidence::Certificate(path))
             }
             _ => return Err(Refusal::AuthenticationMethod),
         };
@@ -106,7 +106,7 @@ impl Authenticated {
 
     /// Restores the result of an earlier [`verify`](Self::verify) from a committed record.
     pub(crate) const fn from_committed_record(identity: Identity, connection: String) -> Self {
-        Self { identity, connection, key_mark: None, login: None }
+        Self { identity, connection, key_fingerprint: None, login: None }
     }
 
     pub(crate) const fn identity(&self) -> &Identity {
@@ -144,7 +144,7 @@ const USERS: &[u8] = b"the users of all connections";
 impl Connection {
     /// Returns the fingerprint that identifies this connection's pre-shared key or CAs in the
     /// record of an authenticated peer.
-    pub(super) fn key_mark(&self, identity: &Identity) -> SecretBytes {
+    pub(super) fn key_fingerprint(&self, identity: &Identity) -> SecretBytes {
         match &self.remote_auth {
             RemoteAuth::Psk => mark(&self.psk, identity),
             RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust) => {
@@ -158,11 +158,11 @@ impl Connection {
 
     /// Returns whether `known` is the fingerprint of this connection's CAs or of any of its valid
     /// keys.
-    pub(super) fn has_marked(&self, identity: &Identity, known: &SecretBytes) -> bool {
+    pub(super) fn matches_fingerprint(&self, identity: &Identity, known: &SecretBytes) -> bool {
         match &self.remote_auth {
             RemoteAuth::Psk => self.keys().any(|(psk, _)| mark(psk, identity) == *known),
             RemoteAuth::Certificate(_) | RemoteAuth::Eap(_) | RemoteAuth::EapTls(_) => {
-                self.key_mark(identity) == *known
+                self.key_fingerprint(identity) == *known
             }
         }
     }
@@ -172,7 +172,7 @@ fn mark(psk: &SecretBytes, identity: &Identity) -> SecretBytes {
     PrfAlgorithm::HmacSha256.prf(psk.as_bytes(), &[PURPOSE, &identity.emit()])
 }
 
-impl Out {
+impl RecordWriter {
     pub(crate) fn login(&mut self, Login { evidence, at }: &Login) {
         let (kind, data) = match evidence {
             Evidence::Key => (0, Vec::new()),
@@ -192,7 +192,7 @@ impl Out {
     }
 }
 
-impl In<'_> {
+impl RecordReader<'_> {
     pub(crate) fn login(&mut self) -> Read<Login> {
         let (kind, data) = (self.cursor.u8()?, self.bytes()?);
         let path = || CertificatePath::from_bytes(data).ok_or(Malformed::Value);

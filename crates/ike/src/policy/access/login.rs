@@ -61,8 +61,8 @@ impl Responder {
         let auth = contents.auth().map_err(|_| SYNTAX)?;
         let (method, data) = auth.ok_or((FAILED, Refusal::AuthenticationMethod))?;
         let Some(half_open) = self.half_open.get(spi) else { return Ok(None) };
-        let Some(rounds) = &half_open.rounds else { return Ok(None) };
-        let Stage::Proven(success) = &rounds.stage else { return Ok(None) };
+        let Some(rounds) = &half_open.eap else { return Ok(None) };
+        let Stage::Succeeded(success) = &rounds.stage else { return Ok(None) };
         let request = Payloads::parse(rounds.first.0, &rounds.first.1, 0).map_err(|_| SYNTAX)?;
         // AUTH covers the IDi of the first request, not the EAP user name (RFC 7296 section 2.15).
         let signed = half_open.signed_by_peer(request.id_i().map_err(|_| SYNTAX)?);
@@ -89,9 +89,9 @@ impl Responder {
             previous.iter().filter(|(name, old)| settings.config.users.get(*name) != Some(*old));
         let changed: BTreeSet<String> = changed.map(|(name, _)| normal_name(name)).collect();
         let outdated = self.half_open.iter().filter_map(|half_open| {
-            let user = match &half_open.rounds.as_ref()?.stage {
-                Stage::Talking(talk) => talk.claimed(),
-                Stage::Proven(success) if success.proof == Proof::Password => &success.identity,
+            let user = match &half_open.eap.as_ref()?.stage {
+                Stage::InProgress(talk) => talk.claimed(),
+                Stage::Succeeded(success) if success.proof == Proof::Password => &success.identity,
                 _ => return None,
             };
             changed.contains(&normal_name(user)).then_some(half_open.spi_r)
@@ -193,7 +193,7 @@ fn by_eap<'a>(
     };
     let at = Some(half_open.own);
     let candidates = rules.candidates(&identity, Some(&evidence), at);
-    let opens = rules.opened_by(&identity, &evidence, None, at);
+    let opens = rules.accepts_evidence(&identity, &evidence, None, at);
     let opens = |connection: &Connection| Ok::<_, Infallible>(opens(connection).then_some(()));
     let Ok(choice) = rules.choose(candidates, opens, |it| it.allows_suite_of(half_open));
     match choice {
@@ -204,7 +204,7 @@ fn by_eap<'a>(
         }
         Choice::Connection(connection, ()) => {
             let is_certificate = success.proof == Proof::Certificate;
-            let key_mark = is_certificate.then(|| connection.key_mark(&identity));
+            let key_mark = is_certificate.then(|| connection.key_fingerprint(&identity));
             Ok((
                 Authenticated::new(identity.clone(), connection, key_mark, evidence.clone()),
                 connection,

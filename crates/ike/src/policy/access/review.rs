@@ -108,12 +108,12 @@ impl Rules<'_> {
         sa: &'s IkeSa,
         login: &'s Login,
     ) -> Option<&'s Connection> {
-        let Authenticated { identity, connection, key_mark, .. } = &sa.authenticated;
+        let Authenticated { identity, connection, key_fingerprint, .. } = &sa.authenticated;
         let Login { evidence, at } = login;
-        let opens = self.opened_by(identity, evidence, key_mark.as_ref(), *at);
+        let opens = self.accepts_evidence(identity, evidence, key_fingerprint.as_ref(), *at);
         let present = self.named(connection).filter(|(_, it)| {
             // A pre-shared key is only checked at login, so replacing it does not end a session.
-            let is_open = (*evidence == Evidence::Key && it.is_keyed()) || opens(it);
+            let is_open = (*evidence == Evidence::Key && it.peer_uses_psk()) || opens(it);
             let is_admitted = admits(it, identity, Some(evidence)) && !evidence.lacks_name_for(it);
             is_open && is_admitted && at.is_none_or(|at| it.is_at(at))
         });
@@ -139,7 +139,7 @@ impl Rules<'_> {
     /// identity and a key fingerprint. Such an SA keeps its connection while that connection admits
     /// the identity, even if the connection is renamed.
     fn connection_without_evidence(&self, sa: &IkeSa) -> Option<&Connection> {
-        let Authenticated { identity, connection, key_mark, .. } = &sa.authenticated;
+        let Authenticated { identity, connection, key_fingerprint, .. } = &sa.authenticated;
         // The peer logged in under the previous meaning of `remote_id`, and the upgrade ends no
         // session.
         let was_named = |it: &Connection| it.previous_remote_id.as_ref() == Some(identity);
@@ -148,8 +148,8 @@ impl Rules<'_> {
             return (!self.is_current() || admits(present)).then_some(present);
         }
         self.connections.iter().find(|it| {
-            let is_same = match key_mark {
-                Some(mark) => admits(it) && it.has_marked(identity, mark),
+            let is_same = match key_fingerprint {
+                Some(mark) => admits(it) && it.matches_fingerprint(identity, mark),
                 None => was_named(it) || it.remote_id(self.format) == Some(identity),
             };
             is_same && it.can_take_over(sa)

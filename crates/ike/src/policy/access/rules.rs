@@ -220,7 +220,7 @@ impl<'a> Rules<'a> {
             return false;
         };
         let limit = self.named(&chosen.name).map(|(breadth, _)| breadth);
-        let opens = self.opened_by(&proof.identity, evidence, None, Some(at));
+        let opens = self.accepts_evidence(&proof.identity, evidence, None, Some(at));
         let narrower = self.narrower_than(limit, &proof.identity, None, Some(at));
         narrower.into_iter().any(|(_, connection)| opens(connection))
     }
@@ -236,7 +236,7 @@ impl<'a> Rules<'a> {
 
     /// Returns a predicate for whether a connection accepts this evidence and the CA or server that
     /// vouched for it.
-    pub(super) fn opened_by(
+    pub(super) fn accepts_evidence(
         &self,
         identity: &'a Identity,
         evidence: &'a Evidence,
@@ -246,7 +246,7 @@ impl<'a> Rules<'a> {
         let rules = *self;
         move |connection| match (evidence, &connection.remote_auth) {
             (Evidence::Key, RemoteAuth::Psk) => {
-                key_mark.is_some_and(|mark| connection.has_marked(identity, mark))
+                key_mark.is_some_and(|mark| connection.matches_fingerprint(identity, mark))
             }
             (Evidence::Certificate(path), RemoteAuth::Certificate(trust)) => {
                 trust.still_trusts(path)

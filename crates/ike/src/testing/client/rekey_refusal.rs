@@ -9,7 +9,7 @@ use crate::{Datagram, IkeSpi};
 
 /// The client's reaction to a rekey request from the gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stubborn {
+pub enum RekeyRefusal {
     /// The client responds with an error notification of this type.
     Refuses(u16),
     /// The client does not respond.
@@ -18,19 +18,19 @@ pub enum Stubborn {
 
 impl Client {
     /// Makes the client reject all rekey requests from now on.
-    pub const fn be_stubborn(&mut self, stubborn: Stubborn) {
-        self.stubborn = Some(stubborn);
+    pub const fn refuse_rekeys(&mut self, stubborn: RekeyRefusal) {
+        self.rekey_refusal = Some(stubborn);
     }
 
     /// Refuses or drops a rekey request, if so configured. Returns whether the datagram was
     /// consumed.
     pub(super) fn declines(&mut self, now: Nanos, datagram: &Datagram) -> bool {
-        let Some(stubborn) = self.stubborn else { return false };
+        let Some(stubborn) = self.rekey_refusal else { return false };
         let Ok((header, _)) = Header::parse(&datagram.payload) else { return false };
         if header.exchange != ExchangeType::CreateChildSa || header.response {
             return false;
         }
-        let Stubborn::Refuses(kind) = stubborn else { return true };
+        let RekeyRefusal::Refuses(kind) = stubborn else { return true };
         let own = if header.from_initiator { header.spi_r } else { header.spi_i };
         let Some(mut sa) = self.ike.sas.by_spi.remove(&IkeSpi(own)) else { return false };
         let is_new = header.message_id == sa.window.expected_request();

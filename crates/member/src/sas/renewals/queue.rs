@@ -73,7 +73,7 @@ impl Queue {
         while begin.len() < limits::RENEWALS_PER_ROUND_MAX
             && let Some((subject, urgent)) = self.pop(now)
         {
-            self.outstanding.insert(subject, now.plus_ms(limits::RENEWAL_PATIENCE_MS));
+            self.outstanding.insert(subject, now.plus_ms(limits::RENEWAL_TIMEOUT_MS));
             begin.push((subject, urgent));
         }
         if !begin.is_empty() {

@@ -44,7 +44,7 @@ fn strict_policy_reports_ambiguous_sas_without_renewing_them() {
     let mut renewals = takeover(3, TakeoverPolicy::Strict);
     renewals.ambiguous(spi(1), 10);
     assert_eq!(renewals.due(), None);
-    assert_eq!(renewals.census(), RenewalCounts { ambiguous: 1, ..RenewalCounts::default() });
+    assert_eq!(renewals.counts(), RenewalCounts { ambiguous: 1, ..RenewalCounts::default() });
     assert_eq!(renewals.continuity(spi(1)), Continuity::Ambiguous);
     renewals.passed_ambiguous_zone(spi(1));
     assert_eq!(renewals.continuity(spi(1)), Continuity::Certain);
@@ -79,7 +79,7 @@ fn a_failed_renewal_backs_off_and_is_finally_reported_as_failed() {
         let least_ms = limits::RENEWAL_RETRY_MS << doubled;
         assert!((least_ms..2 * least_ms + 10).contains(wait_ms), "{waits:?}");
     }
-    assert_eq!(renewals.census(), RenewalCounts { failed: 1, ..RenewalCounts::default() });
+    assert_eq!(renewals.counts(), RenewalCounts { failed: 1, ..RenewalCounts::default() });
 }
 
 /// A peer that is busy with its own exchange refuses for half a second and keeps sending meanwhile.
@@ -229,7 +229,7 @@ fn renewals_of_ten_thousand_peers_are_rate_limited_and_all_started() {
             longest <= 4_000,
             "{policy:?}: {longest} ms, the dead must not keep the living waiting"
         );
-        let failed = crowd.renewals.census().failed;
+        let failed = crowd.renewals.counts().failed;
         assert_eq!(failed, (0..CROWD).filter(|n| is_dead(*n)).count(), "{policy:?}: shown");
     }
 }

@@ -29,7 +29,7 @@ pub(crate) struct Losses {
 
 impl Losses {
     pub(crate) fn heard(&mut self, now: Nanos, member: MemberId) {
-        let is_settling = |since: Nanos| now.ms_since(since) < limits::BULLETIN_STALE_MS;
+        let is_settling = |since: Nanos| now.ms_since(since) < limits::STATUS_MESSAGE_STALE_MS;
         match self.presence.get(&member) {
             // A member that stops still talks while it hands over, and one fault may be noticed in
             // several ways.
@@ -41,7 +41,7 @@ impl Losses {
     /// Records that a member is shutting down on purpose.
     pub(crate) fn leaves(&mut self, now: Nanos, member: MemberId) {
         // It may hand over and pass frames on for more than a second.
-        let until = now.plus_ms(limits::BULLETIN_STALE_MS);
+        let until = now.plus_ms(limits::STATUS_MESSAGE_STALE_MS);
         self.presence.insert(member, Presence::Leaving(until));
     }
 
@@ -57,12 +57,12 @@ impl Losses {
     /// this member.
     pub(super) fn review(&mut self, now: Nanos, own: MemberId, exists: impl Fn(MemberId) -> bool) {
         self.presence.retain(|member, _| exists(*member));
-        let is_old = |at: Nanos| now.ms_since(at) > limits::BULLETIN_STALE_MS;
+        let is_old = |at: Nanos| now.ms_since(at) > limits::STATUS_MESSAGE_STALE_MS;
         for (member, presence) in self.presence.clone() {
             match presence {
                 Presence::Heard(at) if is_old(at) => self.lose(now, member),
                 Presence::Missing(at) | Presence::Leaving(at)
-                    if is_old(at.plus_ms(limits::BULLETIN_STALE_MS)) =>
+                    if is_old(at.plus_ms(limits::STATUS_MESSAGE_STALE_MS)) =>
                 {
                     self.presence.insert(member, Presence::Gone);
                 }

@@ -87,7 +87,7 @@ impl Health {
         reach.judge(now, &elsewhere, schedule.fast_ms * limits::HEALTH_PROBES_KEPT as u64);
         if was_silent && reach.faults().next().is_none() && cx.is_owner() {
             // Its announcements may have been lost too.
-            networks.announce_anew(now);
+            networks.restart_announcements(now);
         }
         let own = cx.config.mac(side);
         for (id, station) in members {
@@ -188,8 +188,9 @@ impl OtherMembers {
     fn members_to_probe(&self, cx: &Context, now: Nanos, side: Side) -> Vec<(MemberId, MacAddr)> {
         let can_answer = |id: MemberId| {
             let fitness = self.fitness(now, id)?;
-            let can = self.probes(id) && fitness.is_up(side) && fitness.stalled_workers == 0;
-            self.stations(id).filter(|_| can).map(|stations| (id, stations.on(side)))
+            let can =
+                self.supports_probes(id) && fitness.is_up(side) && fitness.stalled_workers == 0;
+            self.port_macs(id).filter(|_| can).map(|stations| (id, stations.on(side)))
         };
         cx.replica.configuration().members().into_iter().filter_map(can_answer).collect()
     }

@@ -226,7 +226,7 @@ impl Reach {
         let after = since.max(answered.unwrap_or(Nanos::ZERO));
         // A path that had failed long before says nothing new, and it is probed faster than hosts
         // are.
-        let recent = answered.map(|at| at.minus_ms(limits::BULLETIN_STALE_MS));
+        let recent = answered.map(|at| at.minus_ms(limits::STATUS_MESSAGE_STALE_MS));
         let alive = self.expected(scope).filter(|track| track.answered() >= recent);
         let lost = alive.map(|track| track.lost_after(after).collect::<Vec<_>>());
         lost.max_by_key(Vec::len).unwrap_or_default()

@@ -5,9 +5,9 @@ use super::*;
 const TARGET: TargetId = TargetId(1);
 const FIVE: Epoch = Epoch(5);
 
-fn notices(marked: bool, follows_load: bool) -> Notices {
+fn notices(marked: bool, follows_load: bool) -> Announcements {
     let delivery = if marked { Delivery::Marked } else { Delivery::Clear };
-    Notices::new(&[TargetConfig {
+    Announcements::new(&[TargetConfig {
         id: TARGET,
         name: "t1".into(),
         address: Ipv4Addr::new(192, 0, 2, 11).into(),
@@ -23,7 +23,7 @@ fn notices(marked: bool, follows_load: bool) -> Notices {
 }
 
 /// Returns the times, in milliseconds, of all announcements up to `end`.
-fn told_until(notices: &mut Notices, end: Nanos) -> Vec<u64> {
+fn told_until(notices: &mut Announcements, end: Nanos) -> Vec<u64> {
     let mut moments = Vec::new();
     while let Some(due) = notices.due().filter(|due| *due <= end) {
         if !notices.due_notices(due).is_empty() {
@@ -46,7 +46,7 @@ fn owner_announcement_is_retried_with_backoff_until_acknowledged() {
     assert_eq!(told_until(&mut notices, Nanos::from_secs(5)), [3_550, 4_550]);
     notices.hear(Nanos::from_secs(5), TARGET, TargetEvent::Acknowledged { epoch: FIVE });
     assert_eq!(notices.due(), None);
-    let news = notices.news(Nanos::from_secs(5), TARGET).unwrap();
+    let news = notices.status(Nanos::from_secs(5), TARGET).unwrap();
     assert_eq!(news.state, NoticeState::Acknowledged { epoch: FIVE });
 }
 
@@ -73,7 +73,7 @@ fn refused_owner_announcement_is_counted_and_not_retried() {
     notices.begin(now, FIVE);
     assert_eq!(notices.due_notices(now), [TARGET]);
     notices.hear(now, TARGET, TargetEvent::Refused { epoch: FIVE, known: Epoch(6) });
-    let news = notices.news(now, TARGET).unwrap();
+    let news = notices.status(now, TARGET).unwrap();
     assert_eq!((news.state, news.refused), (NoticeState::Refused { known: Epoch(6) }, 1));
     assert!(notices.due_notices(now.plus_secs(60)).is_empty());
     assert!(!notices.review(now).is_empty());
@@ -86,13 +86,13 @@ fn marked_target_that_never_acknowledges_is_overdue_and_gets_no_new_flows() {
         let mut notices = notices(marked, false);
         notices.hear(Nanos::ZERO, TARGET, TargetEvent::Joined);
         notices.begin(Nanos::ZERO, FIVE);
-        let patience = Nanos::from_ms(limits::NOTICE_PATIENCE_MS);
-        told_until(&mut notices, Nanos::from_ms(limits::NOTICE_PATIENCE_MS - 1));
+        let patience = Nanos::from_ms(limits::ANNOUNCEMENT_TIMEOUT_MS);
+        told_until(&mut notices, Nanos::from_ms(limits::ANNOUNCEMENT_TIMEOUT_MS - 1));
         assert!(notices.standing(TARGET).is_open(), "placement must not change in a takeover");
-        assert!(!notices.news(Nanos::from_ms(1), TARGET).unwrap().overdue);
+        assert!(!notices.status(Nanos::from_ms(1), TARGET).unwrap().overdue);
         told_until(&mut notices, patience);
         assert_eq!(notices.standing(TARGET).is_open(), open);
-        assert!(notices.news(patience, TARGET).unwrap().overdue);
+        assert!(notices.status(patience, TARGET).unwrap().overdue);
         notices.hear(patience, TARGET, TargetEvent::Acknowledged { epoch: FIVE });
         notices.review(patience);
         assert!(notices.standing(TARGET).is_open());
@@ -104,7 +104,7 @@ fn clear_target_without_an_agent_gets_no_announcement_and_is_not_overdue() {
     let mut notices = notices(false, false);
     notices.begin(Nanos::ZERO, FIVE);
     assert_eq!(notices.due(), None);
-    let news = notices.news(Nanos::from_secs(60), TARGET).unwrap();
+    let news = notices.status(Nanos::from_secs(60), TARGET).unwrap();
     assert_eq!((news.state, news.overdue), (NoticeState::Absent, false));
 }
 

@@ -1,10 +1,10 @@
 //! `charon-cmd`: strongSwan's single-connection client, configured on the command line.
 
 use super::{Software, swanctl};
-use crate::clients::certificates::PERSON;
-use crate::clients::host::{Host, OperatorFiles, Standing};
-use crate::clients::profiles::{Profile, Way};
-use crate::clients::settings::{PASSWORD, USER, of_daemon};
+use crate::clients::certificates::REMOTE_USER;
+use crate::clients::host::{Host, OperatorFiles, SaSet};
+use crate::clients::profiles::{AuthMethod, Profile};
+use crate::clients::settings::{PASSWORD, USER, charon_config};
 use crate::error::TestbedError;
 use crate::guest::settings_of;
 use crate::peer::GATEWAY_IDENTITY;
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The name that `charon-cmd` gives its connection.
 const CONNECTION: &str = "cmd";
 /// A timeout long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The `charon-cmd` client.
 #[derive(Debug)]
@@ -30,20 +30,20 @@ impl Software for CharonCmd {
         &self,
         host: &Host,
         _: &Profile,
-        auth_method: Way,
+        auth_method: AuthMethod,
         operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError> {
-        let settings = settings_of("charon-cmd", &host.folder, &of_daemon("", &host.folder));
+        let settings = settings_of("charon-cmd", &host.dir, &charon_config("", &host.dir));
         host.guest.write("strongswan.conf", &settings)?;
-        let certificates = operator_files.certificates.folder.display();
-        let [name, _] = PERSON;
+        let certificates = operator_files.certificates.dir.display();
+        let [name, _] = REMOTE_USER;
         let who = match auth_method {
-            Way::Certificate => format!(
+            AuthMethod::Certificate => format!(
                 "--identity {name} --cert {certificates}/person.pem --rsa {certificates}/person.key"
             ),
             _ => format!("--identity {USER}"),
         };
-        let dir = host.folder.display();
+        let dir = host.dir.display();
         host.guest.write("password", &format!("{PASSWORD}\n"))?;
         host.guest.write(
             "connect",
@@ -59,9 +59,9 @@ charon-cmd --host {GATEWAY_IDENTITY} --cert {certificates}/company.pem {who} \\
 
     /// Starts `charon-cmd`, which connects immediately.
     fn connect(&self, host: &Host) -> Result<(), TestbedError> {
-        host.guest.run(&format!("bash {}/connect\n", host.folder.display()))?;
-        wait_until("charon-cmd's connection", PATIENCE, || {
-            Ok(self.list_sas(host).ok().filter(Standing::is_whole).map(drop))
+        host.guest.run(&format!("bash {}/connect\n", host.dir.display()))?;
+        wait_until("charon-cmd's connection", TIMEOUT, || {
+            Ok(self.list_sas(host).ok().filter(SaSet::is_complete).map(drop))
         })
     }
 
@@ -69,7 +69,7 @@ charon-cmd --host {GATEWAY_IDENTITY} --cert {certificates}/company.pem {who} \\
         host.guest.run("kill $(pidof charon-cmd)\n").map(drop)
     }
 
-    fn list_sas(&self, host: &Host) -> Result<Standing, TestbedError> {
+    fn list_sas(&self, host: &Host) -> Result<SaSet, TestbedError> {
         swanctl::list_sas(host)
     }
 

@@ -1,11 +1,11 @@
 //! libreswan's pluto, configured as described in docs/clients.md.
 
 use super::Software;
-use crate::clients::host::{Host, OperatorFiles, Standing};
-use crate::clients::profiles::{Profile, Way};
+use crate::clients::host::{Host, OperatorFiles, SaSet};
+use crate::clients::profiles::{AuthMethod, Profile};
 use crate::clients::settings::{OFFICE_INNER, OFFICE_KEY, OFFICE_NETWORK, SERVICE};
 use crate::error::TestbedError;
-use crate::guest::Place;
+use crate::guest::Location;
 use crate::topology::COMMON;
 
 /// The libreswan client.
@@ -21,16 +21,16 @@ impl Software for Libreswan {
         &self,
         host: &Host,
         _: &Profile,
-        auth_method: Way,
+        auth_method: AuthMethod,
         operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError> {
-        let dir = host.folder.display();
+        let dir = host.dir.display();
         host.guest
-            .write("ipsec.conf", &configuration(auth_method, host.place, &dir.to_string()))?;
+            .write("ipsec.conf", &configuration(auth_method, host.location, &dir.to_string()))?;
         host.guest.write("ipsec.secrets", &format!("%any {COMMON} : PSK \"{OFFICE_KEY}\"\n"))?;
-        let certificates = operator_files.certificates.folder.display();
+        let certificates = operator_files.certificates.dir.display();
         let own = match auth_method {
-            Way::Certificate => format!(
+            AuthMethod::Certificate => format!(
                 "openssl pkcs12 -export -in {certificates}/office.pem -inkey {certificates}/office.key \
                    -name office -passout pass:x -out /run/office.p12 || exit 1
 pk12util -i /run/office.p12 -W x -d sql:/var/lib/ipsec/nss || exit 1
@@ -60,7 +60,7 @@ ipsec auto --add home
         host.guest.run("ipsec auto --down home\n").map(drop)
     }
 
-    fn list_sas(&self, host: &Host) -> Result<Standing, TestbedError> {
+    fn list_sas(&self, host: &Host) -> Result<SaSet, TestbedError> {
         host.guest.run(&format!("{WHACK} --showstates\n")).map(|states| parse(&states))
     }
 
@@ -78,9 +78,9 @@ ipsec auto --add home
 const WHACK: &str = "/usr/libexec/ipsec/whack";
 
 /// Returns the client's ipsec.conf.
-fn configuration(auth_method: Way, location: Place, dir: &str) -> String {
+fn configuration(auth_method: AuthMethod, location: Location, dir: &str) -> String {
     let own = match auth_method {
-        Way::Certificate => "leftcert=office\n\tleftid=%fromcert\n\trightid=%fromcert",
+        AuthMethod::Certificate => "leftcert=office\n\tleftid=%fromcert\n\trightid=%fromcert",
         _ => "authby=secret",
     };
     format!(
@@ -101,8 +101,8 @@ conn home
 }
 
 /// Parses the output of `whack --showstates`.
-fn parse(states: &str) -> Standing {
-    let mut sas = Standing::default();
+fn parse(states: &str) -> SaSet {
+    let mut sas = SaSet::default();
     for line in states.lines() {
         if line.contains("STATE_V2_ESTABLISHED_IKE_SA") {
             sas.ike.extend(line.split_whitespace().nth(1).map(str::to_owned));
@@ -124,8 +124,8 @@ mod tests {
 000 #6: "home":500 STATE_V2_ESTABLISHED_IKE_SA (established IKE SA); REKEY in 28529s; newest; idle;
 "#;
         let sas = parse(states);
-        assert!(sas.is_whole());
+        assert!(sas.is_complete());
         assert_eq!(sas.ike.first().map(String::as_str), Some("#6:"));
-        assert!(!parse("").is_whole());
+        assert!(!parse("").is_complete());
     }
 }

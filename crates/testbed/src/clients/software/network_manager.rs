@@ -2,12 +2,12 @@
 //! `holdfast client profile` writes, and connects with `nmcli`.
 
 use super::{Software, swanctl};
-use crate::clients::certificates::PERSON;
-use crate::clients::host::{Host, OperatorFiles, Standing};
-use crate::clients::profiles::{Profile, Way};
-use crate::clients::settings::{PASSWORD, SERVICE, USER, connection_of_people};
+use crate::clients::certificates::REMOTE_USER;
+use crate::clients::host::{Host, OperatorFiles, SaSet};
+use crate::clients::profiles::{AuthMethod, Profile};
+use crate::clients::settings::{PASSWORD, SERVICE, USER, remote_access_connection};
 use crate::error::TestbedError;
-use crate::guest::{Place, settings_of};
+use crate::guest::{Location, settings_of};
 use crate::peer::{Daemon, GATEWAY_IDENTITY};
 use crate::process::finish;
 use crate::topology::{COMMON, PRIVATE_GATEWAY};
@@ -30,10 +30,10 @@ const BUS: &str = r#"<busconfig>
 
 /// Returns the Ethernet connection profile, which NetworkManager needs before it can start a VPN
 /// over that link.
-fn wire(location: Place) -> String {
+fn ethernet_profile(location: Location) -> String {
     let (address, gateway) = match location {
-        Place::Outside(address) => (address, COMMON),
-        Place::BehindNat(_) => (location.own_address(), PRIVATE_GATEWAY),
+        Location::Outside(address) => (address, COMMON),
+        Location::BehindNat(_) => (location.own_address(), PRIVATE_GATEWAY),
     };
     format!(
         "[connection]
@@ -54,47 +54,47 @@ method=ignore
 /// Generates the client profile with `holdfast client profile`.
 fn write_profile(
     host: &Host,
-    auth_method: Way,
+    auth_method: AuthMethod,
     operator_files: OperatorFiles<'_>,
 ) -> Result<(), TestbedError> {
-    let [name, _] = PERSON;
+    let [name, _] = REMOTE_USER;
     let mut profile = Command::new(operator_files.holdfast);
     profile
         .args([
             "client",
             "profile",
-            connection_of_people(auth_method),
+            remote_access_connection(auth_method),
             "--for",
             "networkmanager",
             "--user",
         ])
-        .arg(if auth_method == Way::Certificate { name } else { USER })
-        .args((auth_method == Way::Psk).then_some("--with-key"))
+        .arg(if auth_method == AuthMethod::Certificate { name } else { USER })
+        .args((auth_method == AuthMethod::Psk).then_some("--with-key"))
         .arg("--config")
         .arg(operator_files.member)
         .arg("--output")
-        .arg(host.folder.join("profile.nmconnection"));
+        .arg(host.dir.join("profile.nmconnection"));
     finish("holdfast client profile", &mut profile, None).map(drop)
 }
 
 /// Adds the credentials that a user would enter in the connection's settings.
-fn choose(
+fn add_credentials(
     host: &Host,
-    auth_method: Way,
+    auth_method: AuthMethod,
     operator_files: OperatorFiles<'_>,
 ) -> Result<(), TestbedError> {
-    let certificates = operator_files.certificates.folder.display();
+    let certificates = operator_files.certificates.dir.display();
     let choice = match auth_method {
-        Way::Psk => return Ok(()),
-        Way::Certificate => format!(
+        AuthMethod::Psk => return Ok(()),
+        AuthMethod::Certificate => format!(
             "+vpn.data cert-source=file,usercert={certificates}/person.pem,userkey={certificates}/person.key"
         ),
         // Save the password, because the plugin cannot prompt without a display.
-        Way::Password => {
+        AuthMethod::Password => {
             format!("+vpn.data password-flags=0 vpn.secrets 'password={PASSWORD}'")
         }
     };
-    let connection = connection_of_people(auth_method);
+    let connection = remote_access_connection(auth_method);
     host.guest.run(&format!("nmcli connection modify {connection} {choice}\n")).map(drop)
 }
 
@@ -111,16 +111,16 @@ impl Software for NetworkManager {
         &self,
         host: &Host,
         _: &Profile,
-        auth_method: Way,
+        auth_method: AuthMethod,
         operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError> {
         let daemon = Daemon { plugins: PLUGINS.to_owned(), ..Daemon::default() };
         let guest = &host.guest;
-        guest.write("strongswan.conf", &settings_of("charon-nm", &host.folder, &daemon))?;
+        guest.write("strongswan.conf", &settings_of("charon-nm", &host.dir, &daemon))?;
         guest.write("bus.conf", BUS)?;
-        guest.write("wire.nmconnection", &wire(host.place))?;
+        guest.write("wire.nmconnection", &ethernet_profile(host.location))?;
         write_profile(host, auth_method, operator_files)?;
-        let (connection, dir) = (connection_of_people(auth_method), host.folder.display());
+        let (connection, dir) = (remote_access_connection(auth_method), host.dir.display());
         let settings = "/etc/NetworkManager";
         guest.run(&format!(
             "cd {dir}
@@ -138,25 +138,25 @@ nm-online --quiet --wait-for-startup --timeout=30
 nmcli connection up wire || exit 1
 "
         ))?;
-        choose(host, auth_method, operator_files)
+        add_credentials(host, auth_method, operator_files)
     }
 
     fn connect(&self, host: &Host) -> Result<(), TestbedError> {
-        let connection = connection_of_people(host.way.get());
+        let connection = remote_access_connection(host.auth_method.get());
         host.guest.run(&format!("nmcli connection up {connection}\n")).map(drop)
     }
 
     fn disconnect(&self, host: &Host) -> Result<(), TestbedError> {
-        let connection = connection_of_people(host.way.get());
+        let connection = remote_access_connection(host.auth_method.get());
         host.guest.run(&format!("nmcli connection down {connection}\n")).map(drop)
     }
 
-    fn list_sas(&self, host: &Host) -> Result<Standing, TestbedError> {
+    fn list_sas(&self, host: &Host) -> Result<SaSet, TestbedError> {
         swanctl::list_sas(host)
     }
 
     fn rekey(&self, host: &Host, ike: bool) -> Result<(), TestbedError> {
-        swanctl::rekey(host, connection_of_people(host.way.get()), ike)
+        swanctl::rekey(host, remote_access_connection(host.auth_method.get()), ike)
     }
 
     fn has_resolver(&self, host: &Host) -> Result<bool, TestbedError> {

@@ -3,8 +3,8 @@
 
 use super::Software;
 use crate::clients::certificates::OFFICE;
-use crate::clients::host::{Host, OperatorFiles, Standing};
-use crate::clients::profiles::{Profile, Way};
+use crate::clients::host::{Host, OperatorFiles, SaSet};
+use crate::clients::profiles::{AuthMethod, Profile};
 use crate::clients::settings::{OFFICE_INNER, OFFICE_KEY, OFFICE_NETWORK, SERVICE};
 use crate::error::TestbedError;
 use crate::topology::COMMON;
@@ -17,7 +17,7 @@ const IKE_LIFETIME_S: u64 = 40;
 /// downloads.
 const CHILD_LIFETIME_BYTES: u64 = 400 << 10;
 /// The connect timeout. OpenIKED initiates its first connection a few seconds after it starts.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The OpenIKED client.
 #[derive(Debug)]
@@ -32,12 +32,12 @@ impl Software for OpenIked {
         &self,
         host: &Host,
         _: &Profile,
-        auth_method: Way,
+        auth_method: AuthMethod,
         operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError> {
         let [name, _] = OFFICE;
         let proof = match auth_method {
-            Way::Certificate => "rsa".to_owned(),
+            AuthMethod::Certificate => "rsa".to_owned(),
             _ => format!("psk \"{OFFICE_KEY}\""),
         };
         host.guest.write(
@@ -47,8 +47,7 @@ impl Software for OpenIked {
                  ikelifetime {IKE_LIFETIME_S} lifetime 3h bytes {CHILD_LIFETIME_BYTES} {proof}\n"
             ),
         )?;
-        let (dir, certificates) =
-            (host.folder.display(), operator_files.certificates.folder.display());
+        let (dir, certificates) = (host.dir.display(), operator_files.certificates.dir.display());
         // Repeat the package's installation steps, and add the office's route into the tunnel.
         host.guest
             .run(&format!(
@@ -68,10 +67,10 @@ ip route add {SERVICE} dev outside src {OFFICE_INNER}
     }
 
     fn connect(&self, host: &Host) -> Result<(), TestbedError> {
-        let log = host.folder.join(self.log());
+        let log = host.dir.join(self.log());
         host.guest.run(&format!("iked -d -v > {} 2>&1 &\n", log.display()))?;
-        wait_until("OpenIKED's connection", PATIENCE, || {
-            Ok(self.list_sas(host).ok().filter(Standing::is_whole).map(drop))
+        wait_until("OpenIKED's connection", TIMEOUT, || {
+            Ok(self.list_sas(host).ok().filter(SaSet::is_complete).map(drop))
         })
     }
 
@@ -79,7 +78,7 @@ ip route add {SERVICE} dev outside src {OFFICE_INNER}
         host.guest.run(&format!("ikectl reset id {COMMON}\n")).map(drop)
     }
 
-    fn list_sas(&self, host: &Host) -> Result<Standing, TestbedError> {
+    fn list_sas(&self, host: &Host) -> Result<SaSet, TestbedError> {
         host.guest.run("ikectl show sa\n").map(|list| parse(&list))
     }
 
@@ -87,12 +86,12 @@ ip route add {SERVICE} dev outside src {OFFICE_INNER}
         if ike {
             return Ok(());
         }
-        let download = host.begin_download()?;
+        let download = host.start_download()?;
         host.finish_download(download).map(drop)
     }
 
     fn rekey_timeout(&self) -> Option<Duration> {
-        Some(Duration::from_secs(IKE_LIFETIME_S) + PATIENCE)
+        Some(Duration::from_secs(IKE_LIFETIME_S) + TIMEOUT)
     }
 
     fn log(&self) -> &'static str {
@@ -102,8 +101,8 @@ ip route add {SERVICE} dev outside src {OFFICE_INNER}
 
 /// Parses the output of `ikectl show sa`, which lists each IKE SA followed by its Child SAs. A
 /// replaced SA is listed until it is deleted.
-fn parse(list: &str) -> Standing {
-    let mut sas = Standing::default();
+fn parse(list: &str) -> SaSet {
+    let mut sas = SaSet::default();
     let mut is_established = false;
     for line in list.lines() {
         let after = |word: &str| {
@@ -133,7 +132,7 @@ iked_sas: 0x6 rspi 0x8e ispi 0xb2 198.51.100.79:500->198.51.100.100:500<IPV4/198
 iked_activesas: 0x7 ESP 0x508dd924 in 198.51.100.100:500 -> 198.51.100.79:500 (LA)
 ";
         let sas = parse(list);
-        assert!(sas.is_whole());
+        assert!(sas.is_complete());
         assert_eq!(sas.ike.first().map(String::as_str), Some("0xb2"));
     }
 }

@@ -1,11 +1,11 @@
 //! strongSwan's daemon, controlled by `swanctl`. It runs as itself and emulates other clients.
 
 use super::Software;
-use crate::clients::host::{Host, OperatorFiles, Standing};
-use crate::clients::profiles::{Profile, Way};
-use crate::clients::settings::{of_client, of_daemon};
+use crate::clients::host::{Host, OperatorFiles, SaSet};
+use crate::clients::profiles::{AuthMethod, Profile};
+use crate::clients::settings::{charon_config, client_config};
 use crate::error::TestbedError;
-use crate::guest::{Guest, Place};
+use crate::guest::{Guest, Location};
 use crate::testbed::Testbed;
 use crate::topology::COMMON;
 use std::path::Path;
@@ -23,11 +23,11 @@ impl Software for Swanctl {
         &self,
         testbed: &Testbed,
         name: &str,
-        location: Place,
+        location: Location,
         _: &Path,
     ) -> Result<Guest, TestbedError> {
         let guest =
-            Guest::start_with(testbed, name, location, "", &of_daemon("", &testbed.folder(name)))?;
+            Guest::start_with(testbed, name, location, "", &charon_config("", &testbed.dir(name)))?;
         // Route packets to the gateway itself outside the tunnel, as phones, Windows and routers
         // do.
         guest.run(&format!("ip rule add to {COMMON} lookup main priority 100\n"))?;
@@ -38,13 +38,13 @@ impl Software for Swanctl {
         &self,
         host: &Host,
         profile: &Profile,
-        auth_method: Way,
+        auth_method: AuthMethod,
         operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError> {
         let certificates = operator_files.certificates;
-        certificates.hand_over(&host.folder.join("swanctl"), profile.other_authorities)?;
-        let configuration = of_client(profile, auth_method, host.place, certificates);
-        host.guest.configure_with(&configuration, &of_daemon(profile.daemon, &host.folder))
+        certificates.install(&host.dir.join("swanctl"), profile.unrelated_cas)?;
+        let configuration = client_config(profile, auth_method, host.location, certificates);
+        host.guest.configure_with(&configuration, &charon_config(profile.daemon, &host.dir))
     }
 
     fn connect(&self, host: &Host) -> Result<(), TestbedError> {
@@ -55,7 +55,7 @@ impl Software for Swanctl {
         host.guest.control("--terminate --ike home --timeout 5").map(drop)
     }
 
-    fn list_sas(&self, host: &Host) -> Result<Standing, TestbedError> {
+    fn list_sas(&self, host: &Host) -> Result<SaSet, TestbedError> {
         list_sas(host)
     }
 
@@ -65,8 +65,8 @@ impl Software for Swanctl {
 }
 
 /// Returns the SAs of any strongSwan program that `swanctl` can reach.
-pub(super) fn list_sas(host: &Host) -> Result<Standing, TestbedError> {
-    host.guest.control("--list-sas").map(|list| Standing::of_strongswan(&list))
+pub(super) fn list_sas(host: &Host) -> Result<SaSet, TestbedError> {
+    host.guest.control("--list-sas").map(|list| SaSet::from_swanctl(&list))
 }
 
 /// Makes a strongSwan program rekey the IKE SA `name` if `ike` is set, otherwise the Child SA of
