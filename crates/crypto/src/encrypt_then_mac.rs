@@ -208,9 +208,7 @@ impl Cipher {
 
 impl fmt::Debug for EtmKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ComposedKey")
-            .field("composition", &self.composition)
-            .finish_non_exhaustive()
+        f.debug_struct("EtmKey").field("composition", &self.composition).finish_non_exhaustive()
     }
 }
 

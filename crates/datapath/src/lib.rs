@@ -50,8 +50,8 @@
 //!   sender gets an ICMP error.
 //! * An ICMP error that matches no traffic selector may use an SA that would carry replies to the
 //!   packet it quotes.
-//! * A target whose [`TargetDelivery`] is [`TargetDelivery::Marked`] always receives its packets encapsulated in GUE and
-//!   authenticated with the key of the current epoch ([`Marker`]).
+//! * A target whose [`TargetDelivery`] is [`TargetDelivery::Marked`] always receives its packets
+//!   encapsulated in GUE and authenticated with the key of the current epoch ([`Marker`]).
 //!
 //! # Example
 //!

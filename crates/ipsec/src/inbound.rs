@@ -145,7 +145,8 @@ impl InboundSa {
     }
 
     /// Halves the memory used by the expanded key. Intended for use with more than
-    /// [`FULL_SIZE_KEY_PAIRS_MAX`](crate::FULL_SIZE_KEY_PAIRS_MAX) SA pairs. See [`AeadKey::compact`].
+    /// [`FULL_SIZE_KEY_PAIRS_MAX`](crate::FULL_SIZE_KEY_PAIRS_MAX) SA pairs. See
+    /// [`AeadKey::compact`].
     pub fn compact_key(&mut self) {
         self.key.compact();
     }

@@ -85,7 +85,8 @@ impl OutboundSa {
     }
 
     /// Halves the memory used by the expanded key. Intended for use with more than
-    /// [`FULL_SIZE_KEY_PAIRS_MAX`](crate::FULL_SIZE_KEY_PAIRS_MAX) SA pairs. See [`AeadKey::compact`].
+    /// [`FULL_SIZE_KEY_PAIRS_MAX`](crate::FULL_SIZE_KEY_PAIRS_MAX) SA pairs. See
+    /// [`AeadKey::compact`].
     pub fn compact_key(&mut self) {
         self.key.compact();
     }
@@ -182,9 +183,9 @@ impl OutboundSa {
         ESP_HEADER_LEN + inner_len + padding_len(inner_len) + TRAILER_LEN + ICV_LEN
     }
 
-    /// Reserves sequence numbers for `packets` packets, for use with [`encapsulate`](Self::encapsulate).
-    /// `bytes` is the total length of the inner packets. Returns `None` and changes nothing if too
-    /// few numbers remain.
+    /// Reserves sequence numbers for `packets` packets, for use with
+    /// [`encapsulate`](Self::encapsulate). `bytes` is the total length of the inner packets.
+    /// Returns `None` and changes nothing if too few numbers remain.
     #[inline]
     pub fn reserve_sequence_numbers(&mut self, packets: u64, bytes: u64) -> Option<SequenceRange> {
         if self.range.len() < packets {

@@ -5,7 +5,7 @@
 //!            solicitation for the common address -----> answered under a lease (RFC 4861, 7.2.4)
 //!   frame -> a neighbour's MAC address ---------------> to the controller, with and without a lease
 //!            no valid lease --------------------------> dropped, forwarded or held
-//!            to the common address -------------------> Esp | Ike | Echo | Fragment | TooNarrow
+//!            to the common address -------------------> Esp | Ike | Echo | Fragment | PacketTooBig
 //! ```
 //!
 //! Every member also answers for its own link-local address. It sends its solicitations from that

@@ -88,8 +88,8 @@ impl<'a> EtmEncapsulator<'a> {
         (header_len, header_len + inner_len + self.padding_len(inner_len) + TRAILER_LEN + icv_len)
     }
 
-    /// Writes the ESP header and trailer around an inner packet, like [`OutboundSa::encapsulate`], but
-    /// with the lengths from [`lens`](Self::lens). `next_header` is the protocol of the inner
+    /// Writes the ESP header and trailer around an inner packet, like [`OutboundSa::encapsulate`],
+    /// but with the lengths from [`lens`](Self::lens). `next_header` is the protocol of the inner
     /// packet. Returns the packet's sequence number.
     #[inline]
     pub fn encapsulate(
