@@ -108,12 +108,12 @@ fn no_library_crate_depends_on_dpdk() {
 /// The CLI must run on an operator's laptop, and the agent on a target, neither of which has DPDK.
 #[test]
 fn only_the_daemon_needs_the_dpdk_libraries() {
-    for (program, needs_dpdk) in [
-        (env!("CARGO_BIN_EXE_holdfastd"), true),
-        (env!("CARGO_BIN_EXE_holdfast"), false),
-        (env!("CARGO_BIN_EXE_holdfast-target"), false),
-    ] {
-        let output = Command::new("readelf").args(["--dynamic", program]).output();
+    for (program, needs_dpdk) in
+        [("holdfastd", true), ("holdfast", false), ("holdfast-target", false)]
+    {
+        // The shell that wraps the compiler drops variables with a hyphen in their name.
+        let path = Path::new(env!("CARGO_BIN_EXE_holdfast")).with_file_name(program);
+        let output = Command::new("readelf").arg("--dynamic").arg(path).output();
         let output = output.expect("readelf from binutils runs");
         let section = String::from_utf8_lossy(&output.stdout);
         assert!(section.contains("[libc.so"), "{program} has no dynamic section: {output:?}");
