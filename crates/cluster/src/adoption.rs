@@ -7,8 +7,8 @@ use crate::{IkeSpi, Owner, limits};
 use holdfast_ipsec::Spi;
 
 impl State {
-    /// Reassigns records from `from` to `owner` in one entry. A hold is kept, because a new owner
-    /// does not make an inactive SA active.
+    /// Reassigns SA records from the previously active node `from` to `owner` in one log entry. A
+    /// mark as inactive is kept, because a new owner does not make an inactive SA active.
     ///
     /// Records are handled independently. A record that was deleted or rewritten in the meantime is
     /// skipped. Only a record that belongs to a third owner is rejected.
@@ -24,27 +24,27 @@ impl State {
         }
         let ike = ike_sas.iter().map(|spi| RecordName::Ike(*spi));
         let names = ike.chain(children.iter().map(|spi| RecordName::Child(*spi)));
-        let (mut carried, mut effects) = (0, Vec::new());
+        let (mut adopted, mut effects) = (0, Vec::new());
         for name in names {
-            let Some(standing) = self.standing(name) else { continue };
-            if standing.owner == from {
-                let hold = standing.hold.clone();
+            let Some(ownership) = self.standing(name) else { continue };
+            if ownership.owner == from {
+                let hold = ownership.hold.clone();
                 self.set_ownership(name, RecordOwnership { owner, hold });
-                carried += 1;
-            } else if standing.owner != owner {
-                effects.push(Effect::Refused(stale(name, from, standing.owner)));
+                adopted += 1;
+            } else if ownership.owner != owner {
+                effects.push(Effect::Refused(stale(name, from, ownership.owner)));
             }
         }
-        effects.push(Effect::RecordsAdopted { from, records: carried });
+        effects.push(Effect::RecordsAdopted { from, records: adopted });
         Ok(effects)
     }
 
-    /// Assigns a record to `owner`, and sets or clears its hold.
+    /// Assigns an SA record to the active node `owner`, and marks the SA as inactive or as active.
     pub(crate) fn hold(
         &mut self,
         owner: Owner,
         record: RecordName,
-        under: Owner,
+        expected_owner: Owner,
         hold: Option<&Hold>,
     ) -> Result<Vec<Effect>, Refusal> {
         if hold.is_some_and(|hold| hold.reason.len() > limits::HOLD_REASON_BYTES_MAX) {
@@ -56,21 +56,21 @@ impl State {
                 RecordName::Child(spi) => Refusal::UnknownChildSa(spi),
             });
         }
-        self.check_record_owner(record, Some(under))?;
+        self.check_record_owner(record, Some(expected_owner))?;
         self.set_ownership(record, RecordOwnership { owner, hold: hold.cloned().map(Box::new) });
         Ok(vec![Effect::Held { record, hold: hold.cloned() }])
     }
 
-    /// Rejects a change if the record does not belong to the expected owner `under`. A missing
-    /// record passes, and so does `None`, which older releases wrote.
+    /// Rejects a change if the SA record was not last written by the node `expected_owner`. A
+    /// missing record passes, and so does `None`, which older releases wrote.
     pub(crate) fn check_record_owner(
         &self,
         record: RecordName,
-        under: Option<Owner>,
+        expected_owner: Option<Owner>,
     ) -> Result<(), Refusal> {
-        match (under, self.standing(record)) {
-            (Some(named), Some(standing)) if named != standing.owner => {
-                Err(stale(record, named, standing.owner))
+        match (expected_owner, self.standing(record)) {
+            (Some(named), Some(ownership)) if named != ownership.owner => {
+                Err(stale(record, named, ownership.owner))
             }
             _ => Ok(()),
         }

@@ -33,7 +33,7 @@ pub enum CodecError {
         "the data was written by a newer release (format {found}; this release reads up to format {known}): upgrade this member"
     )]
     Newer {
-        /// The major version found.
+        /// The major format version of the log entry or snapshot.
         found: u32,
         /// The highest major version that this release reads.
         known: u32,
@@ -44,7 +44,7 @@ pub enum CodecError {
         "the cluster is at feature level {found}, but this release supports only feature level {known}: upgrade this member"
     )]
     Level {
-        /// The cluster's level.
+        /// The feature level that the cluster has reached.
         found: u32,
         /// The highest feature level that this release supports.
         known: u32,
@@ -130,15 +130,11 @@ impl State {
             }
             state.set_child(record.parameters.inbound_spi, Some(record));
         }
-        for target in std::mem::take(&mut message.draining) {
-            state.set_draining(TargetId(target), None);
+        state.draining.extend(message.draining.iter().map(|target| (TargetId(*target), None)));
+        for drain in &message.drain_deadlines {
+            state.draining.insert(TargetId(drain.target), Some(drain.unix_s));
         }
-        for drain in std::mem::take(&mut message.drain_deadlines) {
-            state.set_draining(TargetId(drain.target), Some(drain.unix_s));
-        }
-        if let Some(secret) = message.mark_secret.take() {
-            state.set_mark_secret(mark_secret_from_wire(secret)?);
-        }
+        state.mark_secret = message.mark_secret.take().map(mark_secret_from_wire).transpose()?;
         Ok(state)
     }
 
@@ -149,16 +145,13 @@ impl State {
     /// remaining fields. It is safe to display, because it does not reveal the keys that it covers.
     #[must_use]
     pub fn hash(&self) -> u64 {
-        let (ike_sas, children) = self.record_digests();
+        let (ike_sas, children) = (self.ike_sas.digest(), self.children.digest());
         let rest = self.freeze_without_records().encode();
-        let parts: [&[u8]; 4] = [
-            &rest,
-            &ike_sas.to_le_bytes(),
-            &children.to_le_bytes(),
-            &self.settings().digest().to_le_bytes(),
-        ];
+        let settings = self.settings.digest();
+        let parts: [&[u8]; 4] =
+            [&rest, &ike_sas.to_le_bytes(), &children.to_le_bytes(), &settings.to_le_bytes()];
         // Leave out an empty configuration, so that older releases compute the same hash.
-        let count = if self.settings().digest() == 0 { 3 } else { 4 };
+        let count = if settings == 0 { 3 } else { 4 };
         sha256_words(parts.get(..count).unwrap_or(&parts))
     }
 }
@@ -238,17 +231,15 @@ fn body_to_wire(command: &Command) -> wire::Body {
                 children: children.iter().map(|spi| spi.get()).collect(),
             })
         }
-        Command::Hold { owner, record, expected_owner: under, hold } => {
-            wire::Body::Hold(wire::SetHold {
-                owner: Some(owner_to_wire(*owner)),
-                under: Some(owner_to_wire(*under)),
-                record: Some(match record {
-                    RecordName::Ike(spi) => wire::RecordName::Ike(spi.0),
-                    RecordName::Child(spi) => wire::RecordName::Child(spi.get()),
-                }),
-                hold: hold.as_ref().map(hold_to_wire),
-            })
-        }
+        Command::Hold { owner, record, expected_owner, hold } => wire::Body::Hold(wire::SetHold {
+            owner: Some(owner_to_wire(*owner)),
+            expected_owner: Some(owner_to_wire(*expected_owner)),
+            record: Some(match record {
+                RecordName::Ike(spi) => wire::RecordName::Ike(spi.0),
+                RecordName::Child(spi) => wire::RecordName::Child(spi.get()),
+            }),
+            hold: hold.as_ref().map(hold_to_wire),
+        }),
         Command::SetTarget { target, draining } => {
             wire::Body::SetTarget(wire::SetTarget { target: target.0, draining: *draining })
         }
@@ -293,7 +284,7 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
             items: settle.items.into_iter().map(settle_item_from_wire).collect::<Result<_, _>>()?,
             last: settle.last,
         },
-        wire::Body::AdoptRecords(carry) => adoption_from_wire(carry)?,
+        wire::Body::AdoptRecords(adopt) => adoption_from_wire(adopt)?,
         wire::Body::Hold(set) => hold_command_from_wire(set)?,
         wire::Body::SetTarget(set) => {
             Command::SetTarget { target: TargetId(set.target), draining: set.draining }
@@ -311,19 +302,19 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
     })
 }
 
-fn adoption_from_wire(carry: wire::AdoptRecords) -> Result<Command, CodecError> {
+fn adoption_from_wire(adopt: wire::AdoptRecords) -> Result<Command, CodecError> {
     Ok(Command::AdoptRecords {
-        owner: required_owner(carry.owner)?,
-        from: required_owner(carry.from)?,
-        ike_sas: carry.ike_sas.into_iter().map(IkeSpi).collect(),
-        children: carry.children.into_iter().map(spi_from_wire).collect::<Result<_, _>>()?,
+        owner: required_owner(adopt.owner)?,
+        from: required_owner(adopt.from)?,
+        ike_sas: adopt.ike_sas.into_iter().map(IkeSpi).collect(),
+        children: adopt.children.into_iter().map(spi_from_wire).collect::<Result<_, _>>()?,
     })
 }
 
 fn hold_command_from_wire(set: wire::SetHold) -> Result<Command, CodecError> {
     Ok(Command::Hold {
         owner: required_owner(set.owner)?,
-        expected_owner: required_owner(set.under)?,
+        expected_owner: required_owner(set.expected_owner)?,
         record: match set.record.ok_or(CodecError::Invalid("the SA record"))? {
             wire::RecordName::Ike(spi) => RecordName::Ike(IkeSpi(spi)),
             wire::RecordName::Child(spi) => RecordName::Child(spi_from_wire(spi)?),
@@ -342,20 +333,20 @@ fn hold_from_wire(hold: wire::Hold) -> Hold {
     Hold { kind, reason: hold.reason, keep_ms: hold.keep_ms }
 }
 
-fn ownership_to_wire(standing: &RecordOwnership) -> wire::RecordOwnership {
+fn ownership_to_wire(ownership: &RecordOwnership) -> wire::RecordOwnership {
     wire::RecordOwnership {
-        owner: Some(owner_to_wire(standing.owner)),
-        hold: standing.hold.as_deref().map(hold_to_wire),
+        owner: Some(owner_to_wire(ownership.owner)),
+        hold: ownership.hold.as_deref().map(hold_to_wire),
     }
 }
 
 fn ownership_from_wire(
-    standing: Option<wire::RecordOwnership>,
+    ownership: Option<wire::RecordOwnership>,
     default_owner: Owner,
 ) -> Result<RecordOwnership, CodecError> {
-    let Some(standing) = standing else { return Ok(RecordOwnership::active(default_owner)) };
-    let hold = standing.hold.map(hold_from_wire).map(Box::new);
-    Ok(RecordOwnership { owner: required_owner(standing.owner)?, hold })
+    let Some(ownership) = ownership else { return Ok(RecordOwnership::active(default_owner)) };
+    let hold = ownership.hold.map(hold_from_wire).map(Box::new);
+    Ok(RecordOwnership { owner: required_owner(ownership.owner)?, hold })
 }
 
 fn owner_to_wire(owner: Owner) -> wire::Owner {
@@ -375,9 +366,9 @@ fn required_owner(owner: Option<wire::Owner>) -> Result<Owner, CodecError> {
 }
 
 fn change_to_wire(change: &StateChange) -> wire::StateChange {
-    let under = match change {
-        StateChange::DeleteIkeSa { expected_owner: under, .. }
-        | StateChange::DeleteChildSa { expected_owner: under, .. } => under.map(owner_to_wire),
+    let expected_owner = match change {
+        StateChange::DeleteIkeSa { expected_owner, .. }
+        | StateChange::DeleteChildSa { expected_owner, .. } => expected_owner.map(owner_to_wire),
         StateChange::PutIkeSa { .. }
         | StateChange::PutChildSa { .. }
         | StateChange::ReserveNumbers { .. }
@@ -389,8 +380,8 @@ fn change_to_wire(change: &StateChange) -> wire::StateChange {
                 spi: spi.0,
                 connection: connection.clone(),
                 state: Some(secret_to_wire(state)),
-                standing: None,
-                behind: false,
+                ownership: None,
+                may_be_stale: false,
                 login_revision: *login_revision,
             };
             wire::Change::PutIke(WithUnknownFields::new(ike, unknown_fields.record()))
@@ -422,11 +413,11 @@ fn change_to_wire(change: &StateChange) -> wire::StateChange {
             wire::Change::DeleteChild(inbound_spi.get())
         }
     };
-    wire::StateChange { change: Some(change), under }
+    wire::StateChange { change: Some(change), expected_owner }
 }
 
 fn change_from_wire(change: wire::StateChange) -> Result<StateChange, CodecError> {
-    let under = change.under.as_ref().map(owner_from_wire);
+    let expected_owner = change.expected_owner.as_ref().map(owner_from_wire);
     Ok(match change.change.ok_or(CodecError::Invalid("an SA change"))? {
         wire::Change::PutIke(WithUnknownFields { message: ike, unknown_fields }) => {
             StateChange::PutIkeSa {
@@ -438,7 +429,7 @@ fn change_from_wire(change: wire::StateChange) -> Result<StateChange, CodecError
             }
         }
         wire::Change::DeleteIke(spi) => {
-            StateChange::DeleteIkeSa { spi: IkeSpi(spi), expected_owner: under }
+            StateChange::DeleteIkeSa { spi: IkeSpi(spi), expected_owner }
         }
         wire::Change::PutChild(WithUnknownFields { message: put, unknown_fields }) => {
             let parameters =
@@ -461,7 +452,7 @@ fn change_from_wire(change: wire::StateChange) -> Result<StateChange, CodecError
             encapsulation: encapsulation_from_wire(redirect.udp.as_ref())?,
         },
         wire::Change::DeleteChild(spi) => {
-            StateChange::DeleteChildSa { inbound_spi: spi_from_wire(spi)?, expected_owner: under }
+            StateChange::DeleteChildSa { inbound_spi: spi_from_wire(spi)?, expected_owner }
         }
     })
 }
@@ -477,8 +468,8 @@ fn grant_to_wire(item: &GrantItem) -> wire::GrantItem {
 
 fn grant_from_wire(item: &wire::GrantItem) -> Result<GrantItem, CodecError> {
     let direction = if item.outbound { Direction::Outbound } else { Direction::Inbound };
-    let (packets, bytes) = (item.packets, item.bytes);
-    Ok(GrantItem { spi: spi_from_wire(item.spi)?, direction, packets, bytes })
+    let spi = spi_from_wire(item.spi)?;
+    Ok(GrantItem { spi, direction, packets: item.packets, bytes: item.bytes })
 }
 
 fn ike_to_wire(spi: IkeSpi, record: &IkeRecord) -> WithUnknownFields<wire::IkeSa> {
@@ -486,8 +477,8 @@ fn ike_to_wire(spi: IkeSpi, record: &IkeRecord) -> WithUnknownFields<wire::IkeSa
         spi: spi.0,
         connection: (*record.connection).to_owned(),
         state: Some(secret_to_wire(&record.state)),
-        standing: Some(ownership_to_wire(&record.ownership)),
-        behind: record.may_be_stale,
+        ownership: Some(ownership_to_wire(&record.ownership)),
+        may_be_stale: record.may_be_stale,
         login_revision: record.login_revision,
     };
     WithUnknownFields::new(ike, record.unknown_fields.record())
@@ -498,10 +489,10 @@ fn ike_from_wire(
     default_owner: Owner,
 ) -> Result<(IkeSpi, IkeRecord), CodecError> {
     let state = secret_from_wire(ike.state, "the IKE SA")?;
-    let standing = ownership_from_wire(ike.standing, default_owner)?;
+    let ownership = ownership_from_wire(ike.ownership, default_owner)?;
     let unknown_fields = UnknownFields::new(unknown_fields, wire::Secret::default());
-    let mut record = IkeRecord::new(&ike.connection, state, unknown_fields, standing);
-    record.may_be_stale = ike.behind;
+    let mut record = IkeRecord::new(&ike.connection, state, unknown_fields, ownership);
+    record.may_be_stale = ike.may_be_stale;
     record.login_revision = ike.login_revision;
     Ok((IkeSpi(ike.spi), record))
 }
@@ -583,7 +574,7 @@ fn child_to_wire(record: &ChildRecord) -> WithUnknownFields<wire::ChildSa> {
         horizon: record.horizon,
         edge: (*edge != ReplaySnapshot::at(record.floor)).then(|| edge_to_wire(edge)),
         settled: settled.map(|settled| settled_to_wire(settled.outbound_next, &settled.edge)),
-        standing: Some(ownership_to_wire(&record.ownership)),
+        ownership: Some(ownership_to_wire(&record.ownership)),
         replaces: record.replaces.map(Spi::get),
         order: record.order,
         inbound_bytes: record.inbound_bytes,
@@ -624,7 +615,7 @@ fn child_from_wire(
         settled,
         inbound_bytes: child.inbound_bytes,
         outbound_bytes: child.outbound_bytes,
-        ownership: ownership_from_wire(child.standing, default_owner)?,
+        ownership: ownership_from_wire(child.ownership, default_owner)?,
         replaces: child.replaces.map(spi_from_wire).transpose()?,
         order: child.order,
         unknown_fields,

@@ -1,7 +1,9 @@
 //! The commands that make up the entries of the replicated log.
 
-use crate::{Hold, IkeSpi, Owner, RecordName, TargetId, UnknownFields};
-use crate::{MemberCommand, SettingsCommand, settlement::SettleItem};
+use crate::settlement::SettleItem;
+use crate::{
+    Hold, IkeSpi, MemberCommand, Owner, RecordName, SettingsCommand, TargetId, UnknownFields, level,
+};
 use holdfast_crypto::{AeadAlgorithm, SecretBytes};
 use holdfast_ipsec::{ChildSaParameters, Encapsulation, Spi};
 use std::net::IpAddr;
@@ -9,41 +11,42 @@ use std::net::IpAddr;
 /// One entry of the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Changes nothing. This is a new leader's first entry.
+    /// A log command that changes nothing. It is a new leader's first entry.
     Noop,
     /// Changes the membership or the cluster's feature level.
     Members(MemberCommand),
-    /// Makes a leader the owner of the common address. All sequence numbers granted earlier count
-    /// as used, unless the previous owner completed a [settlement](crate::settlement). This same
-    /// entry gives every Child SA a fresh outbound range and a fresh inbound limit (horizon).
+    /// Makes a Raft leader the owner (the active node) of the cluster's virtual IP address. All
+    /// sequence numbers granted earlier count as used, unless the previous owner completed a
+    /// [settlement](crate::settlement). This same entry gives every Child SA a fresh outbound range
+    /// and a fresh inbound limit (horizon).
     TakeOwnership {
-        /// The new owner.
+        /// The cluster member that becomes the active node, with its boot counter and Raft term.
         owner: Owner,
     },
-    /// Makes a leader the owner when its log may be incomplete, for example after a cluster-wide
-    /// power failure or a restore from backup.
+    /// Makes a Raft leader the owner (the active node) when its log may be incomplete, for example
+    /// after a cluster-wide power failure or a restore from backup.
     ///
     /// Sequence numbers beyond every recorded range may have been used, so the keys of all existing
     /// Child SAs are never used again in either direction. The recorded IKE SAs may lag behind
     /// their peers.
     TakeOwnershipAndRetireKeys {
-        /// The new owner.
+        /// The cluster member that becomes the active node, with its boot counter and Raft term.
         owner: Owner,
     },
     /// Records the changes of one IKE exchange. No message of that exchange is sent until this is
     /// applied.
     Ike {
-        /// The owner that ran the exchange.
+        /// The active node that ran the IKE exchange.
         owner: Owner,
-        /// The changes, which are applied in order and atomically.
+        /// The changes to the SA records, which are applied in order and atomically.
         changes: Vec<StateChange>,
     },
     /// Adopts inherited SAs, by reassigning their records from an earlier owner to the current
     /// owner.
     AdoptRecords {
-        /// The owner that now runs the SAs.
+        /// The active node that now runs the inherited SAs.
         owner: Owner,
-        /// The earlier owner to which the records belonged.
+        /// The previously active node to which the SA records belonged.
         from: Owner,
         /// The local SPIs of the IKE SAs. Together with `children`, there may be at most
         /// [`crate::limits::ADOPTED_MAX`].
@@ -54,63 +57,66 @@ pub enum Command {
     /// Marks an SA as inactive with a reason, or as active again. Its record then belongs to the
     /// current owner.
     Hold {
-        /// The current owner.
+        /// The active node that marks the SA as inactive or active.
         owner: Owner,
-        /// The record.
+        /// The SA record that is marked as inactive or active.
         record: RecordName,
-        /// The owner to which the record is expected to belong.
+        /// The active node to which the SA record is expected to belong.
         expected_owner: Owner,
-        /// The reason and the retention time, or `None` if the SA is active.
+        /// The reason why the SA is inactive and the time for which its record is kept, or `None`
+        /// if the SA is active.
         hold: Option<Hold>,
     },
     /// Grants more sequence numbers to Child SAs that are running low.
     Grant {
-        /// The owner that will use the numbers.
+        /// The active node that will use the granted ESP sequence numbers.
         owner: Owner,
-        /// One item per Child SA and direction. Each item succeeds or fails independently.
+        /// The requests for sequence numbers, one per Child SA and direction. Each item succeeds or
+        /// fails independently.
         grants: Vec<GrantItem>,
     },
     /// Sets the secret from which the keys for authenticated GUE delivery to targets are derived.
     /// Only the first such command has an effect.
     SetMarkSecret {
-        /// The owner that generated the secret.
+        /// The active node that generated the secret for authenticating GUE packets.
         owner: Owner,
+        /// The secret from which GUE authentication keys are derived:
         /// [`crate::limits::MARK_SECRET_BYTES`] random bytes.
         secret: SecretBytes,
     },
     /// Records the final sequence numbers of an owner that has stopped for a switchover. That owner
     /// gets no further grants. See [`crate::settlement`].
     Settle {
-        /// The owner that stopped.
+        /// The active node that stopped processing packets for a switchover.
         owner: Owner,
         /// The final state of each Child SA that carried packets. The items of several entries
         /// accumulate.
         items: Vec<SettleItem>,
-        /// Whether this is the last entry of the settlement, so that the next takeover can rely on
-        /// it.
+        /// Whether this is the last log entry with final sequence numbers for the switchover, so
+        /// that the next takeover can rely on it.
         last: bool,
     },
-    /// Starts or stops draining a target. A draining target gets no new flows. The command may
-    /// originate from an operator on any member.
+    /// Starts or stops draining a target (a backend server). A draining target gets no new flows.
+    /// The command may originate from an operator on any member.
     SetTarget {
-        /// The target.
+        /// The backend server that the drain command applies to.
         target: TargetId,
         /// `true` to drain the target, `false` to return it to service.
         draining: bool,
     },
-    /// Drains a target, and moves its remaining flows away at a deadline. [`Self::SetTarget`]
-    /// cancels the deadline.
+    /// Drains a backend server, and moves its remaining flows away at a deadline.
+    /// [`Self::SetTarget`] cancels the deadline.
     DrainUntil {
-        /// The target.
+        /// The backend server that the drain command applies to.
         target: TargetId,
-        /// The deadline in seconds since 1970.
+        /// The time at which the remaining flows leave the draining server, in seconds since 1970.
         unix_s: u64,
     },
     /// Performs one step of a change to the cluster-wide configuration.
     Settings {
-        /// The owner that coordinates the change.
+        /// The active node that coordinates the configuration change.
         owner: Owner,
-        /// The step.
+        /// The step of the configuration change, such as proposing or activating it.
         command: SettingsCommand,
     },
 }
@@ -126,7 +132,8 @@ pub enum StateChange {
         connection: String,
         /// The whole IKE SA as exported by `ike`. This crate does not parse it.
         state: SecretBytes,
-        /// See [`crate::IkeRecord::login_revision`]. An existing record keeps its revision.
+        /// The configuration revision under which the peer began to log in; see
+        /// [`crate::IkeRecord::login_revision`]. An existing record keeps its revision.
         login_revision: u64,
         /// The fields that a newer release added to the record.
         unknown_fields: UnknownFields,
@@ -136,8 +143,8 @@ pub enum StateChange {
     DeleteIkeSa {
         /// The IKE SA's local SPI.
         spi: IkeSpi,
-        /// The owner to which the record is expected to belong. The change is rejected if the
-        /// record has another owner. It is `None` in logs written by older releases.
+        /// The active node to which the SA record is expected to belong. The change is rejected if
+        /// the record has another owner. It is `None` in logs written by older releases.
         expected_owner: Option<Owner>,
     },
     /// Installs a Child SA, or moves one to another IKE SA: after a rekey of the IKE SA the new
@@ -178,7 +185,8 @@ pub enum StateChange {
     DeleteChildSa {
         /// The inbound SPI, which identifies the Child SA.
         inbound_spi: Spi,
-        /// The owner to which the record is expected to belong, as in [`Self::DeleteIkeSa`].
+        /// The active node to which the SA record is expected to belong, as in
+        /// [`Self::DeleteIkeSa`].
         expected_owner: Option<Owner>,
     },
 }
@@ -189,34 +197,35 @@ impl StateChange {
     fn level(&self) -> u32 {
         let parameters = match self {
             Self::PutChildSa { parameters, .. } => parameters,
-            Self::ReserveNumbers { .. } => return crate::level::LARGE_GRANTS,
-            Self::RedirectChildSa { .. } => return crate::level::REDIRECTION,
-            Self::PutIkeSa { login_revision: 1.., .. } => return crate::level::SAFE_OPERATIONS,
+            Self::ReserveNumbers { .. } => return level::LARGE_GRANTS,
+            Self::RedirectChildSa { .. } => return level::REDIRECTION,
+            Self::PutIkeSa { login_revision: 1.., .. } => return level::SAFE_OPERATIONS,
             Self::PutIkeSa { .. } | Self::DeleteIkeSa { .. } | Self::DeleteChildSa { .. } => {
-                return crate::level::FIRST;
+                return level::FIRST;
             }
         };
         let keys = [&parameters.inbound_key, &parameters.outbound_key];
         let old = [AeadAlgorithm::Aes128Gcm16, AeadAlgorithm::Aes256Gcm16];
         let is_weak = |algorithm| matches!(algorithm, AeadAlgorithm::Composed(both) if both.integrity.is_weak());
         let needs = [
-            (keys.iter().any(|key| is_weak(key.algorithm())), crate::level::CLIENTS),
-            (!keys.iter().all(|key| old.contains(&key.algorithm())), crate::level::ALGORITHMS),
-            (parameters.mode.is_transport(), crate::level::TRANSPORT),
-            (parameters.selectors.has_v6(), crate::level::IPV6),
-            (parameters.remote.is_ipv6(), crate::level::IPV6_OUTSIDE),
+            (keys.iter().any(|key| is_weak(key.algorithm())), level::CLIENTS),
+            (!keys.iter().all(|key| old.contains(&key.algorithm())), level::ALGORITHMS),
+            (parameters.mode.is_transport(), level::TRANSPORT),
+            (parameters.selectors.has_v6(), level::IPV6),
+            (parameters.remote.is_ipv6(), level::IPV6_OUTSIDE),
         ];
         let needed = needs.into_iter().filter(|(is_needed, _)| *is_needed);
-        needed.map(|(_, level)| level).max().unwrap_or(crate::level::FIRST)
+        needed.map(|(_, level)| level).max().unwrap_or(level::FIRST)
     }
 }
 
-/// The direction of a grant, as seen from the owner.
+/// The traffic direction for which ESP sequence numbers are granted, as seen from the gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Direction {
-    /// Sequence numbers that the owner may accept. The grant raises the inbound limit (horizon).
+    /// ESP sequence numbers that the active node may accept. The grant raises the inbound limit
+    /// (horizon).
     Inbound,
-    /// Sequence numbers that the owner may send. The grant extends the outbound range.
+    /// ESP sequence numbers that the active node may send. The grant extends the outbound range.
     Outbound,
 }
 
@@ -225,7 +234,7 @@ pub enum Direction {
 pub struct GrantItem {
     /// The Child SA's inbound SPI.
     pub spi: Spi,
-    /// The direction for which numbers are requested.
+    /// The traffic direction for which ESP sequence numbers are requested.
     pub direction: Direction,
     /// The amount of sequence numbers requested. It is capped by the limits in [`crate::numbers`].
     pub packets: u32,
@@ -249,29 +258,29 @@ impl Command {
             | Self::Hold { .. }
             | Self::SetMarkSecret { .. }
             | Self::Settle { .. }
-            | Self::SetTarget { .. } => crate::level::FIRST,
+            | Self::SetTarget { .. } => level::FIRST,
             Self::Grant { grants, .. } if grants.iter().any(|item| item.bytes > 0) => {
-                crate::level::BYTE_LIFETIMES
+                level::BYTE_LIFETIMES
             }
-            Self::Grant { .. } => crate::level::FIRST,
+            Self::Grant { .. } => level::FIRST,
             Self::TakeOwnershipAndRetireKeys { .. } | Self::Members(MemberCommand::Started(_)) => {
-                crate::level::CONTINUITY
+                level::CONTINUITY
             }
             Self::Settings { command: SettingsCommand::Propose { metadata, .. }, .. }
                 if metadata.is_tracked =>
             {
-                crate::level::SAFE_OPERATIONS
+                level::SAFE_OPERATIONS
             }
-            Self::Settings { .. } => crate::level::SETTINGS,
-            Self::DrainUntil { .. } => crate::level::SAFE_OPERATIONS,
-            Self::Members(_) => crate::level::MEMBERSHIP,
+            Self::Settings { .. } => level::SETTINGS,
+            Self::DrainUntil { .. } => level::SAFE_OPERATIONS,
+            Self::Members(_) => level::MEMBERSHIP,
             Self::Ike { changes, .. } => {
-                changes.iter().map(StateChange::level).max().unwrap_or(crate::level::FIRST)
+                changes.iter().map(StateChange::level).max().unwrap_or(level::FIRST)
             }
         }
     }
 
-    /// Returns the owner that issued the command, for commands that name an owner.
+    /// Returns the active node that issued the command, for commands that name an owner.
     #[must_use]
     pub fn owner(&self) -> Option<Owner> {
         match self {

@@ -4,15 +4,16 @@ use crate::settlement::Settlement;
 use crate::{Direction, Hold, IkeSpi, MemberId, Owner, RecordName, TargetId, limits};
 use holdfast_ipsec::{SequenceRange, Spi};
 
-/// One consequence of an applied command.
+/// One consequence of applying a command from the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// The common address has a new owner, and every Child SA has new sequence numbers. There is no
-    /// separate effect for each SA; read them from [`crate::State::children`].
+    /// The cluster's virtual IP address has a new owner (active node), and every Child SA has new
+    /// sequence numbers. There is no separate effect for each SA; read them from
+    /// [`crate::State::children`].
     OwnerChanged {
-        /// The new owner.
+        /// The cluster member that became the active node.
         owner: Owner,
-        /// The previous owner.
+        /// The previously active node, if there was one.
         previous: Option<Owner>,
     },
     /// The record of an IKE SA was created or replaced.
@@ -23,7 +24,7 @@ pub enum Effect {
     ChildInstalled(Spi),
     /// A Child SA moved to another IKE SA. Its sequence numbers are unchanged.
     ChildMoved {
-        /// The Child SA.
+        /// The inbound SPI of the affected Child SA.
         spi: Spi,
         /// The Child SA's new IKE SA.
         ike: IkeSpi,
@@ -33,45 +34,47 @@ pub enum Effect {
     ChildRedirected(Spi),
     /// A Child SA was removed.
     ChildRemoved(Spi),
-    /// The owner was granted more outbound sequence numbers.
+    /// The active node was granted more outbound sequence numbers.
     Granted {
-        /// The Child SA.
+        /// The inbound SPI of the affected Child SA.
         spi: Spi,
-        /// The additional numbers, which directly follow those granted earlier.
+        /// The additional outbound ESP sequence numbers, which directly follow those granted
+        /// earlier.
         range: SequenceRange,
     },
     /// The limit for inbound sequence numbers was raised.
     HorizonMoved {
-        /// The Child SA.
+        /// The inbound SPI of the affected Child SA.
         spi: Spi,
         /// The highest sequence number that may be accepted.
         horizon: u64,
     },
-    /// The current owner adopted records from an earlier owner.
+    /// The active node adopted SA records from a previously active node.
     RecordsAdopted {
-        /// The earlier owner.
+        /// The previously active node to which the SA records belonged.
         from: Owner,
-        /// The number of adopted records.
+        /// The number of SA records that the active node adopted after a failover.
         records: usize,
     },
-    /// The owner marked an SA as inactive, or as active again.
+    /// The active node marked an SA as inactive, or as active again.
     Held {
-        /// The record.
+        /// The identifier of the affected IKE SA or Child SA record.
         record: RecordName,
-        /// The reason and the retention time, or `None` if the SA is active.
+        /// The reason why the SA is inactive and the time for which its record is kept, or `None`
+        /// if the SA is active.
         hold: Option<Hold>,
     },
-    /// A target started or stopped draining, or its drain deadline changed.
+    /// A backend server started or stopped draining, or its drain deadline changed.
     TargetChanged {
-        /// The target.
+        /// The backend server whose draining state changed.
         target: TargetId,
-        /// Whether the target is now draining.
+        /// Whether the backend server is now draining.
         draining: bool,
     },
     /// The secret for GUE delivery was set. Read it from [`crate::State::mark_secret`].
     MarkSecretSet,
-    /// The owner has stopped for a switchover. The value says whether the next owner can continue
-    /// with the exact sequence numbers.
+    /// The owner (the active node) has stopped for a switchover. The value says whether the next
+    /// owner can continue with the exact sequence numbers.
     Settled(Settlement),
     /// The members, their addresses or the voters changed. Read them from
     /// [`crate::State::membership`].
@@ -91,37 +94,39 @@ pub enum Effect {
 /// The reason why a command, or one of its items, was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The proposer is not the current owner of the common address.
+    /// The command was rejected because its proposer is not the cluster's active node.
     #[error("the change came from {claimed}, which is not the current owner: {}", current.map_or("there is no owner".to_owned(), |owner| format!("the owner is {owner}")))]
     NotOwner {
-        /// The owner named in the command.
+        /// The node that the rejected command names as the active node.
         claimed: Owner,
-        /// The current owner.
+        /// The node that is currently active in the cluster.
         current: Option<Owner>,
     },
-    /// The owner has stopped for a switchover, so it can no longer get grants or change SAs.
+    /// The owner (the active node) has stopped for a switchover, so it can no longer get grants or
+    /// change SAs.
     #[error(
         "{0} is handing over to a new owner, so the cluster accepts no further changes from it"
     )]
     Settled(Owner),
-    /// A takeover must have a higher epoch than every earlier owner.
+    /// A takeover was rejected because its epoch (Raft term) is not higher than that of every
+    /// previously active node.
     #[error("{claimed} cannot become the owner: its epoch is not newer than the current epoch {}", current.epoch)]
     EpochNotNewer {
-        /// The would-be owner.
+        /// The node that tried to become the active node.
         claimed: Owner,
-        /// The current owner.
+        /// The node that is currently active in the cluster.
         current: Owner,
     },
-    /// The change refers to a record that another owner has since rewritten.
+    /// The change refers to an SA record that another active node has since rewritten.
     #[error(
         "the change is out of date: it applies to {record} as written by {named}, but {stands} has rewritten that record since"
     )]
     StaleRecord {
-        /// The record.
+        /// The identifier of the affected IKE SA or Child SA record.
         record: RecordName,
-        /// The owner that the change expected the record to have.
+        /// The active node that the rejected change expected to have written the SA record.
         named: Owner,
-        /// The record's actual owner.
+        /// The active node that actually wrote the SA record last.
         stands: Owner,
     },
     /// The members of the configuration file are not in the log yet.
@@ -144,10 +149,10 @@ pub enum Refusal {
     /// acknowledged.
     #[error("member ID {0} was used before; give the new member an unused ID")]
     MemberRetired(MemberId),
-    /// The member already exists.
+    /// The member to add is already in the cluster.
     #[error("member {0} is already in the cluster")]
     MemberExists(MemberId),
-    /// The member does not exist.
+    /// The member to remove is not in the cluster.
     #[error("there is no member {0}")]
     NoSuchMember(MemberId),
     /// The removal would leave no member that can own the common address.
@@ -157,10 +162,10 @@ pub enum Refusal {
     /// remembered.
     #[error("the cluster already has the maximum of {} members", limits::MEMBERS_MAX)]
     TooManyMembers,
-    /// The IKE SA does not exist.
+    /// The command names an IKE SA that is not in the replicated state.
     #[error("IKE SA {0} does not exist")]
     UnknownIkeSa(IkeSpi),
-    /// The Child SA does not exist.
+    /// The command names a Child SA that is not in the replicated state.
     #[error("Child SA {0} does not exist")]
     UnknownChildSa(Spi),
     /// A Child SA with this SPI exists with different parameters.
@@ -169,7 +174,7 @@ pub enum Refusal {
     /// The Child SA has used up its sequence numbers and needs a rekey (RFC 4303 section 3.3.3).
     #[error("Child SA {spi} has used up its sequence numbers ({direction:?})")]
     SequenceSpaceExhausted {
-        /// The Child SA.
+        /// The inbound SPI of the affected Child SA.
         spi: Spi,
         /// The direction whose sequence numbers are exhausted.
         direction: Direction,
@@ -191,9 +196,9 @@ pub enum Refusal {
         "the configuration changed in the meantime: this change was to become revision {meant}, but the cluster is now at revision {current}; run the command again"
     )]
     SettingsChanged {
-        /// The revision that the change would have created.
+        /// The configuration revision that the rejected change would have created.
         meant: u64,
-        /// The active revision.
+        /// The number of the configuration revision that is in effect.
         current: u64,
     },
     /// Another configuration change is in progress.

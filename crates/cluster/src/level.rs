@@ -46,62 +46,72 @@ pub fn new_features(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
 /// membership changes. A new command gets the level of its release (see `Command::level`).
 pub const FIRST: u32 = 1;
 
-/// An owner records its final sequence numbers in a switchover; see [`crate::settlement`].
+/// The cluster feature level from which an owner records its final sequence numbers in a
+/// switchover; see [`crate::settlement`].
 pub const SETTLEMENT: u32 = 2;
 
-/// Members are added, removed and replaced through the log.
+/// The cluster feature level from which members are added, removed and replaced through the log.
 pub const MEMBERSHIP: u32 = 2;
 
-/// Child SAs with algorithms other than AES-128-GCM and AES-256-GCM.
+/// The cluster feature level that introduces Child SAs with algorithms other than AES-128-GCM and
+/// AES-256-GCM.
 pub const ALGORITHMS: u32 = 3;
 
-/// Child SAs in transport mode.
+/// The cluster feature level that introduces Child SAs in transport mode.
 pub const TRANSPORT: u32 = 4;
 
-/// Child SAs with IPv6 traffic selectors.
+/// The cluster feature level that introduces Child SAs with IPv6 traffic selectors.
 pub const IPV6: u32 = 4;
 
-/// SAs with peers that connect over IPv6.
+/// The cluster feature level that introduces SAs with peers that connect over IPv6.
 pub const IPV6_OUTSIDE: u32 = 5;
 
-/// Grants that report how many bytes a Child SA has carried.
+/// The cluster feature level that introduces grants that report how many bytes a Child SA has
+/// carried.
 pub const BYTE_LIFETIMES: u32 = 6;
 
-/// Child SAs that follow their peer to a new address or port.
+/// The cluster feature level that introduces Child SAs that follow their peer to a new address or
+/// port.
 pub const REDIRECTION: u32 = 7;
 
-/// The log registers each member's current process, and a takeover with a possibly incomplete log
-/// retires all Child SA keys; see [`crate::Command::TakeOwnershipAndRetireKeys`].
+/// The cluster feature level from which the log registers each member's current process, and a
+/// takeover with a possibly incomplete log retires all Child SA keys; see
+/// [`crate::Command::TakeOwnershipAndRetireKeys`].
 pub const CONTINUITY: u32 = 8;
 
-/// The cluster-wide configuration is stored in the log; see [`crate::Settings`].
+/// The cluster feature level from which the cluster-wide configuration is stored in the log; see
+/// [`crate::Settings`].
 pub const SETTINGS: u32 = 9;
 
-/// Address pools, and IKE SA records with optional fields (record format 7).
+/// The cluster feature level that introduces address pools, and IKE SA records with optional fields
+/// (record format 7).
 pub const ADDRESS_POOLS: u32 = 10;
 
-/// SAs with algorithms that clients propose by default: more key exchange groups, ML-KEM and
-/// HMAC-SHA1.
+/// The cluster feature level that introduces SAs with algorithms that clients propose by default:
+/// more key exchange groups, ML-KEM and HMAC-SHA1.
 pub const CLIENTS: u32 = 11;
 
-/// IKE SA records store the user attributes that a RADIUS server returned.
+/// The cluster feature level from which IKE SA records store the user attributes that a RADIUS
+/// server returned.
 pub const RADIUS_ACCOUNTING: u32 = 12;
 
-/// Child SAs with their own additional ML-KEM key exchange.
+/// The cluster feature level that introduces Child SAs with their own additional ML-KEM key
+/// exchange.
 pub const HYBRID_CHILDREN: u32 = 12;
 
-/// SAs with peers that use an additional common address.
+/// The cluster feature level that introduces SAs with peers that use an additional common address.
 pub const COMMON_ADDRESSES: u32 = 13;
 
-/// Drains with a deadline, and the replicated state that makes configuration changes safe.
+/// The cluster feature level that introduces drains with a deadline, and the replicated state that
+/// makes configuration changes safe.
 pub const SAFE_OPERATIONS: u32 = 14;
 
-/// IKE SA records store how a peer authenticated and who vouched for it, and a peer gets the most
-/// specific matching connection.
+/// The cluster feature level from which IKE SA records store how a peer authenticated and who
+/// vouched for it, and a peer gets the most specific matching connection.
 pub const ACCESS_RULES: u32 = 15;
 
-/// Grants of up to [`crate::numbers::GRANT_PACKETS_MAX`] numbers, and
-/// [`crate::StateChange::ReserveNumbers`].
+/// The cluster feature level that introduces grants of up to [`crate::numbers::GRANT_PACKETS_MAX`]
+/// numbers, and [`crate::StateChange::ReserveNumbers`].
 pub const LARGE_GRANTS: u32 = 16;
 
 /// The cluster-wide options that were added after [`SETTINGS`], each with the level from which
@@ -137,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_option_of_a_list_entry_needs_its_level() {
+    fn new_config_option_in_a_list_entry_needs_its_feature_level() {
         let text = b"name = \"phones\"\ndevices_per_user = 2\n";
         let needed = Some(("pool.devices_per_user", ACCESS_RULES));
         assert_eq!(option_above(SAFE_OPERATIONS, "pool.phones", text), needed);

@@ -27,11 +27,12 @@ pub const SELECTORS_TOTAL_MAX: usize = 8 * CHILD_SAS_MAX;
 /// guards against a faulty proposer.
 pub const CHANGES_MAX: usize = 4_096;
 
-/// The maximum number of items in one `Grant` command: both directions of 8192 Child SAs.
+/// The maximum number of sequence number requests in one `Grant` command: both directions of 8192
+/// Child SAs.
 pub const GRANTS_MAX: usize = 16_384;
 
-/// The maximum number of items in one `Settle` command. They fit into one entry even with the most
-/// fragmented replay windows.
+/// The maximum number of Child SAs whose final sequence numbers one `Settle` log command records.
+/// They fit into one entry even with the most fragmented replay windows.
 pub const SETTLE_ITEMS_MAX: usize = 1_024;
 
 /// The maximum number of draining targets. This is more than a Maglev table can balance well.
@@ -54,8 +55,8 @@ pub const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 /// derives keys from it.
 pub const MARK_SECRET_BYTES: usize = 32;
 
-/// The maximum number of records in one `CarryOn` command: a few tens of kilobytes, which are
-/// applied within a millisecond.
+/// The maximum number of SA records in one `AdoptRecords` log command: a few tens of kilobytes,
+/// which are applied within a millisecond.
 pub const ADOPTED_MAX: usize = 4_096;
 
 /// The maximum number of settings in the replicated configuration: enough for the maximum number of

@@ -32,9 +32,9 @@ pub struct MemberRecord {
 pub struct MemberChange {
     /// The index of the entry that started the change.
     pub begun: u64,
-    /// The member being added.
+    /// The member that is joining the cluster.
     pub add: Option<MemberId>,
-    /// The member being removed.
+    /// The member that is being removed from the cluster.
     pub remove: Option<MemberId>,
 }
 
@@ -191,8 +191,8 @@ impl Membership {
         Ok(vec![Effect::MembersChanged])
     }
 
-    /// Cancels the change in progress. The joining member is removed again, and the leaving member
-    /// stays.
+    /// Cancels the membership change in progress. The joining member is removed again, and the
+    /// leaving member stays.
     fn cancel(&mut self) -> Result<Vec<Effect>, Refusal> {
         let (Some(change), Some(configuration)) = (self.change, &self.configuration) else {
             return Err(Refusal::NoMemberChange);
@@ -272,7 +272,7 @@ pub enum MemberCommand {
         /// The member to remove permanently.
         remove: Option<MemberId>,
     },
-    /// Cancels the change in progress.
+    /// Cancels the membership change in progress.
     Cancel,
     /// Registers the member processes from which the owner has heard since they started.
     Started(Vec<(MemberId, ProcessIdentity)>),

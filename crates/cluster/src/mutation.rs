@@ -8,98 +8,124 @@
 /// A deliberate violation of an invariant, or of a rule on which an invariant depends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mutation {
-    /// The leader takes a lease without counting its followers' promises.
+    /// A bug injected in simulations: the leader takes a lease without counting its followers'
+    /// promises not to vote.
     LeaseIgnored,
-    /// A follower votes although it promised not to.
+    /// A bug injected in simulations: a follower votes although it promised not to.
     PromiseIgnored,
-    /// A member votes immediately after it starts.
+    /// A bug injected in simulations: a member votes immediately after it starts.
     QuarantineSkipped,
-    /// A leader keeps its lease when it asks a successor to campaign.
+    /// A bug injected in simulations: a leader keeps its lease when it asks a new active node to
+    /// campaign.
     LeaseKeptOnTransfer,
-    /// A write counts as stored before it is synced.
+    /// A bug injected in simulations: a write counts as stored before it is synced.
     PersistedEarly,
-    /// Member 2 skips some entries.
+    /// A bug injected in simulations: member 2 skips some committed Raft log entries.
     EntrySkipped,
-    /// An owner that restarts reuses its old sequence numbers.
+    /// A bug injected in simulations: an owner that restarts reuses its old sequence numbers.
     IncarnationForgotten,
-    /// A takeover grants the predecessor's outbound sequence numbers again.
+    /// A bug injected in simulations: a takeover grants the predecessor's outbound sequence numbers
+    /// again.
     RangeReused,
-    /// A takeover does not raise the inbound floor, so the successor accepts packets that its
-    /// predecessor may have accepted.
+    /// A bug injected in simulations: a takeover does not raise the inbound floor, so the new
+    /// active node accepts packets that its predecessor may have accepted.
     FloorNotMoved,
-    /// A leader assumes that its log is complete, regardless of which members elected it.
+    /// A bug injected in simulations: a leader assumes that its log is complete, regardless of
+    /// which members elected it.
     ContinuityAssumed,
-    /// A worker gets outbound sequence numbers when they are requested, before they are committed.
+    /// A bug injected in simulations: a worker gets outbound sequence numbers when they are
+    /// requested, before they are committed.
     RangeNotCommitted,
-    /// A worker accepts inbound sequence numbers above the granted limit (horizon).
+    /// A bug injected in simulations: a worker accepts inbound sequence numbers above the granted
+    /// limit (horizon).
     HorizonIgnored,
-    /// An IKE message is sent before the change on which it depends is committed.
+    /// A bug injected in simulations: an IKE message is sent before the change on which it depends
+    /// is committed.
     SentBeforeCommit,
-    /// A tunnel ignores its traffic selectors and passes every inner address.
+    /// A bug injected in simulations: a tunnel ignores its traffic selectors and passes every inner
+    /// address.
     SelectorsIgnored,
-    /// A new owner does not announce its addresses to the networks.
+    /// A bug injected in simulations: a new owner does not announce its addresses to the networks.
     NotAnnounced,
-    /// No grant is requested when sequence numbers run low.
+    /// A bug injected in simulations: no grant is requested when sequence numbers run low.
     GrantsForgotten,
-    /// A worker treats every lease as valid (`holdfast_datapath`).
+    /// A bug injected in simulations: a worker treats every lease as valid (`holdfast_datapath`).
     LeaseUnheeded,
-    /// A worker sends plaintext that it should have encrypted (`holdfast_datapath`).
+    /// A bug injected in simulations: a worker sends plaintext that it should have encrypted
+    /// (`holdfast_datapath`).
     SealSkipped,
-    /// IKE is given more work regardless of how many of its changes are waiting to be committed.
+    /// A bug injected in simulations: IKE is given more work regardless of how many of its changes
+    /// are waiting to be committed.
     QueueUnbounded,
-    /// A member starts a switchover before its workers have all SAs.
+    /// A bug injected in simulations: a member starts a switchover before its workers have all SAs.
     OfferedWhileFilling,
-    /// The leader's lease lasts five milliseconds longer than the promises allow.
+    /// A bug injected in simulations: the leader's lease lasts five milliseconds longer than the
+    /// promises allow.
     LeaseStretched,
-    /// During a membership change, the lease counts only the new voters.
+    /// A bug injected in simulations: during a membership change, the lease counts only the new
+    /// voters.
     OldVotersUncounted,
-    /// A takeover grants the predecessor's last outbound sequence number again.
+    /// A bug injected in simulations: a takeover grants the predecessor's last outbound sequence
+    /// number again.
     RangeOneBack,
-    /// A takeover sets the inbound floor one sequence number too low.
+    /// A bug injected in simulations: a takeover sets the inbound floor one sequence number too
+    /// low.
     FloorOneShort,
-    /// After a switchover, the last used outbound sequence number is used again.
+    /// A bug injected in simulations: after a switchover, the last used outbound sequence number is
+    /// used again.
     SettledOneBack,
-    /// After a switchover, the last accepted packet counts as not received.
+    /// A bug injected in simulations: after a switchover, the last accepted packet counts as not
+    /// received.
     EdgeOneBack,
-    /// A successor treats the last IV of an IKE SA as unused. All `Ike...` mutations are in
-    /// `holdfast_ike`.
+    /// A bug injected in simulations: a new active node treats the last IV of an IKE SA as unused.
+    /// All `Ike...` mutations are in `holdfast_ike`.
     IkeIvBehind,
-    /// A successor does not know the response to the peer's last request.
+    /// A bug injected in simulations: a new active node does not know the response to the peer's
+    /// last request.
     IkeAnswerForgotten,
-    /// A successor handles the peer's last request again.
+    /// A bug injected in simulations: a new active node handles the peer's last request again.
     IkeAnsweredBehind,
-    /// A successor treats the peer's next request as already handled.
+    /// A bug injected in simulations: a new active node treats the peer's next request as already
+    /// handled.
     IkeAnsweredAhead,
-    /// A successor does not know its predecessor's outstanding request.
+    /// A bug injected in simulations: a new active node does not know its predecessor's outstanding
+    /// request.
     IkeRequestForgotten,
-    /// A successor reuses the message ID of its predecessor's last request.
+    /// A bug injected in simulations: a new active node reuses the message ID of its predecessor's
+    /// last request.
     IkeRequestBehind,
-    /// A configuration change is activated before the members have validated it.
+    /// A bug injected in simulations: a configuration change is activated before the members have
+    /// validated it.
     SettingsUnread,
-    /// The death of one process ends a promise that was made to another process.
+    /// A bug injected in simulations: the death of one process ends a promise that was made to
+    /// another process.
     DeathOfAnother,
-    /// The crash monitor treats a stopped process as dead.
+    /// A bug injected in simulations: the crash monitor treats a stopped process as dead.
     DeathAssumed,
-    /// A member restored from a backup takes part in terms in which it may have voted before.
+    /// A bug injected in simulations: a member restored from a backup takes part in terms in which
+    /// it may have voted before.
     TermUsedAgain,
-    /// A member whose probes go unanswered stays healthy.
+    /// A bug injected in simulations: a member whose probes go unanswered stays healthy.
     SilenceIgnored,
-    /// A member that loses a share of its probes stays healthy.
+    /// A bug injected in simulations: a member that loses a share of its probes stays healthy.
     LossIgnored,
-    /// A member whose writes do not finish stays healthy.
+    /// A bug injected in simulations: a member whose writes do not finish stays healthy.
     StalledDiskIgnored,
-    /// A leader that cannot commit or keep its lease does not step down.
+    /// A bug injected in simulations: a leader that cannot commit or keep its lease does not step
+    /// down.
     BadLinkIgnored,
-    /// A member blames itself for unanswered probes although no other member gets responses either.
+    /// A bug injected in simulations: a member blames itself for unanswered probes although no
+    /// other member gets responses either.
     SilenceUnconfirmed,
-    /// A new owner does not review the SAs that it takes over.
+    /// A bug injected in simulations: a new owner does not review the SAs that it takes over.
     TakeoverUnreviewed,
-    /// A peer whose access is revoked is only asked to delete its SAs.
+    /// A bug injected in simulations: a peer whose access is revoked is only asked to delete its
+    /// SAs.
     WithdrawalOnlyAsks,
 }
 
 impl Mutation {
-    /// All mutations.
+    /// All deliberate bugs that a simulation can inject.
     #[cfg(any(test, feature = "testing"))]
     pub const ALL: [Self; 43] = [
         Self::LeaseIgnored,
@@ -148,7 +174,7 @@ impl Mutation {
     ];
 }
 
-/// Returns whether `mutation` is enabled on this thread.
+/// Returns whether the deliberate bug `mutation` is enabled on this thread.
 #[inline]
 #[must_use]
 pub fn mutated(mutation: Mutation) -> bool {

@@ -39,19 +39,20 @@ const SMALL_OUTBOUND_PACKETS: u64 = 24;
 /// The replacement for `INITIAL_HORIZON_PACKETS` in simulations with small limits.
 const SMALL_HORIZON_PACKETS: u64 = 16;
 
-/// The largest [outbound reserve](crate::ChildRecord::outbound_reserve): 50 ms of a worker at 20
-/// million packets a second.
+/// The largest [reserve](crate::ChildRecord::outbound_reserve) of outbound ESP sequence numbers: 50
+/// ms of a worker at 20 million packets a second.
 pub const OUTBOUND_RESERVE_PACKETS: u32 = 1 << 20;
 
-/// Returns the exclusive end of a new owner's outbound range that starts at `high`, for an SA with
-/// this `reserve`.
+/// Returns the exclusive end of a new active node's range of outbound ESP sequence numbers that
+/// starts at `high`, for an SA with this `reserve`.
 #[must_use]
 pub fn begin_outbound(high: u64, reserve: u32, esn: bool) -> u64 {
     let packets = crate::small(INITIAL_OUTBOUND_PACKETS, SMALL_OUTBOUND_PACKETS);
     extend_outbound(high, packets + u64::from(reserve), esn, LARGE_GRANTS)
 }
 
-/// Returns a new owner's inbound limit, given the previous limit `horizon`.
+/// Returns the highest inbound ESP sequence number that a new active node may accept, given the
+/// previous limit `horizon`.
 #[must_use]
 pub fn begin_horizon(horizon: u64, esn: bool) -> u64 {
     let packets = crate::small(INITIAL_HORIZON_PACKETS, SMALL_HORIZON_PACKETS);
@@ -63,16 +64,19 @@ pub fn begin_horizon(horizon: u64, esn: bool) -> u64 {
 /// an SA without ESN.
 pub const GRANT_PACKETS_MAX: u64 = 1 << 22;
 
-/// The largest outbound grant below level [`LARGE_GRANTS`] for an SA without ESN.
+/// The largest grant of outbound ESP sequence numbers below feature level [`LARGE_GRANTS`] for an
+/// SA without ESN.
 const OUTBOUND_GRANT_PACKETS_MAX: u64 = 1 << 16;
 
-/// The largest outbound grant below level [`LARGE_GRANTS`] for an SA with ESN.
+/// The largest grant of outbound ESP sequence numbers below feature level [`LARGE_GRANTS`] for an
+/// SA with ESN.
 const OUTBOUND_GRANT_PACKETS_MAX_ESN: u64 = 1 << 20;
 
-/// The largest inbound grant below level [`LARGE_GRANTS`].
+/// The largest grant of inbound ESP sequence numbers below feature level [`LARGE_GRANTS`].
 const HORIZON_GRANT_PACKETS_MAX: u64 = 1 << 16;
 
-/// Returns the size of the largest outbound grant in a cluster at feature level `level`.
+/// Returns the size of the largest grant of outbound ESP sequence numbers in a cluster at feature
+/// level `level`.
 #[must_use]
 pub const fn outbound_grant_max(esn: bool, level: u32) -> u64 {
     match (level, esn) {
@@ -82,7 +86,8 @@ pub const fn outbound_grant_max(esn: bool, level: u32) -> u64 {
     }
 }
 
-/// Returns the size of the largest inbound grant in a cluster at feature level `level`.
+/// Returns the size of the largest grant of inbound ESP sequence numbers in a cluster at feature
+/// level `level`.
 #[must_use]
 pub const fn horizon_grant_max(level: u32) -> u64 {
     if level >= LARGE_GRANTS { GRANT_PACKETS_MAX } else { HORIZON_GRANT_PACKETS_MAX }
@@ -124,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn grants_with_esn_pass_32_bits_and_never_wrap() {
+    fn sequence_number_grants_with_esn_pass_32_bits_and_never_wrap() {
         assert_eq!(extend_outbound(1 << 32, 4_096, true, FIRST), (1 << 32) + 4_096);
         assert_eq!(extend_outbound(u64::MAX - 1, 4_096, true, FIRST), u64::MAX);
         assert_eq!(extend_outbound(u64::MAX, 4_096, true, FIRST), u64::MAX);
@@ -132,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn grant_is_capped_at_the_maximum_size() {
+    fn sequence_number_grant_is_capped_at_the_maximum_size() {
         assert_eq!(extend_outbound(1, u64::MAX, false, FIRST), 1 + OUTBOUND_GRANT_PACKETS_MAX);
         assert_eq!(extend_outbound(1, u64::MAX, true, FIRST), 1 + OUTBOUND_GRANT_PACKETS_MAX_ESN);
         assert_eq!(extend_horizon(0, u64::MAX, true, FIRST), HORIZON_GRANT_PACKETS_MAX);

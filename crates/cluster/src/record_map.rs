@@ -102,7 +102,9 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         self.exchange(0, added);
         self.len += 1;
         match self.chunks.get_mut(place.chunk) {
-            None => self.chunks.push((name, Arc::new(Chunk::of_one(name, record)))),
+            None => self
+                .chunks
+                .push((name, Arc::new(Chunk { names: vec![name], records: vec![record] }))),
             Some((first, chunk)) => {
                 *first = name.min(*first);
                 let chunk = Arc::make_mut(chunk);
@@ -157,12 +159,6 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         self.digest = digest;
     }
 
-    /// Recomputes the digest from scratch, to test the incremental digest.
-    #[cfg(test)]
-    pub(crate) fn recomputed(&self) -> u64 {
-        self.iter().fold(0, |sum, (name, record)| sum.wrapping_add(record.digest(name)))
-    }
-
     fn exchange(&mut self, removed: u64, added: u64) {
         self.digest = self.digest.wrapping_sub(removed).wrapping_add(added);
     }
@@ -212,10 +208,6 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
 }
 
 impl<K, V> Chunk<K, V> {
-    fn of_one(name: K, record: V) -> Self {
-        Self { names: vec![name], records: vec![record] }
-    }
-
     fn len(&self) -> usize {
         self.names.len()
     }
@@ -288,6 +280,13 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
+
+    impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
+        /// Recomputes the digest from scratch, to test the incremental digest.
+        pub(crate) fn recomputed(&self) -> u64 {
+            self.iter().fold(0, |sum, (name, record)| sum.wrapping_add(record.digest(name)))
+        }
+    }
 
     impl Digest<u16> for u32 {
         fn digest(&self, name: u16) -> u64 {

@@ -5,7 +5,7 @@
 //!   PutIkeSa, PutChildSa --> record owned by n --TakeOwnership--> still owned by n: *inherited*
 //!                                                    | the SA is loaded and running
 //!                                                    v
-//!                            CarryOn: one entry reassigns the record from n to n + 1
+//!                            AdoptRecords: one entry reassigns the record from n to n + 1
 //! ```
 //!
 //! Each record therefore exists at all times, and once the new owner has adopted all records, none
@@ -23,7 +23,7 @@ use holdfast_ipsec::{ChildSaParameters, ReplaySnapshot, SequenceRange, Spi};
 use std::fmt;
 use std::sync::Arc;
 
-/// The data that a successor needs to resume one IKE SA.
+/// The replicated data that a new active node needs to resume one IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IkeRecord {
     /// The name of the IKE SA's connection.
@@ -33,15 +33,18 @@ pub struct IkeRecord {
     pub state: Arc<SecretBytes>,
     /// The fields that a newer release wrote and this release does not know.
     pub unknown_fields: UnknownFields,
-    /// The record's owner and hold.
+    /// The active node that last wrote the SA record, and the reason why the SA is inactive, if
+    /// any.
     pub ownership: RecordOwnership,
     /// Whether the record may lag behind the peer, because later log entries may have been lost.
-    /// This is set by [`crate::Command::TakeOwnershipAndRetireKeys`], and cleared when the IKE SA is recorded again.
+    /// This is set by [`crate::Command::TakeOwnershipAndRetireKeys`], and cleared when the IKE SA
+    /// is recorded again.
     pub may_be_stale: bool,
     /// The revision of the shared configuration under which the peer began to log in. It is 0 for a
     /// login before the first revision or before [`crate::level::SAFE_OPERATIONS`].
     pub login_revision: u64,
-    /// The digest of `connection`, `state` and `later`.
+    /// The digest of the IKE SA record's immutable fields: `connection`, `state` and
+    /// `unknown_fields`.
     fixed: u64,
 }
 
@@ -80,8 +83,8 @@ impl Digest<IkeSpi> for IkeRecord {
     }
 }
 
-/// The data that a successor needs to resume both directions of one Child SA, and the link to its
-/// IKE SA.
+/// The replicated data that a new active node needs to resume both directions of one Child SA, and
+/// the link to its IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChildRecord {
     /// The keys, SPIs, traffic selectors and addresses, shared by all copies of the record. Only
@@ -101,7 +104,7 @@ pub struct ChildRecord {
     pub floor: u64,
     /// The highest inbound sequence number that the current owner may accept.
     pub horizon: u64,
-    /// The replay window with which the current owner starts. It records exactly the numbers above
+    /// The replay window with which the active node starts. It records exactly the numbers above
     /// the floor that earlier owners accepted.
     pub edge: ReplaySnapshot,
     /// The bytes of inner packets received across all owners, as of the last inbound grant. It is 0
@@ -121,10 +124,11 @@ pub struct ChildRecord {
     pub order: u64,
     /// The fields that a newer release wrote and this release does not know.
     pub unknown_fields: UnknownFields,
-    /// The record's owner and hold. The sequence numbers do not depend on this field: they belong
-    /// to the current owner from its takeover entry on.
+    /// The active node that last wrote the SA record, and the reason why the SA is inactive, if
+    /// any. The sequence numbers do not depend on this field: they belong to the current owner from
+    /// its takeover entry on.
     pub ownership: RecordOwnership,
-    /// The digest of the parameters.
+    /// The digest of the Child SA's negotiated parameters.
     pub(crate) fixed: u64,
 }
 
@@ -140,7 +144,7 @@ impl Digest<Spi> for ChildRecord {
             .word(self.replaces.map_or(0, |spi| u64::from(spi.get())));
         let numbers = match &self.unknown_fields {
             none if none.is_none() => numbers,
-            later => numbers.bytes(later.record()).bytes(later.parameters()),
+            fields => numbers.bytes(fields.record()).bytes(fields.parameters()),
         };
         let numbers = match (self.inbound_bytes, self.outbound_bytes) {
             // Releases below level `BYTE_LIFETIMES` compute the same digest.
@@ -204,7 +208,8 @@ impl ChildRecord {
         }
     }
 
-    /// Gives a new owner numbers that no earlier owner can have used or accepted.
+    /// Gives a new active node ESP sequence numbers that no previously active node can have used or
+    /// accepted.
     pub(crate) fn take_over(&mut self) {
         if self.has_retired_keys() {
             return;
@@ -239,8 +244,8 @@ impl ChildRecord {
         self.settled = None;
     }
 
-    /// Returns whether a [`crate::Command::TakeOwnershipAndRetireKeys`] retired the keys, so that the Child SA
-    /// carries no traffic and must be replaced.
+    /// Returns whether a [`crate::Command::TakeOwnershipAndRetireKeys`] retired the keys, so that
+    /// the Child SA carries no traffic and must be replaced.
     #[must_use]
     pub fn has_retired_keys(&self) -> bool {
         let end = numbers::last_number(self.parameters.esn).saturating_add(1);
@@ -248,7 +253,8 @@ impl ChildRecord {
         self.outbound_start == end && self.floor == self.horizon
     }
 
-    /// Adds numbers to those that a new Child SA starts with. No worker may have the SA yet.
+    /// Adds ESP sequence numbers to those that a new Child SA starts with. No worker may have the
+    /// SA yet.
     pub(crate) fn reserve(&mut self, inbound: u32, outbound: u32, level: u32) {
         let esn = self.parameters.esn;
         self.horizon = numbers::extend_horizon(self.horizon, inbound.into(), esn, level);
@@ -257,8 +263,8 @@ impl ChildRecord {
             numbers::begin_outbound(self.outbound_start, self.outbound_reserve, esn);
     }
 
-    /// Extends the outbound range or raises the horizon, unless the sequence numbers are exhausted.
-    /// `level` is the cluster's feature level.
+    /// Grants more outbound ESP sequence numbers or raises the limit for inbound ones, unless the
+    /// sequence numbers are exhausted. `level` is the cluster's feature level.
     pub(crate) fn grant(&mut self, item: GrantItem, level: u32) -> Result<Effect, Refusal> {
         let GrantItem { spi, direction, packets, bytes } = item;
         let esn = self.parameters.esn;
@@ -299,17 +305,17 @@ impl ChildRecord {
     }
 }
 
-/// The owner of a record, and the reason why its SA is inactive, if any.
+/// The active node that wrote an SA record, and the reason why its SA is inactive, if any.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordOwnership {
-    /// The owner that last wrote or adopted the record.
+    /// The active node that last wrote or adopted the SA record.
     pub owner: Owner,
     /// The reason why the SA is inactive, or `None` if it is active.
     pub hold: Option<Box<Hold>>,
 }
 
 impl RecordOwnership {
-    /// Creates the value for an active SA that belongs to `owner`.
+    /// Creates the ownership information for an active SA that belongs to `owner`.
     #[must_use]
     pub const fn active(owner: Owner) -> Self {
         Self { owner, hold: None }
@@ -331,7 +337,7 @@ impl RecordOwnership {
 /// The reason why an SA is inactive, and the time for which its record is kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hold {
-    /// Whether the owner is still trying to re-establish the SA.
+    /// Whether the active node is still trying to re-establish the SA.
     pub kind: HoldKind,
     /// A human-readable reason of at most [`limits::HOLD_REASON_BYTES_MAX`] bytes.
     pub reason: String,
@@ -350,19 +356,19 @@ pub enum HoldKind {
     Failed,
 }
 
-/// The status of a record relative to the current owner.
+/// Whether the active node has adopted a replicated SA record, or keeps it for an inactive SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readiness<'a> {
-    /// The current owner wrote or adopted the record.
+    /// The currently active node wrote or adopted the SA record.
     Ready,
-    /// An earlier owner wrote the record, and the current owner has not adopted it yet.
+    /// A previously active node wrote the SA record, and the current one has not adopted it yet.
     Inherited,
     /// The record is kept although its SA is inactive.
     Held(&'a Hold),
 }
 
 impl Readiness<'_> {
-    /// Returns a one-word name for listings and metrics.
+    /// Returns a one-word name of an SA record's status for listings and metrics.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -393,13 +399,11 @@ impl fmt::Display for RecordName {
 }
 
 impl Hold {
-    /// Creates a hold. A reason that is too long is truncated.
+    /// Creates the description of why an SA is inactive and for how long its record is kept. A
+    /// reason that is too long is truncated.
     #[must_use]
     pub fn new(kind: HoldKind, reason: &str, keep_ms: u64) -> Self {
-        let mut end = reason.len().min(limits::HOLD_REASON_BYTES_MAX);
-        while !reason.is_char_boundary(end) {
-            end = end.saturating_sub(1);
-        }
+        let end = reason.floor_char_boundary(limits::HOLD_REASON_BYTES_MAX);
         Self { kind, reason: reason.get(..end).unwrap_or_default().to_owned(), keep_ms }
     }
 }

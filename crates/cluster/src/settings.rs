@@ -70,7 +70,7 @@ pub type SettingMap = BTreeMap<String, Setting>;
 pub struct SettingEdit {
     /// The setting's name.
     pub name: String,
-    /// The new value, or `None` to remove the setting.
+    /// The setting's new value, or `None` to remove the setting.
     pub to: Option<Setting>,
 }
 
@@ -98,14 +98,15 @@ pub struct ChangeMetadata {
     pub confirm_within_s: u32,
     /// Whether users stay connected even if the change revokes their credentials.
     pub keep_connected: bool,
-    /// Whether the state records what the change does to a running trial and to users' logins. The
-    /// owner sets this from [`crate::level::SAFE_OPERATIONS`] on; earlier releases record neither.
+    /// Whether the state records what a configuration change does to earlier unconfirmed revisions
+    /// and to users' logins. The owner sets this from [`crate::level::SAFE_OPERATIONS`] on; earlier
+    /// releases record neither.
     pub is_tracked: bool,
 }
 
 impl ChangeMetadata {
-    /// The timeout for a change that stays on trial until an operator confirms it or applies
-    /// another change.
+    /// The timeout for a configuration change that stays unconfirmed until an operator confirms it
+    /// or applies another change.
     pub const UNTIL_CONFIRMED: u32 = u32::MAX;
 }
 
@@ -114,12 +115,12 @@ impl ChangeMetadata {
 pub struct Proposal {
     /// The revision number that the change would get.
     pub generation: u64,
-    /// The proposed edits.
+    /// The proposed edits to the cluster-wide configuration.
     pub edits: Vec<SettingEdit>,
     /// The index of the proposal's last log entry, which distinguishes it from other proposals for
     /// the same revision. It is `None` until that entry is applied.
     pub number: Option<u64>,
-    /// The metadata of the change.
+    /// The note, time and confirmation rules of the configuration change.
     pub metadata: ChangeMetadata,
 }
 
@@ -128,7 +129,7 @@ pub struct Proposal {
 pub struct Revision {
     /// The revision number, which counts up from 1.
     pub generation: u64,
-    /// The metadata of the change.
+    /// The note, time and confirmation rules of the configuration change.
     pub metadata: ChangeMetadata,
     /// The edits that roll the revision back.
     pub undo: Vec<SettingEdit>,
@@ -154,9 +155,9 @@ pub struct Settings {
 /// even after they drop out of the revision history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct EarlierTrial {
-    /// The first of the revisions.
+    /// The number of the first unconfirmed configuration revision.
     first: u64,
-    /// The edits that roll all of these revisions back.
+    /// The edits that roll back all earlier unconfirmed configuration revisions.
     undo: Vec<SettingEdit>,
 }
 
@@ -167,22 +168,22 @@ pub enum SettingsCommand {
     Propose {
         /// The revision number that the change would get.
         generation: u64,
-        /// The edits in this part.
+        /// The edits in this part of a proposed configuration change.
         edits: Vec<SettingEdit>,
-        /// Whether this is the last part.
+        /// Whether this is the last part of the proposed configuration change.
         is_last: bool,
-        /// The metadata of the change.
+        /// The note, time and confirmation rules of the configuration change.
         metadata: ChangeMetadata,
     },
-    /// Activates the proposal, after every running member has validated it.
+    /// Activates the proposed configuration change, after every running member has validated it.
     Activate(u64),
-    /// Withdraws the proposal.
+    /// Withdraws the proposed configuration change.
     Withdraw(u64),
     /// Confirms the latest revision, so that it is not rolled back.
     Confirm(u64),
     /// Rolls back the latest revision, because it was not confirmed.
     Revert {
-        /// The revision to roll back.
+        /// The number of the configuration revision to roll back.
         generation: u64,
         /// The time of the rollback, in seconds since 1970.
         unix_s: u64,
@@ -240,7 +241,7 @@ impl Settings {
     /// Returns whether a login that `user` made under revision `login` has since been revoked.
     #[must_use]
     pub fn is_login_revoked(&self, user: &str, login: u64) -> bool {
-        self.revocations.get(user).is_some_and(|withdrawn| login < *withdrawn)
+        self.revocations.get(user).is_some_and(|revoked| login < *revoked)
     }
 
     /// Returns whether any user's logins were ever revoked.
@@ -311,10 +312,10 @@ impl Settings {
             let undo = sum(earlier.undo.iter().map(SettingEdit::digest));
             Mixer::new(earlier.first).word(undo).end()
         });
-        let withdrawals = self.revocations.iter();
-        let withdrawals =
-            withdrawals.map(|(user, at)| Mixer::new(*at).bytes(user.as_bytes()).end());
-        let words = parts.into_iter().chain(trial).chain(withdrawals);
+        let revocations = self.revocations.iter();
+        let revocations =
+            revocations.map(|(user, at)| Mixer::new(*at).bytes(user.as_bytes()).end());
+        let words = parts.into_iter().chain(trial).chain(revocations);
         words.fold(Mixer::new(self.generation), Mixer::word).end()
     }
 
@@ -342,12 +343,12 @@ impl Settings {
         generation: u64,
         edits: &[SettingEdit],
         number: Option<u64>,
-        occasion: &ChangeMetadata,
+        metadata: &ChangeMetadata,
     ) -> Result<Vec<Effect>, Refusal> {
         if generation != self.generation.saturating_add(1) {
             return Err(Refusal::SettingsChanged { meant: generation, current: self.generation });
         }
-        check_note(&occasion.note)?;
+        check_note(&metadata.note)?;
         let mut all = match &self.proposal {
             Some(proposal) if proposal.number.is_some() => {
                 return Err(Refusal::SettingsChangeUnderWay);
@@ -358,7 +359,7 @@ impl Settings {
         all.extend(edits.iter().cloned());
         check(&self.active, &all)?;
         self.proposal =
-            Some(Proposal { generation, edits: all, number, metadata: occasion.clone() });
+            Some(Proposal { generation, edits: all, number, metadata: metadata.clone() });
         Ok(if number.is_some() { vec![Effect::SettingsProposed] } else { Vec::new() })
     }
 
@@ -388,27 +389,25 @@ impl Settings {
         };
         // A pending proposal was based on the revision that is rolled back, so discard it.
         self.proposal = None;
-        self.apply_edits(
-            &undo,
-            ChangeMetadata { note, unix_s, is_tracked, ..ChangeMetadata::default() },
-        );
+        let metadata = ChangeMetadata { note, unix_s, is_tracked, ..ChangeMetadata::default() };
+        self.apply_edits(&undo, metadata);
         Ok(vec![Effect::SettingsChanged])
     }
 
-    /// Returns the edits that roll back the whole trial of which `latest` is the last revision.
+    /// Returns the edits that roll back all unconfirmed configuration revisions up to `latest`.
     fn trial_rollback_edits(&self, latest: &Revision) -> Vec<SettingEdit> {
         let earlier = self.earlier_trial.iter().flat_map(|earlier| &earlier.undo);
         let edits = merged(latest.undo.iter().chain(earlier));
         edits.filter(|edit| self.active.get(&edit.name) != edit.to.as_ref()).cloned().collect()
     }
 
-    /// Returns the running trial if a change with this metadata extends it. Any other change
-    /// confirms the trial.
-    fn trial_extended_by(&self, occasion: &ChangeMetadata) -> Option<EarlierTrial> {
+    /// Returns the unconfirmed revisions that are rolled back together with a configuration change
+    /// that has this metadata. Returns `None` if the change confirms them instead.
+    fn trial_extended_by(&self, metadata: &ChangeMetadata) -> Option<EarlierTrial> {
         let is_timed = |within_s: u32| !matches!(within_s, 0 | ChangeMetadata::UNTIL_CONFIRMED);
         let (first, latest) = self.first_on_trial().zip(self.revisions.back())?;
-        let extends = occasion.is_tracked
-            && is_timed(occasion.confirm_within_s)
+        let extends = metadata.is_tracked
+            && is_timed(metadata.confirm_within_s)
             && is_timed(latest.metadata.confirm_within_s);
         extends.then(|| EarlierTrial { first, undo: self.trial_rollback_edits(latest) })
     }
@@ -424,7 +423,7 @@ impl Settings {
         }
         if self.revocations.len() > limits::REVOCATIONS_MAX {
             let mut all: Vec<_> = std::mem::take(&mut self.revocations).into_iter().collect();
-            all.sort_by_key(|(_, withdrawn)| std::cmp::Reverse(*withdrawn));
+            all.sort_by_key(|(_, revoked)| std::cmp::Reverse(*revoked));
             self.revocations = all.into_iter().take(limits::REVOCATIONS_MAX).collect();
         }
     }
@@ -490,14 +489,14 @@ fn check_note(note: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check(in_force: &SettingMap, edits: &[SettingEdit]) -> Result<(), Refusal> {
+fn check(active: &SettingMap, edits: &[SettingEdit]) -> Result<(), Refusal> {
     if edits.iter().any(|edit| edit.name.len() > limits::SETTING_NAME_BYTES_MAX) {
         return Err(Refusal::TooLarge("the name of a configuration entry"));
     }
     if edits.len() > limits::SETTINGS_MAX {
         return Err(Refusal::TooLarge("the configuration change"));
     }
-    let result = edited(in_force, edits);
+    let result = edited(active, edits);
     let text =
         |(name, setting): (&String, &Setting)| name.len().saturating_add(setting.text().len());
     let bytes: usize = result.iter().map(text).sum();

@@ -61,14 +61,17 @@ pub(crate) struct Settled {
 /// The progress of the current owner in recording its final sequence numbers for a switchover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Settlement {
-    /// The owner is running normally.
+    /// The active node is running normally, and no switchover has begun.
     #[default]
     Open,
-    /// The owner has stopped, and some of its items are applied.
+    /// The active node has stopped for a switchover, and the final sequence numbers of some Child
+    /// SAs are recorded.
     Begun,
-    /// All items are applied, so the next owner continues with the exact sequence numbers.
+    /// The final sequence numbers of all Child SAs are recorded, so the next active node continues
+    /// with the exact sequence numbers.
     Complete,
-    /// An item contradicts the records, so the next takeover proceeds as after a crash.
+    /// The final sequence numbers reported for a Child SA contradict its record, so the next
+    /// takeover proceeds as after a crash.
     Void,
 }
 
@@ -102,10 +105,10 @@ impl State {
         Ok(if last { vec![Effect::Settled(self.settlement)] } else { Vec::new() })
     }
 
-    /// Records one item, and returns `false` if it contradicts the record. An item for a deleted
-    /// Child SA is ignored.
+    /// Records the final sequence numbers of one Child SA for a switchover, and returns `false` if
+    /// it contradicts the record. An item for a deleted Child SA is ignored.
     fn settle_child(&mut self, item: &SettleItem) -> bool {
-        let fits = self.update_child(item.spi, |child| {
+        let fits = self.children.update(item.spi, |child| {
             let fits = child.can_have_stopped_at(item);
             if fits {
                 let (outbound_next, edge) = (item.outbound_next, item.edge.clone());
@@ -126,7 +129,8 @@ impl ChildRecord {
             && edge.unseen.first().is_none_or(|(first, _)| *first > self.floor)
     }
 
-    /// Lets a new owner continue exactly where the previous owner stopped.
+    /// Lets a new active node continue with exactly the ESP sequence numbers at which the previous
+    /// one stopped.
     ///
     /// Unused numbers are granted again, and topped up to the initial amount. The floor is
     /// unchanged, because it stems from an earlier failover.

@@ -25,22 +25,23 @@ const ORDER_BITS_IN_ENTRY: u32 = 16;
 pub struct State {
     applied: u64,
     owner: Option<Owner>,
-    ike_sas: RecordMap<IkeSpi, IkeRecord>,
+    pub(crate) ike_sas: RecordMap<IkeSpi, IkeRecord>,
     ike_bytes: usize,
-    children: RecordMap<Spi, ChildRecord>,
+    pub(crate) children: RecordMap<Spi, ChildRecord>,
     selectors: usize,
     /// An index of Child SAs by IKE SA, derived from `children`. `None` sorts before every SPI and
     /// serves as the start of a range query.
     children_of: BTreeSet<(IkeSpi, Option<Spi>)>,
     /// The draining targets, each with its deadline in seconds since 1970 if it has one.
-    draining: BTreeMap<TargetId, Option<u64>>,
-    mark_secret: Option<SecretBytes>,
-    /// Whether the current owner has stopped for a switchover.
+    pub(crate) draining: BTreeMap<TargetId, Option<u64>>,
+    pub(crate) mark_secret: Option<SecretBytes>,
+    /// Whether the active node has stopped for a switchover.
     pub(crate) settlement: Settlement,
     pub(crate) membership: Membership,
     pub(crate) settings: Arc<Settings>,
-    /// The number of records that belong to the current owner. All other records are inherited.
-    standing: usize,
+    /// The number of SA records that belong to the currently active node. All other records are
+    /// inherited.
+    owned_records: usize,
     /// The records of inactive SAs, derived from each record's `RecordOwnership`.
     held: BTreeSet<RecordName>,
     /// The number of records in `held` whose SA has failed.
@@ -168,7 +169,7 @@ impl State {
         }
     }
 
-    /// Checks that `claimed` is the current owner and has not stopped for a switchover.
+    /// Checks that `claimed` is the active node and has not stopped for a switchover.
     fn check_active_owner(&self, claimed: Owner) -> Result<(), Refusal> {
         self.owned_by(claimed)?;
         match self.settlement {
@@ -177,28 +178,29 @@ impl State {
         }
     }
 
-    /// Makes `claimed` the owner. With `anew`, the log may lack the latest grants, so all Child SA
-    /// keys are retired.
-    fn take_ownership(&mut self, claimed: Owner, anew: bool) -> Result<Vec<Effect>, Refusal> {
+    /// Makes `claimed` the active node. With `retire_keys`, the log may lack the latest grants, so
+    /// all Child SA keys are retired.
+    fn take_ownership(
+        &mut self,
+        claimed: Owner,
+        retire_keys: bool,
+    ) -> Result<Vec<Effect>, Refusal> {
         if let Some(current) = self.owner.filter(|current| claimed.epoch <= current.epoch) {
             return Err(Refusal::EpochNotNewer { claimed, current });
         }
         let previous = self.owner.replace(claimed);
         let exact = std::mem::take(&mut self.settlement) == Settlement::Complete;
         // The records keep their old owner, and count as inherited until the new owner adopts them.
-        self.standing = 0;
-        if anew {
+        self.owned_records = 0;
+        let same = previous.is_some_and(|previous| previous.member == claimed.member);
+        if retire_keys {
             self.children.update_all(ChildRecord::retire_keys);
             self.ike_sas.update_all(|ike| ike.may_be_stale = true);
-            return Ok(vec![Effect::OwnerChanged { owner: claimed, previous }]);
+        } else if !(same && mutated(Mutation::IncarnationForgotten)) {
+            self.children.update_all(|child| {
+                if exact { child.resume_after_switchover() } else { child.take_over() }
+            });
         }
-        let same = previous.is_some_and(|previous| previous.member == claimed.member);
-        if same && mutated(Mutation::IncarnationForgotten) {
-            return Ok(vec![Effect::OwnerChanged { owner: claimed, previous }]);
-        }
-        self.children.update_all(|child| {
-            if exact { child.resume_after_switchover() } else { child.take_over() }
-        });
         Ok(vec![Effect::OwnerChanged { owner: claimed, previous }])
     }
 
@@ -242,44 +244,38 @@ impl State {
         match change {
             StateChange::PutIkeSa { spi, connection, state, login_revision, unknown_fields } => {
                 self.check_ike(*spi, connection, state)?;
-                let standing = RecordOwnership::active(owner);
+                let ownership = RecordOwnership::active(owner);
                 let mut record =
-                    IkeRecord::new(connection, state.clone(), unknown_fields.clone(), standing);
+                    IkeRecord::new(connection, state.clone(), unknown_fields.clone(), ownership);
                 record.login_revision =
                     self.ike_sas.get(*spi).map_or(*login_revision, |known| known.login_revision);
                 undo.push(Undo::Ike(*spi, self.set_ike(*spi, Some(record))));
                 effects.push(Effect::IkeChanged(*spi));
             }
-            StateChange::DeleteIkeSa { spi, expected_owner: under } => {
-                self.check_record_owner(RecordName::Ike(*spi), *under)?;
+            StateChange::DeleteIkeSa { spi, expected_owner } => {
+                self.check_record_owner(RecordName::Ike(*spi), *expected_owner)?;
                 self.delete_ike(*spi, undo, effects);
             }
             StateChange::PutChildSa { ike, parameters, replaces, unknown_fields } => {
-                undo.push(self.put_child(
-                    owner,
-                    *ike,
-                    parameters,
-                    *replaces,
-                    unknown_fields,
-                    effects,
-                )?);
+                let step =
+                    self.put_child(owner, *ike, parameters, *replaces, unknown_fields, effects)?;
+                undo.push(step);
             }
             // Numbers for an SA in use must go through a grant, which gives the worker the exact
             // new range. If a later change is rejected, undoing the installation also undoes this.
             StateChange::ReserveNumbers { inbound_spi, inbound, outbound } => {
                 if effects.last() == Some(&Effect::ChildInstalled(*inbound_spi)) {
                     let level = self.membership.level();
-                    self.update_child(*inbound_spi, |child| {
-                        child.reserve(*inbound, *outbound, level)
-                    });
+                    self.children
+                        .update(*inbound_spi, |child| child.reserve(*inbound, *outbound, level));
                 }
             }
             StateChange::RedirectChildSa { inbound_spi, remote, encapsulation } => {
                 undo.push(self.redirect_child(owner, *inbound_spi, *remote, *encapsulation)?);
                 effects.push(Effect::ChildRedirected(*inbound_spi));
             }
-            StateChange::DeleteChildSa { inbound_spi, expected_owner: under } => {
-                self.check_record_owner(RecordName::Child(*inbound_spi), *under)?;
+            StateChange::DeleteChildSa { inbound_spi, expected_owner } => {
+                self.check_record_owner(RecordName::Child(*inbound_spi), *expected_owner)?;
                 self.delete_child(*inbound_spi, undo, effects);
             }
         }
@@ -311,7 +307,7 @@ impl State {
         ike: IkeSpi,
         parameters: &ChildSaParameters,
         replaces: Option<Spi>,
-        later: &UnknownFields,
+        unknown_fields: &UnknownFields,
         effects: &mut Vec<Effect>,
     ) -> Result<Undo, Refusal> {
         check_parameters(parameters)?;
@@ -322,10 +318,14 @@ impl State {
         let (record, effect) = match self.children.get(spi) {
             Some(existing) if *existing.parameters == *parameters => {
                 // Preserve unknown fields when an owner on an older release moves the Child SA.
-                let later = if later.is_none() { &existing.unknown_fields } else { later }.clone();
+                let source = if unknown_fields.is_none() {
+                    &existing.unknown_fields
+                } else {
+                    unknown_fields
+                };
+                let unknown_fields = source.clone();
                 let ownership = RecordOwnership::active(owner);
-                let moved =
-                    ChildRecord { ike, ownership, unknown_fields: later, ..existing.clone() };
+                let moved = ChildRecord { ike, ownership, unknown_fields, ..existing.clone() };
                 (moved, Effect::ChildMoved { spi, ike })
             }
             // Different keys with this SA's sequence numbers would mix two nonce spaces.
@@ -341,7 +341,8 @@ impl State {
             None => {
                 let ownership = RecordOwnership::active(owner);
                 let parameters = Arc::new(parameters.clone());
-                let record = ChildRecord::new(ike, parameters, replaces, later.clone(), ownership);
+                let record =
+                    ChildRecord::new(ike, parameters, replaces, unknown_fields.clone(), ownership);
                 let order = self.applied << ORDER_BITS_IN_ENTRY | effects.len() as u64;
                 (ChildRecord { order, ..record }, Effect::ChildInstalled(spi))
             }
@@ -423,10 +424,8 @@ impl State {
         let parent = record.as_ref().map(|record| record.ike);
         let count = |record: &ChildRecord| count_selectors(&record.parameters);
         let added = record.as_ref().map_or(0, count);
-        self.track_ownership(
-            RecordName::Child(spi),
-            record.as_ref().map(|record| &record.ownership),
-        );
+        let ownership = record.as_ref().map(|record| &record.ownership);
+        self.track_ownership(RecordName::Child(spi), ownership);
         let previous = match record {
             Some(record) => self.children.insert(spi, record),
             None => self.children.remove(spi),
@@ -442,38 +441,40 @@ impl State {
         previous
     }
 
-    /// Returns whether a record belongs to the current owner.
-    pub(crate) fn is_of_current_owner(&self, standing: &RecordOwnership) -> bool {
-        self.owner == Some(standing.owner)
+    /// Returns whether an SA record belongs to the currently active node.
+    pub(crate) fn is_of_current_owner(&self, ownership: &RecordOwnership) -> bool {
+        self.owner == Some(ownership.owner)
     }
 
-    /// Updates the counters and `held`. Must be called before a record's `RecordOwnership` becomes
-    /// `after`.
+    /// Updates the counts of adopted and failed SA records, and the set of inactive SAs. Must be
+    /// called before a record's `RecordOwnership` becomes `after`.
     fn track_ownership(&mut self, name: RecordName, after: Option<&RecordOwnership>) {
-        let added = after.is_some_and(|standing| self.is_of_current_owner(standing));
+        let added = after.is_some_and(|ownership| self.is_of_current_owner(ownership));
         let removed =
-            self.standing(name).is_some_and(|standing| self.is_of_current_owner(standing));
-        let more = self.standing.saturating_add(usize::from(added));
-        self.standing = more.saturating_sub(usize::from(removed));
-        let failed = |standing: Option<&RecordOwnership>| {
-            let hold = standing.and_then(|standing| standing.hold.as_deref());
+            self.standing(name).is_some_and(|ownership| self.is_of_current_owner(ownership));
+        let more = self.owned_records.saturating_add(usize::from(added));
+        self.owned_records = more.saturating_sub(usize::from(removed));
+        let failed = |ownership: Option<&RecordOwnership>| {
+            let hold = ownership.and_then(|ownership| ownership.hold.as_deref());
             usize::from(hold.is_some_and(|hold| hold.kind == HoldKind::Failed))
         };
         let more = self.failed.saturating_add(failed(after));
         self.failed = more.saturating_sub(failed(self.standing(name)));
-        if after.is_some_and(|standing| standing.hold.is_some()) {
+        if after.is_some_and(|ownership| ownership.hold.is_some()) {
             self.held.insert(name);
         } else {
             self.held.remove(&name);
         }
     }
 
-    /// Replaces the owner and hold of an existing record.
-    pub(crate) fn set_ownership(&mut self, name: RecordName, standing: RecordOwnership) {
-        self.track_ownership(name, Some(&standing));
+    /// Sets the node to which an existing SA record belongs, and the reason why the SA is inactive.
+    pub(crate) fn set_ownership(&mut self, name: RecordName, ownership: RecordOwnership) {
+        self.track_ownership(name, Some(&ownership));
         let _present = match name {
-            RecordName::Ike(spi) => self.ike_sas.update(spi, |ike| ike.ownership = standing),
-            RecordName::Child(spi) => self.children.update(spi, |child| child.ownership = standing),
+            RecordName::Ike(spi) => self.ike_sas.update(spi, |ike| ike.ownership = ownership),
+            RecordName::Child(spi) => {
+                self.children.update(spi, |child| child.ownership = ownership)
+            }
         };
     }
 
@@ -524,17 +525,14 @@ impl State {
         self.mark_secret.as_ref()
     }
 
-    pub(crate) fn set_mark_secret(&mut self, secret: SecretBytes) {
-        self.mark_secret = Some(secret);
-    }
-
     /// Returns the index of the last applied entry.
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.applied
     }
 
-    /// Returns the owner of the common address, or `None` if there has never been one.
+    /// Returns the active node, which serves the cluster's virtual IP address, or `None` if there
+    /// has never been one.
     #[must_use]
     pub fn owner(&self) -> Option<Owner> {
         self.owner
@@ -574,25 +572,6 @@ impl State {
         self.children.get(inbound_spi)
     }
 
-    /// Modifies a Child SA record, if it exists.
-    pub(crate) fn update_child<R>(
-        &mut self,
-        inbound_spi: Spi,
-        change: impl FnOnce(&mut ChildRecord) -> R,
-    ) -> Option<R> {
-        self.children.update(inbound_spi, change)
-    }
-
-    /// Returns the incrementally maintained digests of the IKE SA records and the Child SA records.
-    pub(crate) fn record_digests(&self) -> (u64, u64) {
-        (self.ike_sas.digest(), self.children.digest())
-    }
-
-    #[cfg(test)]
-    pub(crate) fn recomputed_digests(&self) -> (u64, u64) {
-        (self.ike_sas.recomputed(), self.children.recomputed())
-    }
-
     /// Returns the inbound SPIs of an IKE SA's Child SAs.
     pub fn children_of(&self, ike: IkeSpi) -> impl Iterator<Item = Spi> {
         let from_its_first = self.children_of.range((ike, None)..);
@@ -600,7 +579,8 @@ impl State {
         its_own.filter_map(|(_, child)| *child)
     }
 
-    /// Returns a record's owner and hold, if the record exists.
+    /// Returns the node to which an SA record belongs and the reason why the SA is inactive, if the
+    /// record exists.
     #[must_use]
     pub fn standing(&self, name: RecordName) -> Option<&RecordOwnership> {
         match name {
@@ -609,12 +589,13 @@ impl State {
         }
     }
 
-    /// Returns whether a record is ready, inherited or held, relative to the current owner.
+    /// Returns whether an SA record belongs to the active node, is inherited from a previous one,
+    /// or is kept for an inactive SA.
     #[must_use]
-    pub fn readiness<'a>(&self, standing: &'a RecordOwnership) -> Readiness<'a> {
-        match &standing.hold {
+    pub fn readiness<'a>(&self, ownership: &'a RecordOwnership) -> Readiness<'a> {
+        match &ownership.hold {
             Some(hold) => Readiness::Held(hold),
-            None if self.is_of_current_owner(standing) => Readiness::Ready,
+            None if self.is_of_current_owner(ownership) => Readiness::Ready,
             None => Readiness::Inherited,
         }
     }
@@ -623,7 +604,7 @@ impl State {
     /// yet.
     #[must_use]
     pub fn inherited(&self) -> usize {
-        self.records().saturating_sub(self.standing)
+        self.records().saturating_sub(self.owned_records)
     }
 
     /// Returns the total number of IKE SA and Child SA records.
@@ -665,10 +646,6 @@ impl State {
 
     pub(crate) fn assemble(applied: u64, owner: Option<Owner>) -> Self {
         Self { applied, owner, ..Self::default() }
-    }
-
-    pub(crate) fn set_draining(&mut self, target: TargetId, deadline: Option<u64>) {
-        self.draining.insert(target, deadline);
     }
 }
 

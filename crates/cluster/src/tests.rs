@@ -180,7 +180,7 @@ fn restarted_owner_gets_fresh_sequence_numbers() {
 }
 
 #[test]
-fn a_takeover_needs_a_higher_epoch() {
+fn takeover_without_a_higher_raft_term_is_rejected() {
     let (mut log, first) = with_children();
     let before = log.0.hash();
     for claimed in [owner(2, 1, 2), owner(2, 1, 1), first] {
@@ -266,7 +266,7 @@ fn thirty_two_bit_sequence_numbers_end_and_are_not_granted_beyond() {
 }
 
 #[test]
-fn one_bad_item_of_a_grant_does_not_harm_the_others() {
+fn invalid_sequence_number_request_does_not_fail_the_rest_of_its_batch() {
     let (mut log, first) = with_children();
     let direction = Direction::Outbound;
     let item = |value, packets| GrantItem { spi: spi(value), direction, packets, bytes: 0 };
@@ -516,7 +516,7 @@ fn an_oversized_command_is_not_encoded() {
 }
 
 #[test]
-fn no_key_shows_in_debug() {
+fn debug_output_of_replicated_state_contains_no_keys() {
     let (log, first) = with_children();
     let command = Command::Ike {
         owner: first,
@@ -615,13 +615,13 @@ fn commands() -> impl Strategy<Value = Vec<(Command, bool)>> {
 
 proptest! {
     #[test]
-    fn commands_survive_encoding(command in any_command()) {
+    fn log_commands_round_trip_through_encoding(command in any_command()) {
         let bytes = command.encode().unwrap();
         prop_assert_eq!(Command::decode(&bytes).unwrap(), command);
     }
 
     #[test]
-    fn any_bytes_decode_or_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn decoding_random_bytes_as_cluster_state_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _command = Command::decode(&bytes);
         let _state = State::restore(&bytes);
     }
@@ -642,7 +642,7 @@ proptest! {
             let travelled = Command::decode(&command.encode().unwrap()).unwrap();
             prop_assert_eq!(other.apply(index, &travelled), effects);
             prop_assert_eq!(one.hash(), other.hash());
-            prop_assert_eq!(one.record_digests(), one.recomputed_digests());
+            prop_assert_eq!((one.ike_sas.digest(), one.children.digest()), (one.ike_sas.recomputed(), one.children.recomputed()));
         }
         prop_assert_eq!(one, other);
     }
@@ -732,7 +732,8 @@ proptest! {
     }
 }
 
-/// Removes from `granted` the numbers that a settled owner has left unused.
+/// Removes from `granted` the ESP sequence numbers that the active node reported as unused in a
+/// switchover.
 fn give_back(granted: &mut BTreeMap<Spi, Vec<SequenceRange>>, state: &State) {
     for child in state.children() {
         let Some(ranges) = granted.get_mut(&child.parameters.inbound_spi) else { continue };

@@ -69,8 +69,8 @@ pub(crate) struct WithUnknownFields<M> {
 }
 
 impl<M> WithUnknownFields<M> {
-    pub(crate) fn new(message: M, later: &[u8]) -> Self {
-        Self { message, unknown_fields: Secret { bytes: later.to_vec() } }
+    pub(crate) fn new(message: M, unknown_fields: &[u8]) -> Self {
+        Self { message, unknown_fields: Secret { bytes: unknown_fields.to_vec() } }
     }
 }
 

@@ -2,9 +2,9 @@
 //! describes every field, and a test checks that it matches these types.
 //!
 //! Fields are only ever added, and field numbers are never reused. A change that an older member
-//! must not ignore raises [`VERSION_MAJOR`]. Messages wrapped in [`WithUnknownFields`] preserve the fields of
-//! newer releases. [`PutChildSa`] and [`ChildSa`] use the same number for the same field, so that
-//! an unknown field from a command is also valid in a snapshot.
+//! must not ignore raises [`VERSION_MAJOR`]. Messages wrapped in [`WithUnknownFields`] preserve the
+//! fields of newer releases. [`PutChildSa`] and [`ChildSa`] use the same number for the same field,
+//! so that an unknown field from a command is also valid in a snapshot.
 
 use crate::unknown_fields::WithUnknownFields;
 use prost::{Message, Oneof};
@@ -55,7 +55,8 @@ pub(crate) enum Body {
     Grant(Grant),
     #[prost(message, tag = "6")]
     SetTarget(SetTarget),
-    /// Written from level `SAFE_OPERATIONS` on.
+    /// The log command that drains a backend server until a deadline. It is written only from
+    /// cluster feature level `SAFE_OPERATIONS` on.
     #[prost(message, tag = "120")]
     DrainUntil(DrainUntil),
     #[prost(message, tag = "60")]
@@ -68,7 +69,8 @@ pub(crate) enum Body {
     Hold(SetHold),
     #[prost(message, tag = "80")]
     TakeOwnershipAndRetireKeys(Owner),
-    /// Written from level `SETTINGS` on.
+    /// The log command that changes the cluster-wide configuration. It is written only from cluster
+    /// feature level `SETTINGS` on.
     #[prost(message, tag = "90")]
     Settings(ChangeSettings),
 }
@@ -98,9 +100,9 @@ pub(crate) struct Ike {
 pub(crate) struct StateChange {
     #[prost(oneof = "Change", tags = "1, 2, 3, 4, 80, 160")]
     pub(crate) change: Option<Change>,
-    /// For deletions, the owner to which the record is expected to belong.
+    /// For a deletion, the active node to which the SA record is expected to belong.
     #[prost(message, optional, tag = "40")]
-    pub(crate) under: Option<Owner>,
+    pub(crate) expected_owner: Option<Owner>,
 }
 
 #[derive(Clone, PartialEq, Eq, Oneof)]
@@ -113,10 +115,12 @@ pub(crate) enum Change {
     PutChild(WithUnknownFields<PutChildSa>),
     #[prost(fixed32, tag = "4")]
     DeleteChild(u32),
-    /// Written from level `REDIRECTION` on.
+    /// An update of the address or port of a Child SA's peer. It is written only from cluster
+    /// feature level `REDIRECTION` on.
     #[prost(message, tag = "80")]
     RedirectChild(RedirectChildSa),
-    /// Written from level `LARGE_GRANTS` on.
+    /// A grant of extra ESP sequence numbers to a new Child SA. It is written only from cluster
+    /// feature level `LARGE_GRANTS` on.
     #[prost(message, tag = "160")]
     Reserve(ReserveNumbers),
 }
@@ -150,13 +154,16 @@ pub(crate) struct IkeSa {
     pub(crate) connection: String,
     #[prost(message, optional, tag = "3")]
     pub(crate) state: Option<Secret>,
-    /// Present in snapshots only. In a command, the record gets the command's owner.
+    /// The active node that last wrote or adopted the IKE SA record. It is present only in
+    /// snapshots, because a command gives the record to the node that issued the command.
     #[prost(message, optional, tag = "40")]
-    pub(crate) standing: Option<RecordOwnership>,
-    /// Written in snapshots only, from level `CONTINUITY` on.
+    pub(crate) ownership: Option<RecordOwnership>,
+    /// Whether the IKE SA record may lag behind the peer because log entries were lost. It is
+    /// written only in snapshots, from cluster feature level `CONTINUITY` on.
     #[prost(bool, tag = "80")]
-    pub(crate) behind: bool,
-    /// Written from level `SAFE_OPERATIONS` on.
+    pub(crate) may_be_stale: bool,
+    /// The configuration revision under which the IKE peer began to log in. It is written only from
+    /// cluster feature level `SAFE_OPERATIONS` on.
     #[prost(uint64, tag = "130")]
     pub(crate) login_revision: u64,
 }
@@ -185,7 +192,8 @@ pub(crate) struct ChildParameters {
     pub(crate) esn: bool,
     #[prost(uint32, tag = "6")]
     pub(crate) window_packets: u32,
-    /// 4 bytes for IPv4, 16 for IPv6. IPv6 addresses are written from level `IPV6_OUTSIDE` on.
+    /// The gateway's outer address of a Child SA: 4 bytes for IPv4, 16 for IPv6. IPv6 addresses are
+    /// written from cluster feature level `IPV6_OUTSIDE` on.
     #[prost(bytes = "vec", tag = "7")]
     pub(crate) local: Vec<u8>,
     #[prost(bytes = "vec", tag = "8")]
@@ -198,7 +206,8 @@ pub(crate) struct ChildParameters {
     pub(crate) remote_selectors: Vec<TrafficSelector>,
     #[prost(string, tag = "12")]
     pub(crate) connection: String,
-    /// Absent in tunnel mode. Written from level `TRANSPORT` on.
+    /// The transport mode parameters of a Child SA, which are absent in tunnel mode. They are
+    /// written only from cluster feature level `TRANSPORT` on.
     #[prost(message, optional, tag = "13")]
     pub(crate) transport: Option<Transport>,
 }
@@ -241,7 +250,8 @@ pub(crate) struct TrafficSelector {
     pub(crate) first_port: u32,
     #[prost(uint32, tag = "3")]
     pub(crate) last_port: u32,
-    /// 4 bytes for IPv4, 16 for IPv6. IPv6 addresses are written from level `IPV6` on.
+    /// The first address of a traffic selector: 4 bytes for IPv4, 16 for IPv6. IPv6 addresses are
+    /// written from cluster feature level `IPV6` on.
     #[prost(bytes = "vec", tag = "4")]
     pub(crate) first_address: Vec<u8>,
     #[prost(bytes = "vec", tag = "5")]
@@ -264,7 +274,8 @@ pub(crate) struct GrantItem {
     pub(crate) outbound: bool,
     #[prost(uint32, tag = "3")]
     pub(crate) packets: u32,
-    /// Written from level `BYTE_LIFETIMES` on.
+    /// The number of bytes that the Child SA has carried in the direction of this sequence number
+    /// grant. It is written only from cluster feature level `BYTE_LIFETIMES` on.
     #[prost(uint64, tag = "70")]
     pub(crate) bytes: u64,
 }
@@ -345,18 +356,22 @@ pub(crate) struct Snapshot {
     pub(crate) children: Vec<WithUnknownFields<ChildSa>>,
     #[prost(uint64, repeated, tag = "6")]
     pub(crate) draining: Vec<u64>,
-    /// The deadlines of the drains that have one. Written from level `SAFE_OPERATIONS` on.
+    /// The deadlines of the draining backend servers that have one. Written from level
+    /// `SAFE_OPERATIONS` on.
     #[prost(message, repeated, tag = "120")]
     pub(crate) drain_deadlines: Vec<DrainUntil>,
     #[prost(message, optional, tag = "60")]
     pub(crate) mark_secret: Option<Secret>,
-    /// 0 open, 1 begun, 2 complete, 3 void.
+    /// The active node's progress in recording its final ESP sequence numbers for a switchover: 0
+    /// not started, 1 begun, 2 complete, 3 invalid.
     #[prost(uint32, tag = "20")]
     pub(crate) settlement: u32,
-    /// Absent until the log has recorded any membership state.
+    /// The cluster's members and their Raft roles, or `None` until the log has recorded any of
+    /// them.
     #[prost(message, optional, tag = "50")]
     pub(crate) membership: Option<Membership>,
-    /// Absent until the log has a configuration. Written from level `SETTINGS` on.
+    /// The cluster-wide configuration, or `None` until the log has one. It is written only from
+    /// cluster feature level `SETTINGS` on.
     #[prost(message, optional, tag = "90")]
     pub(crate) settings: Option<Settings>,
 }
@@ -375,7 +390,8 @@ pub(crate) struct ChildSa {
     pub(crate) floor: u64,
     #[prost(uint64, tag = "6")]
     pub(crate) horizon: u64,
-    /// Absent if the replay window is at the floor.
+    /// The anti-replay window with which the active node starts, or `None` if the window is at the
+    /// highest sequence number that is always rejected (the floor).
     #[prost(message, optional, tag = "20")]
     pub(crate) edge: Option<ReplaySnapshot>,
     #[prost(message, optional, tag = "21")]
@@ -383,16 +399,19 @@ pub(crate) struct ChildSa {
     #[prost(fixed32, optional, tag = "30")]
     pub(crate) replaces: Option<u32>,
     #[prost(message, optional, tag = "40")]
-    pub(crate) standing: Option<RecordOwnership>,
-    /// This field and `outbound_bytes` are written from level `BYTE_LIFETIMES` on.
+    pub(crate) ownership: Option<RecordOwnership>,
+    /// The number of bytes that the Child SA has received. This field and `outbound_bytes` are
+    /// written only from cluster feature level `BYTE_LIFETIMES` on.
     #[prost(uint64, tag = "70")]
     pub(crate) inbound_bytes: u64,
     #[prost(uint64, tag = "71")]
     pub(crate) outbound_bytes: u64,
-    /// Present in snapshots only. A member that applies log entries computes the value itself.
+    /// The Child SA's position in the order of creation. It is present only in snapshots, because a
+    /// member that applies log entries computes the value itself.
     #[prost(uint64, tag = "80")]
     pub(crate) order: u64,
-    /// Written from level `LARGE_GRANTS` on.
+    /// The number of extra outbound ESP sequence numbers that each active node gets for this Child
+    /// SA. It is written only from cluster feature level `LARGE_GRANTS` on.
     #[prost(uint32, tag = "160")]
     pub(crate) outbound_reserve: u32,
 }
@@ -414,7 +433,7 @@ pub(crate) struct SetHold {
     #[prost(message, optional, tag = "1")]
     pub(crate) owner: Option<Owner>,
     #[prost(message, optional, tag = "2")]
-    pub(crate) under: Option<Owner>,
+    pub(crate) expected_owner: Option<Owner>,
     #[prost(oneof = "RecordName", tags = "3, 4")]
     pub(crate) record: Option<RecordName>,
     #[prost(message, optional, tag = "5")]
@@ -521,7 +540,8 @@ pub(crate) struct Membership {
     pub(crate) retired: Vec<u64>,
     #[prost(message, optional, tag = "6")]
     pub(crate) change: Option<MemberChange>,
-    /// Written from level `CONTINUITY` on.
+    /// The latest registered process of each cluster member. The list is written only from cluster
+    /// feature level `CONTINUITY` on.
     #[prost(message, repeated, tag = "7")]
     pub(crate) starts: Vec<ProcessIdentity>,
 }
@@ -601,7 +621,7 @@ pub(crate) struct SettingsChange {
     #[prost(bool, tag = "3")]
     pub(crate) is_whole: bool,
     #[prost(message, optional, tag = "4")]
-    pub(crate) occasion: Option<ChangeMetadata>,
+    pub(crate) metadata: Option<ChangeMetadata>,
     /// For a proposal in a snapshot, the index of its last log entry.
     #[prost(uint64, tag = "5")]
     pub(crate) number: u64,
@@ -613,7 +633,7 @@ pub(crate) struct Setting {
     pub(crate) name: String,
     #[prost(uint64, tag = "2")]
     pub(crate) rank: u64,
-    /// Absent if the setting is removed.
+    /// The TOML text of a configuration setting, or `None` if the setting is removed.
     #[prost(message, optional, tag = "3")]
     pub(crate) text: Option<Secret>,
 }
@@ -626,11 +646,13 @@ pub(crate) struct ChangeMetadata {
     pub(crate) unix_s: u64,
     #[prost(uint32, tag = "3")]
     pub(crate) confirm_within_s: u32,
-    /// Safe for older releases to ignore, because they never close users' SAs on a configuration
+    /// Whether users stay connected even if a configuration change revokes their credentials. Older
+    /// releases can ignore this field, because they never close users' SAs on a configuration
     /// change.
     #[prost(bool, tag = "4")]
-    pub(crate) spares_users: bool,
-    /// Written from level `SAFE_OPERATIONS` on.
+    pub(crate) keep_connected: bool,
+    /// Whether the effects of a configuration change on unconfirmed revisions and on users' logins
+    /// are recorded. It is written only from cluster feature level `SAFE_OPERATIONS` on.
     #[prost(bool, tag = "130")]
     pub(crate) is_tracked: bool,
 }
@@ -656,17 +678,19 @@ pub(crate) struct Settings {
     #[prost(uint64, tag = "1")]
     pub(crate) generation: u64,
     #[prost(message, repeated, tag = "2")]
-    pub(crate) in_force: Vec<Setting>,
+    pub(crate) active: Vec<Setting>,
     #[prost(message, optional, tag = "3")]
     pub(crate) proposal: Option<SettingsChange>,
     #[prost(bool, tag = "4")]
     pub(crate) is_on_trial: bool,
     #[prost(message, repeated, tag = "5")]
     pub(crate) revisions: Vec<SettingsChange>,
-    /// Written from level `SAFE_OPERATIONS` on.
+    /// The earlier unconfirmed configuration revisions that are rolled back with the latest one. It
+    /// is written only from cluster feature level `SAFE_OPERATIONS` on.
     #[prost(message, optional, tag = "130")]
     pub(crate) earlier_trial: Option<EarlierTrial>,
-    /// Written from level `SAFE_OPERATIONS` on.
+    /// The users whose logins a configuration change revoked. The list is written only from cluster
+    /// feature level `SAFE_OPERATIONS` on.
     #[prost(message, repeated, tag = "131")]
-    pub(crate) withdrawals: Vec<Revocation>,
+    pub(crate) revocations: Vec<Revocation>,
 }

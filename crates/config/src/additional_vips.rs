@@ -107,22 +107,18 @@ pub(super) fn check(config: &Traffic, at: usize, connections: &[usize], to: &Pro
         let own = further.address;
         let times = addresses.common_addresses().filter(|other| *other == own).count();
         if times > 1 || inside.contains(&Some(own)) {
-            to.add(
-                at,
-                format!(
-                    "{own} in further_common is already a common address or the inside address"
-                ),
-                "remove the duplicate from further_common",
+            let what = format!(
+                "{own} in further_common is already a common address or the inside address"
             );
+            let remedy = "remove the duplicate from further_common";
+            to.add(at, what, remedy);
         }
         let Some(first) = addresses.primary_network(own.is_ipv6()) else {
             let what =
                 format!("{own} in further_common is an IPv6 address, but common_ipv6 is not set");
-            to.add(
-                at,
-                what,
-                "set the first IPv6 address as common_ipv6, together with outside_prefix_ipv6",
-            );
+            let remedy =
+                "set the first IPv6 address as common_ipv6, together with outside_prefix_ipv6";
+            to.add(at, what, remedy);
             continue;
         };
         let FurtherCommon { prefix, gateway, .. } = further.resolve(first);
@@ -149,11 +145,8 @@ pub(super) fn check(config: &Traffic, at: usize, connections: &[usize], to: &Pro
                 "connection {:?} is restricted to {common}, which is not a common address",
                 connection.name
             );
-            to.add(
-                *offset,
-                what,
-                "use an address from common, common_ipv6 or further_common in [addresses]",
-            );
+            let remedy = "use an address from common, common_ipv6 or further_common in [addresses]";
+            to.add(*offset, what, remedy);
         }
     }
 }

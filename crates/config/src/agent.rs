@@ -33,7 +33,7 @@ pub struct AgentConfig {
     pub key: PathBuf,
     /// The ID of every member, and the address on which that member listens for targets.
     pub members: Vec<(u64, SocketAddr)>,
-    /// The host's side of the inside network.
+    /// The backend server's interface and addresses on the network behind the gateway.
     pub network: TargetNetwork,
     /// The options for receiving authenticated GUE packets, or `None` if packets arrive
     /// unencapsulated.
@@ -48,7 +48,8 @@ pub struct AgentConfig {
     pub warnings: Vec<Warning>,
 }
 
-/// The `[network]` section.
+/// The `[network]` section of the backend agent's configuration: its interface, routers and service
+/// addresses.
 #[derive(Debug, Clone)]
 pub struct TargetNetwork {
     /// The interface to the inside network.
@@ -101,7 +102,8 @@ pub struct GueConfig {
     pub device: String,
 }
 
-/// The `[health]` section.
+/// The `[health]` section of the backend agent's configuration: the TCP health checks that the
+/// agent runs.
 #[derive(Debug, Clone)]
 pub struct HealthChecks {
     /// The addresses that must accept a TCP connection.
@@ -163,7 +165,7 @@ fn whole(file: Section<'_, '_>, folder: &Path) -> Option<AgentConfig> {
     });
     let cluster = file.required_table("cluster").and_then(|s| cluster(s, folder));
     let network = file.required_table("network").and_then(network);
-    let marks = file.table("gue").and_then(gue);
+    let gue = file.table("gue").and_then(gue);
     let health = file.table("health").map_or_else(HealthChecks::default, health);
     let local = file.table("local").and_then(local);
     let log = file.table("log").map_or_else(Log::default, sections::log);
@@ -179,7 +181,7 @@ fn whole(file: Section<'_, '_>, folder: &Path) -> Option<AgentConfig> {
         key,
         members,
         network,
-        gue: marks.flatten(),
+        gue: gue.flatten(),
         health,
         local,
         log,
@@ -204,22 +206,16 @@ fn cluster(s: Section<'_, '_>, folder: &Path) -> Option<ClusterPart> {
         section.finish();
         let (id, address) = (id?.value, address?.value);
         if members.iter().any(|(known, other)| *known == id || *other == address) {
-            problems.add(
-                at,
-                format!("member {id} or its address is listed twice"),
-                "give each [[cluster.member]] its own id and address",
-            );
+            let remedy = "give each [[cluster.member]] its own id and address";
+            problems.add(at, format!("member {id} or its address is listed twice"), remedy);
         }
         members.push((id, address));
     }
     s.finish();
     if members.is_empty() {
         let remedy = "add a [[cluster.member]] for every member, with the address from that member's targets.listen";
-        problems.add(
-            offset,
-            "the file has no [[cluster.member]], so the agent cannot connect to the cluster",
-            remedy,
-        );
+        let what = "the file has no [[cluster.member]], so the agent cannot connect to the cluster";
+        problems.add(offset, what, remedy);
     }
     Some((ca?.value, certificate?.value, key?, members))
 }
@@ -243,11 +239,8 @@ fn network(s: Section<'_, '_>) -> Option<TargetNetwork> {
         (protected.as_ref().is_some_and(|at| at.value.is_empty()), "protected"),
     ] {
         if empty {
-            s.problems().add(
-                s.offset(),
-                format!("network.{key} is empty"),
-                "add at least one entry",
-            );
+            let remedy = "add at least one entry";
+            s.problems().add(s.offset(), format!("network.{key} is empty"), remedy);
         }
     }
     let has_v6 = [
@@ -304,11 +297,9 @@ fn health(s: Section<'_, '_>) -> HealthChecks {
     let tcp = s.or("tcp", default.tcp, list(parsed::<SocketAddr>(form)));
     let interval_ms = s.or("interval_ms", default.interval_ms, number(100, 60_000)).value;
     if tcp.value.len() > CHECKS_MAX {
-        s.problems().add(
-            tcp.offset,
-            format!("health.tcp has more than {CHECKS_MAX} addresses"),
-            "remove some of the addresses",
-        );
+        let what = format!("health.tcp has more than {CHECKS_MAX} addresses");
+        let remedy = "remove some of the addresses";
+        s.problems().add(tcp.offset, what, remedy);
     }
     s.finish();
     HealthChecks { tcp: tcp.value, interval_ms }

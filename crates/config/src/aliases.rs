@@ -8,17 +8,18 @@
 pub(super) struct Alias {
     /// The section that has the option. It is empty if the alias names a section.
     pub(super) section: &'static str,
-    /// The name that every release reads.
+    /// The original name of the configuration option, which every release reads.
     pub(super) released: &'static str,
-    /// The name that was added later.
+    /// The alternative name of the configuration option, which a later release added.
     pub(super) new: &'static str,
-    /// The name that the manual and the messages use, which is one of the other two.
+    /// The option name that the manual and the messages use, which is either `released` or `new`.
     pub(super) documented: &'static str,
     /// The values with two spellings, as pairs of the released and the documented one.
     pub(super) values: &'static [(&'static str, &'static str)],
 }
 
-/// Every alias. An option whose name stays is listed if one of its values has a new spelling.
+/// All configuration options and sections with two spellings. An option whose name stays is listed
+/// if one of its values has a new spelling.
 pub(super) const ALIASES: &[Alias] = &[
     renamed("", "authority", "ca"),
     renamed("", "marks", "gue"),

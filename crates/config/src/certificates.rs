@@ -116,7 +116,7 @@ impl Certificates {
         };
         let ours = s.or("local_auth", as_theirs, word(LOCAL_AUTH_METHODS));
         let named = s.optional("cas", list(text));
-        let problem = |offset, what: String, remedy| {
+        let problem = |offset, what: &str, remedy: &str| {
             if !self.is_faulty {
                 s.problems().add(offset, what, remedy);
             }
@@ -124,7 +124,7 @@ impl Certificates {
         let local = if ours.value { LocalAuth::Certificate } else { LocalAuth::Psk };
         let shows_one = ours.value || theirs.value == AuthMethod::EapTls;
         if shows_one && !self.has_credential {
-            let what = "this connection authenticates the gateway with a certificate, but no certificate is configured".to_owned();
+            let what = "this connection authenticates the gateway with a certificate, but no certificate is configured";
             problem(ours.offset, what, "add a [[credential]], or set local_auth = \"psk\"");
             return None;
         }
@@ -132,19 +132,15 @@ impl Certificates {
         if let (Some(named), false) = (&named, is_certified) {
             let what =
                 "this connection lists CAs, but its peers do not authenticate with certificates";
-            problem(
-                named.offset,
-                what.to_owned(),
-                "set auth = \"certificate\", or remove the list of CAs",
-            );
+            let remedy = "set auth = \"certificate\", or remove the list of CAs";
+            problem(named.offset, what, remedy);
         }
         match theirs.value {
             AuthMethod::Certificate | AuthMethod::EapTls => {}
             AuthMethod::Key => return Some((local, RemoteAuth::Psk)),
             AuthMethod::Eap(Offer::Relay) if !has_radius => {
                 let what =
-                    "this connection has auth = \"radius\", but no RADIUS server is configured"
-                        .to_owned();
+                    "this connection has auth = \"radius\", but no RADIUS server is configured";
                 problem(theirs.offset, what, "add a [[radius]] entry");
                 return None;
             }
@@ -158,34 +154,25 @@ impl Certificates {
         let At { value: names, offset } =
             named.unwrap_or_else(|| At { value: all(), offset: theirs.offset });
         if names.is_empty() {
-            let what =
-                "this connection authenticates peers by certificate, but trusts no CA".to_owned();
-            problem(
-                offset,
-                what,
-                "add a [[ca]] entry for the CA that issues the peers' certificates, and add its name to this \
-                 connection's option cas if that option is set",
-            );
+            let what = "this connection authenticates peers by certificate, but trusts no CA";
+            let remedy = "add a [[ca]] entry for the CA that issues the peers' certificates, and add its name to this \
+             connection's option cas if that option is set";
+            problem(offset, what, remedy);
             return None;
         }
         if let Some(unknown) = names.iter().find(|name| !self.authorities.contains_key(*name)) {
-            problem(
-                offset,
-                format!("there is no CA named {unknown:?}"),
-                "add a [[ca]] entry with that name, or correct the name",
-            );
+            let remedy = "add a [[ca]] entry with that name, or correct the name";
+            problem(offset, &format!("there is no CA named {unknown:?}"), remedy);
             return None;
         }
         // An EAP-TLS client is identified only after its certificate has been requested.
         if theirs.value == AuthMethod::EapTls
             && *self.eap_tls_cas.get_or_insert(names.clone()) != names
         {
-            let what = "another EAP-TLS connection trusts different CAs".to_owned();
-            problem(
-                offset,
-                what,
-                "list the same CAs in the option cas of all connections with auth = \"eap-tls\"",
-            );
+            let what = "another EAP-TLS connection trusts different CAs";
+            let remedy =
+                "list the same CAs in the option cas of all connections with auth = \"eap-tls\"";
+            problem(offset, what, remedy);
             return None;
         }
         let proven = |trust| match theirs.value {
@@ -210,11 +197,8 @@ fn new_name(
 ) -> Option<String> {
     let At { value: name, offset } = name?;
     if !names.insert(name.clone()) {
-        problems.add(
-            offset,
-            format!("the name {name:?} is used twice"),
-            "give each entry its own name",
-        );
+        let remedy = "give each entry its own name";
+        problems.add(offset, format!("the name {name:?} is used twice"), remedy);
     }
     Some(name)
 }
@@ -346,11 +330,8 @@ fn warn_if_world_readable(key: &Content, origin: Origin<'_>, problems: &Problems
         ),
     };
     if is_readable {
-        problems.warn(
-            key.offset,
-            "the private key of this credential is readable by every user of this machine",
-            remedy,
-        );
+        let what = "the private key of this credential is readable by every user of this machine";
+        problems.warn(key.offset, what, remedy);
     }
 }
 

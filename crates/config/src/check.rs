@@ -20,7 +20,13 @@ const SUBNET_PAIRS_MAX: usize = 128;
 
 /// Checks the lengths of the lists in `[addresses]`, whose entries are later compared with each
 /// other.
-pub(super) fn counts([services, further, mapped]: [usize; 3], at: usize, problems: &Problems<'_>) {
+pub(super) fn counts(
+    services: usize,
+    further: usize,
+    mapped: usize,
+    at: usize,
+    problems: &Problems<'_>,
+) {
     if services > SERVICES_MAX {
         let what = format!(
             "addresses.service has {services} addresses, but at most {SERVICES_MAX} are allowed"
@@ -67,21 +73,15 @@ fn members(config: &Config, places: &Offsets, problems: &Problems<'_>) {
             let what = format!(
                 "second_address {second} has the same IP address as the option address of a [[cluster.member]]"
             );
-            problems.add(
-                offset,
-                what,
-                "give the redundant replication link its own address, in a separate \
-                network",
-            );
+            let remedy = "give the redundant replication link its own address, in a separate \
+            network";
+            problems.add(offset, what, remedy);
         }
     }
     if config.own_address().is_none() {
         let what = format!("member {} is not in the list of members", config.member.id);
-        problems.add(
-            places.member_id,
-            what,
-            "add a [[cluster.member]] with this id, or correct member.id",
-        );
+        let remedy = "add a [[cluster.member]] with this id, or correct member.id";
+        problems.add(places.member_id, what, remedy);
     }
     if members.len() == 2 {
         let offset = places.members.first().copied().unwrap_or_default();
@@ -98,11 +98,9 @@ fn members(config: &Config, places: &Offsets, problems: &Problems<'_>) {
     }
     if !members.is_empty() && members.iter().all(|member| member.role == Role::Witness) {
         let offset = places.members.first().copied().unwrap_or_default();
-        problems.add(
-            offset,
-            "every member is a witness, so no member can become the owner",
-            "set role = \"full\" for at least one member",
-        );
+        let what = "every member is a witness, so no member can become the owner";
+        let remedy = "set role = \"full\" for at least one member";
+        problems.add(offset, what, remedy);
     }
 }
 
@@ -129,11 +127,8 @@ fn addresses(addresses: &Addresses, places: &Offsets, problems: &Problems<'_>) {
         problems.add(at, what, "correct the address or the prefix");
     }
     if addresses.service.is_empty() && addresses.ipv6.is_none() {
-        problems.add(
-            at,
-            "addresses.service is an empty list",
-            "add an address, or remove the option to serve the common address",
-        );
+        let remedy = "add an address, or remove the option to serve the common address";
+        problems.add(at, "addresses.service is an empty list", remedy);
     }
     services(addresses, at, problems);
     super::mapped_ports::check(addresses, at, problems);
@@ -144,11 +139,8 @@ fn addresses(addresses: &Addresses, places: &Offsets, problems: &Problems<'_>) {
             "inside_gateway {gateway} must be another address within {}",
             addresses.inside_prefix
         );
-        problems.add(
-            places.inside_gateway,
-            what,
-            "use the address of the router on the inside network",
-        );
+        let remedy = "use the address of the router on the inside network";
+        problems.add(places.inside_gateway, what, remedy);
     }
     if let Some(gateway) = addresses.outside_gateway
         && (!addresses.outside_prefix.contains(gateway) || gateway == addresses.common)
@@ -199,11 +191,8 @@ fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
                 "connection {:?} uses transport mode, but no target serves the common address",
                 connection.name
             );
-            problems.add(
-                *offset,
-                what,
-                "add the common address to addresses.service, or use mode = \"tunnel\"",
-            );
+            let remedy = "add the common address to addresses.service, or use mode = \"tunnel\"";
+            problems.add(*offset, what, remedy);
         }
     }
     let names_v6 = |all: &[TrafficSelector]| {
@@ -216,11 +205,8 @@ fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
                 "connection {:?} has IPv6 networks, but IPv6 is not configured inside the tunnels",
                 connection.name
             );
-            problems.add(
-                *offset,
-                what,
-                "in [addresses], add an IPv6 address to service and set inside_ipv6",
-            );
+            let remedy = "in [addresses], add an IPv6 address to service and set inside_ipv6";
+            problems.add(*offset, what, remedy);
         }
     }
     pools(config, places, problems);
@@ -234,11 +220,8 @@ fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     super::peers::check(config, at, problems);
     super::additional_vips::check(config, places.addresses, at, problems);
     if config.connections.is_empty() {
-        problems.add(
-            0,
-            "the configuration has no [[connection]], so no peer can connect",
-            "add at least one connection",
-        );
+        let remedy = "add at least one connection";
+        problems.add(0, "the configuration has no [[connection]], so no peer can connect", remedy);
     }
 }
 
@@ -290,10 +273,10 @@ fn check_initiator_options(
     for address in remote_addresses {
         let is_own = config.addresses.common_addresses().any(|own| own == *address);
         if is_own || address.is_unspecified() || address.is_multicast() {
-            problem(
-                format!("has {address} in remote_addresses, which cannot be the address of a peer"),
-                "use the peer's public unicast address",
-            );
+            let what =
+                format!("has {address} in remote_addresses, which cannot be the address of a peer");
+            let remedy = "use the peer's public unicast address";
+            problem(what, remedy);
         } else if address.is_ipv6() && config.addresses.outside_ipv6.is_none() {
             let what =
                 format!("has a peer at {address}, but the cluster has no IPv6 common address");
@@ -321,10 +304,8 @@ fn check_usable(connection: &Connection, offset: usize, problems: &Problems<'_>)
         fault(&what, "shorten the name, because otherwise the connection's SAs cannot be stored");
     }
     if connection.ike_proposals.is_empty() || connection.esp_proposals.is_empty() {
-        fault(
-            "has an empty list of proposals",
-            "list at least one proposal, or remove the option to use the defaults",
-        );
+        let remedy = "list at least one proposal, or remove the option to use the defaults";
+        fault("has an empty list of proposals", remedy);
     }
     if *start != Start::Never && matches!(remote_auth, RemoteAuth::Eap(_) | RemoteAuth::EapTls(_)) {
         let what = format!(
@@ -403,11 +384,8 @@ fn weak_algorithms(config: &Traffic, places: &Offsets, problems: &Problems<'_>) 
                 connection.name,
                 words.join(", ")
             );
-            problems.warn(
-                *offset,
-                what,
-                "remove these algorithms unless a peer supports nothing stronger",
-            );
+            let remedy = "remove these algorithms unless a peer supports nothing stronger";
+            problems.warn(*offset, what, remedy);
         }
     }
 }
@@ -439,11 +417,8 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
                     "target {:?} is behind the router {router}, which cannot forward unencapsulated packets to it",
                     target.name
                 );
-                problems.add(
-                    *offset,
-                    what,
-                    "set delivery = \"gue\" and run holdfast-target on the target",
-                );
+                let remedy = "set delivery = \"gue\" and run holdfast-target on the target";
+                problems.add(*offset, what, remedy);
             }
         } else if !config.addresses.is_inside(target.address) {
             let (name, address) = (&target.name, target.address);
@@ -454,11 +429,8 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
                     config.addresses.inside_prefix
                 ),
             };
-            problems.add(
-                *offset,
-                what,
-                "correct the address or, if the target is in another network, set inside_gateway to the router that leads there",
-            );
+            let remedy = "correct the address or, if the target is in another network, set inside_gateway to the router that leads there";
+            problems.add(*offset, what, remedy);
         }
         let own = config.addresses.ipv6.map(|own| IpAddr::from(own.inside));
         if is_v6 && own.is_none() {
@@ -488,11 +460,9 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         }
     }
     if config.targets.is_empty() {
-        problems.add(
-            0,
-            "the configuration has no [[target]], so no server can receive traffic",
-            "add at least one target",
-        );
+        let what = "the configuration has no [[target]], so no server can receive traffic";
+        let remedy = "add at least one target";
+        problems.add(0, what, remedy);
     }
 }
 
@@ -512,7 +482,7 @@ fn check_targets_listen(
         if listen != own.address && own.second_address.into_iter().chain([own.address]).any(clashes)
         {
             let what = "targets.listen uses a port on which this member listens for other members";
-            problems.fault(places.notice, what, "use another port");
+            problems.fault(places.agent_listen, what, "use another port");
         }
     }
     if traffic.agent_listen_address.is_some()
@@ -520,7 +490,7 @@ fn check_targets_listen(
     {
         let what =
             "targets.listen is the address and port on which this member listens for other members";
-        problems.add(places.notice, what, "use another port");
+        problems.add(places.agent_listen, what, "use another port");
     }
 }
 
@@ -572,11 +542,8 @@ fn unique<T: Ord + Display>(
     let mut seen = BTreeSet::new();
     for (value, offset) in values.zip(places) {
         if seen.contains(&value) {
-            problems.add(
-                *offset,
-                format!("{name} {value} is used twice"),
-                format!("make each {name} unique"),
-            );
+            let remedy = format!("make each {name} unique");
+            problems.add(*offset, format!("{name} {value} is used twice"), remedy);
         }
         seen.insert(value);
     }

@@ -151,12 +151,9 @@ impl LocalAddresses {
                 let remedy = "replies cannot reach a peer that uses addresses of this site: renumber one side, or correct remote_ts";
                 problems.fault(offset, what, remedy);
             } else if range.span() == 0 {
-                problems.warn(
-                    offset,
-                    what,
-                    "remove that address from remote_ts, unless the host with that address is the peer itself or is \
-                     reached through the peer's tunnel",
-                );
+                let remedy = "remove that address from remote_ts, unless the host with that address is the peer itself or is \
+                 reached through the peer's tunnel";
+                problems.warn(offset, what, remedy);
             } else {
                 let remedy =
                     "a peer could claim that address: narrow remote_ts to the peer's networks";
@@ -208,11 +205,9 @@ fn check_pool_overlaps(pools: &[(&AddressPool, usize)], problems: &Problems<'_>)
         } else if let Some((range, (other_range, other))) = overlaps.get(&index) {
             // All pools have one table of leases, so no address is leased twice.
             let what = describe(range.intersect(other_range).unwrap_or(*range), *other);
-            problems.warn(
-                *offset,
-                what,
-                "no address is leased twice, but peers of either pool can get these addresses",
-            );
+            let remedy =
+                "no address is leased twice, but peers of either pool can get these addresses";
+            problems.warn(*offset, what, remedy);
         }
     }
 }
@@ -233,11 +228,8 @@ fn check_local_ts(traffic: &Traffic, connection: &Connection, offset: usize, to:
         let what = format!(
             "connection {name:?}: local_ts and the peers' addresses have no IP version in common"
         );
-        to.fault(
-            offset,
-            what,
-            "no Child SA can be negotiated: use IPv4 on both sides, or IPv6 on both sides",
-        );
+        let remedy = "no Child SA can be negotiated: use IPv4 on both sides, or IPv6 on both sides";
+        to.fault(offset, what, remedy);
     } else if addresses.inside_gateway.is_none()
         && !local_ts.iter().any(|selector| is_delivered(selector.addresses))
     {

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_device_is_refused_at_the_limit() {
+    fn reading_an_endless_device_file_fails_at_the_size_limit() {
         let error = read_bounded(Path::new("/dev/zero"), 2 * KIB).unwrap_err();
         assert_eq!(error, "/dev/zero: the input is larger than the limit of 2 KiB");
     }

@@ -57,12 +57,10 @@ pub use aliases::spellings;
 pub use certificates::conversion_remedy;
 pub use findings::Problems;
 pub use holdfast_member::plural;
-pub use prefix::Prefix;
-pub use prefix::length_v4;
+pub use prefix::{Prefix, length_v4};
 pub use problem::{ConfigError, Problem, Warning};
 use sections::Origin;
-pub use sections::SOCKET_DEFAULT;
-pub use sections::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN};
+pub use sections::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN, SOCKET_DEFAULT};
 pub use users::only_line;
 
 use holdfast_datapath::{AddressesV6, MappedPort, OutsideV6, TunnelRules};
@@ -110,9 +108,9 @@ pub type Users = BTreeMap<String, PasswordHash>;
 /// The validated configuration of one member.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The `[member]` section.
+    /// The `[member]` configuration section: this node's ID, data directory and control socket.
     pub member: Member,
-    /// The `[cluster]` section.
+    /// The `[cluster]` configuration section: the members, their TLS files and the failover timing.
     pub cluster: Cluster,
     /// The sections for carrying traffic, or `None` for a witness.
     pub traffic: Option<Traffic>,
@@ -131,7 +129,7 @@ pub struct Traffic {
     pub addresses: Addresses,
     /// The port towards the peers.
     pub outside: Port,
-    /// The port towards the targets.
+    /// The network port towards the backend servers.
     pub inside: Port,
     /// The link to the target on this member's own host, if there is such a target.
     pub local: Option<Local>,
@@ -156,7 +154,7 @@ pub struct Traffic {
     pub agent_listen_address: Option<SocketAddr>,
 }
 
-/// The `[member]` section.
+/// The `[member]` configuration section: this node's ID, data directory and control socket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     /// This member's ID, which is at least 1.
@@ -193,7 +191,7 @@ pub enum Finalize {
     Manual,
 }
 
-/// The `[cluster]` section.
+/// The `[cluster]` configuration section: the members, their TLS files and the failover timing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cluster {
     /// The speed of failure detection.
@@ -219,11 +217,12 @@ pub struct Cluster {
 /// A preset for how quickly the failure of the owner is detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Timing {
-    /// At most a few tens of milliseconds, for bare metal with isolated cores.
+    /// Detects a failed node in at most a few tens of milliseconds, for bare metal with isolated
+    /// cores.
     Brisk,
-    /// Tens of milliseconds, for dedicated machines.
+    /// Detects a failed node in tens of milliseconds, for dedicated machines.
     Default,
-    /// A few hundred milliseconds, for shared or heavily loaded machines.
+    /// Detects a failed node in a few hundred milliseconds, for shared or heavily loaded machines.
     Relaxed,
 }
 
@@ -239,7 +238,7 @@ impl Timing {
     }
 }
 
-/// A `[[cluster.member]]` entry.
+/// The ID, addresses and role of one cluster member, from a `[[cluster.member]]` entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClusterMember {
     /// The member's ID.
@@ -254,7 +253,7 @@ pub struct ClusterMember {
     pub preference: u8,
 }
 
-/// The `[takeover]` section.
+/// The `[takeover]` configuration section, which controls failback to a preferred member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Takeover {
     /// The policy for failing back to a preferred member.
@@ -271,7 +270,7 @@ impl Default for Takeover {
     }
 }
 
-/// The `[addresses]` section.
+/// The `[addresses]` configuration section: the cluster's virtual IP addresses and networks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Addresses {
     /// The common address (cluster VIP) on the outside network.
@@ -290,7 +289,7 @@ pub struct Addresses {
     pub outside_gateway: Option<Ipv4Addr>,
     /// The IPv6 common address with its network and gateway, if peers can connect over IPv6.
     pub outside_ipv6: Option<OutsideV6>,
-    /// The additional common addresses.
+    /// The additional virtual IP addresses at which peers reach the cluster.
     pub additional_vips: Vec<AdditionalVip>,
     /// The service ports that are translated to other ports on the targets.
     pub mapped_ports: Vec<MappedPort>,
@@ -325,11 +324,8 @@ impl Addresses {
     /// Returns all service addresses, which the targets serve.
     pub fn services(&self) -> impl Iterator<Item = IpAddr> {
         let v4 = self.service.iter().copied().map(IpAddr::from);
-        let v6 = self
-            .ipv6
-            .iter()
-            .map(|own| own.service)
-            .chain(self.additional_services_v6.iter().copied());
+        let first_v6 = self.ipv6.iter().map(|own| own.service);
+        let v6 = first_v6.chain(self.additional_services_v6.iter().copied());
         v4.chain(v6.map(IpAddr::from))
     }
 
@@ -347,8 +343,9 @@ impl Addresses {
     }
 }
 
-/// The `[outside]` or `[inside]` section.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The configuration of the network port towards the peers (`[outside]`) or the backend servers
+/// (`[inside]`).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Port {
     /// A PCI address, a port's name or a virtual device with its arguments.
     pub device: String,
@@ -374,17 +371,7 @@ impl Port {
     /// Creates an untagged port on which this member has no address of its own.
     #[must_use]
     pub fn new(device: impl Into<String>, queues: u16) -> Self {
-        Self {
-            device: device.into(),
-            vlan: None,
-            address: None,
-            address_ipv6: None,
-            kernel: None,
-            network: None,
-            gateway: None,
-            queues,
-            mtu: None,
-        }
+        Self { device: device.into(), queues, ..Self::default() }
     }
 
     /// Returns whether the device is a bond of several links.
@@ -410,7 +397,7 @@ pub struct Local {
     pub interface: String,
 }
 
-/// The `[dpdk]` section.
+/// The `[dpdk]` configuration section: packet memory, rings and worker CPUs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dpdk {
     /// Virtual devices that the ports are built from, such as the links of a bond.
@@ -419,10 +406,10 @@ pub struct Dpdk {
     pub hugepages: Hugepages,
     /// The memory for packets, in MiB. `None` derives it from the rings and the holding buffers.
     pub memory_mb: Option<u32>,
-    /// The packet rate of one worker that its holding buffers should cover. `None` uses the default
-    /// for the ports.
+    /// The packet rate at which one worker must be able to buffer packets while it waits for a Raft
+    /// commit. `None` uses the default for the ports.
     pub peak_pps_per_worker: Option<u32>,
-    /// The commit time that the holding buffers should cover.
+    /// The Raft commit latency in milliseconds during which workers must be able to buffer packets.
     pub commit_time_ms: u32,
     /// The size of each worker's flow table, rounded up to a power of two.
     pub flows: usize,
@@ -458,7 +445,7 @@ pub enum Idle {
     Adaptive,
 }
 
-/// The `[ike]` section.
+/// The `[ike]` configuration section: the gateway's identities and its NAT traversal port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ike {
     /// The gateway's IKE identity.
@@ -478,21 +465,21 @@ pub fn target_id(name: &str) -> u64 {
     })
 }
 
-/// The `[log]` section.
+/// The `[log]` configuration section: the log level and the output format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Log {
     /// A log level, or filter directives in the syntax of `tracing`.
     pub level: String,
-    /// The output format.
+    /// The format of the log output.
     pub format: LogFormat,
 }
 
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// Human-readable text.
+    /// Log lines as human-readable text.
     Text,
-    /// One JSON object per line.
+    /// Log output with one JSON object per line.
     Json,
 }
 
@@ -522,7 +509,7 @@ impl Config {
     /// # Errors
     /// Returns every problem in the text, in file order.
     pub fn parse(text: &str, folder: &Path) -> Result<Self, Vec<Problem>> {
-        sections::parse(text, Origin { folder, is_world_accessible: false, is_proposed: false })
+        sections::parse(text, Origin::new(folder))
     }
 
     /// Returns whether this member is a witness, which votes but never becomes the owner.
@@ -540,7 +527,7 @@ impl Config {
 
 #[cfg(any(test, feature = "testing"))]
 impl Config {
-    /// Returns the traffic sections. Panics for a witness.
+    /// Returns the configuration sections for carrying traffic. Panics for a witness.
     #[allow(clippy::unwrap_used, reason = "only tests call this")]
     pub fn expect_traffic(&self) -> &Traffic {
         self.traffic.as_ref().unwrap()

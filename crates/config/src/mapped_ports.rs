@@ -55,12 +55,9 @@ pub(super) fn check(addresses: &Addresses, at: usize, problems: &Problems<'_>) {
                     that the targets listen on (right of ->)",
                 one.port
             );
-            problems.add(
-                at,
-                what,
-                "make the targets listen on a port that no mapping has on the left of ->, and \
-                write that port on the right",
-            );
+            let remedy = "make the targets listen on a port that no mapping has on the left of ->, and \
+            write that port on the right";
+            problems.add(at, what, remedy);
         }
     }
 }

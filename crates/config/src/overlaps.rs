@@ -9,7 +9,8 @@ use std::net::IpAddr;
 /// A range, and the index of the connection or pool that has it.
 pub(super) type Owned = (AddressRange, usize);
 
-/// For each owner that is affected, one of its ranges and the other owner's range that it meets.
+/// For each connection or pool with an overlap, one of its address ranges and the foreign range
+/// that overlaps it.
 pub(super) type Overlaps = BTreeMap<usize, (AddressRange, Owned)>;
 
 /// Finds the ranges that lie within a strictly wider range of another owner.
@@ -37,7 +38,8 @@ impl Index {
         Self(ranges.into_iter().map(entry).collect())
     }
 
-    /// Returns addresses of a range that another owner has too, and that owner.
+    /// Returns the part of an address range that another connection or pool has too, and the index
+    /// of that connection or pool.
     pub(super) fn shared(&self, (range, owner): Owned) -> Option<Owned> {
         let before =
             self.0.partition_point(|(first, _)| *first < range.first() || range.contains(*first));
@@ -92,7 +94,7 @@ mod tests {
     use std::net::{Ipv4Addr, Ipv6Addr};
 
     #[test]
-    fn the_sweep_agrees_with_comparing_every_pair() {
+    fn address_range_overlap_search_agrees_with_comparing_every_pair() {
         let v4 = |(a, b)| AddressRange::V4(Ipv4Addr::from_bits(a), Ipv4Addr::from_bits(b));
         let mut shapes = [(0, 0), (0, 1), (0, 2), (1, 1), (1, 2), (2, 2)].map(v4).to_vec();
         shapes.push(AddressRange::V6(Ipv6Addr::UNSPECIFIED, Ipv6Addr::LOCALHOST));

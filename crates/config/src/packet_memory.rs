@@ -47,7 +47,8 @@ const HALVINGS_MAX: u32 = 3;
 
 /// The default of `dpdk.peak_pps_per_worker` with PCI NICs.
 const WORKER_PPS_DEFAULT: u32 = 2_000_000;
-/// The limit on that default for all workers together: about two 100G links of full-sized packets.
+/// The limit on the default peak packet rate of all workers together: about two 100G links of
+/// full-sized packets.
 const MEMBER_PPS_DEFAULT: u32 = 16_000_000;
 
 /// The buffers that a worker has in the bursts that it is processing, and in its cache, which DPDK
@@ -56,8 +57,8 @@ const IN_PROCESSING: u64 = 4 * BURST as u64 + MempoolOptions::THREAD_CACHE_DEFAU
 /// The buffers that a worker may keep for fragments that wait for reassembly and for packets that
 /// wait to be fragmented.
 const IN_FRAGMENTS: u64 = 256 + 2 * BURST as u64;
-/// The buffers of each worker that the smallest pool has beside the rings and [`IN_PROCESSING`]. Raising
-/// this number would reject configurations that earlier releases accept.
+/// The buffers of each worker that the smallest pool has beside the rings and [`IN_PROCESSING`].
+/// Raising this number would reject configurations that earlier releases accept.
 const MARGIN_MIN: u64 = 1_024;
 
 /// Without hugepages, DPDK does not let a buffer cross the boundary of a page of this size.
@@ -84,18 +85,18 @@ pub struct Demand<'a> {
 /// The memory that DPDK is started with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Allocation {
-    /// The total size in MiB.
+    /// The total size of DPDK's packet memory in MiB.
     pub memory_mb: u32,
-    /// The kind and the place of the memory.
+    /// The page size and NUMA placement of DPDK's packet memory.
     pub pages: Pages,
 }
 
-/// The kind and the place of the packet memory.
+/// The page size and NUMA placement of DPDK's packet memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Pages {
-    /// Ordinary pages.
+    /// Packet memory in ordinary pages instead of hugepages.
     Small,
-    /// Hugepages whose node does not matter.
+    /// Packet memory in hugepages whose NUMA node does not matter.
     Huge,
     /// Hugepages on the NICs' nodes, with the MiB of each node. The pools are on the first node.
     Near(Vec<(u16, u32)>),
@@ -114,12 +115,12 @@ pub struct Layout {
     pub long: MempoolOptions,
     /// The size of the smallest pool that works with these rings.
     pub buffers_min: u32,
-    /// The number of holding buffers of each worker.
+    /// The number of mbufs in which each worker can hold packets while it waits for a Raft commit.
     pub held: usize,
 }
 
 impl<'a> Demand<'a> {
-    /// Collects the demand of some ports.
+    /// Collects the ports and DPDK options that determine how much packet memory is needed.
     ///
     /// # Errors
     /// Returns [`BadDevice`] if a port does not name a device.
@@ -136,8 +137,8 @@ impl<'a> Demand<'a> {
         Ok(Self { devices, workers, mtu: outside.mtu.max(inside.mtu), dpdk })
     }
 
-    /// Collects the demand of a configuration. The parser has checked the devices, so this does not
-    /// fail in practice.
+    /// Collects the options of a configuration that determine how much packet memory is needed. The
+    /// parser has checked the devices, so this does not fail in practice.
     pub fn of(traffic: &'a Traffic) -> Option<Self> {
         Self::new([&traffic.outside, &traffic.inside], traffic.local.as_ref(), &traffic.dpdk).ok()
     }
@@ -173,7 +174,8 @@ impl<'a> Demand<'a> {
         self.dpdk.peak_pps_per_worker.or_else(|| (!self.nics().is_empty()).then_some(default))
     }
 
-    /// Returns the number of holding buffers that a worker needs for [`Self::peak_pps`].
+    /// Returns the number of mbufs that a worker needs to hold waiting packets at
+    /// [`Self::peak_pps`].
     pub fn held_wanted(&self) -> usize {
         let [_, switchover_ms] = self.holding_times_ms();
         let packets = (u64::from(self.peak_pps().unwrap_or(0)) * switchover_ms).div_ceil(1_000);
@@ -181,7 +183,8 @@ impl<'a> Demand<'a> {
         (5 * packets as usize).div_ceil(4)
     }
 
-    /// Returns whether no amount of memory provides [`Self::held_wanted`] buffers.
+    /// Returns whether no amount of memory provides the [`Self::held_wanted`] mbufs for holding
+    /// waiting packets.
     pub fn exceeds_holding_limit(&self) -> bool {
         self.held_wanted() as u64 * self.workers > self.holding_max(true)
     }
@@ -254,7 +257,8 @@ impl<'a> Demand<'a> {
         Allocation { memory_mb, pages: Pages::Far(home) }
     }
 
-    /// Divides an allocation into rings and holding buffers.
+    /// Divides the packet memory into mbufs for the NIC rings and mbufs for holding waiting
+    /// packets.
     pub fn layout(&self, allocation: &Allocation) -> Layout {
         // A pool that spills over to other nodes stays as modest as one in ordinary pages.
         // Otherwise it could use up the NIC's node, where the driver must allocate its descriptors.
@@ -278,9 +282,9 @@ impl<'a> Demand<'a> {
         Layout { halvings, pool, long, buffers_min: self.pool(buffers_min).buffers, held }
     }
 
-    /// Returns the holding buffers of each worker, in a pool of `buffers` from which the started
-    /// ports have taken `taken`. A worker without enough of its own borrows [`MARGIN_MIN`]; more
-    /// could leave a receive ring without buffers.
+    /// Returns the number of mbufs in which each worker can hold waiting packets, in a pool of
+    /// `buffers` from which the started ports have taken `taken`. A worker without enough of its
+    /// own borrows [`MARGIN_MIN`]; more could leave a receive ring without buffers.
     pub fn held(&self, halvings: u32, buffers: u32, taken: u32) -> usize {
         // Some drivers take more than their descriptors: vmxnet3 fills two rings for each receive
         // queue.
@@ -353,8 +357,8 @@ impl<'a> Demand<'a> {
         self.devices.iter().any(|device| device.buffers_per_queue().is_some())
     }
 
-    /// Returns the limit on the holding buffers of all workers together, however large the memory
-    /// is.
+    /// Returns the limit on the mbufs for holding waiting packets of all workers together, however
+    /// large the memory is.
     fn holding_max(&self, is_huge: bool) -> u64 {
         if is_huge && !self.has_af_xdp() {
             HELD_PACKETS_MAX as u64 * self.workers

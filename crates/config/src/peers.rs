@@ -71,15 +71,13 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             problems.fault(*offset, what, why);
         }
         let is_keyed = connection.remote_auth == RemoteAuth::Psk;
-        let is_for_users = matches!(connection.remote_auth, RemoteAuth::Eap(_));
-        if is_for_users && config.users.is_empty() && config.radius.is_empty() {
+        if is_login && config.users.is_empty() && config.radius.is_empty() {
             let what =
                 format!("connection {name:?}: nobody can log in, because no users are configured");
-            warn(
-                what,
-                "add a user with `holdfast user add`, or add a [[user]] or [[radius]] entry",
-            );
-        } else if is_for_users
+            let remedy =
+                "add a user with `holdfast user add`, or add a [[user]] or [[radius]] entry";
+            warn(what, remedy);
+        } else if is_login
             && config.radius.is_empty()
             && let Some(id) = &connection.remote_identity
             && !matches!(id, Identity::Pattern(_))
@@ -90,13 +88,13 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             );
             warn(what, "add that user with `holdfast user add`, or correct remote_id");
         }
-        if is_for_users && connection.local_auth == LocalAuth::Psk {
+        if is_login && connection.local_auth == LocalAuth::Psk {
             let what = format!(
                 "connection {name:?}: the gateway authenticates with a pre-shared key that all users know, so any user can impersonate the gateway"
             );
             warn(what, "use a certificate: add a [[credential]] and remove local_auth");
         }
-        let is_certified = !is_keyed && !is_for_users;
+        let is_certified = !is_keyed && !is_login;
         if let Some(id) = connection
             .remote_identity
             .as_ref()
@@ -139,11 +137,8 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
              where the most specific match wins; below that level they get {previous:?}, which is earlier in the \
              file"
         );
-        problems.warn(
-            offset,
-            what,
-            "if the cluster is still below feature level 15, check that this is intended before you upgrade",
-        );
+        let remedy = "if the cluster is still below feature level 15, check that this is intended before you upgrade";
+        problems.warn(offset, what, remedy);
     }
 }
 

@@ -26,20 +26,15 @@ const RESERVED_MAX: usize = 64;
 const RANGES_MAX: usize = 65_536;
 const FORM: &str = "a prefix such as 10.9.0.0/24, or a range such as 10.9.0.10-10.9.0.99";
 
-/// Reads one pool.
+/// Parses one `[[pool]]` entry, which defines the virtual IP addresses that are leased to peers.
 pub(super) fn pool(s: Section<'_, '_>) -> Option<Arc<AddressPool>> {
     let name = s.required("name", text);
     let ranges = s.required("addresses", |value| match bounded_list(RANGES_MAX, leased)(value)? {
         none if none.is_empty() => Err("must contain at least one prefix or range".to_owned()),
         ranges => Ok(ranges),
     });
-    let dns = s
-        .or(
-            "dns",
-            Vec::new(),
-            bounded_list(DNS_ENTRIES_MAX, parsed::<IpAddr>("an IP address such as 10.0.0.53")),
-        )
-        .value;
+    let server = parsed::<IpAddr>("an IP address such as 10.0.0.53");
+    let dns = s.or("dns", Vec::new(), bounded_list(DNS_ENTRIES_MAX, server)).value;
     let domains = s.or("domains", Vec::new(), bounded_list(DNS_ENTRIES_MAX, domain)).value;
     let fixed = s.or("fixed", Vec::new(), fixed).value;
     let reserved = s.or("reserved", Vec::new(), bounded_list(RESERVED_MAX, range));
@@ -49,11 +44,8 @@ pub(super) fn pool(s: Section<'_, '_>) -> Option<Arc<AddressPool>> {
             |part: &&AddressRange| ranges.value.iter().all(|it| it.intersect(part).is_none());
         for outside in reserved.value.iter().filter(is_outside) {
             let what = format!("the reserved range {outside} is not part of this pool");
-            s.problems().add(
-                reserved.offset,
-                what,
-                "add the range to addresses as well, or remove it from reserved",
-            );
+            let remedy = "add the range to addresses as well, or remove it from reserved";
+            s.problems().add(reserved.offset, what, remedy);
         }
     }
     s.finish();
@@ -185,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_ranges_are_refused_before_they_are_read() {
+    fn pool_with_too_many_address_ranges_is_rejected_before_they_are_parsed() {
         let pool = |count| format!("name = \"p\"\naddresses = [{}]", "0,".repeat(count));
         assert!(
             problems(&pool(65_537), "pool = \"p\"").contains("65537 entries, but at most 65536")
@@ -226,6 +218,7 @@ mod tests {
         }
     }
 
+    /// Checks that a pool is reported if the cluster's own address is the only service address.
     /// Phones send packets for the address that they connected to outside the tunnel.
     #[test]
     fn a_pool_is_reported_if_the_common_address_is_the_only_service_address() {

@@ -3,7 +3,7 @@
 
 use super::agent::device as interface_name;
 use super::read::{Problems, Section, flag, list, number, parsed, text, word};
-use super::sections::{ADDRESS, Offsets, from_str, prefix};
+use super::sections::{ADDRESS, Offsets, from_str};
 use super::{Dpdk, Hugepages, Idle, Local, Port, QUEUES_MAX, Traffic};
 use holdfast_crypto::Level;
 use holdfast_datapath::FLOWS;
@@ -18,7 +18,7 @@ const MTU_MAX: u64 = 9_600;
 
 /// Reads the outside port, whose network may differ from that of the other members.
 pub(super) fn outside(s: Section<'_, '_>) -> Option<Port> {
-    let network = s.optional("network", prefix).map(|at| at.value);
+    let network = s.optional("network", from_str).map(|at| at.value);
     let gateway = s.optional("gateway", parsed::<Ipv4Addr>(ADDRESS)).map(|at| at.value);
     inside(s).map(|(port, ..)| Port { network, gateway, ..port })
 }
@@ -26,10 +26,7 @@ pub(super) fn outside(s: Section<'_, '_>) -> Option<Port> {
 /// Reads the inside port, and returns it with the byte offsets of its `device` and `queues`
 /// options.
 pub(super) fn inside(s: Section<'_, '_>) -> Option<(Port, usize, usize)> {
-    let device = s.required("device", |value| {
-        let _known: Device = from_str(value)?;
-        text(value)
-    });
+    let device = s.required("device", device_name);
     let address = s.optional("address", parsed::<Ipv4Addr>(ADDRESS));
     let address_ipv6 =
         s.optional("address_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as 2001:db8::11"));
@@ -40,28 +37,20 @@ pub(super) fn inside(s: Section<'_, '_>) -> Option<(Port, usize, usize)> {
     let mtu = s.optional("mtu", number(MTU_MIN, MTU_MAX)).map(|at| at.value);
     s.finish();
     let device = device?;
-    let places = (device.offset, queues.offset);
     let vlan = vlan.and_then(|at| VlanId::new(at.value));
-    let port = Port {
-        device: device.value,
-        vlan,
-        address: address.map(|at| at.value),
-        address_ipv6: address_ipv6.map(|at| at.value),
-        kernel,
-        network: None,
-        gateway: None,
-        queues: queues.value,
-        mtu,
-    };
-    Some((port, places.0, places.1))
+    let (address, address_ipv6) = (address.map(|at| at.value), address_ipv6.map(|at| at.value));
+    let port = Port::new(device.value, queues.value);
+    Some((Port { vlan, address, address_ipv6, kernel, mtu, ..port }, device.offset, queues.offset))
 }
 
-/// Reads the link to the target on this host.
+/// Parses the name of a DPDK device, and returns it as it was written.
+fn device_name(value: &toml::de::DeValue<'_>) -> Result<String, String> {
+    from_str::<Device>(value).and_then(|_| text(value))
+}
+
+/// Reads `[local]`, the link to the backend server that runs on this member's own host.
 pub(super) fn local(s: Section<'_, '_>) -> Option<Local> {
-    let device = s.required("device", |value| {
-        let _known: Device = from_str(value)?;
-        text(value)
-    });
+    let device = s.required("device", device_name);
     let interface = s.required("interface", interface_name);
     s.finish();
     Some(Local { device: device?.value, interface: interface?.value })
@@ -69,16 +58,15 @@ pub(super) fn local(s: Section<'_, '_>) -> Option<Local> {
 
 impl Default for Dpdk {
     fn default() -> Self {
-        let (hugepages, idle) = (Hugepages::Auto, Idle::Adaptive);
         Self {
             devices: Vec::new(),
-            hugepages,
+            hugepages: Hugepages::Auto,
             memory_mb: Some(64),
             peak_pps_per_worker: None,
             commit_time_ms: 5,
             flows: FLOWS,
             cpus: Vec::new(),
-            idle,
+            idle: Idle::Adaptive,
             rx_descriptors: Some(512),
             tx_descriptors: Some(512),
             telemetry: false,
@@ -90,9 +78,9 @@ impl Default for Dpdk {
 /// Returns the defaults of `[dpdk]`. A PCI NIC fills its queues faster than a worker wakes up, and
 /// needs more memory.
 pub(super) fn dpdk_defaults(ports: [&Option<Port>; 2]) -> Dpdk {
-    let is_card =
+    let is_nic =
         |port: &Port| port.device.parse::<Device>().is_ok_and(|d| d.nics().next().is_some());
-    if !ports.into_iter().flatten().any(is_card) {
+    if !ports.into_iter().flatten().any(is_nic) {
         return Dpdk::default();
     }
     let (memory_mb, rx_descriptors, tx_descriptors) = (None, None, None);
@@ -109,42 +97,34 @@ pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Offsets) -> D
         (Level::Aesni.name(), Some(Level::Aesni)),
         (Level::Portable.name(), Some(Level::Portable)),
     ];
-    let device = |value: &_| {
-        let _known: Device = from_str(value)?;
-        text(value)
-    };
-    let devices = s.or("devices", default.devices, list(device)).value;
-    let hugepages = s.or("hugepages", default.hugepages, word(HUGEPAGES)).value;
-    let memory_mb = s.optional("memory_mb", number(32, 1 << 20)).map(|at| at.value);
-    let peak_pps_per_worker =
-        s.optional("peak_pps_per_worker", number(1_000, 100_000_000)).map(|at| at.value);
-    let commit_time_ms = s.or("commit_time_ms", default.commit_time_ms, number(1, 1_000)).value;
-    // A configured packet rate determines the memory size, even with virtual ports.
-    let memory_mb = memory_mb.or(default.memory_mb.filter(|_| peak_pps_per_worker.is_none()));
-    let flows = s.or("flows", default.flows, number(1 << 10, 1 << 24)).value;
-    let cpus = s.or("cpus", default.cpus, list(number(0, 1_023)));
-    let idle = s.or("idle", default.idle, word(IDLES)).value;
+
     let descriptors = |option| s.optional(option, number(64, 1 << 15)).map(|at| at.value);
-    let rx_descriptors = descriptors("rx_descriptors").or(default.rx_descriptors);
-    let tx_descriptors = descriptors("tx_descriptors").or(default.tx_descriptors);
-    let telemetry = s.or("telemetry", default.telemetry, flag).value;
-    let aead = s.or("aead", default.aead, word(AEADS)).value;
+    let mut dpdk = Dpdk {
+        devices: s.or("devices", default.devices, list(device_name)).value,
+        hugepages: s.or("hugepages", default.hugepages, word(HUGEPAGES)).value,
+        memory_mb: s.optional("memory_mb", number(32, 1 << 20)).map(|at| at.value),
+        peak_pps_per_worker: s
+            .optional("peak_pps_per_worker", number(1_000, 100_000_000))
+            .map(|at| at.value),
+        commit_time_ms: s.or("commit_time_ms", default.commit_time_ms, number(1, 1_000)).value,
+        flows: s.or("flows", default.flows, number(1 << 10, 1 << 24)).value,
+        cpus: {
+            let cpus = s.or("cpus", default.cpus, list(number(0, 1_023)));
+            places.cpus = cpus.offset;
+            cpus.value
+        },
+        idle: s.or("idle", default.idle, word(IDLES)).value,
+        rx_descriptors: descriptors("rx_descriptors").or(default.rx_descriptors),
+        tx_descriptors: descriptors("tx_descriptors").or(default.tx_descriptors),
+        telemetry: s.or("telemetry", default.telemetry, flag).value,
+        aead: s.or("aead", default.aead, word(AEADS)).value,
+    };
     s.finish();
-    places.cpus = cpus.offset;
-    Dpdk {
-        devices,
-        hugepages,
-        memory_mb,
-        peak_pps_per_worker,
-        commit_time_ms,
-        flows,
-        cpus: cpus.value,
-        idle,
-        rx_descriptors,
-        tx_descriptors,
-        telemetry,
-        aead,
+    // A configured packet rate determines the memory size, even with virtual ports.
+    if dpdk.peak_pps_per_worker.is_none() {
+        dpdk.memory_mb = dpdk.memory_mb.or(default.memory_mb);
     }
+    dpdk
 }
 
 /// Returns whether the port receives its frames from a kernel interface, where checksum offload may
@@ -158,11 +138,8 @@ pub(super) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>)
         if config.outside.vlan == config.inside.vlan {
             let remedy =
                 "use two devices or, on a trunk link, set a different vlan in each section";
-            problems.add(
-                places.inside_device,
-                "[outside] and [inside] use the same device and the same VLAN",
-                remedy,
-            );
+            let what = "[outside] and [inside] use the same device and the same VLAN";
+            problems.add(places.inside_device, what, remedy);
         }
         if config.outside.mtu != config.inside.mtu {
             let what = "[outside] and [inside] use the same device but differ in mtu";
@@ -174,19 +151,14 @@ pub(super) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>)
             "outside.queues is {} but inside.queues is {}",
             config.outside.queues, config.inside.queues
         );
-        problems.add(
-            places.inside_queues,
-            what,
-            "set both to the same number, because each worker serves one queue of each port",
-        );
+        let remedy =
+            "set both to the same number, because each worker serves one queue of each port";
+        problems.add(places.inside_queues, what, remedy);
     }
     if !config.outside.queues.is_power_of_two() {
         let what = format!("queues is {}, which is not a power of two", config.outside.queues);
-        problems.add(
-            places.inside_queues,
-            what,
-            "use 1, 2, 4, 8, 16 or 32, because the low bits of an SPI select the worker",
-        );
+        let remedy = "use 1, 2, 4, 8, 16 or 32, because the low bits of an SPI select the worker";
+        problems.add(places.inside_queues, what, remedy);
     }
     let (cpus, workers) = (config.dpdk.cpus.len(), usize::from(config.outside.queues));
     if cpus != 0 && cpus < workers {
@@ -231,16 +203,13 @@ pub(super) fn check_addresses(config: &Traffic, places: &Offsets, problems: &Pro
             problem(what, "choose an address in that network");
         }
         if port.kernel.is_some() && port.address.is_none() {
-            problem(
-                format!("{side}.kernel is set, but {side}.address is not"),
-                "set address in the same section: the kernel interface needs an IP address",
-            );
+            let remedy =
+                "set address in the same section: the kernel interface needs an IP address";
+            problem(format!("{side}.kernel is set, but {side}.address is not"), remedy);
         }
         if port.gateway.is_some_and(|gateway| !prefix.contains(gateway)) {
-            problem(
-                format!("{side}.gateway is not within {prefix}"),
-                "use a router in that network",
-            );
+            let remedy = "use a router in that network";
+            problem(format!("{side}.gateway is not within {prefix}"), remedy);
         }
         if port.address_ipv6.is_some() && !has_v6 {
             let what = format!(

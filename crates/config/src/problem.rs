@@ -13,7 +13,7 @@ pub struct Problem {
     pub column: usize,
     /// The description of the problem. It never contains a secret.
     pub what: String,
-    /// The suggested fix, which may be empty.
+    /// The suggested fix for the configuration problem, which may be empty.
     pub remedy: String,
 }
 
@@ -27,7 +27,7 @@ impl fmt::Display for Problem {
 /// A report about a value that is accepted but may be a mistake.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Warning {
-    /// The description and the position.
+    /// The description of the doubtful value and its position in the configuration file.
     pub problem: Problem,
     /// Whether the value is certainly a mistake. If so, `holdfast config check` fails, but a member
     /// still starts.
@@ -49,20 +49,20 @@ impl fmt::Display for Warning {
 /// The reason why a configuration cannot be loaded. The operator must fix it.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file cannot be read.
+    /// The configuration file cannot be read.
     #[error("cannot read {path}: {source}")]
     Unreadable {
-        /// The file.
+        /// The path of the configuration file.
         path: PathBuf,
-        /// The I/O error.
+        /// The I/O error that occurred when the configuration file was read.
         source: io::Error,
     },
-    /// The file has problems.
+    /// The configuration file has invalid or contradictory values.
     #[error("{}", list(path, problems))]
     Invalid {
-        /// The file.
+        /// The path of the configuration file.
         path: PathBuf,
-        /// The problems, in file order.
+        /// The errors in the configuration file, in the order of their positions.
         problems: Vec<Problem>,
     },
 }

@@ -21,30 +21,25 @@ pub(super) fn keys(
     origin: Origin<'_>,
     is_needed: bool,
 ) -> Option<Interpretations> {
-    let present = read_key(s, origin, CURRENT, "the pre-shared key");
-    let former = read_key(s, origin, PREVIOUS, "the previous pre-shared key");
+    let current = read_key(s, origin, CURRENT, "the pre-shared key");
+    let previous = read_key(s, origin, PREVIOUS, "the previous pre-shared key");
     let is_given = CURRENT.into_iter().any(|form| s.has(form));
     if !is_needed {
         if is_given {
             let remedy = "remove the key, or set auth or local_auth to \"psk\"";
-            s.problems().warn(
-                s.offset(),
-                "this connection has a pre-shared key, but neither side authenticates with it",
-                remedy,
-            );
+            let what =
+                "this connection has a pre-shared key, but neither side authenticates with it";
+            s.problems().warn(s.offset(), what, remedy);
         }
         return Some(Interpretations::default());
     }
     if !is_given {
-        s.problems().add(
-            s.offset(),
-            "this connection has no pre-shared key",
-            "set psk or psk_file",
-        );
+        let remedy = "set psk or psk_file";
+        s.problems().add(s.offset(), "this connection has no pre-shared key", remedy);
     }
-    let mut keys = present?;
-    if let Some(former) = former {
-        keys.add_previous(&former);
+    let mut keys = current?;
+    if let Some(previous) = previous {
+        keys.add_previous(&previous);
     }
     Some(keys)
 }
@@ -91,11 +86,9 @@ fn read_key(
         let remedy = format!(
             "run `chmod 600` on this file, or move the key to a separate file and set {in_file}"
         );
-        s.problems().warn(
-            offset,
-            "this file contains a pre-shared key and is readable by every user of this machine",
-            remedy,
-        );
+        let what =
+            "this file contains a pre-shared key and is readable by every user of this machine";
+        s.problems().warn(offset, what, remedy);
     }
     Some(readings)
 }

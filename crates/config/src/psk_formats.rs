@@ -11,8 +11,8 @@
 //!         \--> warnings for the operator
 //! ```
 //!
-//! The first reading depends only on the bytes. There are at most [`INTERPRETATIONS_MAX`] readings, and
-//! none is empty. No warning contains any part of the key.
+//! The first reading depends only on the bytes. There are at most [`INTERPRETATIONS_MAX`] readings,
+//! and none is empty. No warning contains any part of the key.
 
 use crate::encoding::{Encoding, is_invisible, to_utf8};
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
@@ -21,7 +21,8 @@ use holdfast_crypto::SecretBytes;
 use holdfast_ike::OtherKey;
 use zeroize::Zeroizing;
 
-/// The maximum number of readings of one key. Each adds a few microseconds to a peer's handshake.
+/// The maximum number of interpretations of one pre-shared key. Each adds a few microseconds to a
+/// peer's handshake.
 pub(super) const INTERPRETATIONS_MAX: usize = 8;
 
 /// A warning about a key, which `holdfast config check` reports.
@@ -29,14 +30,14 @@ pub(super) const INTERPRETATIONS_MAX: usize = 8;
 pub(super) struct PskWarning {
     /// The observation, phrased to follow the key's name: "begins with a byte order mark".
     pub(super) what: &'static str,
-    /// The suggested fix.
+    /// The suggested fix for a pre-shared key that may be misread.
     pub(super) remedy: &'static str,
 }
 
 /// A pre-shared key and its alternative interpretations.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Interpretations {
-    /// The key as written.
+    /// The pre-shared key exactly as it was written.
     pub(super) psk: SecretBytes,
     /// The alternative keys, in the order in which they are tried.
     pub(super) others: Vec<OtherKey>,
@@ -101,10 +102,10 @@ impl Interpretations {
         Self { psk: written.into(), ..Self::default() }
     }
 
-    /// Adds every reading of the previous key, which peers may still use.
-    pub(super) fn add_previous(&mut self, former: &Self) {
-        let others = former.others.iter().map(|other| &other.psk);
-        for psk in std::iter::once(&former.psk).chain(others) {
+    /// Adds every interpretation of the previous pre-shared key, which peers may still use.
+    pub(super) fn add_previous(&mut self, previous: &Self) {
+        let others = previous.others.iter().map(|other| &other.psk);
+        for psk in std::iter::once(&previous.psk).chain(others) {
             if self.psk != *psk && !self.others.iter().any(|other| other.psk == *psk) {
                 self.others.push(OtherKey { psk: psk.clone(), reading: "as it was before" });
             }
@@ -115,8 +116,8 @@ impl Interpretations {
         self.warnings.push(PskWarning { what, remedy });
     }
 
-    /// Adds a reading. Its description must never change, because members of different releases
-    /// compare a digest of it.
+    /// Adds an alternative interpretation of the pre-shared key. Its description must never change,
+    /// because members of different releases compare a digest of it.
     fn add(&mut self, psk: &[u8], reading: &'static str) {
         let psk = SecretBytes::from(psk);
         let is_known = self.psk == psk || self.others.iter().any(|other| other.psk == psk);
@@ -125,7 +126,8 @@ impl Interpretations {
         }
     }
 
-    /// Adds the readings of a text key. `reading` describes how the text was decoded.
+    /// Adds the alternative interpretations of a pre-shared key that is text. `reading` describes
+    /// how the text was decoded.
     fn add_text(&mut self, text: &str, reading: &'static str) {
         match reading {
             WITHOUT_BOM => self.warn(
@@ -166,10 +168,8 @@ impl Interpretations {
             match from_hex(rest) {
                 Some(bytes) => {
                     self.add(&bytes, "as hexadecimal");
-                    self.warn(
-                        "begins with 0x",
-                        "the key is tried both as hexadecimal and as plain text",
-                    );
+                    let remedy = "the key is tried both as hexadecimal and as plain text";
+                    self.warn("begins with 0x", remedy);
                 }
                 None => self.warn("begins with 0x but is not valid hexadecimal", BROKEN),
             }
@@ -177,10 +177,8 @@ impl Interpretations {
             match from_base64(rest) {
                 Some(bytes) => {
                     self.add(&bytes, "as base64");
-                    self.warn(
-                        "begins with 0s",
-                        "the key is tried both as base64 and as plain text",
-                    );
+                    let remedy = "the key is tried both as base64 and as plain text";
+                    self.warn("begins with 0s", remedy);
                 }
                 None => self.warn("begins with 0s but is not valid base64", BROKEN),
             }

@@ -22,7 +22,7 @@ pub(super) struct At<T> {
     pub(super) offset: usize,
 }
 
-/// One table that is being read.
+/// One TOML table of the configuration file, with the options that the parser has asked for so far.
 #[derive(Debug)]
 pub(super) struct Section<'p, 'i> {
     /// The TOML keys that lead to this table. The path is empty for the root table.
@@ -120,7 +120,8 @@ impl<'p, 'i> Section<'p, 'i> {
         }
     }
 
-    /// Like [`Section::optional`], but a missing key is a problem.
+    /// Returns the value of a required configuration option, and records an error if it is missing
+    /// or invalid.
     pub(super) fn required<T>(
         &self,
         key: &'static str,
@@ -135,7 +136,7 @@ impl<'p, 'i> Section<'p, 'i> {
         self.optional(key, parse)
     }
 
-    /// Like [`Section::optional`], with a value for a missing key.
+    /// Returns the value of a configuration option, or `default` if it is missing or invalid.
     pub(super) fn or<T>(
         &self,
         key: &'static str,
@@ -224,13 +225,11 @@ impl<'p, 'i> Section<'p, 'i> {
             items.into_iter().map(section).collect()
         });
         sections.unwrap_or_else(|| {
-            self.problems.add(
-                offset,
-                format!(
-                    "{name} is a list of entries, and each entry must be written as [[{name}]]"
-                ),
-                "",
+            let what = format!(
+                "{name} is a list of entries, and each entry must be written as [[{name}]]"
             );
+            let remedy = "";
+            self.problems.add(offset, what, remedy);
             Vec::new()
         })
     }

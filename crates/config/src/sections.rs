@@ -81,7 +81,7 @@ pub(super) struct Offsets {
     pub(super) pools: BTreeMap<String, usize>,
     pub(super) connections: Vec<usize>,
     pub(super) targets: Vec<usize>,
-    pub(super) notice: usize,
+    pub(super) agent_listen: usize,
     pub(super) local: usize,
 }
 
@@ -96,7 +96,14 @@ pub(super) struct Origin<'a> {
     pub(super) is_proposed: bool,
 }
 
-/// Reads the whole text.
+impl<'a> Origin<'a> {
+    /// Returns the origin of a text that other users cannot read and that has all its secrets.
+    pub(super) const fn new(folder: &'a Path) -> Self {
+        Self { folder, is_world_accessible: false, is_proposed: false }
+    }
+}
+
+/// Parses and validates the whole text of a member's configuration file.
 pub(super) fn parse(text: &str, origin: Origin<'_>) -> Result<Config, Vec<Problem>> {
     parse_with(text, origin, check::across_sections)
 }
@@ -231,16 +238,11 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
         })
         .collect::<Option<Vec<_>>>();
     let users = users::users(file, origin);
-    let targets = file
-        .tables("target", TARGETS_MAX)
-        .into_iter()
-        .map(|section| {
-            places.targets.push(section.offset());
-            target(section)
-        })
-        .collect::<Option<Vec<_>>>();
-    let notice_address = file.table("targets").and_then(|s| {
-        places.notice = s.offset();
+    let targets = file.tables("target", TARGETS_MAX);
+    places.targets = targets.iter().map(Section::offset).collect();
+    let targets: Option<Vec<_>> = targets.into_iter().map(target).collect();
+    let agent_listen_address = file.table("targets").and_then(|s| {
+        places.agent_listen = s.offset();
         agent_listen_address(s)
     });
     let addresses = addresses?;
@@ -271,7 +273,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
         users: users?,
         radius: radius?,
         targets,
-        agent_listen_address: notice_address,
+        agent_listen_address,
     })
 }
 
@@ -300,11 +302,8 @@ fn refuse_traffic(file: &Section<'_, '_>) {
     for key in TRAFFIC {
         if let Some(offset) = file.place_of(key) {
             let what = format!("a witness must not have the section [{}]", file.spelling(key));
-            file.problems().add(
-                offset,
-                what,
-                "remove the section: a witness only votes and carries no traffic",
-            );
+            let remedy = "remove the section: a witness only votes and carries no traffic";
+            file.problems().add(offset, what, remedy);
         }
     }
 }
@@ -408,20 +407,20 @@ fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addresses> {
     let service = s.optional("service", list(parsed::<IpAddr>(ANY_ADDRESS)));
     let inside_ipv6 =
         s.optional("inside_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as fd00::100"));
-    let outside_prefix = s.required("outside_prefix", prefix);
+    let outside_prefix = s.required("outside_prefix", from_str::<Prefix>);
     let outside_gateway = s.optional("outside_gateway", parsed::<Ipv4Addr>(ADDRESS));
     let outside_ipv6 = outside_v6(&s);
     let additional_vips = s
         .or("further_common", Vec::new(), list(parsed::<AdditionalVip>(ADDITIONAL_VIP_SYNTAX)))
         .value;
     let mapped_ports = s.or("mapped_ports", Vec::new(), list(|it| mapped_port(&text(it)?))).value;
-    let inside_prefix = s.required("inside_prefix", prefix);
+    let inside_prefix = s.required("inside_prefix", from_str::<Prefix>);
     let inside_prefix_v6 = s.optional("inside_prefix_ipv6", super::prefix::network_v6);
     let inside_gateway = s.optional("inside_gateway", parsed::<Ipv4Addr>(ADDRESS));
     let inside_hosts = s.or("inside_hosts", inside_gateway.is_some(), flag).value;
     let virtual_router = s.optional("virtual_router_id", number(1, u8::MAX.into()));
     let services = service.as_ref().map_or(0, |at| at.value.len());
-    check::counts([services, additional_vips.len(), mapped_ports.len()], s.offset(), s.problems());
+    check::counts(services, additional_vips.len(), mapped_ports.len(), s.offset(), s.problems());
     let (service, service_ipv6) = by_version(service.map(|at| at.value));
     let ipv6 = addresses_v6(&s, inside_ipv6, &service_ipv6);
     s.finish();
@@ -527,11 +526,8 @@ fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
             "outside_gateway_ipv6 {} must be another address on the outside network",
             gateway.value
         );
-        problem(
-            gateway.offset,
-            what,
-            "use the router's address in outside_prefix_ipv6, or its link-local address (fe80::/10)",
-        );
+        let remedy = "use the router's address in outside_prefix_ipv6, or its link-local address (fe80::/10)";
+        problem(gateway.offset, what, remedy);
     }
     let gateway = gateway.map(|at| at.value);
     Some(OutsideV6 { common: common.value, prefix: prefix.value, gateway })
@@ -545,29 +541,20 @@ fn tunnel(s: Section<'_, '_>, default: TunnelRules) -> TunnelRules {
         ("peer", Affinity::Peer),
         ("identity", Affinity::Identity),
     ];
-    const DONT_FRAGMENT_MODES: &[(&str, DontFragment)] =
+    const DF_MODES: &[(&str, DontFragment)] =
         &[("copy", DontFragment::Copy), ("set", DontFragment::Set), ("clear", DontFragment::Clear)];
-    let dscp = s.or("dscp", default.dscp, code_point).value;
-    let ecn = s.or("ecn", default.ecn, flag).value;
-    let dont_fragment =
-        s.or("dont_fragment", default.dont_fragment, word(DONT_FRAGMENT_MODES)).value;
-    let flow_label = s.or("flow_label", default.flow_label, word(LABELS)).value;
-    let clamp = s.or("clamp_mss", default.clamp_segment_size, flag).value;
-    let finish_checksums = s.or("finish_checksums", default.finish_checksums, flag).value;
-    let clamp_segment_size = clamp;
-    let spread = s.or("affinity", default.spread, word(AFFINITIES)).value;
-    let fail_open = s.or("fail_open", default.fail_open, flag).value;
+    let rules = TunnelRules {
+        dscp: s.or("dscp", default.dscp, code_point).value,
+        ecn: s.or("ecn", default.ecn, flag).value,
+        dont_fragment: s.or("dont_fragment", default.dont_fragment, word(DF_MODES)).value,
+        flow_label: s.or("flow_label", default.flow_label, word(LABELS)).value,
+        clamp_segment_size: s.or("clamp_mss", default.clamp_segment_size, flag).value,
+        finish_checksums: s.or("finish_checksums", default.finish_checksums, flag).value,
+        spread: s.or("affinity", default.spread, word(AFFINITIES)).value,
+        fail_open: s.or("fail_open", default.fail_open, flag).value,
+    };
     s.finish();
-    TunnelRules {
-        dscp,
-        ecn,
-        dont_fragment,
-        flow_label,
-        clamp_segment_size,
-        finish_checksums,
-        spread,
-        fail_open,
-    }
+    rules
 }
 
 /// Parses a DSCP value. Returns `None` for "copy", which uses the DSCP of the inner packet.
@@ -648,13 +635,8 @@ fn connection(
     let child_lifetime_bytes = s.or("child_lifetime_bytes", 0, volume(BYTES_MIN)).value;
     let ike_lifetime_s = s.or("ike_lifetime_s", 14_400, number(60, LIFETIME_S_MAX)).value;
     let liveness_s = s.or("dpd_interval_s", 30, number(0, 86_400)).value;
-    let replay_window = s
-        .or(
-            "replay_window_packets",
-            1_024,
-            number(WINDOW_PACKETS_MIN.into(), WINDOW_PACKETS_MAX.into()),
-        )
-        .value;
+    let window_range = number(WINDOW_PACKETS_MIN.into(), WINDOW_PACKETS_MAX.into());
+    let replay_window = s.or("replay_window_packets", 1_024, window_range).value;
     let policy = s.or("policy", TakeoverPolicy::Renew, word(POLICIES)).value;
     let unique = s.or("unique", Unique::Replace, word(UNIQUES)).value;
     let common = s.optional("common", parsed::<IpAddr>(ANY_ADDRESS)).map(|at| at.value);
@@ -716,20 +698,14 @@ fn pool_of(s: &Section<'_, '_>, pools: Option<&[KnownPool]>) -> Option<KnownPool
     let At { value: name, offset } = s.optional("pool", text)?;
     if let Some(place) = s.place_of("remote_ts") {
         let what = "this connection has both pool and remote_ts";
-        s.problems().add(
-            place,
-            what,
-            "remove remote_ts: the pool defines the peers' inner addresses",
-        );
+        let remedy = "remove remote_ts: the pool defines the peers' inner addresses";
+        s.problems().add(place, what, remedy);
     }
     // An invalid pool has already been reported at its own definition.
     let found = pools?.iter().find(|(pool, _)| pool.name == name).cloned();
     if found.is_none() {
-        s.problems().add(
-            offset,
-            format!("there is no [[pool]] named {name:?}"),
-            "add the pool, or correct the name",
-        );
+        let remedy = "add the pool, or correct the name";
+        s.problems().add(offset, format!("there is no [[pool]] named {name:?}"), remedy);
     }
     Some(found.unwrap_or_default())
 }
@@ -750,7 +726,8 @@ fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
     let weight = s.or("weight", 1, number(1, 100)).value;
     let delivery = s.or("delivery", Delivery::Clear, word(DELIVERIES)).value;
     let follows_load = s.or("weight_by_load", false, flag).value;
-    let patience_s = s.or("grace_period_s", GRACE_PERIOD_S, number(0, GRACE_PERIOD_S_MAX)).value;
+    let grace_period_s =
+        s.or("grace_period_s", GRACE_PERIOD_S, number(0, GRACE_PERIOD_S_MAX)).value;
     let member = s.optional("member", number(1, u64::from(u32::MAX))).map(|at| at.value);
     let check = s.optional("check", health_check).map(|at| at.value);
     let slow_start_s: u32 = s.or("slow_start_s", 0, number(0, 3_600)).value;
@@ -764,7 +741,7 @@ fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
         weight,
         delivery,
         follows_load,
-        patience_ms: u64::from(patience_s).saturating_mul(1_000),
+        patience_ms: u64::from(grace_period_s).saturating_mul(1_000),
         member: member.map(MemberId),
         check,
         slow_start_ms: u64::from(slow_start_s).saturating_mul(1_000),
@@ -825,9 +802,9 @@ pub(super) fn log(s: Section<'_, '_>) -> Log {
 /// Parses one identity or a list of identities.
 fn identities(value: &DeValue<'_>) -> Result<Vec<Identity>, String> {
     if value.as_array().is_none() {
-        return identity(value).map(|one| vec![one]);
+        return from_str(value).map(|one| vec![one]);
     }
-    match list(identity)(value)? {
+    match list(from_str)(value)? {
         none if none.is_empty() => {
             Err("must not be an empty list; add an identity, or remove the option".to_owned())
         }
@@ -835,17 +812,9 @@ fn identities(value: &DeValue<'_>) -> Result<Vec<Identity>, String> {
     }
 }
 
-fn identity(value: &DeValue<'_>) -> Result<Identity, String> {
-    from_str(value)
-}
-
 /// Parses a string with `FromStr`, and uses the type's own error message.
 pub(super) fn from_str<T: FromStr<Err: Display>>(value: &DeValue<'_>) -> Result<T, String> {
     text(value)?.parse().map_err(|error: T::Err| error.to_string())
-}
-
-pub(super) fn prefix(value: &DeValue<'_>) -> Result<Prefix, String> {
-    from_str(value)
 }
 
 /// Parses a prefix into a traffic selector for all protocols and ports.

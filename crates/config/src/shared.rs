@@ -18,8 +18,7 @@
 mod own_sections;
 mod spelling;
 
-pub use spelling::to_released_spelling;
-pub use spelling::{set_options, shown_name};
+pub use spelling::{set_options, shown_name, to_released_spelling};
 
 use super::files::{SECRET_BYTES_MAX, read_bounded};
 use super::problem::ConfigError;
@@ -211,10 +210,7 @@ impl Document {
             let shared = render_in(settings, spelling);
             // Each list or section is in only one of the two parts, so they can be concatenated.
             let text = Zeroizing::new([own.as_str(), "\n", shared.as_str()].concat());
-            sections::parse(
-                &text,
-                Origin { folder: &self.folder, is_world_accessible: false, is_proposed: false },
-            )
+            sections::parse(&text, Origin::new(&self.folder))
         };
         // The stored text decides. The second pass only gives the messages the documented names.
         parse(Spelling::Released)
@@ -238,7 +234,7 @@ pub fn config_of(settings: &SettingMap) -> Result<Config, Vec<Problem>> {
 /// Renames the digest options in a text, so that the digests are parsed in place of the secrets.
 fn keys_for_digests(text: &str) -> Zeroizing<String> {
     let text = Zeroizing::new(text.replace("psk_digest", "psk"));
-    users::FILES.into_iter().fold(text, |text, (as_text, _)| {
+    users::FILES.into_iter().fold(text, |text, [as_text, _]| {
         Zeroizing::new(text.replace(&format!("{as_text}_digest"), as_text))
     })
 }
@@ -361,7 +357,7 @@ fn line(key: String, value: Value) -> Zeroizing<String> {
 /// Embeds the files that an entry names: pre-shared keys byte for byte, passwords as text, and
 /// certificates as PEM.
 fn embed_files(entry: &mut Table, folder: &Path) -> Result<(), String> {
-    for (as_text, in_file) in users::FILES {
+    for [as_text, in_file] in users::FILES {
         let Some(Value::String(file)) = entry.remove(in_file) else { continue };
         let path = folder.join(file);
         let fault = |what: &dyn std::fmt::Display| format!("{}: {what}", path.display());
@@ -369,14 +365,10 @@ fn embed_files(entry: &mut Table, folder: &Path) -> Result<(), String> {
         let line = users::only_line(&bytes).map_err(|what| fault(&what))?;
         entry.insert(as_text.to_owned(), Value::from(line.as_str()));
     }
-    let mut take = |in_file: &str, as_text: &str| {
-        let Some(Value::String(file)) = entry.remove(in_file) else { return Ok::<_, String>(()) };
-        let bytes = read_bounded(&folder.join(file), SECRET_BYTES_MAX)?;
-        entry.insert(as_text.to_owned(), Value::String(hex::encode(&bytes)));
-        Ok(())
-    };
     for [_, in_file, as_hex] in [psk::CURRENT, psk::PREVIOUS] {
-        take(in_file, as_hex)?;
+        let Some(Value::String(file)) = entry.remove(in_file) else { continue };
+        let bytes = read_bounded(&folder.join(file), SECRET_BYTES_MAX)?;
+        entry.insert(as_hex.to_owned(), Value::String(hex::encode(&bytes)));
     }
     super::certificates::embed_files(entry, folder)
 }

@@ -152,7 +152,7 @@ fn explicitly_listed_weak_algorithms_are_accepted_with_a_warning() {
 }
 
 #[test]
-fn a_takeover_policy_is_read() {
+fn connection_failover_policy_option_is_parsed() {
     let text = example()
         .replace("takeback = \"never\"", "takeback = \"idle\"")
         .replace("hold_down_s = 60", "hold_down_s = 5")

@@ -29,15 +29,20 @@ pub fn read(path: &Path) -> Result<String, ConfigError> {
 }
 
 fn decode(bytes: Vec<u8>) -> Result<String, Problem> {
+    let problem = |line, column, what: &str| {
+        let remedy = "save the file as UTF-8".to_owned();
+        Problem { line, column, what: what.to_owned(), remedy }
+    };
     let wide = bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff");
     // In UTF-16, each ASCII character includes a zero byte, which UTF-8 text does not contain.
     if wide || bytes.contains(&0) {
-        return Err(problem((1, 1), "the file is encoded in UTF-16 instead of UTF-8"));
+        return Err(problem(1, 1, "the file is encoded in UTF-16 instead of UTF-8"));
     }
     String::from_utf8(bytes).map_err(|error| {
         let valid = error.utf8_error().valid_up_to();
         let before = error.as_bytes().get(..valid).and_then(|part| std::str::from_utf8(part).ok());
-        problem(place(before.unwrap_or_default(), valid), "this character is not valid UTF-8")
+        let (line, column) = place(before.unwrap_or_default(), valid);
+        problem(line, column, "this character is not valid UTF-8")
     })
 }
 
@@ -122,11 +127,6 @@ fn find_paste_artifact(text: &str) -> Option<(usize, &'static str, &'static str)
         offset = offset.saturating_add(line.len());
     }
     None
-}
-
-fn problem((line, column): (usize, usize), what: &str) -> Problem {
-    let remedy = "save the file as UTF-8".to_owned();
-    Problem { line, column, what: what.to_owned(), remedy }
 }
 
 #[cfg(test)]

@@ -16,9 +16,9 @@ use toml::de::DeValue;
 use zeroize::Zeroizing;
 
 /// The secrets that are one line of text, as pairs of the inline option and the file option.
-pub(super) const FILES: [(&str, &str); 2] = [PASSWORD, SECRET];
-const PASSWORD: (&str, &str) = ("password", "password_file");
-const SECRET: (&str, &str) = ("secret", "secret_file");
+pub(super) const FILES: [[&str; 2]; 2] = [PASSWORD, SECRET];
+const PASSWORD: [&str; 2] = ["password", "password_file"];
+const SECRET: [&str; 2] = ["secret", "secret_file"];
 
 /// The maximum length of a user name in bytes, which is what EAP peers and RADIUS servers accept.
 const NAME_BYTES_MAX: usize = 253;
@@ -37,11 +37,8 @@ pub(super) fn users(file: &Section<'_, '_>, origin: Origin<'_>) -> Option<Users>
         match user(section, origin) {
             Some((name, password)) => {
                 if users.insert(name.clone(), password).is_some() {
-                    problems.add(
-                        offset,
-                        format!("the user {name:?} is defined twice"),
-                        "remove or rename one of the [[user]] entries",
-                    );
+                    let remedy = "remove or rename one of the [[user]] entries";
+                    problems.add(offset, format!("the user {name:?} is defined twice"), remedy);
                 } else if let Some(other) = spellings.insert(normal_name(&name), name.clone()) {
                     let what = format!("the users {other:?} and {name:?} count as the same name");
                     let remedy = "remove or rename one of the users, because case and surrounding spaces are ignored";
@@ -111,7 +108,7 @@ fn with_port(value: &DeValue<'_>) -> Result<SocketAddr, String> {
 fn line(
     s: &Section<'_, '_>,
     origin: Origin<'_>,
-    (as_text, in_file): (&'static str, &'static str),
+    [as_text, in_file]: [&'static str; 2],
 ) -> Option<At<Zeroizing<String>>> {
     let direct = s.optional(as_text, |value| text(value).map(Zeroizing::new));
     let from_file = s.optional(in_file, |value| of_file(&path_in(origin.folder)(value)?));
@@ -234,7 +231,8 @@ mod tests {
         assert!(config.warnings.iter().any(|it| it.to_string().contains("count as the same name")));
     }
 
-    /// In the example, the gateway authenticates with a pre-shared key.
+    /// Checks that EAP gets a warning if the gateway authenticates with a pre-shared key, as it
+    /// does in the example file.
     #[test]
     fn eap_with_a_gateway_psk_gets_an_impersonation_warning() {
         let warned = |auth| {

@@ -3,7 +3,7 @@
 //! ```text
 //!   swanctl.conf --settings--> swanctl --+
 //!   ipsec.conf --sections--> sides, ipsec +--> Source --plan--> Section --verify--> write
-//!   secrets, certificates, strongswan.conf --> Estate
+//!   secrets, certificates, strongswan.conf --> Resources
 //! ```
 //!
 //! The import does not look at this machine's addresses, uses no network and writes no file.
@@ -11,8 +11,8 @@
 //! Contract:
 //! * every option is translated, listed as harmless in [`options`], or reported;
 //! * every default that differs from Holdfast's is translated or reported (see [`defaults`]);
-//! * whatever is not a comment in the result passes the checks of [`holdfast_config`], with the same
-//!   keys;
+//! * whatever is not a comment in the result passes the checks of [`holdfast_config`], with the
+//!   same keys;
 //! * no error and no remark contains a secret, though a section that cannot be used is a comment
 //!   with its key;
 //! * text from the files can neither end a comment nor control a terminal.
@@ -60,7 +60,7 @@ use std::path::{Path, PathBuf};
 use strongswan_conf::Daemon;
 use zeroize::Zeroizing;
 
-/// The number of connections in the files, including those that are not loaded.
+/// The maximum number of connections in the imported files, including those that are not loaded.
 const SOURCES_MAX: usize = 4 * holdfast_config::CONNECTIONS_MAX;
 /// The maximum size of the sections after expanding `also`, `%default` and references. Each such
 /// line can double the size.
@@ -68,7 +68,7 @@ const EXPANDED_BYTES_MAX: usize = 32 << 20;
 /// The maximum number of notes on global options that are repeated above every section.
 const REPEATED_MAX: usize = 8;
 
-/// The facts about a configuration that only the operator knows.
+/// The operator's command-line choices for importing a strongSwan or libreswan configuration.
 #[derive(Debug, Clone, Default)]
 pub struct ImportOptions {
     /// Whether the file is a peer's, so that its sides are swapped.
@@ -80,7 +80,7 @@ pub struct ImportOptions {
     pub local: Vec<String>,
 }
 
-/// The result of an import.
+/// The result of importing a strongSwan or libreswan configuration.
 #[derive(Debug)]
 pub struct Import {
     /// The generated Holdfast configuration sections. They contain secrets in plain text.
@@ -112,9 +112,9 @@ pub struct Outcome {
     pub reasons: Vec<Reason>,
     /// The names of the sections that were generated from the connection.
     pub sections: Vec<String>,
-    /// The ways in which its sections allow more than before.
+    /// The ways in which the imported connection allows peers more than the original did.
     pub wider: Vec<String>,
-    /// All other differences.
+    /// The differences from the original connection that do not give peers more access.
     pub remarks: Vec<String>,
 }
 
@@ -132,15 +132,15 @@ pub enum ImportError {
     /// The file cannot be read.
     #[error("cannot read {path}: {source}")]
     Unreadable {
-        /// The file.
+        /// The path of the configuration file that was to be imported.
         path: PathBuf,
-        /// The I/O error.
+        /// The I/O error that occurred when the file to import was read.
         source: io::Error,
     },
     /// The file is valid in neither the `swanctl.conf` nor the `ipsec.conf` format.
     #[error("{path}:{line}: {what}")]
     Syntax {
-        /// The file, which may be an included one.
+        /// The path of the file with the syntax error, which may be an included file.
         path: PathBuf,
         /// The line number, starting at 1.
         line: usize,
@@ -152,7 +152,7 @@ pub enum ImportError {
     TooLarge {
         /// The file at which the limit was reached.
         path: PathBuf,
-        /// The limit, with its unit.
+        /// The size limit that the imported configuration exceeds, with its unit.
         limit: String,
     },
     /// The file contains no connections.
@@ -199,7 +199,7 @@ impl Import {
 ///
 /// # Errors
 /// Fails if the file cannot be read or parsed, exceeds a limit, or has no connection.
-pub fn import(path: &Path, choices: &ImportOptions) -> Result<Import, ImportError> {
+pub fn import(path: &Path, options: &ImportOptions) -> Result<Import, ImportError> {
     let mut files = Files::default();
     let text = files.first(path)?;
     // Certificates are named by their paths, which must not depend on the working directory.
@@ -210,7 +210,7 @@ pub fn import(path: &Path, choices: &ImportOptions) -> Result<Import, ImportErro
     let (resources, all) = (Resources::default(), Source::new(""));
     let mut reading = ImportState { path, folder, files, resources, all, guessed_dialect: None };
     let sources = match is_ipsec(&text, path) {
-        true => reading.ipsec_conf(&text, choices),
+        true => reading.ipsec_conf(&text, options),
         false => reading.swanctl_conf(&text),
     };
     let ImportState { mut files, mut resources, all, guessed_dialect, .. } = reading;
@@ -220,7 +220,7 @@ pub fn import(path: &Path, choices: &ImportOptions) -> Result<Import, ImportErro
         return Err(ImportError::Empty(path.to_owned()));
     }
     for source in &mut sources {
-        if choices.from_peer {
+        if options.from_peer {
             source.swap_sides();
         } else {
             source.wider.extend(all.wider.iter().take(REPEATED_MAX).cloned());
@@ -247,7 +247,7 @@ pub fn import(path: &Path, choices: &ImportOptions) -> Result<Import, ImportErro
     );
     notes.extend(verify::verify(&mut sections, &mut resources, &mut files.left_out));
     routing::report(&mut sections, &resources);
-    if !choices.from_peer {
+    if !options.from_peer {
         notes.extend(defaults::paragraph(&sources, all.dialect));
     }
     Ok(result(&sources, &sections, &resources, path, guessed_dialect, notes, files.left_out))
@@ -370,18 +370,18 @@ impl ImportState<'_> {
     fn ipsec_conf(
         &mut self,
         text: &str,
-        choices: &ImportOptions,
+        options: &ImportOptions,
     ) -> Result<Vec<Source>, ImportError> {
         let Self { path, folder, files, resources, all, guessed_dialect } = self;
         let sections = ipsec_syntax::parse(text, path, files)?;
         if sections.count(Kind::Conn) > SOURCES_MAX {
             return Err(too_large(path, SOURCES_MAX, "connections"));
         }
-        let known = choices.dialect.or_else(|| Dialect::of(&sections));
+        let known = options.dialect.or_else(|| Dialect::of(&sections));
         let dialect = known.unwrap_or_else(|| Dialect::guess(&sections));
         *guessed_dialect = known.is_none().then_some(dialect);
         all.dialect = Some(dialect);
-        if choices.dialect.is_none() {
+        if options.dialect.is_none() {
             let (own, other) = (dialect.name(), dialect.other().name());
             let option = other.to_lowercase();
             let doubt = if known.is_none() {
@@ -429,7 +429,7 @@ impl ImportState<'_> {
         }
         let listen = setup.get("listen").map(String::as_str);
         let reader =
-            ipsec::Reader { dialect, local: &choices.local, listen, resources, files, all };
+            ipsec::Reader { dialect, local: &options.local, listen, resources, files, all };
         let sources = reader.connections(&resolved(Kind::Conn)?);
         let needs_key = |source: &Source| {
             [source.local.method, source.remote.method].contains(&AuthMethod::Key)

@@ -90,7 +90,7 @@ pub struct Profile {
     pub remarks: Vec<String>,
 }
 
-/// Omits the file's contents, which may include a key.
+/// Formats a VPN profile for debugging without the file's contents, which may include a key.
 impl fmt::Debug for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Profile").field("remarks", &self.remarks).finish_non_exhaustive()
@@ -101,9 +101,9 @@ impl fmt::Debug for Profile {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
 pub struct Unusable {
-    /// The description of the problem.
+    /// The description of why the VPN client cannot use the connection.
     pub what: String,
-    /// The suggested fix.
+    /// The configuration change that would let the VPN client connect.
     pub remedy: String,
 }
 

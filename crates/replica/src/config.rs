@@ -51,7 +51,7 @@ impl Default for Compaction {
     }
 }
 
-/// The configuration of a replica.
+/// The configuration of one Raft replica of the cluster state.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This member's ID.
@@ -148,7 +148,7 @@ pub enum ReplicaError {
     Entry {
         /// The entry's log index.
         index: u64,
-        /// The decoding error.
+        /// The reason why the log entry or snapshot cannot be decoded.
         error: CodecError,
     },
     /// A snapshot cannot be read.
@@ -156,7 +156,7 @@ pub enum ReplicaError {
     Snapshot {
         /// The index of the last entry that the snapshot covers.
         index: u64,
-        /// The decoding error.
+        /// The reason why the log entry or snapshot cannot be decoded.
         error: CodecError,
     },
     /// This member was removed from the cluster.
@@ -199,7 +199,7 @@ pub enum ProposeError {
         /// The current leader, if known.
         leader: Option<MemberId>,
     },
-    /// The command names an owner other than this process in this term.
+    /// The proposed command names an active node other than this process in this Raft term.
     #[error("the change was prepared under an earlier ownership and is no longer valid")]
     OtherOwner,
     /// A leadership transfer is in progress, or too many entries are uncommitted. Retry later.

@@ -9,8 +9,8 @@
 //! ```text
 //!   a process starts     the owner hears from it        a leader is elected
 //!   and picks a    ----> Started{member, number}  ----> did a majority of registered members vote?
-//!   random number        is committed: the member       yes: keep the keys      TakeOwnership
-//!                        is *registered* (`told`)       no:  retire all keys    TakeAnew
+//!   random number        is committed: the member       yes: keep the keys
+//!                        is *registered*                no:  retire all keys
 //! ```
 //!
 //! # Why no sequence number is used twice
@@ -117,15 +117,16 @@ impl Replica {
                 _ => Continuity::Complete,
             };
         }
-        let told = self.is_registered();
-        self.vote_responses.registered.insert(own, told);
+        let registered = self.is_registered();
+        self.vote_responses.registered.insert(own, registered);
         let answers = &self.vote_responses.registered;
-        let told = |id: MemberId| answers.get(&id).filter(|told| **told).map(drop);
+        let registered =
+            |id: MemberId| answers.get(&id).filter(|registered| **registered).map(drop);
         let voters = &self.configuration.voters;
-        let unregistered_processes = voters.iter().filter(|id| told(**id).is_none()).count();
+        let unregistered_processes = voters.iter().filter(|id| registered(**id).is_none()).count();
         // With an even number of voters half is enough, because the rest alone cannot commit.
         let alone = unregistered_processes <= voters.len() / 2 && !self.configuration.is_joint();
-        if alone || self.configuration.reached(told).is_some() {
+        if alone || self.configuration.reached(registered).is_some() {
             return Continuity::Complete;
         }
         let mut voters = self.configuration.voters.union(&self.configuration.outgoing);

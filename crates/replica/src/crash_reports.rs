@@ -99,7 +99,7 @@ impl Replica {
     /// Returns whether `member` has advertised that its release handles crash reports.
     #[must_use]
     pub fn supports_crash_reports(&self, member: MemberId) -> bool {
-        self.member_infos.get(&member).is_some_and(|note| note.hears_deaths)
+        self.member_infos.get(&member).is_some_and(|info| info.supports_crash_reports)
     }
 
     /// Returns whether a process of `member` was recently proven dead.

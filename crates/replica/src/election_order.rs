@@ -21,7 +21,7 @@
 //! leader is known. Its link or disk may be too slow for it ever to win, and each of its vote
 //! requests restarts the timers of the others.
 //!
-//! If the leader is proven dead (see `deaths`), the first member in this order campaigns
+//! If the leader is proven dead (see `crash_reports`), the first member in this order campaigns
 //! immediately.
 //!
 //! Safety does not depend on this order: the [`lease`](crate::lease) holds whichever member
@@ -37,9 +37,9 @@ use raft::eraftpb::{Message, MessageType};
 impl Replica {
     /// Sets whether this member could serve immediately if it were elected. A member that could not
     /// lets the others campaign first. The initial value is `true`.
-    pub fn set_healthy(&mut self, fit: bool) {
-        if self.healthy != fit {
-            self.healthy = fit;
+    pub fn set_healthy(&mut self, healthy: bool) {
+        if self.healthy != healthy {
+            self.healthy = healthy;
             self.update_election_timeout();
         }
     }
@@ -131,13 +131,8 @@ impl Replica {
         if !self.is_leader() || !self.is_witness(self.config.id) || raft.lead_transferee.is_some() {
             return false;
         }
-        let heir =
-            self.configuration.voters.iter().filter(|id| !self.is_witness(**id)).filter_map(|id| {
-                let progress = raft.prs().get(id.0).filter(|progress| progress.recent_active)?;
-                Some((progress.matched, std::cmp::Reverse(*id)))
-            });
-        let Some((_, std::cmp::Reverse(heir))) = heir.max() else { return false };
-        self.node.transfer_leader(heir.0);
+        let Some(successor) = self.best_successor() else { return false };
+        self.node.transfer_leader(successor.0);
         true
     }
 }

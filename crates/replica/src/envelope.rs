@@ -115,13 +115,13 @@ pub(crate) struct MemberInfo {
     pub(crate) process: u64,
     /// Whether the member wants the cluster's feature level to rise only on an operator's command.
     #[prost(bool, tag = "55")]
-    pub(crate) level_by_hand: bool,
+    pub(crate) manual_level_raise: bool,
     /// The dead processes that caused the member to request votes.
     #[prost(message, repeated, tag = "56")]
     pub(crate) deaths: Vec<Death>,
     /// Whether the member handles crash reports.
     #[prost(bool, tag = "57")]
-    pub(crate) hears_deaths: bool,
+    pub(crate) supports_crash_reports: bool,
     /// Whether the member campaigns in a term in which all members can vote (see `terms`).
     #[prost(bool, tag = "58")]
     pub(crate) skips_terms: bool,
@@ -156,7 +156,7 @@ pub(crate) struct Envelope {
     pub(crate) echo: Option<Nanos>,
     /// In a vote response, whether the sender's current process is registered in the log.
     pub(crate) registered: bool,
-    /// The duration of the promise not to vote that accompanies an echo.
+    /// The time for which a follower promises not to vote for another leader, in nanoseconds.
     pub(crate) promise_ns: u64,
     /// The random number that identifies the sender's process, or 0 for older releases.
     pub(crate) process: u64,
@@ -177,8 +177,8 @@ impl fmt::Debug for Envelope {
 
 impl Envelope {
     pub(crate) fn encode(mut self) -> Result<MessageBytes, MessageError> {
-        if let Some(note) = self.member_info.take() {
-            note.put_into(&mut self.message);
+        if let Some(info) = self.member_info.take() {
+            info.put_into(&mut self.message);
         }
         if self.process != 0 {
             self.message.unknown_fields.add_fixed64(PROCESS_FIELD, self.process);
@@ -264,8 +264,9 @@ fn put_snapshot(snapshot: &mut Snapshot, bytes: &mut Vec<u8>) -> Result<Bytes, M
     Ok(data)
 }
 
-/// Returns the lane for a message type, so that a large append does not delay a heartbeat. Returns
-/// `None` for types that members do not exchange (forwarded proposals, reads and local messages).
+/// Returns the connection to use for a message type, so that a large append does not delay a
+/// heartbeat. Returns `None` for types that members do not exchange (forwarded proposals, reads and
+/// local messages).
 pub(crate) fn lane_of(kind: MessageType) -> Option<Lane> {
     match kind {
         MessageType::MsgHeartbeat
@@ -301,12 +302,12 @@ mod tests {
             member_info: Some(MemberInfo {
                 release: "1.2".to_owned(),
                 level: 7,
-                level_by_hand: true,
+                manual_level_raise: true,
                 address: "a:1".to_owned(),
                 incarnation: 3,
                 process: 77,
                 deaths: vec![Death { member: 3, process: 78 }],
-                hears_deaths: true,
+                supports_crash_reports: true,
                 skips_terms: true,
             }),
             process: 77,
@@ -316,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn envelope_round_trips() {
+    fn raft_message_envelope_round_trips_through_encoding() {
         let envelope = sample();
         let bytes = envelope.clone().encode().unwrap().into_vec();
         assert_eq!(Envelope::decode(bytes).unwrap(), envelope);
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_is_a_field_that_earlier_releases_skip() {
+    fn member_info_is_a_protobuf_field_that_earlier_releases_skip() {
         let bytes = sample().encode().unwrap().into_vec();
         let (_, body) = bytes.split_first_chunk::<HEADER_LEN>().unwrap();
         let mut message = Message::parse_from_bytes(body).unwrap();

@@ -53,12 +53,12 @@
 //! # Proof for promises that end early
 //!
 //! A promise is given to a *process*, identified by the random number that it chose at startup and
-//! includes in every message. Once that process is proven dead (see `deaths`), F no longer keeps
-//! the promise. This affects only step 2 above: F may vote for T', or campaign, before p + D. But F
-//! made its promise to a process X of L's member, and F votes after X died, so T' gets a leader
-//! after X died. Either the lease that L holds at t belongs to a process other than X, or t is
-//! before X died and T' has no leader yet. It remains to show that only X relies on promises made
-//! to X:
+//! includes in every message. Once that process is proven dead (see `crash_reports`), F no longer
+//! keeps the promise. This affects only step 2 above: F may vote for T', or campaign, before p + D.
+//! But F made its promise to a process X of L's member, and F votes after X died, so T' gets a
+//! leader after X died. Either the lease that L holds at t belongs to a process other than X, or t
+//! is before X died and T' has no leader yet. It remains to show that only X relies on promises
+//! made to X:
 //!
 //! 1. F tracks separately its promises to other processes and its boot quarantine. The death of X
 //!    does not end them.
@@ -194,7 +194,7 @@ impl Promise {
 }
 
 /// The leader's side of the lease: the followers' promises and the resulting expiry time.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Lease {
     term: u64,
     ends: BTreeMap<MemberId, Nanos>,
@@ -205,11 +205,6 @@ pub(crate) struct Lease {
 }
 
 impl Lease {
-    /// Creates the state of a member that holds no lease.
-    pub(crate) fn none() -> Self {
-        Self { term: 0, ends: BTreeMap::new(), suspended: false, until: None }
-    }
-
     /// Ends the lease immediately and forgets the followers' promises.
     pub(crate) fn withdraw(&mut self) {
         self.ends.clear();
@@ -294,7 +289,7 @@ mod tests {
 
     #[test]
     fn three_member_lease_follows_the_most_recent_follower_echo() {
-        let mut lease = Lease::none();
+        let mut lease = Lease::default();
         lease.renew(7, Nanos::from_ms(100), OWN, D, &voters(3));
         assert_eq!(lease.until(), None, "its own promise alone is no quorum");
         lease.echoed(7, MemberId(2), Nanos::from_ms(90), D);
@@ -305,7 +300,7 @@ mod tests {
 
     #[test]
     fn five_member_lease_follows_the_second_most_recent_follower_echo() {
-        let mut lease = Lease::none();
+        let mut lease = Lease::default();
         for (member, sent_ms) in [(2, 90), (3, 95), (4, 80), (5, 10)] {
             lease.echoed(1, MemberId(member), Nanos::from_ms(sent_ms), D);
         }
@@ -315,14 +310,14 @@ mod tests {
 
     #[test]
     fn single_member_holds_a_lease_without_followers() {
-        let mut lease = Lease::none();
+        let mut lease = Lease::default();
         lease.renew(1, Nanos::from_ms(100), OWN, D, &voters(1));
         assert_eq!(lease.until(), Some(Nanos::from_ms(100).plus_ns(LEASE)));
     }
 
     #[test]
-    fn promises_of_an_earlier_term_do_not_count() {
-        let mut lease = Lease::none();
+    fn leader_lease_ignores_follower_promises_from_an_earlier_term() {
+        let mut lease = Lease::default();
         lease.echoed(7, MemberId(2), Nanos::from_ms(99), D);
         lease.renew(8, Nanos::from_ms(100), OWN, D, &voters(3));
         assert_eq!(lease.until(), None);
@@ -330,7 +325,7 @@ mod tests {
 
     #[test]
     fn suspended_lease_is_not_renewed_until_the_next_term() {
-        let mut lease = Lease::none();
+        let mut lease = Lease::default();
         lease.echoed(7, MemberId(2), Nanos::from_ms(90), D);
         lease.renew(7, Nanos::from_ms(90), OWN, D, &voters(3));
         lease.suspend(7);
@@ -346,7 +341,7 @@ mod tests {
     const LEADER: Process = Process { member: MemberId(1), number: 77 };
 
     #[test]
-    fn reordered_message_does_not_move_the_echoed_send_time_back() {
+    fn reordered_heartbeat_does_not_move_the_acknowledged_send_time_back() {
         let mut promise = Promise::at_boot(Nanos::ZERO);
         promise.give(LEADER, 3, Nanos::from_ms(20), Nanos::from_ms(45));
         promise.give(LEADER, 3, Nanos::from_ms(10), Nanos::from_ms(46));
@@ -357,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn promise_is_released_only_by_the_death_of_the_exact_leader_process() {
+    fn promise_not_to_vote_ends_early_only_if_the_exact_leader_process_dies() {
         let (now, until) = (Nanos::from_ms(20), Nanos::from_ms(45));
         let given = |to: Process| {
             let mut promise = Promise::at_boot(Nanos::from_ms(10));
@@ -377,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_death_keeps_earlier_promises_and_the_boot_quarantine() {
+    fn leader_crash_does_not_end_earlier_promises_not_to_vote_or_the_startup_wait() {
         let next = Process { member: MemberId(2), number: 5 };
         let mut promise = Promise::at_boot(Nanos::ZERO);
         promise.give(LEADER, 3, Nanos::from_ms(20), Nanos::from_ms(45));

@@ -48,19 +48,19 @@ impl Replica {
         self.configuration.is_empty()
     }
 
-    pub(crate) fn update_member_info(&mut self, from: MemberId, note: MemberInfo) {
+    pub(crate) fn update_member_info(&mut self, from: MemberId, info: MemberInfo) {
         let known = self.member_infos.get(&from);
-        let shown = |note: &MemberInfo| (note.address.clone(), note.hears_deaths);
-        if known.is_none_or(|known| shown(known) != shown(&note)) {
+        let shown = |info: &MemberInfo| (info.address.clone(), info.supports_crash_reports);
+        if known.is_none_or(|known| shown(known) != shown(&info)) {
             self.members_changed = true;
         }
         // The member restarted, so a snapshot that its previous process had not stored yet is lost.
-        if known.is_some_and(|known| known.process_identity() != note.process_identity())
+        if known.is_some_and(|known| known.process_identity() != info.process_identity())
             && self.snapshots_sent.remove(&from).is_some()
         {
             self.node.report_snapshot(from.0, SnapshotStatus::Failure);
         }
-        self.member_infos.insert(from, note);
+        self.member_infos.insert(from, info);
     }
 
     /// Takes the next pending membership step. Returns whether a step was taken.
@@ -121,7 +121,7 @@ impl Replica {
         let members = self.configuration.members();
         let mut others = members.iter().filter_map(|id| self.member_infos.get(id));
         self.state.membership().configuration().is_some()
-            && (self.config.manual_level_raise || others.any(|note| note.level_by_hand))
+            && (self.config.manual_level_raise || others.any(|info| info.manual_level_raise))
     }
 
     /// Starts or stops asking the leader to keep the cluster at its current level.
@@ -207,7 +207,7 @@ impl Replica {
     }
 
     /// Returns the active voter with the longest log, excluding witnesses and this member.
-    fn best_successor(&self) -> Option<MemberId> {
+    pub(crate) fn best_successor(&self) -> Option<MemberId> {
         let raft = &self.node.raft;
         let others = self.configuration.voters.iter().copied();
         let fit = others.filter(|id| *id != self.config.id && !self.is_witness(*id));
@@ -288,11 +288,11 @@ impl Replica {
         let membership = self.state.membership();
         let mut others: BTreeMap<MemberId, String> = BTreeMap::new();
         let configured = self.config.addresses.iter().map(|(id, address)| (*id, address));
-        let told = self.member_infos.iter().map(|(id, note)| (*id, &note.address));
+        let advertised = self.member_infos.iter().map(|(id, info)| (*id, &info.address));
         let recorded = membership.records().map(|(id, record)| (id, &record.address));
         // A member's own address wins, because its certificate authenticates it. The log only holds
         // the address from when the member joined.
-        for (id, address) in recorded.chain(configured).chain(told) {
+        for (id, address) in recorded.chain(configured).chain(advertised) {
             if !address.is_empty() && id != self.config.id && !membership.is_retired(id) {
                 others.insert(id, address.clone());
             }

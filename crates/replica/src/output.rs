@@ -12,9 +12,9 @@ use std::sync::Arc;
 pub enum Output {
     /// Send a message to a member. Messages may be lost, and may be reordered across lanes.
     Send {
-        /// The receiver.
+        /// The cluster member to which the Raft message is sent.
         to: MemberId,
-        /// The connection to use.
+        /// The connection (heartbeat, append or snapshot) over which the Raft message is sent.
         lane: Lane,
         /// The bytes to pass to the receiver's [`crate::Replica::handle_message`].
         bytes: MessageBytes,
@@ -30,9 +30,9 @@ pub enum Output {
         index: u64,
         /// The term in which the entry was proposed. The term and the index identify a proposal.
         term: u64,
-        /// The command; [`Command::Noop`] for the first entry of a leader.
+        /// The applied log command, which is [`Command::Noop`] for the first entry of a leader.
         command: Command,
-        /// The effects of the command.
+        /// The effects that the applied log command had on the replicated state.
         effects: Vec<Effect>,
     },
     /// The whole state was replaced by a snapshot from the leader. The caller must read it again.
@@ -42,11 +42,11 @@ pub enum Output {
     },
     /// The role, the term or the known leader changed.
     RoleChanged {
-        /// The new role.
+        /// This member's new Raft role.
         role: Role,
-        /// The new term.
+        /// The Raft term after the change of role or leader.
         term: u64,
-        /// The leader of that term, if known.
+        /// The Raft leader of the new term, if known.
         leader: Option<MemberId>,
     },
     /// The lease expires at this time on this member's clock. `None` means that there is no lease.
@@ -61,7 +61,7 @@ pub enum Output {
         /// The IDs of removed members, whose connections must be rejected.
         retired: BTreeSet<MemberId>,
     },
-    /// Drop this value outside the time-critical thread, because dropping it is slow.
+    /// Drop an obsolete state or log outside the time-critical thread, because dropping it is slow.
     Discard(Superseded),
     /// The replica has stopped permanently. The caller must terminate the process.
     Halted(ReplicaError),
@@ -116,7 +116,7 @@ pub enum Lane {
 /// The Raft state that must survive a restart. A member that lost it could vote twice in one term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
-    /// The current term.
+    /// The current Raft term.
     pub term: u64,
     /// The member that got this member's vote in the current term, or 0 if there is none.
     pub vote: u64,
@@ -127,7 +127,7 @@ pub struct HardState {
 /// The Raft type of a log entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EntryKind {
-    /// A command, or an empty entry.
+    /// A Raft log entry that holds a state machine command or is empty.
     #[default]
     Command,
     /// A membership change (Raft's `ConfChangeV2`).
@@ -141,7 +141,7 @@ pub struct LogEntry {
     pub term: u64,
     /// The entry's log index.
     pub index: u64,
-    /// The entry's type.
+    /// Whether the Raft log entry is a command or a membership change.
     pub kind: EntryKind,
     /// The encoded payload, which may be empty. Contains keys.
     pub data: Bytes,
@@ -158,7 +158,7 @@ impl fmt::Debug for LogEntry {
 pub struct SnapshotImage {
     /// The index of the last entry that the snapshot covers.
     pub index: u64,
-    /// The term of that entry.
+    /// The Raft term of the last log entry that the snapshot covers.
     pub term: u64,
     /// The encoded state (see [`holdfast_cluster::State::snapshot`]), which is either local or
     /// received from the leader. A local snapshot may not be encoded yet. Contains keys.
@@ -213,7 +213,7 @@ pub struct WriteBatch {
     /// The entries to append. An entry that conflicts with a stored entry replaces that entry and
     /// all later ones.
     pub entries: Vec<LogEntry>,
-    /// The hard state after the entries.
+    /// The Raft hard state to store after the batch's log entries.
     pub hard_state: Option<HardState>,
 }
 

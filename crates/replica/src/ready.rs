@@ -304,7 +304,8 @@ impl Replica {
         }
         let answers =
             matches!(kind, MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse);
-        // Vote requests carry the note too, because the candidate's address may have changed.
+        // Vote requests carry the member information too, because the candidate's address may have
+        // changed.
         let tells = matches!(
             kind,
             MessageType::MsgHeartbeat

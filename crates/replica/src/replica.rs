@@ -34,9 +34,9 @@ const SNAPSHOT_RETRY_MS: u64 = 10_000;
 /// proposal was lost in a leader change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProposalId {
-    /// The index of the entry.
+    /// The Raft log index of the proposed entry.
     pub index: u64,
-    /// The term of the entry.
+    /// The Raft term in which the entry was proposed.
     pub term: u64,
 }
 
@@ -66,15 +66,15 @@ pub(crate) struct SentSnapshot {
 /// A replica's status, for display to the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// This member's role.
+    /// This member's Raft role.
     pub role: Role,
-    /// The current term.
+    /// The current Raft term.
     pub term: u64,
-    /// The leader, if known.
+    /// The current Raft leader, if known.
     pub leader: Option<MemberId>,
     /// The highest index known to be committed.
     pub commit: u64,
-    /// The last index applied.
+    /// The index of the last Raft log entry that was applied.
     pub applied: u64,
     /// The last index in the log.
     pub last: u64,
@@ -169,7 +169,7 @@ impl Replica {
         let quarantine_until = now.plus_ns(quarantine_ns);
         let term = node.raft.term;
         let mut replica = Self {
-            lease: Lease::none(),
+            lease: Lease::default(),
             members_changed: true,
             membership_proposal: None,
             healthy: true,
@@ -225,9 +225,9 @@ impl Replica {
         if self.is_from_dead_process(now, process) {
             return Ok(());
         }
-        if let Some(mut note) = envelope.member_info.take() {
-            self.handle_crash_reports(now, std::mem::take(&mut note.deaths));
-            self.update_member_info(from, note);
+        if let Some(mut info) = envelope.member_info.take() {
+            self.handle_crash_reports(now, std::mem::take(&mut info.deaths));
+            self.update_member_info(from, info);
             self.announce_others();
         }
         if self.must_ignore(now, &envelope.message) {
@@ -393,8 +393,8 @@ impl Replica {
         // voter must not elect itself before its log is on disk.
         let elects_itself = self.configuration.voters.len() == 1 && !self.is_leader();
         let waits = elects_itself && self.writes.are_pending();
-        // An election takes the candidate's sync and then a voter's. If both counted against one timeout, disks that are
-        // fast enough for commits could be too slow for elections.
+        // An election takes the candidate's sync and then a voter's. If both counted against one
+        // timeout, disks that are fast enough for commits could be too slow for elections.
         let waits = waits || self.writes.vote_pending() && self.leader().is_none();
         if !self.writes.snapshot_pending() && !waits {
             for _ in 0..overdue.min(OVERDUE_TICKS_MAX) {
@@ -565,7 +565,8 @@ impl Replica {
         }
     }
 
-    /// Returns the next action. After every other call, call this until it returns `None`.
+    /// Returns the next action that the replica asks its caller to perform. After every other call,
+    /// call this until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
@@ -644,15 +645,16 @@ impl Replica {
             address: self.config.addresses.get(&self.config.id).cloned().unwrap_or_default(),
             incarnation: self.config.incarnation.0,
             process: self.config.process,
-            level_by_hand: self.config.manual_level_raise,
+            manual_level_raise: self.config.manual_level_raise,
             deaths: Vec::new(),
-            hears_deaths: true,
+            supports_crash_reports: true,
             skips_terms: true,
         }
     }
 
-    /// Returns the note for a message of this kind. A vote request also lists recently crashed
-    /// processes, because the receiver may not know yet that it is free to vote.
+    /// Returns the information about this member that accompanies a Raft message of this kind. A
+    /// vote request also lists recently crashed processes, because the receiver may not know yet
+    /// that it is free to vote.
     pub(crate) fn member_info_for(&self, now: Nanos, kind: MessageType) -> MemberInfo {
         let asks = matches!(kind, MessageType::MsgRequestPreVote | MessageType::MsgRequestVote);
         let deaths = if asks { self.deaths.recent(now) } else { Vec::new() };
@@ -671,7 +673,7 @@ impl Replica {
         if member == self.config.id {
             return Some((&self.config.release, self.advertised_level()));
         }
-        self.member_infos.get(&member).map(|note| (note.release.as_str(), note.level))
+        self.member_infos.get(&member).map(|info| (info.release.as_str(), info.level))
     }
 
     pub(crate) fn halt(&mut self, error: ReplicaError) {
@@ -739,7 +741,7 @@ impl Replica {
         self.lease.until().filter(|until| now < *until)
     }
 
-    /// Returns the owner identity that this process would have in the current term.
+    /// Returns the identity that this process would have as the active node in the current term.
     #[must_use]
     pub fn owner_claim(&self) -> Owner {
         Owner {
@@ -751,9 +753,9 @@ impl Replica {
 
     fn is_active(&self, id: MemberId) -> bool {
         let timing = self.config.timing;
-        let patience_ns = timing.tick_ns().saturating_mul(timing.election_ticks);
+        let timeout_ns = timing.tick_ns().saturating_mul(timing.election_ticks);
         let heard = self.heard.get(&id);
-        id == self.config.id || heard.is_some_and(|heard| self.now.since(*heard) < patience_ns)
+        id == self.config.id || heard.is_some_and(|heard| self.now.since(*heard) < timeout_ns)
     }
 
     /// Returns the status for display to the operator.
@@ -806,8 +808,8 @@ pub(crate) fn open_store(
         }
         begin = index;
     }
-    let behind = recovered.entries.iter().filter(|entry| entry.index > begin);
-    let entries: Vec<_> = behind.cloned().collect();
+    let later = recovered.entries.iter().filter(|entry| entry.index > begin);
+    let entries: Vec<_> = later.cloned().collect();
     let contiguous = (begin + 1..).zip(&entries).all(|(index, entry)| entry.index == index);
     if !contiguous {
         return Err(ReplicaError::Log("entries are missing"));

@@ -6,7 +6,7 @@
 //! snapshot before it reports the snapshot as stored.
 //!
 //! ```text
-//!   later(frozen)   --[storing thread: encode]-->  bytes          sent to lagging members
+//!   lazy(frozen)    --[storing thread: encode]-->  bytes          sent to lagging members
 //!   received(bytes) --[storing thread: restore]--> bytes, State --> the replica takes the State
 //! ```
 

@@ -12,6 +12,7 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
 
+#[derive(Default)]
 pub(crate) struct LogStore {
     hard_state: RaftHardState,
     members: ConfState,
@@ -42,19 +43,8 @@ impl LogStore {
         snapshot: Option<&SnapshotImage>,
         entries: &[LogEntry],
     ) -> Self {
-        let mut store = Self {
-            hard_state: hard_state_to_raft(hard_state),
-            members,
-            before: (0, 0),
-            entries: VecDeque::new(),
-            bytes_since_snapshot: 0,
-            snapshot: SnapshotMetadata::default(),
-            data: None,
-            data_len: 0,
-            snapshot_wanted: Cell::new(false),
-            is_awaited: Cell::new(false),
-            replaced: 0,
-        };
+        let hard_state = hard_state_to_raft(hard_state);
+        let mut store = Self { hard_state, members, ..Self::default() };
         if let Some(image) = snapshot {
             let metadata = store.metadata(image);
             drop(store.install(metadata, image.data.clone()));
@@ -121,11 +111,8 @@ impl LogStore {
     }
 
     pub(crate) fn hard_state(&self) -> HardState {
-        HardState {
-            term: self.hard_state.term,
-            vote: self.hard_state.vote,
-            commit: self.hard_state.commit,
-        }
+        let RaftHardState { term, vote, commit, .. } = self.hard_state;
+        HardState { term, vote, commit }
     }
 
     pub(crate) fn set_hard_state(&mut self, hard_state: &RaftHardState) {
@@ -287,12 +274,8 @@ impl Storage for LogStore {
 }
 
 pub(crate) fn hard_state_to_raft(hard_state: HardState) -> RaftHardState {
-    RaftHardState {
-        term: hard_state.term,
-        vote: hard_state.vote,
-        commit: hard_state.commit,
-        ..RaftHardState::default()
-    }
+    let HardState { term, vote, commit } = hard_state;
+    RaftHardState { term, vote, commit, ..RaftHardState::default() }
 }
 
 pub(crate) fn entry_to_raft(entry: &LogEntry) -> Entry {

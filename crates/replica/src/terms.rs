@@ -46,7 +46,7 @@ impl Replica {
         match message.get_msg_type() {
             MessageType::MsgRequestVote => {
                 // Older releases do not retry in a higher term, so they still get the vote.
-                let skips = |note: &MemberInfo| note.skips_terms;
+                let skips = |info: &MemberInfo| info.skips_terms;
                 let asks_again = self.member_infos.get(&MemberId(message.from)).is_some_and(skips);
                 message.term <= forgotten_until && asks_again
             }

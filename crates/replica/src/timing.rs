@@ -5,7 +5,7 @@
 ///
 /// Election timeouts are not randomized, because random timeouts lengthen the worst-case failover
 /// time. Instead, each member's timeout follows from its rank among the remaining members (see the
-/// `candidacy` module).
+/// `election_order` module).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// The length of one tick in milliseconds.

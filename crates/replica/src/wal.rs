@@ -24,6 +24,8 @@
 mod record;
 mod recover;
 mod snapshot_file;
+#[cfg(test)]
+pub(crate) mod test_support;
 mod writer;
 
 pub use recover::{NamedBytes, Recovery, TornTail, recover};
@@ -52,24 +54,6 @@ impl std::fmt::Debug for WalKey {
     }
 }
 
-/// Decrypts all entries or the snapshot in one file. This is what an attacker with the key could
-/// read.
-#[cfg(test)]
-pub(crate) fn open_everything(key: &WalKey, file: &NamedBytes<'_>) -> Vec<u8> {
-    use record::Record;
-    if segment_number(file.name).is_some() {
-        let scan = record::scan(file.name, file.bytes, key).expect("a segment that opens");
-        let entries = scan.records.into_iter().filter_map(|record| match record {
-            Record::Entry(entry) => Some(entry.data.to_vec()),
-            _ => None,
-        });
-        return entries.flatten().collect();
-    }
-    let image =
-        snapshot_file::decode_any(key, file.name, file.bytes).expect("a snapshot that opens");
-    image.data.to_vec()
-}
-
 /// An error in reading or writing the log. The first four variants need operator action; none is
 /// ever repaired silently.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -77,11 +61,11 @@ pub enum WalError {
     /// The log is corrupt in the middle, or lacks more at its end than a torn write explains.
     #[error("{file} is damaged at byte {offset}: {what}")]
     Damaged {
-        /// The file name.
+        /// The name of the affected file of the write-ahead log.
         file: String,
         /// The byte offset in the file.
         offset: u64,
-        /// The check that failed.
+        /// The description of the integrity check that the log file failed.
         what: &'static str,
     },
     /// The checksums match but decryption fails: the key is wrong, or the bytes were forged.
@@ -89,7 +73,7 @@ pub enum WalError {
         "{file} cannot be decrypted at byte {offset}: the file was written with a different key, or it was tampered with"
     )]
     DecryptionFailed {
-        /// The file name.
+        /// The name of the affected file of the write-ahead log.
         file: String,
         /// The byte offset in the file.
         offset: u64,
@@ -100,7 +84,7 @@ pub enum WalError {
     /// The file was written by a newer release.
     #[error("{file} has format {found}, which only a newer release can read: upgrade this member")]
     Newer {
-        /// The file name.
+        /// The name of the affected file of the write-ahead log.
         file: String,
         /// The file's format version.
         found: u8,

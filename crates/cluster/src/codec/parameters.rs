@@ -115,11 +115,11 @@ const fn algorithm_to_wire(algorithm: AeadAlgorithm) -> (u32, u32, u32) {
 
 fn key_from_wire(key: Option<wire::Key>) -> Result<SaKey, CodecError> {
     let key = key.ok_or(CodecError::Invalid("a key"))?;
-    let said = (key.encryption, key.key_bits, key.integrity);
-    let algorithm = AeadAlgorithm::every().find(|named| algorithm_to_wire(*named) == said);
+    let ids = (key.encryption, key.key_bits, key.integrity);
+    let algorithm = AeadAlgorithm::every().find(|named| algorithm_to_wire(*named) == ids);
     let algorithm = algorithm.ok_or(CodecError::Invalid("the algorithm of a key"))?;
-    let octets = secret_from_wire(key.key, "a key")?;
-    SaKey::new(algorithm, octets.as_bytes()).map_err(|_| CodecError::Invalid("a key"))
+    let bytes = secret_from_wire(key.key, "a key")?;
+    SaKey::new(algorithm, bytes.as_bytes()).map_err(|_| CodecError::Invalid("a key"))
 }
 
 pub(super) fn mark_secret_from_wire(mut secret: wire::Secret) -> Result<SecretBytes, CodecError> {

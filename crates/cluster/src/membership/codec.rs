@@ -1,8 +1,7 @@
 //! The encoded form of [`Membership`] and its commands.
 
 use super::{MemberChange, MemberCommand, MemberRecord, Membership, ProcessIdentity};
-use crate::codec::CodecError;
-use crate::codec::check_level;
+use crate::codec::{CodecError, check_level};
 use crate::{Configuration, Incarnation, MemberId, wire};
 use std::collections::BTreeSet;
 
@@ -19,7 +18,7 @@ impl MemberCommand {
             }),
             Self::Cancel => wire::MembersBody::Cancel(wire::Noop {}),
             Self::Started(starts) => {
-                let starts = starts.iter().map(start_to_wire).collect();
+                let starts = starts.iter().map(|(id, start)| start_to_wire(*id, *start)).collect();
                 wire::MembersBody::Started(wire::ProcessIdentities { starts })
             }
         };
@@ -57,8 +56,8 @@ fn record_from_wire(record: wire::MemberRecord) -> (MemberId, MemberRecord) {
     (MemberId(id), MemberRecord { address, witness })
 }
 
-fn start_to_wire((member, start): &(MemberId, ProcessIdentity)) -> wire::ProcessIdentity {
-    let ProcessIdentity { incarnation, process } = *start;
+fn start_to_wire(member: MemberId, start: ProcessIdentity) -> wire::ProcessIdentity {
+    let ProcessIdentity { incarnation, process } = start;
     wire::ProcessIdentity { member: member.0, incarnation: incarnation.0, process }
 }
 
@@ -99,11 +98,7 @@ impl Membership {
                 add: change.add.map(|id| id.0),
                 remove: change.remove.map(|id| id.0),
             }),
-            starts: self
-                .processes
-                .iter()
-                .map(|(id, start)| start_to_wire(&(*id, *start)))
-                .collect(),
+            starts: self.processes.iter().map(|(id, start)| start_to_wire(*id, *start)).collect(),
         })
     }
 

@@ -42,7 +42,7 @@ fn refused(effects: &[Effect]) -> Refusal {
 }
 
 #[test]
-fn a_replacement_goes_through_learner_and_joint_and_retires_the_old_id() {
+fn member_replacement_uses_a_learner_and_joint_consensus_and_retires_the_old_id() {
     let mut state = three();
     assert_eq!(begin(&mut state, Some(4), Some(2)), [Effect::MembersChanged]);
     configure(&mut state, &[1, 2, 3], &[], &[4]);

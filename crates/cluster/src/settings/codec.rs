@@ -13,20 +13,19 @@ use std::sync::Arc;
 impl SettingsCommand {
     pub(crate) fn to_wire(&self) -> wire::SettingsStep {
         match self {
-            Self::Propose { generation, edits, is_last, metadata: occasion } => {
+            Self::Propose { generation, edits, is_last, metadata } => {
                 wire::SettingsStep::Propose(wire::SettingsChange {
                     generation: *generation,
                     edits: edits.iter().map(edit_to_wire).collect(),
                     is_whole: *is_last,
-                    occasion: Some(metadata_to_wire(occasion)),
+                    metadata: Some(metadata_to_wire(metadata)),
                     number: 0,
                 })
             }
             Self::Activate(generation) => wire::SettingsStep::Activate(*generation),
             Self::Withdraw(generation) => wire::SettingsStep::Withdraw(*generation),
             Self::Confirm(generation) => wire::SettingsStep::Confirm(*generation),
-            Self::Revert { generation, unix_s } => {
-                let (generation, unix_s) = (*generation, *unix_s);
+            &Self::Revert { generation, unix_s } => {
                 wire::SettingsStep::Revert(wire::RevertSettings { generation, unix_s })
             }
         }
@@ -38,7 +37,7 @@ impl SettingsCommand {
                 generation: change.generation,
                 edits: change.edits.into_iter().map(edit_from_wire).collect(),
                 is_last: change.is_whole,
-                metadata: metadata_from_wire(change.occasion)?,
+                metadata: metadata_from_wire(change.metadata)?,
             },
             wire::SettingsStep::Activate(generation) => Self::Activate(generation),
             wire::SettingsStep::Withdraw(generation) => Self::Withdraw(generation),
@@ -91,18 +90,18 @@ impl Settings {
             generation: proposal.generation,
             edits: proposal.edits.iter().map(edit_to_wire).collect(),
             is_whole: proposal.number.is_some(),
-            occasion: Some(metadata_to_wire(&proposal.metadata)),
+            metadata: Some(metadata_to_wire(&proposal.metadata)),
             number: proposal.number.unwrap_or(0),
         });
-        let in_force =
+        let active =
             |(name, setting): (&String, &Setting)| wire::Setting::from_parts(name, Some(setting));
-        let withdrawal = |(user, generation): (&String, &u64)| wire::Revocation {
+        let revocation = |(user, generation): (&String, &u64)| wire::Revocation {
             user: user.clone(),
             generation: *generation,
         };
         (*self != Self::default()).then(|| wire::Settings {
             generation: self.generation,
-            in_force: self.active.iter().map(in_force).collect(),
+            active: self.active.iter().map(active).collect(),
             proposal,
             is_on_trial: self.is_on_trial,
             revisions: self.revisions.iter().map(revision_to_wire).collect(),
@@ -110,56 +109,46 @@ impl Settings {
                 first: earlier.first,
                 undo: earlier.undo.iter().map(edit_to_wire).collect(),
             }),
-            withdrawals: self.revocations.iter().map(withdrawal).collect(),
+            revocations: self.revocations.iter().map(revocation).collect(),
         })
     }
 
     pub(crate) fn from_wire(settings: Option<wire::Settings>) -> Result<Self, CodecError> {
         let Some(settings) = settings else { return Ok(Self::default()) };
-        let in_force = settings.in_force.into_iter().map(|setting| {
+        let active = settings.active.into_iter().map(|setting| {
             let SettingEdit { name, to } = edit_from_wire(setting);
             Some((name, to?))
         });
-        let in_force: Option<SettingMap> = in_force.collect();
+        let active: Option<SettingMap> = active.collect();
         let proposal = settings.proposal.map(|change| {
             Ok(Proposal {
                 generation: change.generation,
                 edits: change.edits.into_iter().map(edit_from_wire).collect(),
                 number: change.is_whole.then_some(change.number),
-                metadata: metadata_from_wire(change.occasion)?,
+                metadata: metadata_from_wire(change.metadata)?,
             })
         });
+        let revisions = settings.revisions.into_iter().map(revision_from_wire);
+        let revocations = settings.revocations.into_iter().map(|it| (it.user, it.generation));
         Ok(Self {
             generation: settings.generation,
-            active: in_force.ok_or(CodecError::Invalid("a configuration entry"))?,
+            active: active.ok_or(CodecError::Invalid("a configuration entry"))?,
             proposal: proposal.transpose()?,
             is_on_trial: settings.is_on_trial,
-            revisions: settings
-                .revisions
-                .into_iter()
-                .map(revision_from_wire)
-                .collect::<Result<_, _>>()?,
+            revisions: revisions.collect::<Result<_, _>>()?,
             earlier_trial: settings.earlier_trial.map(|earlier| EarlierTrial {
                 first: earlier.first,
                 undo: earlier.undo.into_iter().map(edit_from_wire).collect(),
             }),
-            revocations: settings
-                .withdrawals
-                .into_iter()
-                .map(|it| (it.user, it.generation))
-                .collect(),
+            revocations: revocations.collect(),
         })
     }
 }
 
 impl wire::Setting {
     fn from_parts(name: &str, setting: Option<&Setting>) -> Self {
-        let text = |setting: &Setting| wire::Secret { bytes: setting.text().as_bytes().to_vec() };
-        Self {
-            name: name.to_owned(),
-            rank: setting.map_or(0, Setting::rank),
-            text: setting.map(text),
-        }
+        let text = setting.map(|it| wire::Secret { bytes: it.text().as_bytes().to_vec() });
+        Self { name: name.to_owned(), rank: setting.map_or(0, Setting::rank), text }
     }
 }
 
@@ -173,24 +162,18 @@ fn edit_from_wire(setting: wire::Setting) -> SettingEdit {
     SettingEdit { name, to: text.map(|text| Setting::new(rank, text)) }
 }
 
-fn metadata_to_wire(occasion: &ChangeMetadata) -> wire::ChangeMetadata {
-    let ChangeMetadata { note, unix_s, confirm_within_s, keep_connected: spares_users, is_tracked } =
-        occasion;
-    wire::ChangeMetadata {
-        note: note.clone(),
-        unix_s: *unix_s,
-        confirm_within_s: *confirm_within_s,
-        spares_users: *spares_users,
-        is_tracked: *is_tracked,
-    }
+fn metadata_to_wire(metadata: &ChangeMetadata) -> wire::ChangeMetadata {
+    let ChangeMetadata { note, unix_s, confirm_within_s, keep_connected, is_tracked } =
+        metadata.clone();
+    wire::ChangeMetadata { note, unix_s, confirm_within_s, keep_connected, is_tracked }
 }
 
 fn metadata_from_wire(
-    occasion: Option<wire::ChangeMetadata>,
+    metadata: Option<wire::ChangeMetadata>,
 ) -> Result<ChangeMetadata, CodecError> {
-    let wire::ChangeMetadata { note, unix_s, confirm_within_s, spares_users, is_tracked } =
-        occasion.ok_or(CodecError::Invalid("the description of a configuration change"))?;
-    Ok(ChangeMetadata { note, unix_s, confirm_within_s, keep_connected: spares_users, is_tracked })
+    let wire::ChangeMetadata { note, unix_s, confirm_within_s, keep_connected, is_tracked } =
+        metadata.ok_or(CodecError::Invalid("the description of a configuration change"))?;
+    Ok(ChangeMetadata { note, unix_s, confirm_within_s, keep_connected, is_tracked })
 }
 
 fn revision_to_wire(revision: &Revision) -> wire::SettingsChange {
@@ -198,7 +181,7 @@ fn revision_to_wire(revision: &Revision) -> wire::SettingsChange {
         generation: revision.generation,
         edits: revision.undo.iter().map(edit_to_wire).collect(),
         is_whole: true,
-        occasion: Some(metadata_to_wire(&revision.metadata)),
+        metadata: Some(metadata_to_wire(&revision.metadata)),
         number: 0,
     }
 }
@@ -206,7 +189,7 @@ fn revision_to_wire(revision: &Revision) -> wire::SettingsChange {
 fn revision_from_wire(change: wire::SettingsChange) -> Result<Revision, CodecError> {
     Ok(Revision {
         generation: change.generation,
-        metadata: metadata_from_wire(change.occasion)?,
+        metadata: metadata_from_wire(change.metadata)?,
         undo: change.edits.into_iter().map(edit_from_wire).collect(),
     })
 }

@@ -172,7 +172,7 @@ fn a_snapshot_has_the_settings_and_the_hash_covers_them() {
 }
 
 #[test]
-fn the_settings_of_a_stored_log_are_known_without_reading_all_of_it() {
+fn cluster_configuration_is_recovered_from_a_stored_log_without_decoding_sas() {
     let mut log = Log::new();
     log.change(vec![to("a", "1")], 0);
     let snapshot = log.state.snapshot();
@@ -217,7 +217,7 @@ fn oversized_config_change_is_rejected_entirely() {
 }
 
 #[test]
-fn only_the_owner_changes_the_settings() {
+fn only_the_active_node_can_change_the_cluster_configuration() {
     let mut log = Log::new();
     let other = Owner { member: MemberId(2), ..OWNER };
     let command = Command::Settings { owner: other, command: SettingsCommand::Activate(1) };

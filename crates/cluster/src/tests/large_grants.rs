@@ -29,14 +29,14 @@ fn reserve() -> StateChange {
     StateChange::ReserveNumbers { inbound_spi: spi(CHILD), inbound: 100_000, outbound: 200_000 }
 }
 
-/// Returns the horizon and the highest outbound number.
+/// Returns the test Child SA's limits for inbound and outbound ESP sequence numbers.
 fn granted(state: &State) -> (u64, u64) {
     let child = state.child(spi(CHILD)).unwrap();
     (child.horizon, child.outbound_high - 1)
 }
 
 #[test]
-fn the_limit_of_a_grant_depends_on_the_level_at_which_it_is_applied() {
+fn maximum_sequence_number_grant_depends_on_the_cluster_feature_level() {
     for (level, most) in [(level::ACCESS_RULES, 1 << 16), (level::LARGE_GRANTS, 1 << 22)] {
         let mut state = cluster_at(level);
         apply(&mut state, &exchange(vec![create()]));
@@ -49,7 +49,7 @@ fn the_limit_of_a_grant_depends_on_the_level_at_which_it_is_applied() {
 }
 
 #[test]
-fn a_successor_treats_reserved_numbers_as_used() {
+fn new_active_node_treats_reserved_sequence_numbers_as_used() {
     let mut state = cluster_at(level::LARGE_GRANTS);
     let command = exchange(vec![create(), reserve()]);
     assert_eq!(command.level(), level::LARGE_GRANTS);
@@ -64,7 +64,7 @@ fn a_successor_treats_reserved_numbers_as_used() {
 }
 
 #[test]
-fn a_reservation_does_not_change_an_sa_that_exists() {
+fn sequence_number_reservation_is_ignored_for_an_existing_child_sa() {
     let mut state = cluster_at(level::LARGE_GRANTS);
     apply(&mut state, &exchange(vec![create()]));
     apply(&mut state, &exchange(vec![reserve()]));

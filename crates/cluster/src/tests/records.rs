@@ -57,7 +57,7 @@ fn records_are_inherited_after_a_takeover_until_the_new_owner_adopts_them() {
 }
 
 #[test]
-fn adopting_a_record_changes_only_its_owner() {
+fn adopting_an_sa_record_after_failover_changes_only_its_owner() {
     let (mut log, first) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -79,7 +79,7 @@ fn record_rewritten_by_the_new_owner_belongs_to_it_immediately() {
 }
 
 #[test]
-fn deposed_owner_cannot_adopt_records() {
+fn deposed_active_node_cannot_adopt_sa_records() {
     let (mut log, first) = with_children();
     let (second, third) = (owner(2, 1, 3), owner(3, 1, 4));
     log.take_ownership(second);
@@ -147,7 +147,7 @@ fn rejected_delete_rolls_back_the_whole_exchange() {
 }
 
 #[test]
-fn inactive_sa_keeps_its_hold_across_takeovers_until_it_is_cleared() {
+fn inactive_sa_stays_marked_inactive_across_takeovers_until_it_is_cleared() {
     let (mut log, first) = with_children();
     let (second, third) = (owner(2, 1, 3), owner(3, 1, 4));
     log.take_ownership(second);
@@ -172,7 +172,7 @@ fn inactive_sa_keeps_its_hold_across_takeovers_until_it_is_cleared() {
 }
 
 #[test]
-fn hold_on_a_stale_or_unknown_record_is_rejected() {
+fn marking_a_stale_or_unknown_sa_record_inactive_is_rejected() {
     let (mut log, first) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -198,7 +198,7 @@ fn adopting_too_many_records_in_one_command_is_rejected() {
 }
 
 #[test]
-fn long_hold_reason_is_truncated_at_a_character_boundary() {
+fn long_reason_for_an_inactive_sa_is_truncated_at_a_character_boundary() {
     let hold = Hold::new(HoldKind::Pending, &"ä".repeat(200), 1);
     assert_eq!(hold.reason.len(), 254);
 }
@@ -222,7 +222,8 @@ fn snapshot_preserves_the_owner_of_each_record() {
     assert_eq!(restored.inherited(), 3);
 }
 
-/// Uses the exact bytes that a release without record owners wrote.
+/// Checks that log entries and snapshots stay readable, with the exact bytes of a release whose SA
+/// records named no owner.
 #[test]
 fn logs_and_snapshots_without_record_owners_stay_readable() {
     let deletion = [

@@ -1,4 +1,4 @@
-//! Tests of `TakeAnew`, a takeover by a leader whose log may be incomplete.
+//! Tests of `TakeOwnershipAndRetireKeys`, a takeover by a leader whose log may be incomplete.
 
 use super::*;
 
@@ -51,11 +51,14 @@ fn snapshot_preserves_retired_keys_and_registered_processes() {
     let restored = State::restore(&log.0.snapshot()).unwrap();
     assert_eq!((restored.hash(), &restored), (log.0.hash(), &log.0));
     assert_eq!(restored.membership().process(MemberId(2)), Some(start));
-    assert_eq!(log.0.recomputed_digests(), log.0.record_digests());
+    assert_eq!(
+        (log.0.ike_sas.recomputed(), log.0.children.recomputed()),
+        (log.0.ike_sas.digest(), log.0.children.digest())
+    );
 }
 
 #[test]
-fn take_anew_and_started_commands_round_trip_and_need_the_continuity_level() {
+fn key_retirement_and_process_registration_commands_round_trip_and_need_their_feature_level() {
     let start = ProcessIdentity { incarnation: Incarnation(3), process: u64::MAX };
     let told = MemberCommand::Started(vec![(MemberId(2), start)]);
     for command in

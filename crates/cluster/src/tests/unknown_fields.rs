@@ -108,7 +108,7 @@ fn known_field_lists_match_the_protobuf_decoders() {
 }
 
 #[test]
-fn a_field_that_is_longer_than_its_record_is_refused() {
+fn protobuf_field_that_is_longer_than_its_record_is_rejected() {
     let octets: &[u8] = &[0xa2, 0x38, 9, b'n'];
     assert!(WithUnknownFields::<wire::IkeSa>::decode(octets).is_err());
 }

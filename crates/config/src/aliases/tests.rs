@@ -207,7 +207,7 @@ fn names_of_settings_are_shown_in_the_documented_spelling() {
 }
 
 #[test]
-fn options_from_the_command_line_replace_their_released_spelling() {
+fn option_alias_on_the_command_line_replaces_the_option_under_its_original_name() {
     let mut entry: Table = toml::from_str("liveness_s = 30").unwrap();
     let option = |name: &str, value: Value| (name.to_owned(), value);
     let new = vec![option("dpd_interval_s", 5.into()), option("policy", "rekey".into())];
@@ -219,7 +219,7 @@ fn options_from_the_command_line_replace_their_released_spelling() {
 }
 
 #[test]
-fn requests_on_the_socket_get_the_released_spelling() {
+fn option_aliases_in_control_socket_requests_are_converted_to_their_original_names() {
     let setting = |name: &str, text: &str| Setting {
         name: name.to_owned(),
         rank: 0,
@@ -244,7 +244,7 @@ fn requests_on_the_socket_get_the_released_spelling() {
 }
 
 #[test]
-fn a_broken_ca_entry_is_not_taken_for_one_of_the_own_sections() {
+fn broken_ca_entry_is_not_mistaken_for_a_member_local_config_section() {
     let files = key_files();
     let path = files.path().join("holdfast.toml");
     for rest in ["[[ca]]\nname = \"cut", "[[ca]]\nname = \"no certificate\"\n"] {

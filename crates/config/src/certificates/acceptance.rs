@@ -116,11 +116,8 @@ impl Check<'_, '_> {
                     "no certificate has a subjectAltName for the local_id {identity}, so peers that expect this \
                      name reject the gateway"
                 );
-                self.problems.warn(
-                    offset,
-                    what,
-                    "add a [[credential]] for that name, or remove the name from local_id",
-                );
+                let remedy = "add a [[credential]] for that name, or remove the name from local_id";
+                self.problems.warn(offset, what, remedy);
             }
         }
         has_names
@@ -162,10 +159,9 @@ impl Check<'_, '_> {
         let shown: Vec<_> =
             self.credentials().filter(|it| !has_names || self.has_our_name(it)).collect();
         if has_names && !shown.iter().copied().any(has_server_name) {
-            warn(
-                "no certificate has a DNS name or an IP address as a subjectAltName, which phones and Macs require",
-                "use a certificate with the name that users type as a subjectAltName",
-            );
+            let what = "no certificate has a DNS name or an IP address as a subjectAltName, which phones and Macs require";
+            let remedy = "use a certificate with the name that users type as a subjectAltName";
+            warn(what, remedy);
         }
         for credential in &shown {
             // Without the extension every purpose is allowed, but Windows insists on it.
@@ -184,15 +180,13 @@ impl Check<'_, '_> {
                  has none of the names in local_id, so they may reject the gateway",
                 first_name(other)
             );
-            warn(
-                &what,
-                "add its name to local_id in [ike], or add an RSA certificate for local_id",
-            );
+            let remedy =
+                "add its name to local_id in [ike], or add an RSA certificate for local_id";
+            warn(&what, remedy);
         } else if !shown.iter().any(|it| it.can_sign_for(holdfast_pki::Hashes::NONE)) {
-            warn(
-                "the built-in clients of Windows, Apple and Android cannot verify a certificate with an Ed25519 key",
-                "add a [[credential]] with an RSA key for the same name",
-            );
+            let what = "the built-in clients of Windows, Apple and Android cannot verify a certificate with an Ed25519 key";
+            let remedy = "add a [[credential]] with an RSA key for the same name";
+            warn(what, remedy);
         }
     }
 }

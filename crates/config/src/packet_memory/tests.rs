@@ -66,7 +66,7 @@ fn automatic_memory_provides_full_rings_and_the_wanted_holding_buffers() {
 }
 
 #[test]
-fn holding_buffers_follow_the_rate_and_the_commit_time() {
+fn buffers_for_waiting_packets_scale_with_packet_rate_and_commit_time() {
     let dpdk = Dpdk { peak_pps_per_worker: Some(4_000_000), commit_time_ms: 10, ..automatic() };
     let demand = demand(VIRTUAL, 1, &dpdk);
     assert_eq!(demand.held_wanted(), 4_000 * 70 / 4 * 5);
@@ -92,7 +92,7 @@ fn hugepages_reserved_for_the_earlier_default_still_suffice() {
 }
 
 #[test]
-fn explicit_sizes_are_kept_or_rejected() {
+fn explicit_packet_memory_sizes_are_kept_or_rejected_if_too_small() {
     let dpdk = Dpdk { memory_mb: Some(64), rx_descriptors: Some(4_096), ..automatic() };
     let one = demand(NICS, 1, &dpdk);
     let (allocation, layout) = with_free(&one, 4_096);
@@ -126,7 +126,7 @@ fn memory_that_the_queues_do_not_need_becomes_holding_buffers() {
 }
 
 #[test]
-fn buffers_that_a_driver_takes_beyond_its_descriptors_are_not_held() {
+fn extra_mbufs_taken_by_a_driver_reduce_the_buffers_for_waiting_packets() {
     let dpdk = automatic();
     let demand = demand(NICS, 1, &dpdk);
     let held = |taken| demand.held(0, 30_000, taken);

@@ -155,7 +155,7 @@ fn the_reference_has_exactly_the_sections_and_options_of_the_parser() {
 }
 
 #[test]
-fn stated_defaults_are_the_real_ones() {
+fn defaults_in_the_option_reference_match_the_parser() {
     for_each_option(|chapter, row| {
         let omitted = chapter.parse_with(row.name, None);
         let is_required = row.default.starts_with("required");
@@ -191,7 +191,7 @@ fn stated_types_and_keywords_are_those_that_the_parser_asks_for() {
 }
 
 #[test]
-fn stated_ranges_are_accepted_up_to_their_bounds_and_no_further() {
+fn parser_accepts_exactly_the_value_ranges_in_the_option_reference() {
     for_each_option(|chapter, row| {
         if !row.kind.contains("integer") {
             return;
@@ -216,7 +216,7 @@ fn stated_ranges_are_accepted_up_to_their_bounds_and_no_further() {
 }
 
 #[test]
-fn scope_and_restart_follow_from_the_code() {
+fn option_reference_derives_scope_and_restart_columns_from_the_code() {
     let chapters = Program::Daemon.chapters();
     for (path, name, expected) in [
         ("addresses", "common", (true, true)),

@@ -23,7 +23,8 @@ const COPY: &str = "configuration-own";
 /// as the example file has.
 const DATA_DIR_LINES_MAX: usize = 1_000;
 
-/// The number of bytes that are searched, because the beginning is parsed again for each line.
+/// The number of bytes of a damaged configuration file that are searched for `data_dir`. It is
+/// limited because the beginning is parsed again for each line.
 const DATA_DIR_BYTES_MAX: usize = 32 * 1_024;
 
 /// A placeholder for `[addresses]`, the only shared section that is needed to parse the own
@@ -45,9 +46,9 @@ impl Config {
 }
 
 impl Document {
-    /// Reads the own sections of a file, whatever state its shared sections are in. If the file has
-    /// only the beginning of the [kept](Self::save_own_sections) sections, those are read instead. Returns
-    /// `None` if the own sections are not valid TOML.
+    /// Reads the member-local (own) sections of a configuration file, whatever state its shared
+    /// sections are in. If the file has only the beginning of the [kept](Self::save_own_sections)
+    /// sections, those are read instead. Returns `None` if the own sections are not valid TOML.
     #[must_use]
     pub fn load_own(path: &Path) -> Option<Self> {
         let bytes = files::read(path, CONFIG_BYTES_MAX).ok()?;
@@ -64,7 +65,7 @@ impl Document {
         Some(Self { folder, own, shared: SettingMap::new() })
     }
 
-    /// Keeps a copy of the own sections of a valid file in the data directory.
+    /// Keeps a copy of the member-local sections of a valid file in the data directory.
     ///
     /// # Errors
     /// The system's error if the file cannot be read or the copy cannot be written.
@@ -77,14 +78,12 @@ impl Document {
         durable::replace(&copy, &copy.with_extension("new"), &lines, 0o600)
     }
 
-    /// Returns the own sections with placeholders for the shared ones. Each section is checked by
-    /// itself only.
+    /// Returns the configuration of the member-local sections, with placeholders for the
+    /// cluster-wide ones. Each section is checked by itself only.
     #[must_use]
     pub fn config_with_placeholders(&self) -> Option<Config> {
         let text = [&toml::to_string(&self.own).ok()?, "\n", PLACEHOLDER_ADDRESSES].concat();
-        let origin =
-            Origin { folder: &self.folder, is_world_accessible: false, is_proposed: false };
-        sections::parse_with(&text, origin, |_, _, _| {}).ok()
+        sections::parse_with(&text, Origin::new(&self.folder), |_, _, _| {}).ok()
     }
 
     /// Compares the own sections that a member started with to those in a `later` version of its
@@ -110,8 +109,8 @@ fn table(bytes: &[u8]) -> Option<Table> {
     toml::from_str(text).ok()
 }
 
-/// Returns the saved copy of the own sections if `lines` are a prefix of that copy and include
-/// `data_dir`.
+/// Returns the saved copy of the member-local configuration sections if `lines` are a prefix of
+/// that copy and include `data_dir`.
 fn completed(lines: &[u8], folder: &Path) -> Option<Table> {
     let searched = lines.len().min(DATA_DIR_BYTES_MAX);
     let mut ends = (1..=searched).filter(|end| lines[end - 1] == b'\n').take(DATA_DIR_LINES_MAX);
@@ -186,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_sections_are_read_wherever_the_shared_ones_are_cut_off() {
+    fn local_config_sections_are_read_wherever_the_cluster_wide_ones_are_truncated() {
         let whole = [OWN, PLACEHOLDER_ADDRESSES, SHARED].concat().into_bytes();
         for end in OWN.len()..=whole.len() {
             for zeroes in [&[][..], &[0; 9]] {
@@ -197,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_ends_within_its_own_sections_is_completed_from_the_data_directory() {
+    fn config_file_truncated_in_its_local_sections_is_completed_from_the_data_directory() {
         let folder = tempfile::tempdir().unwrap();
         let (path, data_dir) = (folder.path().join("holdfast.toml"), folder.path().join("data"));
         let whole = [OWN, SHARED, "psk = \"hush\"\n[log]\nlevel = \"debug\"\n"].concat();
@@ -214,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn own_sections_after_a_broken_shared_one_count_and_their_faults_are_refused() {
+    fn local_config_sections_after_a_broken_cluster_wide_one_are_read_and_validated() {
         let file = |rest: &str| format!("{OWN}[[connection]]\nname = \"cut\n{rest}").into_bytes();
         let config = load(&file("[log]\nlevel = \"debug\"\n")).unwrap();
         assert_eq!(config.log.level, "debug");
@@ -224,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn edits_of_own_sections_are_named_but_a_new_member_is_not() {
+    fn edits_of_local_config_sections_need_a_restart_but_a_new_member_does_not() {
         let document = |text: &str| Document::parse(text, Path::new("/")).unwrap();
         let mut started = document(OWN);
         let joined = format!("{OWN}[[cluster.member]]\nid = 2\naddress = \"127.0.0.1:2\"\n");

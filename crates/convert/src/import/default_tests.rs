@@ -20,7 +20,7 @@ fn swanctl_site(connection: &str, child: &str) -> Import {
 }
 
 #[test]
-fn differences_in_all_connections_are_stated_once_and_only_where_they_apply() {
+fn import_states_differing_defaults_once_and_only_where_they_apply() {
     let [algorithms, reauthentication, certificates] =
         ["# - Holdfast's default algorithms", "# - Peers do not have to reauth", "# - Both sides"];
     let not = |line: &str| format!("!{line}");
@@ -56,7 +56,7 @@ fn the_loss_of_sha1_for_esp_is_reported_where_peers_are_likely_to_need_it() {
 }
 
 #[test]
-fn a_restart_action_is_reported_unless_start_covers_it() {
+fn import_reports_a_restart_action_unless_the_start_option_covers_it() {
     let waits = "Holdfast waits for the peer to reconnect";
     for (import, expected) in [
         (
@@ -173,7 +173,7 @@ fn peers_with_the_same_remote_id_are_told_to_get_their_own_identities() {
 }
 
 #[test]
-fn certificates_after_the_first_are_reported() {
+fn import_reports_that_only_the_first_listed_certificate_is_used() {
     let [own, pinned] = [
         "# only the gateway certificate gateway is",
         "# the original connection lists several peer certificates, but remote_id is taken only from client",

@@ -6,9 +6,10 @@ use holdfast_ike::Identity;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The set of peers that an identity string selects.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum IdentityMatch {
-    /// Any peer.
+    /// Matches every peer, whatever its IKE identity.
+    #[default]
     Anybody,
     /// Exactly one identity.
     Exactly(Identity),
@@ -135,7 +136,7 @@ fn typed(kind: &str, name: &str) -> Option<IdentityMatch> {
 /// Parses an identity without a type prefix, and infers the type from its form.
 fn untyped(text: &str) -> IdentityMatch {
     if let Ok(address) = text.parse::<IpAddr>() {
-        return exactly(of_address(address));
+        return exactly(Identity::from(address));
     }
     let own = String::from_utf8(text::bytes(text).to_vec());
     let Ok(own) = own else { return IdentityMatch::Unusable("the identity is not valid UTF-8") };
@@ -167,21 +168,13 @@ fn untyped(text: &str) -> IdentityMatch {
     })
 }
 
-/// Returns `IdentityMatch::Exactly` if Holdfast's configuration can express the identity, and `IdentityMatch::Unusable`
-/// otherwise.
+/// Returns `IdentityMatch::Exactly` if Holdfast's configuration can express the identity, and
+/// `IdentityMatch::Unusable` otherwise.
 fn exactly(identity: Identity) -> IdentityMatch {
     if written(&identity).is_some() {
         IdentityMatch::Exactly(identity)
     } else {
         IdentityMatch::Unusable(UNSUPPORTED_TYPE)
-    }
-}
-
-/// Returns the IP address identity for `address`.
-pub(super) const fn of_address(address: IpAddr) -> Identity {
-    match address {
-        IpAddr::V4(address) => Identity::Ipv4(address),
-        IpAddr::V6(address) => Identity::Ipv6(address),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Interprets the sections of an `ipsec.conf` as strongSwan or libreswan does.
 
 use super::files::Files;
-use super::identity::{self, IdentityMatch};
+use super::identity::IdentityMatch;
 use super::ipsec_syntax::{Resolved, Settings};
 use super::options::{self, Place, Setting};
 use super::proposals::{self, Esn, Protocol};
@@ -12,7 +12,7 @@ use super::source::{
     AuthMethod, DROP_POLICY, End, IKEV1_TOO, Limits, NO_IKEV1, NO_NETWORK, Obstacle, Source,
     Uniqueness, is_name, is_off, is_on, items,
 };
-use holdfast_ike::Start;
+use holdfast_ike::{Identity, Start};
 use std::net::IpAddr;
 
 const LIMITS: Limits = Limits {
@@ -133,10 +133,8 @@ impl Reader<'_> {
             source.is_side_guessed = guess.is_some();
             source.remarks.extend(guess);
             for name in missing {
-                source.reject(
-                    Obstacle::Kind,
-                    format!("also = {name}: that section is missing or nested too deeply"),
-                );
+                let what = format!("also = {name}: that section is missing or nested too deeply");
+                source.reject(Obstacle::Kind, what);
             }
             let conn = Conn { settings, dialect, sides };
             if let Some(kind @ ("drop" | "reject")) = conn.get("type") {
@@ -244,7 +242,7 @@ impl Conn<'_> {
 
     fn end(&self, source: &mut Source, side: &str) -> End {
         let is_local = side == self.sides.local;
-        let mut end = End::new(self.authentication(source, side));
+        let mut end = End { method: self.authentication(source, side), ..End::default() };
         if self.is_libreswan() && self.of(side, "").is_none() {
             let why = format!("{side} is not set, so libreswan does not load this connection");
             source.reject(Obstacle::Kind, why);
@@ -312,7 +310,7 @@ impl Conn<'_> {
     fn identity_of_host(&self, hosts: &str) -> IdentityMatch {
         match hosts.parse::<IpAddr>() {
             Ok(address) if !address.is_unspecified() => {
-                IdentityMatch::Exactly(identity::of_address(address))
+                IdentityMatch::Exactly(Identity::from(address))
             }
             // Libreswan uses the address of a name, which is not known here.
             _ if hosts.starts_with('%') || self.is_libreswan() => IdentityMatch::Anybody,
@@ -328,10 +326,8 @@ impl Conn<'_> {
         let port = self.of(side, "protoport").filter(|port| ranges::has_protocol_or_port(port));
         match port {
             Some(port) if port.ends_with("/1701") || port.ends_with("/l2tp") => {
-                source.reject(
-                    Obstacle::Kind,
-                    format!("{side}protoport = {port}: L2TP is not supported"),
-                );
+                let what = format!("{side}protoport = {port}: L2TP is not supported");
+                source.reject(Obstacle::Kind, what);
             }
             Some(port) => source
                 .wider
@@ -372,10 +368,9 @@ impl Conn<'_> {
     fn authentication(&self, source: &mut Source, side: &str) -> AuthMethod {
         let is_peer = side == self.sides.remote;
         if let Some(method) = self.of(side, "auth2") {
-            source.reject(
-                Obstacle::Kind,
-                format!("{side}auth2 = {method}: a second authentication round is not supported"),
-            );
+            let what =
+                format!("{side}auth2 = {method}: a second authentication round is not supported");
+            source.reject(Obstacle::Kind, what);
         }
         if self.of(side, "autheap") == Some("tls") {
             return AuthMethod::EapTls;
@@ -413,13 +408,11 @@ impl Conn<'_> {
             };
             if let Some(value) = self.of(side, key).filter(is_used) {
                 let value: String = value.chars().take(KEY_SHOWN).collect();
-                source.reject(
-                    Obstacle::Certificates,
-                    format!(
-                        "{side}{key} = {value}: raw public keys and keys that are selected by \
-                         CKAID are not supported; use certificate files"
-                    ),
+                let what = format!(
+                    "{side}{key} = {value}: raw public keys and keys that are selected by \
+                     CKAID are not supported; use certificate files"
                 );
+                source.reject(Obstacle::Certificates, what);
             }
         }
         end.certificates =
@@ -447,13 +440,11 @@ impl Conn<'_> {
             if let Some(value) =
                 self.of(side, name).filter(|value| !is_off(value) && list.is_none())
             {
-                source.reject(
-                    Obstacle::VirtualAddresses,
-                    format!(
-                        "{side}{name} = {value}: Holdfast cannot request a virtual IP address \
-                         from its peer"
-                    ),
+                let what = format!(
+                    "{side}{name} = {value}: Holdfast cannot request a virtual IP address \
+                     from its peer"
                 );
+                source.reject(Obstacle::VirtualAddresses, what);
             }
         }
         if let Some(value) = self.of(local, "sourceip").filter(|value| !is_off(value)) {
@@ -502,13 +493,11 @@ impl Conn<'_> {
         for item in items(list) {
             let addresses = ranges::pool(item);
             if addresses.is_none() {
-                source.reject(
-                    Obstacle::VirtualAddresses,
-                    format!(
-                        "{remote}{pool} = {item}: only address ranges and prefixes can be \
-                         imported; add a [[pool]] with name = \"{joined}\", and uncomment the section"
-                    ),
+                let what = format!(
+                    "{remote}{pool} = {item}: only address ranges and prefixes can be \
+                     imported; add a [[pool]] with name = \"{joined}\", and uncomment the section"
                 );
+                source.reject(Obstacle::VirtualAddresses, what);
             }
             // A refused pool is recorded without addresses, so that it is not also reported as
             // missing.

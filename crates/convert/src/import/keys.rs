@@ -1,7 +1,7 @@
 //! Decodes pre-shared keys, and selects the key that strongSwan or libreswan would use for each
 //! peer.
 
-use super::identity::{self, IdentityMatch};
+use super::identity::IdentityMatch;
 use super::text;
 use holdfast_config::psk_formats::decode_prefixed_psk;
 use holdfast_crypto::SecretBytes;
@@ -157,7 +157,7 @@ impl<'a> Keys<'a> {
         }
         let is_peer = |identity: &Identity| Some(identity) != own && remote.admits(identity);
         // A peer at a known address usually sends that address as its identity.
-        let there = addresses.iter().map(|address| identity::of_address(*address));
+        let there = addresses.iter().map(|address| Identity::from(*address));
         let there: Vec<_> =
             there.filter(|it| is_peer(it) && self.of_owner.contains_key(it)).collect();
         if !there.is_empty() {

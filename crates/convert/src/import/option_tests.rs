@@ -122,7 +122,7 @@ fn the_local_side_is_chosen_as_in_the_source_program_and_a_guess_is_reported() {
 }
 
 #[test]
-fn mirrored_connections_have_the_same_gateway() {
+fn import_picks_the_same_local_host_for_connections_with_swapped_sides() {
     let import = ipsec(&format!(
         "{SITE}; left=203.0.113.1; right=203.0.113.9; conn b; also=a; left=203.0.113.9; right=203.0.113.1; \
          leftsubnet=10.2.0.0/16; rightsubnet=10.1.0.0/16"
@@ -139,7 +139,7 @@ fn mirrored_connections_have_the_same_gateway() {
 }
 
 #[test]
-fn a_tie_between_the_dialects_is_reported_as_a_guess() {
+fn ipsec_conf_that_fits_strongswan_and_libreswan_equally_is_reported_as_a_guess() {
     for (line, expected) in [
         ("right=%any", "# The file is interpreted as a strongSwan configuration, which is a guess"),
         ("esp=aes128gcm16!", "# The file is interpreted as a strongSwan configuration;"),
@@ -208,7 +208,7 @@ fn a_connection_with_a_pool_waits_for_its_peer() {
 }
 
 #[test]
-fn one_device_for_each_identity_is_reported_where_there_is_a_pool() {
+fn import_reports_the_lost_limit_of_one_device_per_identity_for_pool_connections() {
     let implied = "# uniqueids is yes by default: the original gateway allowed one";
     expect(&ipsec(PEOPLE), &[implied, "!WIDER "]);
     for value in ["yes", "replace", "keep"] {
@@ -241,7 +241,7 @@ fn a_gateway_that_used_only_eap_tls_gets_a_remark() {
 }
 
 #[test]
-fn the_operator_can_choose_the_side_and_the_dialect() {
+fn import_options_select_the_local_side_and_strongswan_or_libreswan_syntax() {
     let text = conf(&format!("{SITE}; left=%any; right=203.0.113.9"));
     for (local, dialect, side) in [
         (&["right"][..], None, SWAPPED),
@@ -412,7 +412,7 @@ fn strongswan_conf_supplies_dns_servers_and_its_restrictions_are_marked() {
 }
 
 #[test]
-fn a_crl_that_cannot_be_assigned_is_marked() {
+fn import_reports_a_crl_that_belongs_to_no_ca() {
     let files = [("ipsec.conf", &*conf(PEOPLE)), ("ipsec.d/crls/broken.crl", "none")];
     let import = try_import(&files, &ImportOptions::default()).unwrap();
     assert!(
@@ -484,7 +484,7 @@ fn a_section_that_config_check_refuses_becomes_a_comment() {
 #[test]
 fn every_option_is_listed_once_and_each_that_matters_is_reported() {
     let mut seen = std::collections::HashSet::new();
-    for (place, name, is_quiet) in options::all() {
+    for (place, name, is_quiet) in options::test_support::all() {
         assert!(seen.insert((place, name)), "{name} is listed twice");
         let is_ipsec = matches!(place, Place::Conn | Place::End | Place::Setup | Place::Ca);
         assert!(!(is_ipsec && name.contains('_')), "{name} can never be found");

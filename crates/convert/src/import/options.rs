@@ -17,23 +17,25 @@ const VALUE_SHOWN: usize = 120;
 /// The kind of section in which an option appears.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Place {
-    /// `conn` of `ipsec.conf`.
+    /// An option in a `conn` section of `ipsec.conf`.
     Conn,
-    /// `conn` of `ipsec.conf`, after `left` or `right`.
+    /// An option with the prefix `left` or `right` in a `conn` section of `ipsec.conf`.
     End,
-    /// `config setup` of `ipsec.conf`.
+    /// An option in the `config setup` section of `ipsec.conf`.
     Setup,
-    /// `ca` of `ipsec.conf`.
+    /// An option in a `ca` section of `ipsec.conf`.
     Ca,
-    /// `connections.*` of `swanctl.conf`.
+    /// An option in a `connections.*` section of `swanctl.conf`.
     Connection,
-    /// `connections.*.local*` and `connections.*.remote*`.
+    /// An option in an authentication round (`connections.*.local*` or `connections.*.remote*`) of
+    /// `swanctl.conf`.
     Round,
-    /// `connections.*.children.*`.
+    /// An option in a Child SA section (`connections.*.children.*`) of `swanctl.conf`.
     Child,
-    /// `authorities.*`.
+    /// An option in a CA section (`authorities.*`) of `swanctl.conf`.
     Authority,
-    /// `charon` of `strongswan.conf`. Options that only tune the daemon are not listed.
+    /// An option in the `charon` section of `strongswan.conf`. Options that only tune the daemon
+    /// are not listed.
     Daemon,
 }
 
@@ -117,7 +119,8 @@ const EAP_SERVER: Effect = Noted(
 );
 const KIND: Effect = Unsupported(On, Obstacle::Kind, "Holdfast does not support this option");
 
-/// Each row has the names of options, separated by spaces.
+/// The known options of strongSwan and libreswan, with how each is imported. Each row has the names
+/// of options, separated by spaces.
 #[rustfmt::skip]
 const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Conn, Both, Translated, "also auto type keyexchange authby ike esp ikelifetime lifetime keylife dpddelay \
@@ -325,9 +328,9 @@ pub(super) fn of_conn(key: &str) -> (Place, &str) {
 #[derive(Clone, Copy)]
 pub(super) struct Setting<'a> {
     pub(super) place: Place,
-    /// The name in the table.
+    /// The option's name in the table of known strongSwan and libreswan options.
     pub(super) name: &'a str,
-    /// The name in comments.
+    /// The option's name as it is shown in the comments of the imported configuration.
     pub(super) label: &'a str,
     pub(super) value: &'a str,
     /// Whether the option describes the gateway's own side.
@@ -366,11 +369,15 @@ impl<'a> Setting<'a> {
     }
 }
 
-/// Returns every name with its place and whether it is harmless or translated.
 #[cfg(test)]
-pub(super) fn all() -> impl Iterator<Item = (Place, &'static str, bool)> {
-    TABLE.iter().flat_map(|&(place, _, effect, names)| {
-        let is_quiet = matches!(effect, Translated | Harmless);
-        names.split_whitespace().map(move |name| (place, name, is_quiet))
-    })
+pub(super) mod test_support {
+    use super::{Harmless, Place, TABLE, Translated};
+
+    /// Returns every name with its place and whether it is harmless or translated.
+    pub(crate) fn all() -> impl Iterator<Item = (Place, &'static str, bool)> {
+        TABLE.iter().flat_map(|&(place, _, effect, names)| {
+            let is_quiet = matches!(effect, Translated | Harmless);
+            names.split_whitespace().map(move |name| (place, name, is_quiet))
+        })
+    }
 }

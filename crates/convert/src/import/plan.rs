@@ -49,7 +49,7 @@ pub(super) struct Section {
     pub(super) local_addresses: Vec<IpAddr>,
     /// The pool that takes the place of `remote_ts`.
     pub(super) pool: Option<String>,
-    /// Prefixes. An empty list means the default.
+    /// The local traffic selectors, as prefixes. An empty list means the default.
     pub(super) local_ts: Vec<String>,
     pub(super) remote_ts: Vec<String>,
     pub(super) options: Options,
@@ -95,17 +95,10 @@ impl Section {
     }
 
     fn audience(&self) -> PeerSelection {
-        let psk = self
-            .psk
-            .as_ref()
-            .filter(|_| self.methods.1 == AuthMethod::Key)
-            .map(|psk| psk.as_bytes().to_vec());
-        (
-            self.remote.as_ref().map(|id| id.to_lowercase()),
-            psk,
-            self.methods.1,
-            self.authorities.clone(),
-        )
+        let psk = self.psk.as_ref().filter(|_| self.methods.1 == AuthMethod::Key);
+        let psk = psk.map(|psk| psk.as_bytes().to_vec());
+        let remote = self.remote.as_ref().map(|id| id.to_lowercase());
+        (remote, psk, self.methods.1, self.authorities.clone())
     }
 
     /// Returns the dropped conditions without their side, which differs between mirrored
@@ -114,8 +107,8 @@ impl Section {
         self.dropped.iter().map(|it| it.trim_start_matches("left").trim_start_matches("right"))
     }
 
-    /// Returns whether every peer of one of two sections with the same audience could also use the
-    /// other.
+    /// Returns whether two imported connections with the same peer identity and credentials
+    /// admitted the same peers.
     fn served_same_peers(&self, other: &Self) -> bool {
         let is_same_gateway =
             (&self.local_ids, &self.local_addresses) == (&other.local_ids, &other.local_addresses);
@@ -143,13 +136,8 @@ impl Section {
         self.options.join(&other.options);
         self.sources.extend(other.sources);
         self.tunnels.extend(other.tunnels);
-        self.local_ids.extend(
-            other
-                .local_ids
-                .into_iter()
-                .filter(|id| !self.local_ids.contains(id))
-                .collect::<Vec<_>>(),
-        );
+        let new_ids = other.local_ids.into_iter().filter(|id| !self.local_ids.contains(id));
+        self.local_ids.extend(new_ids.collect::<Vec<_>>());
         self.local_ts.extend(other.local_ts);
         self.remote_ts.extend(other.remote_ts);
         self.remarks.extend(other.remarks);
@@ -276,7 +264,7 @@ pub(super) fn sections(sources: &mut [Source], keys: &Keys<'_>) -> Result<Vec<Se
     Ok(sections)
 }
 
-/// Adds the notes that depend on all sections.
+/// Adds the notes for the operator that depend on all generated `[[connection]]` sections.
 fn finish(sections: &mut [Section]) {
     let usable: Vec<&Section> = sections.iter().filter(|it| it.is_usable()).collect();
     let first_id = local_ids(&usable).into_iter().next().unwrap_or_default();
@@ -284,10 +272,8 @@ fn finish(sections: &mut [Section]) {
         usable.iter().flat_map(|it| &it.local_addresses).copied().collect();
     for (place, section) in sections.iter_mut().filter(|it| it.is_usable()).enumerate() {
         if place >= CONNECTIONS_MAX {
-            section.reject(
-                Obstacle::Check,
-                format!("a configuration can have at most {CONNECTIONS_MAX} connections"),
-            );
+            let what = format!("a configuration can have at most {CONNECTIONS_MAX} connections");
+            section.reject(Obstacle::Check, what);
         }
         if adds_pairs(&section.tunnels) {
             section
@@ -355,10 +341,9 @@ fn peers<'a>(source: &mut Source, keys: &Keys<'a>, known: &HashSet<Identity>) ->
     }
     if source.reasons.is_empty() && peers.is_empty() {
         let whom = named.as_ref().map_or("the peers".to_owned(), ToString::to_string);
-        source.reject(
-            Obstacle::NoKey,
-            format!("no pre-shared key for {whom} was found: add psk, and uncomment the section"),
-        );
+        let what =
+            format!("no pre-shared key for {whom} was found: add psk, and uncomment the section");
+        source.reject(Obstacle::NoKey, what);
     }
     let mut peers = peers.into_iter().map(|(remote, key)| (remote, Some(key)));
     if source.reasons.is_empty() {
@@ -419,7 +404,7 @@ fn section(
     section
 }
 
-/// Sets `local_ts` and `remote_ts`.
+/// Sets the local and remote traffic selectors of a generated `[[connection]]` section.
 fn select(source: &Source, peer: Option<&Identity>, section: &mut Section) {
     let has = |end: &End, is_dynamic| {
         end.selectors.iter().any(|it| (it.addresses == Addresses::OfEnd) == is_dynamic)

@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn extended_sequence_numbers_are_understood() {
+    fn esn_keywords_in_imported_proposals_set_the_esn_policy() {
         for (list, expected) in [
             ("aes128gcm16-esn", Some(Esn::Require)),
             ("aes128gcm16-esn-noesn", Some(Esn::Allow)),

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selectors_become_prefixes() {
+    fn imported_traffic_selectors_are_converted_to_prefixes() {
         for (text, expected) in [
             ("10.1.0.0/16", &["10.1.0.0/16"][..]),
             ("10.1.2.3/16", &["10.1.0.0/16"]),

@@ -28,7 +28,7 @@ pub(super) struct User {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Pool {
     pub(super) name: String,
-    /// Prefixes and ranges.
+    /// The pool's addresses, as prefixes and ranges.
     pub(super) addresses: Vec<String>,
     pub(super) dns: Vec<IpAddr>,
 }
@@ -64,7 +64,7 @@ pub(super) struct Resources {
     pub(super) revocation_sources: Vec<String>,
 }
 
-/// The parts that the usable connections need.
+/// The certificates, pools, users and RADIUS servers that the imported connections need.
 #[derive(Default)]
 pub(super) struct Needed<'a> {
     pub(super) own: Vec<&'a GatewayCertificate>,
@@ -145,11 +145,9 @@ impl Resources {
         }
         let mut own = None;
         if source.local.method.is_eap() {
-            source.reject(
-                Obstacle::Eap,
-                "the gateway authenticates to its peer as an EAP client, which Holdfast does not \
-                 support",
-            );
+            let what = "the gateway authenticates to its peer as an EAP client, which Holdfast does not \
+             support";
+            source.reject(Obstacle::Eap, what);
         } else if source.local.method == AuthMethod::Certificate
             || source.remote.method == AuthMethod::EapTls
         {
@@ -172,13 +170,11 @@ impl Resources {
         }
         for name in source.pools.clone().iter().flat_map(|list| items(list)) {
             if !self.pools.contains_key(name) {
-                source.reject(
-                    Obstacle::VirtualAddresses,
-                    format!(
-                        "pools = {name}: the pool {name} was not found; add a [[pool]], and \
-                         uncomment the section"
-                    ),
+                let what = format!(
+                    "pools = {name}: the pool {name} was not found; add a [[pool]], and \
+                     uncomment the section"
                 );
+                source.reject(Obstacle::VirtualAddresses, what);
             }
         }
     }
@@ -256,20 +252,17 @@ impl Resources {
     fn check_local_users(&self, source: &mut Source) {
         let name = source.remote.id_match.exactly().and_then(user_name);
         if self.users.is_empty() {
-            source.reject(
-                Obstacle::NoKey,
-                "no user with a password was found: add a [[user]], and uncomment the section",
-            );
+            let what =
+                "no user with a password was found: add a [[user]], and uncomment the section";
+            source.reject(Obstacle::NoKey, what);
         } else if let Some(name) =
             name.filter(|name| !self.user_names.contains_key(&normal_name(name)))
         {
-            source.reject(
-                Obstacle::NoKey,
-                format!(
-                    "the connection is for the user {name}, whose password was not found: add a \
-                     [[user]], and uncomment the section"
-                ),
+            let what = format!(
+                "the connection is for the user {name}, whose password was not found: add a \
+                 [[user]], and uncomment the section"
             );
+            source.reject(Obstacle::NoKey, what);
         }
     }
 
@@ -404,7 +397,8 @@ impl Resources {
         }
     }
 
-    /// Returns what these sections refer to.
+    /// Returns the certificates, pools, users and RADIUS servers that the imported connections
+    /// refer to.
     pub(super) fn needed_by<'a>(&'a self, sections: &[&Section]) -> Needed<'a> {
         let any = |is: &dyn Fn(&Section) -> bool| sections.iter().any(|section| is(section));
         let Certificates { own, authorities, .. } = &self.certificates;

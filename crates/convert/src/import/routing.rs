@@ -11,7 +11,7 @@ const CATCH_ALL_LENGTH_MAX: u8 = 3;
 /// The number of peer networks that are compared with one prefix of `local_ts`.
 const NETWORKS_COMPARED: usize = 64;
 
-/// Adds the remarks to the usable sections.
+/// Adds remarks about backup tunnels and traffic between peers to the imported connections.
 pub(super) fn report(sections: &mut [Section], resources: &Resources) {
     let usable: Vec<&Section> = sections.iter().filter(|it| it.is_usable()).collect();
     let networks = peer_networks(&usable, resources);

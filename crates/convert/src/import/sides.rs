@@ -4,11 +4,11 @@
 //! Both programs find their end by looking at the machine's interfaces. The import may run on
 //! another machine, so it concludes what it can from the files, and says so where it has to guess.
 
-use super::identity;
 use super::ipsec::is_loaded;
 use super::ipsec_syntax::{Kind, Sections, Settings};
 use super::options::{self, Place, Program};
 use super::source::{is_name, items};
+use holdfast_ike::Identity;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -268,8 +268,8 @@ impl<'a> Gateway<'a> {
                 || get(side, "sourceip").is_some_and(|it| it.contains(['/', '-']))
         };
         let is_private = |side: &str| {
-            let address = host(settings, side).and_then(|it| it.parse().ok());
-            address.is_some_and(|address| identity::of_address(address).is_private_address())
+            let address = host(settings, side).and_then(|it| it.parse::<IpAddr>().ok());
+            address.is_some_and(|address| Identity::from(address).is_private_address())
         };
         let of_two_hosts =
             |sides: Option<Sides>| sides.filter(|_| host(settings, "left").is_some());

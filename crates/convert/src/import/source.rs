@@ -46,7 +46,7 @@ pub enum Obstacle {
 }
 
 impl Obstacle {
-    /// Every obstacle.
+    /// Every reason why a connection may fail to be imported.
     pub const ALL: [Self; 9] = [
         Self::Ikev1,
         Self::Kind,
@@ -177,11 +177,12 @@ pub(super) const DROP_POLICY: &str = "this policy discards traffic and cannot be
      gateway discarded";
 
 /// The method by which an end authenticates.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(super) enum AuthMethod {
+    #[default]
     Key,
     Certificate,
-    /// EAP-MSCHAPv2.
+    /// Authentication with a user name and password by EAP-MSCHAPv2.
     Passwords,
     EapTls,
     /// Any EAP method that a RADIUS server asks for.
@@ -199,7 +200,7 @@ impl AuthMethod {
 }
 
 /// One end of a connection.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct End {
     pub(super) id_match: IdentityMatch,
     /// Whether the file gives the identity, rather than leaving it to a default.
@@ -209,27 +210,12 @@ pub(super) struct End {
     pub(super) certificates: Vec<String>,
     /// The files or subjects of the CAs of which one must have issued its certificate.
     pub(super) authorities: Vec<String>,
-    /// Whether its certificate must have the same issuer as the gateway's.
+    /// Whether this end's certificate must have the same issuer as the gateway's.
     pub(super) has_our_issuer: bool,
-    /// Outer addresses, as far as they are known.
+    /// The outer IP addresses of this end of the imported connection, as far as they are known.
     pub(super) addresses: Vec<IpAddr>,
-    /// Inner addresses.
+    /// The traffic selectors of this end of the imported connection.
     pub(super) selectors: Vec<Selector>,
-}
-
-impl End {
-    pub(super) const fn new(method: AuthMethod) -> Self {
-        Self {
-            id_match: IdentityMatch::Anybody,
-            is_named: false,
-            method,
-            certificates: Vec::new(),
-            authorities: Vec::new(),
-            has_our_issuer: false,
-            addresses: Vec::new(),
-            selectors: Vec::new(),
-        }
-    }
 }
 
 /// The origin of a policy by which the other program kept one IKE SA for each identity.
@@ -237,12 +223,12 @@ impl End {
 pub(super) enum Uniqueness {
     /// The default of `uniqueids` in an `ipsec.conf`.
     Implied,
-    /// An option of the file, with its value.
+    /// The option of the imported file that set the uniqueness policy, with its value.
     Written(String),
 }
 
-/// A connection of the file.
-#[derive(Debug, Clone)]
+/// A connection that was read from a strongSwan or libreswan configuration.
+#[derive(Debug, Clone, Default)]
 pub(super) struct Source {
     pub(super) name: String,
     pub(super) local: End,
@@ -279,26 +265,7 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) fn new(name: &str) -> Self {
-        let end = End::new(AuthMethod::Key);
-        Self {
-            name: name.to_owned(),
-            local: end.clone(),
-            remote: end,
-            options: Options::default(),
-            pools: None,
-            own_certificate: None,
-            certificate_identities: Vec::new(),
-            authorities: Vec::new(),
-            remarks: Vec::new(),
-            wider: Vec::new(),
-            dropped: Vec::new(),
-            reasons: Vec::new(),
-            dialect: None,
-            is_side_guessed: false,
-            strict_revocation: None,
-            uniqueness: None,
-            restarts: Vec::new(),
-        }
+        Self { name: name.to_owned(), ..Self::default() }
     }
 
     /// Converts a connection from a peer's configuration into the matching connection of its
@@ -399,10 +366,8 @@ impl Source {
         };
         if items(list).any(|item| item.starts_with("%group") || item.starts_with("%opportunistic"))
         {
-            self.reject(
-                Obstacle::Kind,
-                format!("{key} = {list}: opportunistic encryption is not supported"),
-            );
+            let what = format!("{key} = {list}: opportunistic encryption is not supported");
+            self.reject(Obstacle::Kind, what);
         }
         if is_restriction && !items(list).any(is_any) {
             self.dropped.push(format!(

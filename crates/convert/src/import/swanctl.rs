@@ -1,6 +1,6 @@
 //! Interprets the sections of a `swanctl.conf`.
 
-use super::identity::{self, IdentityMatch};
+use super::identity::IdentityMatch;
 use super::keys::{self, Key};
 use super::options::{Place, Setting};
 use super::plan::{ALGORITHMS, PAIRS, adds_pairs};
@@ -12,7 +12,7 @@ use super::source::{
     Source, Uniqueness, is_on, items,
 };
 use super::swanctl_syntax::Section;
-use holdfast_ike::Start;
+use holdfast_ike::{Identity, Start};
 
 const LIMITS: Limits = Limits {
     time: &["life_time", "rekey_time"],
@@ -136,20 +136,18 @@ fn end(source: &mut Source, section: &Section, side: &str) -> End {
     let is_peer = side == "remote";
     let rounds = section.sections().filter(|(name, _)| name.starts_with(side));
     let rounds: Vec<&Section> = rounds.map(|(_, round)| round).collect();
-    let mut end = End::new(AuthMethod::Certificate);
+    let mut end = End { method: AuthMethod::Certificate, ..End::default() };
     for round in rounds.iter().rev() {
         let method = round.get("auth").unwrap_or("pubkey");
         end.method = source.authenticate(&format!("{side}: auth"), method, is_peer);
         report(source, round, Place::Round, side);
     }
     if rounds.len() > 1 {
-        source.reject(
-            Obstacle::Kind,
-            format!(
-                "{side}: {} authentication rounds are configured, but Holdfast supports only one",
-                rounds.len()
-            ),
+        let what = format!(
+            "{side}: {} authentication rounds are configured, but Holdfast supports only one",
+            rounds.len()
         );
+        source.reject(Obstacle::Kind, what);
     }
     let key = format!("{side}_addrs");
     end.addresses = source.addresses(&key, section.get(&key).unwrap_or("%any"), is_peer);
@@ -173,7 +171,7 @@ fn end(source: &mut Source, section: &Section, side: &str) -> End {
         (Some(named), _) => named,
         // A gateway without an identity sends its address, while a peer may send anything.
         (None, [address]) if !is_peer && end.method == AuthMethod::Key => {
-            IdentityMatch::Exactly(identity::of_address(*address))
+            IdentityMatch::Exactly(Identity::from(*address))
         }
         (None, _) => IdentityMatch::Anybody,
     };

@@ -117,6 +117,11 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
+    /// Returns a syntax error at the line that the scanner has reached.
+    fn error(&self, text: &Scanner<'_>, what: &'static str) -> ImportError {
+        self.fault(text.syntax_error(what))
+    }
+
     fn fault(&self, SyntaxError { line, what }: SyntaxError) -> ImportError {
         ImportError::Syntax { path: self.path.to_owned(), line, what }
     }
@@ -137,16 +142,14 @@ fn statements(
         if name.is_empty() {
             return match text.peek() {
                 None if place.open == 0 => Ok(()),
-                None => Err(place.fault(
-                    text.syntax_error("the file ends inside a section; a closing } is missing"),
-                )),
-                Some('}') if place.open > 0 => Ok(()),
-                Some(_) => {
-                    Err(place.fault(text.syntax_error("expected an option name or a section name")))
+                None => {
+                    Err(place.error(text, "the file ends inside a section; a closing } is missing"))
                 }
+                Some('}') if place.open > 0 => Ok(()),
+                Some(_) => Err(place.error(text, "expected an option name or a section name")),
             };
         }
-        files.count_statement(name).map_err(|what| place.fault(text.syntax_error(what)))?;
+        files.count_statement(name).map_err(|what| place.error(text, what))?;
         let is_include = name == "include" && text.peek().is_some_and(is_blank);
         text.skip_blanks();
         if is_include && !matches!(text.peek(), Some('=' | '{' | ':')) {
@@ -164,7 +167,7 @@ fn statements(
                 into.set(name, text.value("#}", "").map_err(|broken| place.fault(broken))?)
             }
             Some(c @ ('{' | ':')) => section(text, name, c == ':', into, place, files)?,
-            _ => return Err(place.fault(text.syntax_error("expected = or { after the name"))),
+            _ => return Err(place.error(text, "expected = or { after the name")),
         }
     }
 }
@@ -180,7 +183,7 @@ fn section(
     files: &mut Files,
 ) -> Result<(), ImportError> {
     if place.nested >= NESTED_MAX {
-        return Err(place.fault(text.syntax_error("the sections are nested too deeply")));
+        return Err(place.error(text, "the sections are nested too deeply"));
     }
     // A repeated section extends the earlier one.
     let mut section = into.sections.get_mut(name).map(std::mem::take).unwrap_or_default();
@@ -190,14 +193,13 @@ fn section(
         let names = lines.flat_map(|line| line.split(',')).map(str::trim);
         section.references.extend(names.filter(|name| !name.is_empty()).map(str::to_owned));
         if text.advance().is_none() {
-            return Err(place.fault(text.syntax_error("expected = or { after the name")));
+            return Err(place.error(text, "expected = or { after the name"));
         }
     }
     let (nested, open) = (place.nested.saturating_add(1), place.open.saturating_add(1));
     statements(text, &mut section, Place { nested, open, ..place }, files)?;
     if text.advance() != Some('}') {
-        return Err(place
-            .fault(text.syntax_error("the file ends inside a section; a closing } is missing")));
+        return Err(place.error(text, "the file ends inside a section; a closing } is missing"));
     }
     into.sections.put(name, section);
     Ok(())
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_of_a_value_is_read() {
+    fn every_value_syntax_of_swanctl_conf_is_parsed() {
         let text = "a = b\n# c = d\nsection {\n  words = one   two#three\n\
                     secret = \"a # } \\\"b\\\"\n  c\" end\n  typed = “a # b”, “c”\n inner { x=1 } y = 2 }\n\
                     empty =\nsection\n{\n more = yes\n inner { x = 3 }\n}\n";

@@ -12,7 +12,8 @@ const INVALID_BYTES_START: u32 = 0x10_ff00;
 pub(super) fn decode(bytes: &[u8]) -> Option<Zeroizing<String>> {
     let (bytes, encoding) = to_utf8(bytes);
     let text = decode_keeping_invalid_bytes(&bytes);
-    // A file that was converted to UTF-16 may have kept its earlier byte order mark as a second one.
+    // A file that was converted to UTF-16 may have kept its earlier byte order mark as a second
+    // one.
     let text =
         text.strip_prefix('\u{feff}').filter(|_| encoding == Encoding::Utf16).unwrap_or(&text);
     (!text.contains('\0')).then(|| Zeroizing::new(text.replace("\r\n", "\n").replace('\r', "\n")))

@@ -139,63 +139,57 @@ fn needs(import: &Import, sections: &[Section]) -> Vec<String> {
     if usable().next().is_none() {
         return needs;
     }
+    let mut need = |note: &str| needs.push(note.to_owned());
     let ids = local_ids(&Vec::from_iter(usable()));
     let mut common = usable().flat_map(|it| &it.local_addresses).map(IpAddr::to_string).collect();
     super::proposals::unique(&mut common);
     if !ids.is_empty() && ids != common {
-        needs.push(format!(
+        need(&format!(
             "[ike] needs local_id = {}, because peers expect the gateway to identify itself that \
              way.",
             list(&ids)
         ));
     }
     if !common.is_empty() {
-        needs.push(format!(
+        need(&format!(
             "[addresses]: peers look for the gateway at {}, so that should be a common address.",
             common.join(", ")
         ));
     }
     if usable().any(|section| !section.local_ts.is_empty() && !section.options.transport) {
-        needs.push(
+        need(
             "[addresses] needs a service address within local_ts, and inside_gateway if peers must \
-             also reach hosts that are not targets."
-                .to_owned(),
+             also reach hosts that are not targets.",
         );
     }
     if usable().any(|section| section.pool.is_some()) {
-        needs.push(
+        need(
             "[addresses] needs a service address other than the common address, because phones do \
-             not send traffic for the common address through the tunnel."
-                .to_owned(),
+             not send traffic for the common address through the tunnel.",
         );
     }
     if usable().any(|section| section.options.transport) {
-        needs.push(
+        need(
             "[addresses]: if you set service, include the common address, because peers in \
-             transport mode talk to that address."
-                .to_owned(),
+             transport mode talk to that address.",
         );
     }
     if import.needs_ipv6 {
-        needs.push(
+        need(
             "[addresses] needs an IPv6 address in service, and the option inside_ipv6, because \
-             the tunnels carry IPv6."
-                .to_owned(),
+             the tunnels carry IPv6.",
         );
     }
     let addresses = || usable().flat_map(|section| &section.options.remote_addresses);
     if addresses().any(IpAddr::is_ipv6) {
-        needs.push(
-            "[addresses] needs common_ipv6, because some peers have IPv6 addresses.".to_owned(),
-        );
+        need("[addresses] needs common_ipv6, because some peers have IPv6 addresses.");
     }
     let mut proposals = usable().map(|section| &section.options.ike);
     let first = proposals.next();
     if proposals.any(|other| Some(other) != first) {
-        needs.push(
+        need(
             "The connections have different ike_proposals, so a peer that also offers another \
-             connection's algorithms may be refused."
-                .to_owned(),
+             connection's algorithms may be refused.",
         );
     }
     needs
@@ -251,14 +245,12 @@ fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
     add("per_worker", word(options.per_worker, "true"));
     add("ike_proposals", texts(&options.ike));
     add("esp_proposals", texts(&options.esp));
-    add(
-        "esn",
-        options.esn.map(|esn| match esn {
-            Esn::Never => "\"never\"".to_owned(),
-            Esn::Allow => "\"allow\"".to_owned(),
-            Esn::Require => "\"require\"".to_owned(),
-        }),
-    );
+    let esn = options.esn.map(|esn| match esn {
+        Esn::Never => "\"never\"",
+        Esn::Allow => "\"allow\"",
+        Esn::Require => "\"require\"",
+    });
+    add("esn", esn.map(str::to_owned));
     add("child_lifetime_s", number(options.child_lifetime_s));
     add("child_lifetime_packets", number(options.child_lifetime_packets));
     add("child_lifetime_bytes", number(options.child_lifetime_bytes));

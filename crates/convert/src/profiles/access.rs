@@ -37,7 +37,7 @@ pub(super) enum AuthMethod {
     Password,
     /// The gateway uses a certificate, and the user logs in with EAP-TLS.
     Tls,
-    /// Any other combination.
+    /// A combination of client and gateway authentication methods that only strongSwan supports.
     Mixed,
 }
 
@@ -73,8 +73,12 @@ impl ClientSettings {
     ///
     /// # Errors
     /// Fails if there is no such connection, or if no client could connect with the choices in
-    /// `wish`.
-    pub fn new(settings: &SettingMap, name: &str, wish: &ProfileOptions) -> Result<Self, Unusable> {
+    /// `options`.
+    pub fn new(
+        settings: &SettingMap,
+        name: &str,
+        options: &ProfileOptions,
+    ) -> Result<Self, Unusable> {
         let config = config_of(settings).map_err(|problems| {
             let first = problems.first().map(ToString::to_string).unwrap_or_default();
             Unusable::new(
@@ -87,16 +91,16 @@ impl ClientSettings {
             return Err(Unusable::new(what, "run the command on a member that is not a witness"));
         };
         let connection = find(&config, name)?;
-        for text in [Some(&connection.name), wish.server.as_ref(), wish.user.as_ref()] {
+        for text in [Some(&connection.name), options.server.as_ref(), options.user.as_ref()] {
             plain(text.map_or("", String::as_str))?;
         }
         let method = method_of(&connection);
         let shown = shown(settings, connection.local_auth)?;
-        let (server, identity) = server(&config, &connection, &shown, wish.server.as_deref())?;
+        let (server, identity) = server(&config, &connection, &shown, options.server.as_deref())?;
         let shown = shown.into_iter().filter(|it| has_identity(it, &identity)).collect();
-        let (user, user_identity) = user(&connection, wish.user.as_deref())?;
+        let (user, user_identity) = user(&connection, options.user.as_deref())?;
         let port = config.ike.nat_traversal_port;
-        if wish.with_key && connection.psk.is_empty() {
+        if options.with_key && connection.psk.is_empty() {
             let what = format!("connection {name:?} has no pre-shared key");
             return Err(Unusable::new(what, "omit --with-key"));
         }
@@ -108,7 +112,7 @@ impl ClientSettings {
             port: (port != PORT_NAT_TRAVERSAL).then_some(port),
             user,
             user_identity,
-            key: wish.with_key.then(|| connection.psk.clone()),
+            key: options.with_key.then(|| connection.psk.clone()),
             ike: words(settings, name, "ike_proposals"),
             esp: words(settings, name, "esp_proposals"),
             common: config.addresses.common_addresses().collect(),
@@ -168,8 +172,8 @@ impl ClientSettings {
     /// Returns the server address for a client that also uses it as the gateway's identity. Fails
     /// if the two differ.
     pub(super) fn only_name(&self) -> Result<&str, Unusable> {
-        let Ok(dialled) = self.server.parse::<Identity>();
-        if dialled == self.identity {
+        let Ok(server_address) = self.server.parse::<Identity>();
+        if server_address == self.identity {
             return Ok(&self.server);
         }
         let what = format!(
@@ -301,20 +305,17 @@ fn server(
     shown: &[CertificateInfo],
     requested: Option<&str>,
 ) -> Result<(String, Identity), Unusable> {
-    let wished_identity = requested.map(|text| {
-        let Ok(identity) = text.parse::<Identity>();
-        identity
-    });
+    let requested_identity = requested.and_then(|text| text.parse::<Identity>().ok());
     let own: Vec<&Identity> =
         std::iter::once(&config.ike.local_id).chain(&config.ike.other_local_ids).collect();
     let common = connection.common.unwrap_or(config.addresses.common.into());
     if connection.local_auth == LocalAuth::Psk {
-        let known = wished_identity.as_ref().filter(|it| own.contains(it));
+        let known = requested_identity.as_ref().filter(|it| own.contains(it));
         let identity =
             known.or_else(|| own.iter().copied().find(|it| **it == Identity::from(common)));
         let identity = identity.unwrap_or(&config.ike.local_id).clone();
-        let dialled = requested.map_or_else(|| common.to_string(), str::to_owned);
-        return Ok((dialled, identity));
+        let server_address = requested.map_or_else(|| common.to_string(), str::to_owned);
+        return Ok((server_address, identity));
     }
     let is_borne = |identity: &&Identity| shown.iter().any(|it| has_identity(it, identity));
     let is_name = |identity: &&Identity| matches!(identity, Identity::Fqdn(_));
@@ -325,7 +326,7 @@ fn server(
             _ => None,
         });
     let borne = || own.iter().copied().filter(is_borne);
-    let identity = wished_identity.as_ref().filter(is_borne).or_else(|| borne().find(is_name));
+    let identity = requested_identity.as_ref().filter(is_borne).or_else(|| borne().find(is_name));
     let identity = identity.or(of_certificates.as_ref()).or_else(|| borne().next());
     let identity = identity.cloned().ok_or_else(|| {
         Unusable::new(
@@ -334,8 +335,8 @@ fn server(
              serverAuth usage",
         )
     })?;
-    let dialled = requested.map_or_else(|| plain_name(&identity), str::to_owned);
-    Ok((dialled, identity))
+    let server_address = requested.map_or_else(|| plain_name(&identity), str::to_owned);
+    Ok((server_address, identity))
 }
 
 fn plain_name(identity: &Identity) -> String {
@@ -350,12 +351,9 @@ fn user(
     connection: &Connection,
     requested: Option<&str>,
 ) -> Result<(Option<String>, Option<Identity>), Unusable> {
-    let wished_identity = requested.map(|text| {
-        let Ok(identity) = text.parse::<Identity>();
-        identity
-    });
+    let requested_identity = requested.and_then(|text| text.parse::<Identity>().ok());
     let own = connection.remote_identity.as_ref();
-    if let (Some(requested), Some(own)) = (&wished_identity, own)
+    if let (Some(requested), Some(own)) = (&requested_identity, own)
         && requested != own
     {
         let what = format!(
@@ -365,7 +363,7 @@ fn user(
         );
         return Err(Unusable::new(what, "omit --user, or choose another connection"));
     }
-    let user_identity = wished_identity.or_else(|| own.cloned());
+    let user_identity = requested_identity.or_else(|| own.cloned());
     let text = match &user_identity {
         _ if requested.is_some() => requested.map(str::to_owned),
         Some(Identity::Fqdn(name) | Identity::Email(name)) => Some(name.clone()),

@@ -312,7 +312,7 @@ fn the_strongswan_profile_requests_a_virtual_ip_only_with_a_pool() {
 }
 
 #[test]
-fn the_same_settings_make_the_same_profile() {
+fn same_settings_generate_an_identical_vpn_client_profile() {
     for client in Client::value_variants() {
         let text = || written(*client, PEOPLE, &ProfileOptions::default()).unwrap().text;
         assert_eq!(text(), text());

@@ -171,17 +171,16 @@ fn manual_steps(access: &ClientSettings, is_split: bool) -> String {
 }
 
 fn authorities(access: &ClientSettings, text: &mut String) {
-    let mut is_first = true;
+    if access.anchors().next().is_none() {
+        return;
+    }
+    text.push_str(
+        "\n# Add the CA that issued the gateway's certificate to this computer's trusted \
+         root CAs.\n\
+         $root = New-Object Security.Cryptography.X509Certificates.X509Store 'Root', 'LocalMachine'\n\
+         $root.Open('ReadWrite')\n",
+    );
     for der in access.anchors() {
-        if is_first {
-            text.push_str(
-                "\n# Add the CA that issued the gateway's certificate to this computer's trusted \
-                 root CAs.\n\
-                 $root = New-Object Security.Cryptography.X509Certificates.X509Store 'Root', 'LocalMachine'\n\
-                 $root.Open('ReadWrite')\n",
-            );
-        }
-        is_first = false;
         let _infallible = write!(
             text,
             "$octets = [Convert]::FromBase64String('\n{}\n')\n\
@@ -189,9 +188,7 @@ fn authorities(access: &ClientSettings, text: &mut String) {
             certificate(der)
         );
     }
-    if !is_first {
-        text.push_str("$root.Close()\n");
-    }
+    text.push_str("$root.Close()\n");
 }
 
 const fn pfs_group(group: Option<Group>) -> &'static str {

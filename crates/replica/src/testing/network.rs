@@ -207,7 +207,8 @@ impl Network {
         self.connections.stall_connection((from, to, lane), self.now_ns + held_up_us * 1_000);
     }
 
-    /// Returns the conditions, so that a test can change them for the rest of the run.
+    /// Returns the parameters of the simulated network and disks, so that a test can change them
+    /// for the rest of the run.
     pub fn conditions_mut(&mut self) -> &mut Conditions {
         &mut self.conditions
     }

@@ -16,7 +16,7 @@ fn process_of(network: &Network, id: MemberId) -> u64 {
     network.replica(id).expect("the member is running").process()
 }
 
-/// Crashes the owner and reports that to the members in `told`. Returns the successor and the
+/// Crashes the active node and reports that to the members in `told`. Returns the successor and the
 /// failover time in microseconds.
 fn replaced(network: &mut Network, owner: MemberId, told: &[MemberId]) -> (MemberId, u64) {
     let process = process_of(network, owner);

@@ -158,8 +158,9 @@ fn member_with_a_lagging_log_lets_the_others_campaign_first() {
     }
 }
 
-/// The slow member has the first rank. The other two are unhealthy, so their timeouts are longer
-/// than the interval between its vote requests.
+/// Checks that a member that is too slow to win an election does not block the others. The slow
+/// member is the first to campaign. The other two are unhealthy, so their timeouts are longer than
+/// the interval between its vote requests.
 #[test]
 fn member_too_slow_to_win_an_election_does_not_block_other_candidates() {
     for seed in 0..40 {

@@ -4,7 +4,8 @@
 use super::{ONE, drain, settled};
 use crate::Compaction;
 use crate::testing::{Conditions, Network, WAL_KEY};
-use crate::wal::{WalKey, open_everything};
+use crate::wal::WalKey;
+use crate::wal::test_support::open_everything;
 use holdfast_cluster::{Command, IkeSpi, MemberId, Owner, StateChange, UnknownFields};
 use holdfast_crypto::SecretBytes;
 

@@ -147,7 +147,7 @@ fn boot_quarantine_prevents_overlapping_leases_after_a_restart() {
 }
 
 #[test]
-fn without_the_quarantine_a_restart_would_give_two_leases() {
+fn without_the_voting_delay_at_startup_a_restart_gives_two_leader_leases() {
     let overlaps: u64 = (0..200).map(|seed| restart_inside_a_lease(seed, false)).sum();
     assert!(overlaps > 0, "this test no longer shows what the quarantine is for");
 }
@@ -198,7 +198,7 @@ fn heartbeat(sent: Nanos) -> Vec<u8> {
 }
 
 #[test]
-fn ticks_overdue_before_a_heartbeat_do_not_shorten_the_promise() {
+fn ticks_overdue_before_a_heartbeat_do_not_shorten_the_promise_not_to_vote() {
     // The follower with the lowest rank stalls. It receives one heartbeat as it wakes up, and none
     // afterwards.
     let members = vec![ONE, TWO, THREE];

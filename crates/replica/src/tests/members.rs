@@ -289,7 +289,7 @@ fn feature_level_waits_for_the_operator_if_any_member_requires_that() {
 }
 
 #[test]
-fn the_level_does_not_rise_while_the_last_upgraded_member_is_on_trial() {
+fn feature_level_does_not_rise_while_the_last_members_upgrade_is_unconfirmed() {
     let old = Conditions { level_max: level::MEMBERSHIP, ..Conditions::default() };
     let (mut network, _) = settled(17, old);
     let level = |network: &Network, id| network.replica(id).unwrap().state().membership().level();

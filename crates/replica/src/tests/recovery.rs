@@ -212,7 +212,7 @@ fn a_stored_log_with_a_hole_or_a_lost_end_is_refused() {
 }
 
 #[test]
-fn unusable_configurations_are_refused() {
+fn replica_does_not_start_with_an_invalid_configuration() {
     let start = |id, members: Vec<u64>, timing| {
         let members = members.into_iter().map(MemberId).collect();
         let config = Config::new(MemberId(id), members, timing, Incarnation(1));

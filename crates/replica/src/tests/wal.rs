@@ -39,7 +39,7 @@ fn recovered(disk: &Disk) -> Recovered {
 }
 
 #[test]
-fn an_empty_disk_is_an_empty_log() {
+fn recovery_from_an_empty_disk_gives_an_empty_log() {
     assert_eq!(recovered(&Disk::default()), Recovered::default());
 }
 

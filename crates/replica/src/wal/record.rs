@@ -37,7 +37,6 @@ pub(super) struct Header {
 
 impl Header {
     pub(super) fn encode(&self) -> [u8; HEADER_LEN] {
-        let mut bytes = [0; HEADER_LEN];
         let fields: [&[u8]; 6] = [
             &MAGIC,
             &[VERSION],
@@ -46,9 +45,7 @@ impl Header {
             &self.chain.to_le_bytes(),
             &(self.kind as u32).to_le_bytes(),
         ];
-        for (slot, byte) in bytes.iter_mut().zip(fields.into_iter().flatten()) {
-            *slot = *byte;
-        }
+        let mut bytes = padded(&fields);
         seal_crc(&mut bytes, HEADER_CRC_AT, 0);
         bytes
     }
@@ -81,11 +78,7 @@ impl Header {
     }
 
     fn nonce(&self, count: u32) -> [u8; 12] {
-        let mut nonce = [0; 12];
-        for (slot, byte) in nonce.iter_mut().zip(self.random.iter().chain(&count.to_le_bytes())) {
-            *slot = *byte;
-        }
-        nonce
+        padded(&[&self.random, &count.to_le_bytes()])
     }
 }
 
@@ -197,13 +190,9 @@ impl SegmentWriter {
 }
 
 fn encode_head(header: &Header, length: usize, kind: u8, count: u32) -> [u8; HEAD_LEN] {
-    let mut head = [0; HEAD_LEN];
     let length = (length as u32).to_le_bytes();
     let count = count.to_le_bytes();
-    let fields: [&[u8]; 4] = [&length, &[kind], &[0; 3], &count];
-    for (slot, byte) in head.iter_mut().zip(fields.into_iter().flatten()) {
-        *slot = *byte;
-    }
+    let mut head = padded(&[&length, &[kind], &[0; 3], &count]);
     seal_crc(&mut head, HEAD_CRC_AT, head_seed(header));
     head
 }
@@ -233,12 +222,14 @@ fn decode_head(header: &Header, bytes: &[u8]) -> Option<Head> {
     plausible.then_some(Head { length, kind, count })
 }
 
+/// Concatenates `parts` into an array, which is truncated or padded with zeroes.
+pub(super) fn padded<const N: usize>(parts: &[&[u8]]) -> [u8; N] {
+    let mut bytes = parts.iter().copied().flatten().copied();
+    std::array::from_fn(|_| bytes.next().unwrap_or(0))
+}
+
 fn associated(header: &[u8; HEADER_LEN], head: &[u8; HEAD_LEN]) -> [u8; HEADER_LEN + HEAD_LEN] {
-    let mut joined = [0; HEADER_LEN + HEAD_LEN];
-    for (slot, byte) in joined.iter_mut().zip(header.iter().chain(head)) {
-        *slot = *byte;
-    }
-    joined
+    padded(&[header, head])
 }
 
 /// The result of reading a segment up to its end or its first invalid record.

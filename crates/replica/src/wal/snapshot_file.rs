@@ -6,7 +6,7 @@ use super::{WalError, WalKey, snapshot_name};
 use crate::output::SnapshotImage;
 use zeroize::Zeroizing;
 
-const MAGIC: [u8; 7] = *b"HFSTSNP";
+pub(super) const MAGIC: [u8; 7] = *b"HFSTSNP";
 const VERSION: u8 = 1;
 const HEADER_LEN: usize = 48;
 const HEADER_CRC_AT: usize = HEADER_LEN - 4;
@@ -37,21 +37,6 @@ pub(super) fn encode(
     let crc = crc32c::crc32c(&bytes);
     bytes.extend_from_slice(&crc.to_le_bytes());
     Ok(bytes)
-}
-
-/// Decodes a snapshot, taking its index and term from its own header.
-#[cfg(test)]
-pub(super) fn decode_any(
-    key: &WalKey,
-    name: &str,
-    bytes: &[u8],
-) -> Result<SnapshotImage, WalError> {
-    let number = |at: usize| bytes.get(at..at + 8).and_then(|mut slice| take(&mut slice));
-    let cut_off =
-        || WalError::Damaged { file: name.to_owned(), offset: 0, what: "the header is truncated" };
-    let index = u64::from_le_bytes(number(MAGIC.len() + 1).ok_or_else(cut_off)?);
-    let term = u64::from_le_bytes(number(MAGIC.len() + 9).ok_or_else(cut_off)?);
-    decode(key, index, term, bytes)
 }
 
 pub(super) fn decode(

@@ -1,6 +1,6 @@
 //! Converts write batches to file operations.
 
-use super::record::{Header, Record, SegmentKind, SegmentWriter};
+use super::record::{Header, Record, SegmentKind, SegmentWriter, padded};
 use super::{
     Recovery, SEGMENT_BYTES_MAX, WalError, WalKey, segment_name, snapshot_file, snapshot_name,
 };
@@ -14,33 +14,33 @@ use std::sync::Arc;
 pub enum FileOp {
     /// Create a file that does not exist, with these bytes; sync it and its directory.
     Create {
-        /// The file name.
+        /// The name of the write-ahead log file within the data directory.
         name: String,
-        /// The initial contents.
+        /// The initial contents of the new log segment file.
         bytes: Vec<u8>,
     },
     /// Write a file under another name, sync it, rename it to `name`, sync the directory.
     Replace {
-        /// The file name.
+        /// The name of the write-ahead log file within the data directory.
         name: String,
-        /// The complete contents.
+        /// The complete contents of the file that is replaced atomically.
         bytes: Vec<u8>,
     },
     /// Append to a file made by `Create`; no sync yet.
     Append {
-        /// The file name.
+        /// The name of the write-ahead log file within the data directory.
         name: String,
-        /// The additional bytes.
+        /// The bytes to append to the log segment file.
         bytes: Vec<u8>,
     },
     /// Sync the appended data to disk. Consecutive syncs of one file may be merged.
     Sync {
-        /// The file name.
+        /// The name of the write-ahead log file within the data directory.
         name: String,
     },
     /// Delete a file. A missing file is not an error.
     Delete {
-        /// The file name.
+        /// The name of the write-ahead log file within the data directory.
         name: String,
     },
 }
@@ -104,7 +104,7 @@ impl WalWriter {
         let mut ops = Vec::new();
         if let Some(checkpoint) = &batch.checkpoint {
             ops.push(self.snapshot_task(&checkpoint.snapshot)?.seal()?);
-            self.write_checkpoint(checkpoint, &mut ops)?;
+            ops.extend(self.write_checkpoint_after_snapshot(checkpoint)?);
         }
         let hard_state = batch.hard_state.map(Record::HardState);
         let records = batch.entries.iter().cloned().map(Record::Entry).chain(hard_state);
@@ -141,8 +141,14 @@ impl WalWriter {
         &mut self,
         checkpoint: &Checkpoint,
     ) -> Result<Vec<FileOp>, WalError> {
+        let Checkpoint { snapshot: image, hard_state, entries } = checkpoint;
+        self.files.insert(segment_name(self.segment.number()));
+        let fill = |writer: &mut Self, bytes: &mut Vec<u8>| {
+            writer.push_checkpoint(Some(image), entries, *hard_state, bytes)
+        };
         let mut ops = Vec::new();
-        self.write_checkpoint(checkpoint, &mut ops)?;
+        self.begin_segment(SegmentKind::Checkpoint, 0, fill, &mut ops)?;
+        ops.extend(self.retire_files(Some(snapshot_name(image.index))));
         Ok(ops)
     }
 
@@ -180,22 +186,6 @@ impl WalWriter {
         self.segment = SegmentWriter::begin(header, &mut bytes);
         fill(self, &mut bytes)?;
         ops.push(FileOp::Create { name: segment_name(number), bytes });
-        Ok(())
-    }
-
-    fn write_checkpoint(
-        &mut self,
-        checkpoint: &Checkpoint,
-        ops: &mut Vec<FileOp>,
-    ) -> Result<(), WalError> {
-        let Checkpoint { snapshot: image, hard_state, entries } = checkpoint;
-        let name = snapshot_name(image.index);
-        self.files.insert(segment_name(self.segment.number()));
-        let fill = |writer: &mut Self, bytes: &mut Vec<u8>| {
-            writer.push_checkpoint(Some(image), entries, *hard_state, bytes)
-        };
-        self.begin_segment(SegmentKind::Checkpoint, 0, fill, ops)?;
-        ops.extend(self.retire_files(Some(name)));
         Ok(())
     }
 
@@ -271,10 +261,7 @@ impl Entropy {
     }
 
     fn twelve(&mut self) -> Result<[u8; 12], WalError> {
-        let mut nonce = [0; 12];
-        for (slot, byte) in nonce.iter_mut().zip(self.drawn.to_le_bytes()) {
-            *slot = byte;
-        }
+        let nonce: [u8; 12] = padded(&[&self.drawn.to_le_bytes()]);
         self.drawn = self.drawn.saturating_add(1);
         let mut random = [0; 12];
         self.key
@@ -284,7 +271,6 @@ impl Entropy {
     }
 
     fn eight(&mut self) -> Result<[u8; 8], WalError> {
-        let twelve = self.twelve()?;
-        Ok(std::array::from_fn(|at| twelve.get(at).copied().unwrap_or_default()))
+        Ok(padded(&[&self.twelve()?]))
     }
 }
