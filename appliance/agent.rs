@@ -5,10 +5,10 @@
 //! has no say in which member is the owner.
 //!
 //! ```text
-//!   member 1 --mTLS--> links --notice--> OwnerBook --latest--> Host: neighbour, route, filter
-//!   member 2 --mTLS-->   |               (no I/O)              Marks: the GUE key of the epoch
+//!   member 1 --mTLS--> Links --notice--> OwnerTracker --latest--> Host: neighbour, route, filter
+//!   member 2 --mTLS-->   |               (no I/O)                 GueReceiver: the epoch's key
 //!   member 3 --mTLS-->   |<-- acknowledged, refused, report --
-//!   inside network --GUE--> Marks --inner packets--> tun device --> the host's services
+//!   inside network --GUE--> GueReceiver --inner packets--> TUN device --> the host's services
 //! ```
 //!
 //! Guarantees:
@@ -86,9 +86,9 @@ fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> TargetError {
 /// Returns a [`TargetError`] if the certificates cannot be loaded, the host cannot be set up, or
 /// the event loop fails.
 pub fn run(config: &AgentConfig) -> Result<(), TargetError> {
-    let mut program = Agent::start(config)?;
-    let outcome = program.run_loop();
-    program.host.restore();
+    let mut agent = Agent::start(config)?;
+    let outcome = agent.run_loop();
+    agent.host.restore();
     outcome.map_err(io("cannot wait for network events"))
 }
 
@@ -274,28 +274,18 @@ impl<'a> Agent<'a> {
                 let stale = StaleNotice { epoch, known_epoch: known.0 };
                 self.links.send(clock::now(), from, FromTargetBody::Stale(stale));
             }
-            Verdict::New => {
-                self.follow(&notice);
-                if self.announcement_error.is_none() {
-                    self.acknowledge(from, epoch);
-                }
-            }
-            // A repeated announcement is a chance to retry what failed the first time.
-            Verdict::Known => {
-                if self.announcement_error.is_some() {
+            verdict @ (Verdict::New | Verdict::Known) => {
+                // A repeated announcement is a chance to retry what failed the first time.
+                if verdict == Verdict::New || self.announcement_error.is_some() {
                     self.follow(&notice);
                 }
                 if self.announcement_error.is_none() {
-                    self.acknowledge(from, epoch);
+                    self.owner_tracker.acknowledged();
+                    self.links.send(clock::now(), from, FromTargetBody::Acknowledged(epoch));
                 }
             }
         }
         self.write_state();
-    }
-
-    fn acknowledge(&mut self, from: u64, epoch: u64) {
-        self.owner_tracker.acknowledged();
-        self.links.send(clock::now(), from, FromTargetBody::Acknowledged(epoch));
     }
 
     fn follow(&mut self, notice: &Notice) {
@@ -397,7 +387,7 @@ impl<'a> Agent<'a> {
         if !self.latest_health.has_results {
             return;
         }
-        let counts = self.gue.as_ref().map(GueReceiver::counts);
+        let counts = self.gue.as_ref().map(|gue| &gue.counts);
         let report = Report {
             healthy: self.is_healthy(),
             load_percent: self.latest_health.load_percent,
@@ -414,12 +404,15 @@ impl<'a> Agent<'a> {
         self.state.connected = self.links.connected();
         self.state
             .set_owner(&self.owner_tracker, self.config.local.as_ref().map(|local| local.member));
-        self.state.set_health(&self.latest_health);
+        self.state.failed_checks =
+            self.latest_health.failed.iter().map(ToString::to_string).collect();
+        self.state.load_percent = self.latest_health.load_percent;
+        self.state.connections = self.latest_health.connections;
         self.state.healthy = self.is_healthy();
         self.state.problem =
             self.announcement_error.as_ref().or(self.restore_error.as_ref()).cloned();
         if let Some(gue) = &self.gue {
-            self.state.set_gue_counters(gue.counts(), self.latest_health.clear_dropped);
+            self.state.set_gue_counters(&gue.counts, self.latest_health.clear_dropped);
         }
         if let Err(error) = self.state.write(&self.config.state) {
             tracing::warn!(path = %self.config.state.display(), %error, "cannot write the state file; \

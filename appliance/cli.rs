@@ -73,8 +73,10 @@ where
         }
     };
     let json = arguments.json;
-    let mut screen = Screen { out, stderr, json, is_terminal: width != Width::Any };
-    match arguments.run(width, &mut screen, run_service) {
+    let is_terminal = width != Width::Any;
+    let width = if arguments.wide { Width::Any } else { width };
+    let mut screen = Screen { out, stderr, json, is_terminal, width };
+    match arguments.run(&mut screen, run_service) {
         Ok(answer) => {
             for note in &answer.notes {
                 let _closed = writeln!(stderr, "holdfast: {note}");

@@ -48,7 +48,7 @@ pub(super) struct GueReceiver {
     /// Whether the member on this host is the owner. If so, any GUE packet comes from another
     /// sender and is refused.
     local: bool,
-    counts: GueCounters,
+    pub(super) counts: GueCounters,
     buffer: Vec<u8>,
 }
 
@@ -121,11 +121,6 @@ impl GueReceiver {
             key,
             services: notice.services.iter().copied().chain([notice.common.into()]).collect(),
         });
-    }
-
-    /// Returns the packet counters.
-    pub(super) const fn counts(&self) -> &GueCounters {
-        &self.counts
     }
 
     /// Processes a batch of received datagrams. Returns `true` if more may be waiting.

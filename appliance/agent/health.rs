@@ -28,7 +28,7 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// Returns whether no service failed its latest check.
+    /// Returns whether no local service failed its latest health check.
     pub(super) fn is_healthy(&self) -> bool {
         self.failed.is_empty()
     }
@@ -43,7 +43,7 @@ pub(super) fn watch(
 ) -> io::Result<Arc<Mutex<Health>>> {
     let shared = Arc::new(Mutex::new(Health::default()));
     let (result, checks) = (Arc::clone(&shared), checks.clone());
-    let look_forever = move || {
+    let check_forever = move || {
         loop {
             let dropped = clear_dropped();
             let health = Health {
@@ -58,7 +58,7 @@ pub(super) fn watch(
             std::thread::sleep(Duration::from_millis(checks.interval_ms));
         }
     };
-    std::thread::Builder::new().name("health".into()).spawn(look_forever)?;
+    std::thread::Builder::new().name("health".into()).spawn(check_forever)?;
     Ok(shared)
 }
 
@@ -72,9 +72,8 @@ fn run_checks(checks: &HealthChecks) -> Health {
         failed: checks.tcp.iter().filter(fails).copied().collect(),
         load_percent: load_percent(&loadavg, cpus).unwrap_or(0),
         connections: tcp_in_use(&sockets).unwrap_or(0),
-        clear_dropped: 0,
-        filter_missing: false,
         has_results: true,
+        ..Health::default()
     }
 }
 

@@ -208,9 +208,9 @@ impl Links {
         while let Some(bytes) = channel.next_message()?.map(Zeroizing::new) {
             messages.push(ToTarget::decode(bytes.as_slice()));
         }
-        let stands = outcome.is_ok() && !channel.handshaking();
+        let is_established = outcome.is_ok() && !channel.handshaking();
         self.received.extend(messages.into_iter().flatten().map(|m| (link.member, m)));
-        if stands && matches!(link.state, State::Connecting { .. }) {
+        if is_established && matches!(link.state, State::Connecting { .. }) {
             let waiting = State::Waiting { until: Nanos::MAX };
             if let State::Connecting { channel, .. } = std::mem::replace(&mut link.state, waiting) {
                 link.state = State::Up { channel };

@@ -1,6 +1,7 @@
 //! Tracks the current owner for a target. This module does no I/O, and is the only place that
 //! accepts or rejects an owner announcement (notice).
 
+use crate::common::agent_protocol::{ToTarget, VERSION_MAJOR};
 use holdfast_cluster::{Epoch, Incarnation, MemberId, Owner};
 use holdfast_datapath::MarkKey;
 use holdfast_packet::MacAddr;
@@ -27,10 +28,7 @@ impl Notice {
     /// Parses a message from the member `from`. Returns `None` if the message is malformed, has
     /// another major version, or names another member: only the owner itself may announce an
     /// ownership.
-    pub(crate) fn parse(
-        from: u64,
-        message: &crate::common::agent_protocol::ToTarget,
-    ) -> Option<Self> {
+    pub(crate) fn parse(from: u64, message: &ToTarget) -> Option<Self> {
         let mac: [u8; 6] = message.inside_mac.as_slice().try_into().ok()?;
         let key = match message.key.as_slice() {
             [] => None,
@@ -39,9 +37,8 @@ impl Notice {
         let services: Option<Vec<IpAddr>> =
             message.services.iter().map(|bytes| address(bytes)).collect();
         let services = services?;
-        let right = message.version_major == crate::common::agent_protocol::VERSION_MAJOR
-            && message.member == from;
-        right.then_some(Self {
+        let is_valid = message.version_major == VERSION_MAJOR && message.member == from;
+        is_valid.then_some(Self {
             owner: Owner {
                 member: MemberId(message.member),
                 incarnation: Incarnation(message.incarnation),
@@ -92,33 +89,17 @@ impl OwnerTracker {
     /// An epoch never has more than one owner. A second owner with the same epoch comes from a
     /// recreated cluster or from an impostor, and is rejected as stale.
     pub fn evaluate(&mut self, notice: Notice, now_unix_ms: u64) -> Verdict {
-        let verdict = match &self.latest {
-            Some(latest) if notice.owner.epoch < latest.owner.epoch => {
-                Verdict::Stale { known: latest.owner.epoch }
+        match &self.latest {
+            Some(latest) if notice == *latest => return Verdict::Known,
+            Some(latest) if notice.owner == latest.owner => {}
+            Some(latest) if notice.owner.epoch <= latest.owner.epoch => {
+                self.refused_stale = self.refused_stale.saturating_add(1);
+                return Verdict::Stale { known: latest.owner.epoch };
             }
-            Some(latest) if notice.owner.epoch == latest.owner.epoch => {
-                if notice == *latest {
-                    Verdict::Known
-                } else if notice.owner == latest.owner {
-                    Verdict::New
-                } else {
-                    Verdict::Stale { known: latest.owner.epoch }
-                }
-            }
-            _ => Verdict::New,
-        };
-        match verdict {
-            Verdict::New => {
-                let same = self.latest.as_ref().is_some_and(|latest| latest.owner == notice.owner);
-                if !same {
-                    self.since_unix_ms = now_unix_ms;
-                }
-                self.latest = Some(notice);
-            }
-            Verdict::Known => {}
-            Verdict::Stale { .. } => self.refused_stale = self.refused_stale.saturating_add(1),
+            _ => self.since_unix_ms = now_unix_ms,
         }
-        verdict
+        self.latest = Some(notice);
+        Verdict::New
     }
 
     /// Counts an acknowledgement that the agent sent for an owner announcement.

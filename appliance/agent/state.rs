@@ -1,7 +1,7 @@
 //! The agent's state file, which `holdfast-target status` displays.
 
 use super::gue::GueCounters;
-use super::health::Health;
+
 use super::owner::OwnerTracker;
 use crate::common::clock;
 use crate::common::durable::{self, Survives};
@@ -97,13 +97,6 @@ impl StateFile {
         });
     }
 
-    pub(super) fn set_health(&mut self, health: &Health) {
-        self.healthy = health.is_healthy();
-        self.failed_checks = health.failed.iter().map(ToString::to_string).collect();
-        self.load_percent = health.load_percent;
-        self.connections = health.connections;
-    }
-
     pub(super) fn set_gue_counters(&mut self, counts: &GueCounters, clear_dropped: u64) {
         self.marks = Some(GueState {
             accepted: counts.accepted,
@@ -176,9 +169,7 @@ impl StateFile {
     #[must_use]
     pub fn json(&self) -> String {
         let mut value = serde_json::to_value(self).unwrap_or_default();
-        if let Some(object) = value.as_object_mut() {
-            object.insert("problems".to_owned(), self.problems().into());
-        }
+        value["problems"] = self.problems().into();
         format!("{value:#}")
     }
 

@@ -255,13 +255,8 @@ impl<'a> Host<'a> {
         }
         if let Some(local) = &self.config.local {
             for address in network.service.iter().filter(|address| address.is_ipv4()) {
-                best_effort(ip(&[
-                    "address",
-                    "del",
-                    &format!("{address}/32"),
-                    "dev",
-                    &local.device,
-                ]));
+                let address = format!("{address}/32");
+                best_effort(ip(&["address", "del", &address, "dev", &local.device]));
             }
             for prefix in &network.protected {
                 best_effort(self.route(prefix, &network.interface));
@@ -278,24 +273,16 @@ impl<'a> Host<'a> {
             None => format!("{{ \"lo\", \"{tun}\" }}"),
         };
         let services = || network.service.iter().chain(&self.announced_services);
-        let rule = |family: &str, is_v6: bool| {
-            let sources = network.protected.iter().filter(|prefix| prefix.is_v6() == is_v6);
-            let services = services().filter(|address| address.is_ipv6() == is_v6);
-            let (sources, services) = (list(sources), list(services));
-            format!(
-                "iifname != {trusted} {family} saddr {{ {sources} }} {family} daddr {{ {services} }} \
-                 counter name clear_dropped drop\n"
-            )
-        };
-        // nftables rejects an empty set.
-        let has = |is_v6: bool| {
-            network.protected.iter().any(|prefix| prefix.is_v6() == is_v6)
-                && services().any(|address| address.is_ipv6() == is_v6)
-        };
         let mut rules = String::new();
         for (family, is_v6) in [("ip", false), ("ip6", true)] {
-            if has(is_v6) {
-                rules += &rule(family, is_v6);
+            let sources = list(network.protected.iter().filter(|prefix| prefix.is_v6() == is_v6));
+            let services = list(services().filter(|address| address.is_ipv6() == is_v6));
+            // nftables rejects an empty set.
+            if !sources.is_empty() && !services.is_empty() {
+                rules += &format!(
+                    "iifname != {trusted} {family} saddr {{ {sources} }} {family} daddr {{ {services} }} \
+                 counter name clear_dropped drop\n"
+                );
             }
         }
         format!(
@@ -355,6 +342,6 @@ fn run(program: &str, arguments: &[&str], input: Option<&str>) -> io::Result<Str
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("`{program} {}` failed: {}", arguments.join(" "), said.trim())))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(format!("`{program} {}` failed: {}", arguments.join(" "), stderr.trim())))
 }

@@ -36,6 +36,9 @@ impl Exit {
     }
 }
 
+/// The result of a `holdfast` command: the output to print, or the error to report.
+pub(super) type Outcome = Result<Answer, Fault>;
+
 /// The output of a command.
 #[derive(Debug)]
 pub(super) struct Answer {
@@ -52,10 +55,8 @@ pub(super) struct Answer {
 impl Answer {
     /// Creates a successful answer that prints `text`, or `value` with `--json`.
     pub(super) fn new(text: String, value: &impl Serialize) -> Result<Self, Fault> {
-        let json = serde_json::to_string_pretty(value).map_err(|error| Fault {
-            exit: Exit::Failure,
-            message: format!("cannot format the result as JSON: {error}"),
-            next_action: String::new(),
+        let json = serde_json::to_string_pretty(value).map_err(|error| {
+            Fault::failure(format_args!("cannot format the result as JSON: {error}"), "")
         })?;
         Ok(Self { text, json, notes: Vec::new(), exit: Exit::Ok })
     }
@@ -100,6 +101,11 @@ impl Fault {
     /// Creates an error with the exit code [`Exit::Failure`].
     pub(super) fn failure(message: impl fmt::Display, next_action: impl Into<String>) -> Self {
         Self { exit: Exit::Failure, message: message.to_string(), next_action: next_action.into() }
+    }
+
+    /// Creates an error for an invalid command line, with the exit code [`Exit::Usage`].
+    pub(super) fn usage(message: impl fmt::Display, next_action: impl Into<String>) -> Self {
+        Self { exit: Exit::Usage, ..Self::failure(message, next_action) }
     }
 
     /// Formats the error for `--json`.

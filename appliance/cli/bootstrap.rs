@@ -137,7 +137,7 @@ pub fn generate_psk() -> Result<Zeroizing<String>, BootstrapError> {
     let mut bytes = Zeroizing::new([0; KEY_LETTERS]);
     getrandom::fill(&mut *bytes)
         .map_err(|error| file(Path::new("/dev/urandom"))(io::Error::other(error)))?;
-    let letter = |octet: &u8| char::from(LETTERS[usize::from(octet % 32)]);
+    let letter = |byte: &u8| char::from(LETTERS[usize::from(byte % 32)]);
     Ok(Zeroizing::new(bytes.iter().map(letter).collect()))
 }
 
@@ -157,10 +157,10 @@ pub fn write(plan: &Plan, folder: &Path) -> Result<Vec<String>, BootstrapError> 
     if let Shared::First(service) = &plan.shared {
         write_peer_and_target_files(&plan.name, service, &draft.path)?;
     }
-    let doubts = read_again(plan, &draft.path)?;
+    let warnings = validate_member_files(plan, &draft.path)?;
     // The rename replaces an existing directory only if it is empty.
     fs::rename(&draft.path, folder).map_err(file(folder))?;
-    Ok(doubts)
+    Ok(warnings)
 }
 
 /// Writes the files for peers and targets.
@@ -206,9 +206,9 @@ fn write_member_files(
 }
 
 /// Loads every member's file as the daemon will, and returns the warnings.
-fn read_again(plan: &Plan, draft: &Path) -> Result<Vec<String>, BootstrapError> {
-    let mut doubts = Vec::new();
-    let output = |problem: &Problem| {
+fn validate_member_files(plan: &Plan, draft: &Path) -> Result<Vec<String>, BootstrapError> {
+    let mut warnings = Vec::new();
+    let describe = |problem: &Problem| {
         let Problem { what, remedy, .. } = problem;
         // Remove the temporary directory from paths, because it no longer exists when the message
         // is read.
@@ -218,18 +218,19 @@ fn read_again(plan: &Plan, draft: &Path) -> Result<Vec<String>, BootstrapError> 
     for member in &plan.members {
         match Config::load(&draft.join(&member.name).join("holdfast.toml")) {
             // All members have the same warnings, except witnesses.
-            Ok(config) if doubts.is_empty() => {
-                doubts = config.warnings.iter().map(|warning| output(&warning.problem)).collect();
+            Ok(config) if warnings.is_empty() => {
+                warnings =
+                    config.warnings.iter().map(|warning| describe(&warning.problem)).collect();
             }
             Ok(_) => {}
             Err(ConfigError::Invalid { problems, .. }) => {
-                let lines: Vec<_> = problems.iter().map(output).collect();
+                let lines: Vec<_> = problems.iter().map(describe).collect();
                 return Err(BootstrapError::Unsound(lines.join("\n")));
             }
             Err(ConfigError::Unreadable { path, source }) => return Err(file(&path)(source)),
         }
     }
-    Ok(doubts)
+    Ok(warnings)
 }
 
 /// The temporary directory in which the files are assembled. It is removed on drop, unless it has

@@ -27,9 +27,9 @@ mod target;
 mod top;
 mod user;
 
-use super::answer::{Answer, Fault};
+use super::answer::{Answer, Fault, Outcome};
 use super::lists::{ListOptions, Screen};
-use super::render::Width;
+
 use crate::common::programs::examples;
 use crate::common::service_commands::{
     ExporterArguments, GuardianArguments, RunService, ServiceCommand,
@@ -81,7 +81,7 @@ pub struct Arguments {
     pub(super) json: bool,
     /// Show all columns of tables and truncate nothing. This is the default in a pipe or a file.
     #[arg(long, global = true, help_heading = "Global options")]
-    wide: bool,
+    pub(super) wide: bool,
     #[command(subcommand)]
     command: Command,
 }
@@ -184,13 +184,13 @@ enum Command {
     ///
     /// If the daemon does not respond, the command reads the daemon's statistics file instead.
     #[command(after_help = examples!["holdfast drop-reasons", "holdfast drop-reasons --all"])]
-    DropReasons(counters::DropReasonsArguments),
+    DropReasons(counters::CounterArguments),
     /// Show the packet and byte counters of the data path.
     ///
     /// The command reads the daemon's statistics file, so it also works when the daemon does not
     /// respond.
     #[command(after_help = examples!["holdfast counters", "holdfast counters --all --json"])]
-    Counters(counters::DropReasonsArguments),
+    Counters(counters::CounterArguments),
     /// Check, show, apply, roll back or import the configuration.
     #[command(subcommand)]
     Config(config::ConfigCommand),
@@ -238,14 +238,9 @@ enum Command {
 
 impl Arguments {
     /// Runs the command. Only long-running commands write directly to `screen`.
-    pub(super) fn run(
-        self,
-        width: Width,
-        screen: &mut Screen<'_>,
-        run_service: RunService,
-    ) -> Result<Answer, Fault> {
+    pub(super) fn run(self, screen: &mut Screen<'_>, run_service: RunService) -> Outcome {
         let socket = &self.socket;
-        let width = if self.wide { Width::Any } else { width };
+        let width = screen.width;
         let serve = |command| {
             run_service(socket, command)
                 .map_err(|it| Fault::failure(it.message, it.next_action))?;
@@ -253,22 +248,24 @@ impl Arguments {
         };
         match self.command {
             Command::Status => status::run(socket, width),
-            Command::Sa(command) => sa::run(socket, command, width, screen),
+            Command::Sa(command) => sa::run(socket, command, screen),
             Command::Lease(lease::LeaseCommand::List(view)) => {
-                view.show(screen, || lease::list(socket, &view, width))
+                view.show(screen, |width| lease::list(socket, &view, width))
             }
             Command::Flow(flow::FlowCommand::List(view)) => {
-                view.show(screen, || flow::list(socket, &view, width))
+                view.show(screen, |width| flow::list(socket, &view, width))
             }
             Command::Explain(arguments) => explain::run(socket, &arguments, width),
-            Command::Connection(command) => connection::run(socket, command, width, screen),
-            Command::User(command) => user::run(socket, command, width, screen),
+            Command::Connection(command) => connection::run(socket, command, screen),
+            Command::User(command) => user::run(socket, command, screen),
             Command::Client(command) => client::run(socket, command),
-            Command::Target(command) => target::run(socket, command, width, screen),
-            Command::Cluster(command) => cluster::run(socket, command, width, screen),
+            Command::Target(command) => target::run(socket, command, screen),
+            Command::Cluster(command) => cluster::run(socket, command, screen),
             Command::Handover(arguments) => switchover::run(socket, arguments),
             Command::Capture(arguments) => capture::run(socket, &arguments, screen),
-            Command::Refusals(view) => view.show(screen, || refusals::list(socket, &view, width)),
+            Command::Refusals(view) => {
+                view.show(screen, |width| refusals::list(socket, &view, width))
+            }
             Command::Events(arguments) => events::run(socket, &arguments, screen),
             Command::Log(events::LogCommand::Level(level)) => events::set_level(socket, level),
             Command::Exporter(arguments) => serve(ServiceCommand::Exporter(arguments)),
@@ -278,12 +275,12 @@ impl Arguments {
             Command::Counters(arguments) => counters::counters(socket, &arguments, width),
             Command::Config(command) => config::run(socket, command, width),
             Command::Doctor { config } => doctor::run(socket, &config),
-            Command::Top(arguments) => top::run(socket, &arguments, width, screen),
+            Command::Top(arguments) => top::run(socket, &arguments, screen),
             Command::Report(arguments) => report::write(socket, &arguments),
             Command::Host(command) => host::run(command),
             Command::System(command) => system::run(socket, &command, screen),
             Command::Console => console::run(socket, screen),
-            Command::Store(command) => store::run(socket, command, width, screen),
+            Command::Store(command) => store::run(socket, command, screen),
             Command::Manual { folder } => manual::write(&folder),
         }
     }

@@ -13,72 +13,54 @@ use std::time::Duration;
 /// The timeout for fetching names from the daemon after the user presses Tab.
 const TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The arguments that complete to names: the subcommand path, the argument, and the list that holds
-/// the names.
-const NAMES: &[(&[&str], &str, List)] = &[
-    (&["target", "drain"], "name", List::Target),
-    (&["target", "undrain"], "name", List::Target),
-    (&["target", "remove"], "name", List::Target),
-    (&["target", "weight"], "name", List::Target),
-    (&["target", "certificate"], "name", List::Target),
-    (&["connection", "remove"], "name", List::Connection),
-    (&["connection", "start"], "name", List::Connection),
-    (&["client", "profile"], "name", List::Connection),
-    (&["sa", "close"], "connection", List::Connection),
-    (&["sa", "rekey"], "connection", List::Connection),
-    (&["user", "passwd"], "name", List::User),
-    (&["user", "remove"], "name", List::User),
+/// The arguments that the shell completes with configured names: the subcommand path, the argument,
+/// and the prefix of the settings that hold the names.
+const NAMES: &[(&[&str], &str, &str)] = &[
+    (&["target", "drain"], "name", "target."),
+    (&["target", "undrain"], "name", "target."),
+    (&["target", "remove"], "name", "target."),
+    (&["target", "weight"], "name", "target."),
+    (&["target", "certificate"], "name", "target."),
+    (&["connection", "remove"], "name", "connection."),
+    (&["connection", "start"], "name", "connection."),
+    (&["client", "profile"], "name", "connection."),
+    (&["sa", "close"], "connection", "connection."),
+    (&["sa", "rekey"], "connection", "connection."),
+    (&["user", "passwd"], "name", "user."),
+    (&["user", "remove"], "name", "user."),
 ];
 
-/// A list of named entries in the cluster-wide configuration.
-#[derive(Debug, Clone, Copy)]
-enum List {
-    Connection,
-    Target,
-    User,
-}
-
-impl List {
-    /// Returns the prefix of the setting names of this list's entries.
-    const fn prefix(self) -> &'static str {
-        match self {
-            Self::Connection => "connection.",
-            Self::Target => "target.",
-            Self::User => "user.",
+/// Fetches the names of the configured entries whose setting name starts with `prefix`, such as
+/// `target.`, from the daemon. Returns no names on failure, for example without permission.
+fn names(prefix: &str) -> Vec<CompletionCandidate> {
+    let ask = || {
+        let mut member = Client::connect(Path::new(crate::config::SOCKET_DEFAULT), TIMEOUT).ok()?;
+        let question = RequestKind::Settings(SettingsRequest { with_keys: false });
+        match member.call(question).ok()? {
+            ResponseKind::Settings(settings) => Some(settings.settings),
+            _ => None,
         }
-    }
-
-    /// Fetches the names in this list from the default control socket. Returns no names on failure,
-    /// for example without permission.
-    fn names(self) -> Vec<CompletionCandidate> {
-        let ask = || {
-            let mut member =
-                Client::connect(Path::new(crate::config::SOCKET_DEFAULT), TIMEOUT).ok()?;
-            let question = RequestKind::Settings(SettingsRequest { with_keys: false });
-            match member.call(question).ok()? {
-                ResponseKind::Settings(settings) => Some(settings.settings),
-                _ => None,
-            }
-        };
-        let settings = ask().unwrap_or_default();
-        let names = settings.iter().filter_map(|it| it.name.strip_prefix(self.prefix()));
-        names.map(CompletionCandidate::new).collect()
-    }
+    };
+    let settings = ask().unwrap_or_default();
+    let names = settings.iter().filter_map(|it| it.name.strip_prefix(prefix));
+    names.map(CompletionCandidate::new).collect()
 }
 
 /// Returns the command-line definition with dynamic completion of names.
 #[must_use]
 pub fn completed_command() -> Command {
-    NAMES.iter().fold(Arguments::command(), |command, (path, argument, list)| {
-        with_names(command, path, argument, *list)
+    NAMES.iter().fold(Arguments::command(), |command, (path, argument, prefix)| {
+        with_names(command, path, argument, prefix)
     })
 }
 
-fn with_names(command: Command, path: &[&str], argument: &str, list: List) -> Command {
+fn with_names(command: Command, path: &[&str], argument: &str, prefix: &'static str) -> Command {
     match path {
-        [] => command.mut_arg(argument, |it| it.add(ArgValueCandidates::new(move || list.names()))),
+        [] => {
+            command.mut_arg(argument, |it| it.add(ArgValueCandidates::new(move || names(prefix))))
+        }
         [first, rest @ ..] => {
-            command.mut_subcommand(first, |it| with_names(it, rest, argument, list))
+            command.mut_subcommand(first, |it| with_names(it, rest, argument, prefix))
         }
     }
 }

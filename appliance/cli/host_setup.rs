@@ -14,6 +14,7 @@ mod nics;
 mod tuning;
 
 pub use doctor::{Finding, Verdict, examine};
+pub(super) use doctor::{finding, passed};
 
 use crate::common::topology;
 use crate::config::packet_memory::Demand;

@@ -3,8 +3,8 @@
 //! Filtering and sorting are applied to the daemon's response, so they work the same for every
 //! list. Columns are named as in the `--json` output.
 
-use super::answer::{Answer, Fault};
-use super::render::shown_value;
+use super::answer::{Answer, Outcome};
+use super::render::{Width, shown_value};
 use crate::common::plural::counted;
 use clap::Args;
 use holdfast_api::{FlowList, SaList, StoreList};
@@ -220,14 +220,11 @@ impl ListOptions {
     }
 
     /// Runs `ask` once, or repeatedly with `--watch`.
-    pub(super) fn show(
-        &self,
-        screen: &mut Screen<'_>,
-        mut ask: impl FnMut() -> Result<Answer, Fault>,
-    ) -> Result<Answer, Fault> {
+    pub(super) fn show(&self, screen: &mut Screen<'_>, ask: impl Fn(Width) -> Outcome) -> Outcome {
+        let width = screen.width;
         match self.watch {
-            None => ask(),
-            Some(seconds) => repeat(Duration::from_secs(seconds), screen, ask),
+            None => ask(width),
+            Some(seconds) => repeat(Duration::from_secs(seconds), screen, || ask(width)),
         }
     }
 }
@@ -238,6 +235,8 @@ pub(super) struct Screen<'a> {
     pub(super) stderr: &'a mut dyn Write,
     pub(super) json: bool,
     pub(super) is_terminal: bool,
+    /// The width to which tables and wrapped text are limited.
+    pub(super) width: Width,
 }
 
 impl Screen<'_> {
@@ -259,8 +258,8 @@ impl Screen<'_> {
 pub(super) fn repeat(
     pause: Duration,
     screen: &mut Screen<'_>,
-    mut ask: impl FnMut() -> Result<Answer, Fault>,
-) -> Result<Answer, Fault> {
+    mut ask: impl FnMut() -> Outcome,
+) -> Outcome {
     let mut answer = ask()?;
     while screen.draw(&answer).is_ok() {
         thread::sleep(pause);
@@ -412,6 +411,7 @@ impl Key {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::answer::Fault;
     use serde_json::json;
 
     #[test]
@@ -477,8 +477,13 @@ mod tests {
     fn watch_survives_daemon_errors_and_ends_when_the_output_closes() {
         let mut out = Reader { frames: 3, read: Vec::new() };
         let mut stderr = Vec::new();
-        let mut screen =
-            Screen { out: &mut out, stderr: &mut stderr, json: false, is_terminal: false };
+        let mut screen = Screen {
+            out: &mut out,
+            stderr: &mut stderr,
+            json: false,
+            is_terminal: false,
+            width: Width::Any,
+        };
         let mut asked = 0;
         let answer = repeat(Duration::ZERO, &mut screen, || {
             asked += 1;

@@ -7,6 +7,7 @@ mod time;
 pub(super) use table::{Column, Table};
 pub(super) use text::{
     abbreviated_list, byte_count, columns, escape, escape_lines, shell_word, truncate, wrap,
+    wrap_indented,
 };
 pub(super) use time::{duration, rfc3339};
 
@@ -14,6 +15,7 @@ use crate::common::plural::counted;
 use holdfast_api::{MemberInfo, Named, Role};
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
+use std::path::PathBuf;
 
 /// The width assumed for a terminal that does not report its size. Single-screen output fits this
 /// width.
@@ -74,8 +76,8 @@ pub(super) fn fitness(member: &MemberInfo) -> String {
     }
 }
 
-pub(super) fn role_name(member: &MemberInfo) -> &'static str {
-    Role::try_from(member.role).map_or("unknown", Role::name)
+pub(super) fn role_name(role: i32) -> &'static str {
+    Role::try_from(role).map_or("unknown", Role::name)
 }
 
 /// Formats the number of rows shown, with the total if it is larger.
@@ -89,6 +91,16 @@ pub(super) fn row_count(here: usize, total: u64, what: &str) -> String {
 
 pub(super) fn dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
+}
+
+/// Formats an optional value for a table cell, with a dash if the value is unknown.
+pub(super) fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Returns one "Wrote FILE" line for each file that a command has created.
+pub(super) fn files_written(files: &[PathBuf]) -> String {
+    files.iter().map(|file| format!("Wrote {}\n", file.display())).collect()
 }
 
 pub(super) fn yes_no(value: bool) -> String {

@@ -1,11 +1,11 @@
 //! Requests to a member's daemon over its control socket.
 
-use super::answer::{Answer, Exit, Fault};
+use super::answer::{Answer, Exit, Fault, Outcome};
 use super::pages;
 use super::render;
 use holdfast_api::{
-    AccessLevel, Client, ClientError, Failure, FailureKind, RequestKind, ResponseKind,
-    StatusRequest,
+    AccessLevel, Client, ClientError, ClusterStatus, ClusterStatusRequest, Failure, FailureKind,
+    RequestKind, ResponseKind, Status, StatusRequest,
 };
 use std::io::ErrorKind;
 use std::path::Path;
@@ -21,12 +21,28 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends a command whose response is [`Done`](holdfast_api::Done), and shows the result.
-pub(super) fn command(socket: &Path, kind: RequestKind) -> Result<Answer, Fault> {
+pub(super) fn command(socket: &Path, kind: RequestKind) -> Outcome {
     let ResponseKind::Done(done) = call(socket, kind)? else { return Err(unexpected_response()) };
     Answer::new(format!("{} (operation {})", render::escape(&done.text), done.operation), &done)
 }
 
-/// A connection to a member.
+/// Fetches the status of the member (cluster node) whose daemon listens on `socket`.
+pub(super) fn status(socket: &Path) -> Result<Status, Fault> {
+    match call(socket, STATUS)? {
+        ResponseKind::Status(status) => Ok(*status),
+        _ => Err(unexpected_response()),
+    }
+}
+
+/// Fetches the state of all cluster members, as seen by the daemon that listens on `socket`.
+pub(super) fn cluster_status(socket: &Path) -> Result<ClusterStatus, Fault> {
+    match call(socket, RequestKind::ClusterStatus(ClusterStatusRequest {}))? {
+        ResponseKind::ClusterStatus(status) => Ok(*status),
+        _ => Err(unexpected_response()),
+    }
+}
+
+/// A connection to a daemon's control socket.
 pub(super) struct DaemonClient<'a> {
     client: Client,
     socket: &'a Path,

@@ -1,7 +1,7 @@
 //! Reads and edits the cluster-wide configuration, for `holdfast config`, `connection`, `target` and
 //! `user`.
 
-use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::render::{duration, escape};
 use crate::cli::request::{DaemonClient, unexpected_response};
 use crate::common::plural::counted;
@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 const DURATION_S_MAX: u64 = 24 * 3_600;
 
 /// The options of every command that changes the cluster-wide configuration.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(super) struct ChangeOptions {
     /// Roll the change back unless `holdfast config confirm` is run within this time, such as 90s,
     /// 5m or 1h.
@@ -57,34 +57,27 @@ pub(super) fn entry_or_new(socket: &Path, list: &str, name: &str) -> Result<Tabl
     Ok(entry_of(&fetch(socket, false)?, list, name).unwrap_or(named))
 }
 
-impl ChangeOptions {
-    pub(super) const fn none() -> Self {
-        Self { confirm_within: None, note: None }
-    }
-}
-
 pub(super) fn set_others(list: &str, entry: &mut Table, others: &[String]) -> Result<(), Fault> {
     let mut options = Vec::new();
     for other in others {
-        let usage = || Fault {
-            exit: Exit::Usage,
-            message: format!("--set {other}: expected OPTION=VALUE"),
-            next_action: "see docs/options.md for the list of options".to_owned(),
+        let usage = || {
+            Fault::usage(
+                format!("--set {other}: expected OPTION=VALUE"),
+                "see docs/options.md for the list of options",
+            )
         };
         let (key, value) = other.split_once('=').ok_or_else(usage)?;
         if key.contains("psk") || key.contains("password") {
-            return Err(Fault {
-                exit: Exit::Usage,
-                message: "--set does not accept keys or passwords, because other users of this machine can see the command line".to_owned(),
-                next_action: "put the key in a file and use --psk-file".to_owned(),
-            });
+            return Err(Fault::usage(
+                "--set does not accept keys or passwords, because other users of this machine can see the command line",
+                "put the key in a file and use --psk-file",
+            ));
         }
         if key.trim() == "name" {
-            return Err(Fault {
-                exit: Exit::Usage,
-                message: "--set cannot change the name".to_owned(),
-                next_action: "give the name as the first argument after `add`".to_owned(),
-            });
+            return Err(Fault::usage(
+                "--set cannot change the name",
+                "give the name as the first argument after `add`",
+            ));
         }
         // Parse the value as TOML (a number, a list and so on), and fall back to a plain string.
         let parsed: Result<Table, _> = toml::from_str(&format!("value = {value}"));
@@ -92,11 +85,8 @@ pub(super) fn set_others(list: &str, entry: &mut Table, others: &[String]) -> Re
         let value = value.unwrap_or_else(|| Value::from(other[key.len() + 1..].to_owned()));
         options.push((key.trim().to_owned(), value));
     }
-    shared::set_options(list, entry, options).map_err(|message| Fault {
-        exit: Exit::Usage,
-        message,
-        next_action: "give each option only once with --set".to_owned(),
-    })
+    shared::set_options(list, entry, options)
+        .map_err(|message| Fault::usage(message, "give each option only once with --set"))
 }
 
 /// Adds or replaces one named entry, such as a connection or a target.
@@ -106,7 +96,7 @@ pub(super) fn put(
     name: &str,
     entry: Table,
     trial: &ChangeOptions,
-) -> Result<Answer, Fault> {
+) -> Outcome {
     let name = format!("{list}.{name}");
     let request = single_setting(name.clone(), Some(to_toml(&entry)?));
     change(socket, request, trial, &name)
@@ -129,12 +119,7 @@ pub(super) fn to_toml(entry: &Table) -> Result<String, Fault> {
     })
 }
 
-pub(super) fn remove(
-    socket: &Path,
-    list: &str,
-    name: &str,
-    trial: &ChangeOptions,
-) -> Result<Answer, Fault> {
+pub(super) fn remove(socket: &Path, list: &str, name: &str, trial: &ChangeOptions) -> Outcome {
     text_of(&fetch(socket, false)?, list, name)?;
     let name = format!("{list}.{name}");
     change(socket, single_setting(name.clone(), None), trial, &format!("remove {name}"))
@@ -168,7 +153,7 @@ pub(super) fn text_of<'s>(
         } else {
             format!("use one of the configured names: {}", escape(&names.join(", ")))
         };
-        Fault { exit: Exit::Usage, message: format!("there is no {list} {name:?}"), next_action }
+        Fault::usage(format!("there is no {list} {name:?}"), next_action)
     })
 }
 
@@ -233,7 +218,7 @@ pub(super) fn change(
     request: ChangeSettings,
     trial: &ChangeOptions,
     note: &str,
-) -> Result<Answer, Fault> {
+) -> Outcome {
     let plan = preview(socket, request.clone())?;
     let changed = !plan.changes.is_empty();
     let mut text = format_plan(&plan);
@@ -315,6 +300,7 @@ pub(super) fn as_map(settings: &Settings) -> SettingMap {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::answer::Exit;
     use holdfast_api::{EndingSas, SettingChange};
 
     #[test]

@@ -4,7 +4,7 @@
 //! release has, because the daemon that is about to be upgraded runs an older release. For the same
 //! reason, faults are recognized by their text.
 
-use super::answer::{Exit, Fault};
+use super::answer::Fault;
 use crate::common::plural::counted;
 use serde_json::Value;
 
@@ -25,11 +25,8 @@ const LAG_MAX: u64 = 256;
 /// stopped. The `status` may be that of any member.
 pub(super) fn may_stop(status: &Value, id: u64) -> Result<(), Fault> {
     let Some(reason) = obstacle(status, id) else { return Ok(()) };
-    Err(Fault {
-        exit: Exit::Failure,
-        message: format!("member {id} may not stop now: {reason}"),
-        next_action: "fix what `holdfast status` reports, then try again".to_owned(),
-    })
+    let message = format!("member {id} may not stop now: {reason}");
+    Err(Fault::failure(message, "fix what `holdfast status` reports, then try again"))
 }
 
 fn obstacle(status: &Value, id: u64) -> Option<String> {

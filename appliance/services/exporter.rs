@@ -5,7 +5,7 @@
 //! decisions and only reports what the member provides.
 //!
 //! ```text
-//!   member's socket, statistics segment --Source--> Sample --+--> /metrics              OpenMetrics
+//!   member's socket, statistics segment -Sampler--> Sample --+--> /metrics              OpenMetrics
 //!                                                            +--> /owner /ready /live   200 or 503
 //!                                   every ten seconds --> History --> /data.json, the page at /
 //! ```

@@ -71,20 +71,12 @@ pub(crate) struct ProcessWatch {
 impl ProcessWatch {
     fn of(process: u64, clones: CloneCheck) -> io::Result<Self> {
         let signal = eventfd(0, EventfdFlags::CLOEXEC)?;
-        let (recipients, stop) = (Mutex::default(), AtomicBool::new(false));
-        Ok(Self { process, signal, recipients, finished: stop, clones: Mutex::new(clones) })
+        let (recipients, finished) = (Mutex::default(), AtomicBool::new(false));
+        Ok(Self { process, signal, recipients, finished, clones: Mutex::new(clones) })
     }
 
     fn clones(&self) -> MutexGuard<'_, CloneCheck> {
         self.clones.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    const fn process(&self) -> u64 {
-        self.process
-    }
-
-    const fn signal(&self) -> &OwnedFd {
-        &self.signal
     }
 
     fn is_recipient(&self, recipient: Recipient) -> bool {
@@ -302,7 +294,7 @@ mod tests {
         kernel.send(b"5,9,1,-;random: crng reseeded due to virtual machine fork\n").unwrap();
         thread::spawn(move || locks.hold().unwrap()).join().unwrap();
         watch.wait_for_exit(WatchedLocks::open(&path, PROCESS, 1).unwrap());
-        let mut signal = [PollFd::new(watch.signal(), PollFlags::IN)];
+        let mut signal = [PollFd::new(&watch.signal, PollFlags::IN)];
         assert_eq!(rustix::event::poll(&mut signal, Some(&Timespec::default())), Ok(0));
         assert!(watch.clones().problem().unwrap().what.contains("was cloned"));
     }

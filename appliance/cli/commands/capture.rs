@@ -11,7 +11,7 @@ mod filter;
 mod pcapng;
 mod sink;
 
-use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::Screen;
 use crate::cli::request::DaemonClient;
 use crate::common::plural::counted;
@@ -88,10 +88,8 @@ enum SideName {
 
 impl CaptureArguments {
     fn request(&self) -> Result<CaptureRequest, Fault> {
-        let filtered = filter::parse(&self.filter.join(" ")).map_err(|message| Fault {
-            exit: Exit::Usage,
-            message,
-            next_action: "see `holdfast capture --help` for the filter syntax".to_owned(),
+        let filtered = filter::parse(&self.filter.join(" ")).map_err(|message| {
+            Fault::usage(message, "see `holdfast capture --help` for the filter syntax")
         })?;
         let side = self.side.map_or("", |side| match side {
             SideName::Outside => "outside",
@@ -121,20 +119,14 @@ enum End {
 
 /// Captures packets until a limit, a signal or an error ends the capture. Changes of ownership are
 /// reported to standard error.
-pub(super) fn run(
-    socket: &Path,
-    arguments: &CaptureArguments,
-    screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, arguments: &CaptureArguments, screen: &mut Screen<'_>) -> Outcome {
     let (out, stderr, json) = (&mut *screen.out, &mut *screen.stderr, screen.json);
     let takes_output = arguments.write == "-";
     if takes_output && json {
-        return Err(Fault {
-            exit: Exit::Usage,
-            message: "--write - and --json cannot be combined, because both use standard output"
-                .to_owned(),
-            next_action: "give a file with --write, or omit --json".to_owned(),
-        });
+        return Err(Fault::usage(
+            "--write - and --json cannot be combined, because both use standard output",
+            "give a file with --write, or omit --json",
+        ));
     }
     let request = arguments.request()?;
     let stop = Arc::new(AtomicBool::new(false));
@@ -266,7 +258,7 @@ impl<'a> Recording<'a> {
     }
 
     /// Writes the statistics blocks and returns the summary.
-    fn finish(mut self, end: End, place: &str) -> Result<Answer, Fault> {
+    fn finish(mut self, end: End, place: &str) -> Outcome {
         for ((at, interface), written) in (0..).zip(&self.interfaces).zip(&self.written) {
             self.blocks.statistics(Statistics {
                 interface: at,
@@ -300,7 +292,7 @@ impl<'a> Recording<'a> {
         }
     }
 
-    fn summary(&self, packets: u64, place: &str) -> Result<Answer, Fault> {
+    fn summary(&self, packets: u64, place: &str) -> Outcome {
         let missed: u64 = self.interfaces.iter().map(|interface| interface.missed).sum();
         let value = json!({
             "file": place,

@@ -1,6 +1,6 @@
 //! `holdfast client profile`: generates a VPN profile to give to users.
 
-use crate::cli::answer::{Answer, Exit, Fault, config_error};
+use crate::cli::answer::{Answer, Fault, Outcome, config_error};
 use crate::cli::render::escape;
 use crate::cli::settings::{as_map, fetch};
 use crate::common::pki::{write_private, write_public};
@@ -57,7 +57,7 @@ pub(super) struct ProfileArguments {
 }
 
 /// Writes a profile to standard output or to a file.
-pub(super) fn run(socket: &Path, command: ClientCommand) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, command: ClientCommand) -> Outcome {
     let ClientCommand::Profile(arguments) = command;
     let ProfileArguments { name, client, user, server, config, output, with_key } = arguments;
     let settings = match &config {
@@ -74,21 +74,17 @@ pub(super) fn run(socket: &Path, command: ClientCommand) -> Result<Answer, Fault
         "remarks": written.remarks,
     });
     let mut remarks = written.remarks.clone();
-    let mut put = |key: &str, content: serde_json::Value| {
-        if let Some(object) = value.as_object_mut() {
-            object.insert(key.to_owned(), content);
-        }
-    };
+
     let text = match &output {
         Some(output) => {
             let files = write(output, &written, with_key)?;
-            put("files", json!(files));
+            value["files"] = json!(files);
             let wrote = |file: &PathBuf| format!("Wrote {}", escape(&file.display().to_string()));
             files.iter().map(wrote).collect::<Vec<_>>().join("\n")
         }
         None => {
-            put("profile", json!(*written.text));
-            put("authorities", json!(written.authorities));
+            value["profile"] = json!(*written.text);
+            value["authorities"] = json!(written.authorities);
             if !written.authorities.is_empty() {
                 remarks.push(
                     "the user also needs the CA certificate; use --output to write it next to the profile"
@@ -122,8 +118,7 @@ fn of_file(file: &Path) -> Result<SettingMap, Fault> {
 }
 
 fn refused(unusable: Unusable) -> Fault {
-    let Unusable { what, remedy } = unusable;
-    Fault { exit: Exit::Failure, message: escape(&what), next_action: escape(&remedy) }
+    Fault::failure(escape(&unusable.what), escape(&unusable.remedy))
 }
 
 /// Writes the profile and, if needed, the CA certificates next to it. On failure, neither file is

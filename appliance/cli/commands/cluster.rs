@@ -6,9 +6,8 @@ mod new;
 mod status;
 mod upgrade;
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::Outcome;
 use crate::cli::lists::{ListOptions, Screen};
-use crate::cli::render::Width;
 use crate::cli::request;
 use crate::common::programs::examples;
 use certificates::{InitArguments, MemberCertificateArguments, RenewArguments};
@@ -130,14 +129,11 @@ pub(super) enum ClusterCommand {
 }
 
 /// Runs a `holdfast cluster` subcommand.
-pub(super) fn run(
-    socket: &Path,
-    command: ClusterCommand,
-    width: Width,
-    screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, command: ClusterCommand, screen: &mut Screen<'_>) -> Outcome {
     match command {
-        ClusterCommand::Status(view) => view.show(screen, || status::run(socket, &view, width)),
+        ClusterCommand::Status(view) => {
+            view.show(screen, |width| status::run(socket, &view, width))
+        }
         ClusterCommand::New(arguments) => new::run(&arguments),
         ClusterCommand::Init(arguments) => certificates::init(&arguments),
         ClusterCommand::Certificate(arguments) => certificates::certificate(&arguments),

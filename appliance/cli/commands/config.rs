@@ -5,7 +5,7 @@ mod crls;
 mod import;
 mod reload;
 
-use crate::cli::answer::{Answer, Exit, Fault, config_error};
+use crate::cli::answer::{Answer, Exit, Fault, Outcome, config_error};
 use crate::cli::render::{Column, Table, Width, duration, escape, rfc3339};
 use crate::cli::settings::{
     ChangeOptions, as_map, change, fetch, format_plan, preview, read_input, send_change,
@@ -121,7 +121,7 @@ pub(super) struct ApplyArguments {
 }
 
 /// Runs a `holdfast config` subcommand.
-pub(super) fn run(socket: &Path, command: ConfigCommand, width: Width) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, command: ConfigCommand, width: Width) -> Outcome {
     match command {
         ConfigCommand::Check { file } => check::run(&file),
         ConfigCommand::Import(arguments) => import::run(&arguments),
@@ -181,7 +181,7 @@ fn whole(settings: &SettingMap) -> ChangeSettings {
     ChangeSettings { settings, whole: true, ..ChangeSettings::default() }
 }
 
-fn show(socket: &Path, new_names: bool) -> Result<Answer, Fault> {
+fn show(socket: &Path, new_names: bool) -> Outcome {
     let settings = fetch(socket, false)?;
     let mut answer = Answer::new(as_file(&settings, new_names).to_string(), &settings)?;
     answer.notes.push(if settings.revision == 0 {
@@ -206,12 +206,12 @@ fn as_file(settings: &Settings, new_names: bool) -> Zeroizing<String> {
     render(&as_map(settings))
 }
 
-fn log(socket: &Path, width: Width) -> Result<Answer, Fault> {
+fn log(socket: &Path, width: Width) -> Outcome {
     let settings = fetch(socket, false)?;
     Answer::new(revisions(&settings, width), &settings.revisions)
 }
 
-fn export(socket: &Path, file: &Path, new_names: bool) -> Result<Answer, Fault> {
+fn export(socket: &Path, file: &Path, new_names: bool) -> Outcome {
     let settings = fetch(socket, true)?;
     let text = as_file(&settings, new_names);
     write_private(file, text.as_bytes()).map_err(|error| {
@@ -233,25 +233,18 @@ fn revisions(settings: &Settings, width: Width) -> String {
         return "There is no cluster-wide configuration yet. Each member uses its local file."
             .to_owned();
     }
-    let columns = [
-        Column::Number("REVISION"),
-        Column::Key("TIME"),
-        Column::Text("NOTE"),
-        Column::Text("CHANGED"),
-    ];
-    let mut table = Table::new(width, &columns);
-    for revision in &settings.revisions {
-        let trial = match revision.confirm_within_s {
-            0 => String::new(),
-            ChangeMetadata::UNTIL_CONFIRMED => " (awaiting confirmation)".to_owned(),
-            within_s => format!(" (confirm within {})", duration(u64::from(within_s) * 1_000)),
-        };
-        table.push([
-            revision.revision.to_string(),
-            rfc3339(revision.unix_s.saturating_mul(1_000)).unwrap_or_default(),
-            format!("{}{trial}", revision.note),
-            revision.changed.iter().map(|name| shown_name(name)).collect::<Vec<_>>().join(", "),
-        ]);
-    }
-    table.render()
+    let trial = |confirm_within_s: u32| match confirm_within_s {
+        0 => String::new(),
+        ChangeMetadata::UNTIL_CONFIRMED => " (awaiting confirmation)".to_owned(),
+        within_s => format!(" (confirm within {})", duration(u64::from(within_s) * 1_000)),
+    };
+    let time = |unix_s: u64| rfc3339(unix_s.saturating_mul(1_000)).unwrap_or_default();
+    Table::new(width, &settings.revisions)
+        .column(Column::Number("REVISION"), |row| row.revision)
+        .column(Column::Key("TIME"), |row| time(row.unix_s))
+        .column(Column::Text("NOTE"), |row| format!("{}{}", row.note, trial(row.confirm_within_s)))
+        .column(Column::Text("CHANGED"), |row| {
+            row.changed.iter().map(|name| shown_name(name)).collect::<Vec<_>>().join(", ")
+        })
+        .render()
 }

@@ -2,7 +2,7 @@
 
 mod key;
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{Column, Table, Width, duration, escape};
 use crate::cli::request::{DaemonClient, call, unexpected_response};
@@ -85,15 +85,10 @@ pub(super) struct ConnectionArguments {
 }
 
 /// Runs a `holdfast connection` subcommand.
-pub(super) fn run(
-    socket: &Path,
-    command: ConnectionCommand,
-    width: Width,
-    screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, command: ConnectionCommand, screen: &mut Screen<'_>) -> Outcome {
     match command {
         ConnectionCommand::Key(arguments) => key::run(socket, &arguments),
-        ConnectionCommand::List(view) => view.show(screen, || list(socket, &view, width)),
+        ConnectionCommand::List(view) => view.show(screen, |width| list(socket, &view, width)),
         ConnectionCommand::Start { name } => {
             let start = RequestKind::StartConnection(StartConnection { name });
             let ResponseKind::Dials(started) = call(socket, start)? else {
@@ -137,7 +132,7 @@ pub(in crate::cli) struct ConnectionRow {
     pub(in crate::cli) last_refusal: String,
 }
 
-fn list(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault> {
+fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     let settings = fetch(socket, false)?;
     let mut rows: BTreeMap<(u64, String), ConnectionRow> = BTreeMap::new();
     for setting in &settings.settings {
@@ -214,23 +209,12 @@ pub(in crate::cli) fn connections(rows: &[ConnectionRow], width: Width) -> Strin
     if rows.is_empty() {
         return "No connection is configured.".to_owned();
     }
-    let columns = [
-        Column::Text("CONNECTION"),
-        Column::Key("STATE"),
-        Column::Number("PEERS"),
-        Column::Number("CHILD SAS"),
-        Column::Text("LAST REFUSAL"),
-    ];
-    let mut table = Table::new(width, &columns);
-    for row in rows {
-        table.push([
-            row.name.clone(),
-            state(row),
-            row.peers.to_string(),
-            row.child_sas.to_string(),
-            row.last_refusal.clone(),
-        ]);
-    }
+    let table = Table::new(width, rows)
+        .column(Column::Text("CONNECTION"), |row| &row.name)
+        .column(Column::Key("STATE"), state)
+        .column(Column::Number("PEERS"), |row| row.peers)
+        .column(Column::Number("CHILD SAS"), |row| row.child_sas)
+        .column(Column::Text("LAST REFUSAL"), |row| &row.last_refusal);
     let up = rows.iter().filter(|row| row.up).count();
     let mut text = format!("{}\n{}, {up} up.", table.render(), counted(rows.len(), "connection"));
     let former = rows.iter().filter(|row| row.former_key).map(|row| escape(&row.name));

@@ -5,7 +5,7 @@
 //! address. It offers no shell and no access to keys or tunnels. It needs no login because anyone
 //! with physical access could also unplug the machine.
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::Screen;
 use crate::cli::render::{TERMINAL_COLUMNS, Width, escape_lines};
 use crate::cli::request;
@@ -91,7 +91,7 @@ impl ConsoleCommand {
 }
 
 /// Runs the console until its input is closed.
-pub(super) fn run(socket: &Path, screen: &mut Screen<'_>) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, screen: &mut Screen<'_>) -> Outcome {
     let (mut shown, mut note) = (None, String::new());
     loop {
         let (member, addresses) = (member(socket), addresses());
@@ -138,10 +138,10 @@ fn member(socket: &Path) -> String {
 
 /// Returns the machine's global IP addresses, as listed by `ip`.
 fn addresses() -> String {
-    let told = Command::new("ip").args(["-brief", "address", "show", "scope", "global"]).output();
-    let told = told.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
-    let told = escape_lines(told.unwrap_or_default().trim_end());
-    if told.is_empty() { "This machine has no IP address.".to_owned() } else { told }
+    let output = Command::new("ip").args(["-brief", "address", "show", "scope", "global"]).output();
+    let output = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
+    let output = escape_lines(output.unwrap_or_default().trim_end());
+    if output.is_empty() { "This machine has no IP address.".to_owned() } else { output }
 }
 
 fn execute(typed_command: &ConsoleCommand) -> Result<String, String> {

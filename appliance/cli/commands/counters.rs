@@ -1,6 +1,6 @@
 //! `holdfast drop-reasons` and `holdfast counters`: show the counters of the data path.
 
-use crate::cli::answer::{Answer, Fault, config_error};
+use crate::cli::answer::{Answer, Fault, Outcome, config_error};
 use crate::cli::render::{Width, columns, duration, escape, wrap};
 use crate::cli::request::{call, unexpected_response};
 use crate::common::clock;
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 /// The source of the counters, and whether those that are zero are shown.
 #[derive(Debug, Args)]
-pub(super) struct DropReasonsArguments {
+pub(super) struct CounterArguments {
     /// Include counters that are zero.
     #[arg(long)]
     all: bool,
@@ -27,20 +27,23 @@ pub(super) struct DropReasonsArguments {
     segment: Option<PathBuf>,
 }
 
+impl CounterArguments {
+    /// Returns the daemon's statistics file that `--segment` or `--config` selects, if any.
+    fn statistics_file(&self) -> Result<Option<PathBuf>, Fault> {
+        let (None, Some(file)) = (&self.segment, &self.config) else {
+            return Ok(self.segment.clone());
+        };
+        let config = Config::load_own(file).map_err(|error| config_error(&error))?;
+        Ok(Some(stats::path_beside(&config.member.socket)))
+    }
+}
+
 /// Shows the drop counters. They come from the daemon, or from its statistics file if the daemon
 /// does not respond or `--segment` or `--config` is given.
-pub(super) fn drop_reasons(
-    socket: &Path,
-    arguments: &DropReasonsArguments,
-    width: Width,
-) -> Result<Answer, Fault> {
-    let (mut reasons, note) = match (&arguments.segment, &arguments.config) {
-        (Some(segment), _) => from_segment(segment).map_err(unreadable)?,
-        (None, Some(file)) => {
-            let config = Config::load_own(file).map_err(|error| config_error(&error))?;
-            from_segment(&stats::path_beside(&config.member.socket)).map_err(unreadable)?
-        }
-        (None, None) => from_member(socket)?,
+pub(super) fn drop_reasons(socket: &Path, arguments: &CounterArguments, width: Width) -> Outcome {
+    let (mut reasons, note) = match arguments.statistics_file()? {
+        Some(path) => from_segment(&path).map_err(unreadable)?,
+        None => from_member(socket)?,
     };
     if !arguments.all {
         reasons.reasons.retain(|reason| reason.packets > 0);
@@ -52,34 +55,19 @@ pub(super) fn drop_reasons(
 
 /// Shows the workers' counters other than drops. They are only in the statistics file, which stays
 /// current even while the daemon is busy.
-pub(super) fn counters(
-    socket: &Path,
-    arguments: &DropReasonsArguments,
-    width: Width,
-) -> Result<Answer, Fault> {
-    let path = match (&arguments.segment, &arguments.config) {
-        (Some(segment), _) => segment.clone(),
-        (None, Some(file)) => {
-            let config = Config::load_own(file).map_err(|error| config_error(&error))?;
-            stats::path_beside(&config.member.socket)
-        }
-        (None, None) => stats::path_beside(socket),
-    };
+pub(super) fn counters(socket: &Path, arguments: &CounterArguments, width: Width) -> Outcome {
+    let path = arguments.statistics_file()?.unwrap_or_else(|| stats::path_beside(socket));
     let segment = Segment::read(&path).map_err(unreadable)?;
     let is_shown =
         |counter: &&Counter| counter.kind == Kind::Metric && (arguments.all || counter.value > 0);
-    let shown: Vec<_> = segment.counters.iter().filter(is_shown).collect();
-    let rows: Vec<_> = shown
+    let rows: Vec<_> = segment
+        .counters
         .iter()
+        .filter(is_shown)
         .map(|counter| (counter.value, counter.name.as_str(), counter.description.as_str()))
         .collect();
-    let list: Vec<_> = shown
-        .iter()
-        .map(|counter| {
-            let Counter { name, value, description, .. } = counter;
-            json!({ "name": name, "value": value, "description": description })
-        })
-        .collect();
+    let object = |(value, name, description): &(u64, &str, &str)| json!({ "name": name, "value": value, "description": description });
+    let list: Vec<_> = rows.iter().map(object).collect();
     let text =
         if rows.is_empty() { "All counters are zero.".to_owned() } else { counts(&rows, width) };
     let value = json!({

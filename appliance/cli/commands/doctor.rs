@@ -1,7 +1,7 @@
 //! `holdfast doctor`: checks the local machine and its daemon for problems.
 
-use crate::cli::answer::{Answer, Fault, config_error};
-use crate::cli::host_setup::{self, Finding, Verdict};
+use crate::cli::answer::{Answer, Outcome, config_error};
+use crate::cli::host_setup::{self, Finding, Verdict, finding, passed};
 use crate::cli::render::escape_lines;
 use crate::cli::request::{self, call};
 use crate::common::clock;
@@ -12,7 +12,7 @@ use std::path::Path;
 
 /// Checks this host against the member's configuration, and adds the problems that the running
 /// daemon reports.
-pub(super) fn run(socket: &Path, file: &Path) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, file: &Path) -> Outcome {
     let config = Config::load_own(file).map_err(|error| config_error(&error))?;
     // The checks need only the member's own sections, so a fault in the shared sections is one
     // finding among others.
@@ -54,30 +54,18 @@ fn check_label(check: &str) -> &str {
 
 /// Returns the problems that the daemon reports, such as a gateway that does not respond.
 fn of_member(socket: &Path) -> Vec<Finding> {
-    let of = |problem: &Problem| Finding {
-        check: "member",
-        verdict: Verdict::Fault,
-        what: problem.what.clone(),
-        remedy: problem.next_action.clone(),
-    };
+    let of =
+        |problem: &Problem| finding("member", Verdict::Fault, &problem.what, &problem.next_action);
     match call(socket, request::STATUS) {
         Ok(ResponseKind::Status(status)) if !status.problems.is_empty() => {
             status.problems.iter().map(of).collect()
         }
-        Ok(_) => vec![Finding {
-            check: "member",
-            verdict: Verdict::Well,
-            what: "holdfastd reports no problems".to_owned(),
-            remedy: String::new(),
-        }],
-        Err(_) => vec![Finding {
-            check: "member",
-            verdict: Verdict::Advice,
-            what:
-                "holdfastd is not running, or you do not have permission to use its control socket"
-                    .to_owned(),
-            remedy: "run `systemctl enable --now holdfastd`, or run this command as root"
-                .to_owned(),
-        }],
+        Ok(_) => vec![passed("member", "holdfastd reports no problems")],
+        Err(_) => vec![finding(
+            "member",
+            Verdict::Advice,
+            "holdfastd is not running, or you do not have permission to use its control socket",
+            "run `systemctl enable --now holdfastd`, or run this command as root",
+        )],
     }
 }

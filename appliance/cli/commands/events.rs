@@ -1,6 +1,6 @@
 //! `holdfast events` and `holdfast log level`: show a member's events and change its log level.
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::Screen;
 use crate::cli::render::{escape, rfc3339};
 use crate::cli::request::{self, DaemonClient, unexpected_response};
@@ -44,17 +44,13 @@ pub(super) struct LevelArguments {
 }
 
 /// Changes the daemon's log level for a limited time.
-pub(super) fn set_level(socket: &Path, arguments: LevelArguments) -> Result<Answer, Fault> {
+pub(super) fn set_level(socket: &Path, arguments: LevelArguments) -> Outcome {
     let level = SetLogLevel { filter: arguments.filter, seconds: arguments.duration_s };
     request::command(socket, RequestKind::SetLogLevel(level))
 }
 
 /// Prints past events and, with `--follow`, new events as they occur.
-pub(super) fn run(
-    socket: &Path,
-    options: &EventsArguments,
-    screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, options: &EventsArguments, screen: &mut Screen<'_>) -> Outcome {
     let since_unix_ms = options.since.map_or(0, |seconds| {
         crate::common::clock::unix_ms().saturating_sub(u64::from(seconds).saturating_mul(1_000))
     });

@@ -1,8 +1,8 @@
 //! `holdfast explain`: parses a flow, such as `tcp 10.77.0.5:40000 198.51.100.100:443`, and shows how
 //! the owner handles it, with one paragraph per direction.
 
-use crate::cli::answer::{Answer, Exit, Fault};
-use crate::cli::render::{Width, columns, escape, wrap};
+use crate::cli::answer::{Answer, Fault, Outcome};
+use crate::cli::render::{Width, columns, escape, wrap_indented};
 use crate::cli::request::{call, unexpected_response};
 use clap::Args;
 use holdfast_api::{ExplainRequest, Explanation, Journey, RequestKind, ResponseKind};
@@ -34,11 +34,8 @@ pub(super) struct ExplainArguments {
 impl ExplainArguments {
     /// Parses the flow and builds the request for the owner.
     fn request(&self) -> Result<RequestKind, Fault> {
-        let flow = Flow::parse(&self.words.join(" ")).map_err(|message| Fault {
-            exit: Exit::Usage,
-            message,
-            next_action: FORM.to_owned(),
-        })?;
+        let flow =
+            Flow::parse(&self.words.join(" ")).map_err(|message| Fault::usage(message, FORM))?;
         let port = |end: &End| end.port.map(u32::from);
         Ok(RequestKind::Explain(ExplainRequest {
             protocol: flow.protocol.into(),
@@ -52,11 +49,7 @@ impl ExplainArguments {
 }
 
 /// Explains a flow. The exit code says whether its packets arrive in both directions.
-pub(super) fn run(
-    socket: &Path,
-    arguments: &ExplainArguments,
-    width: Width,
-) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, arguments: &ExplainArguments, width: Width) -> Outcome {
     let ResponseKind::Explain(flow) = call(socket, arguments.request()?)? else {
         return Err(unexpected_response());
     };
@@ -170,16 +163,22 @@ fn journey(journey: &Journey, width: Width) -> String {
     let mut text = String::new();
     for step in &journey.steps {
         let name = escape(label(&step.what));
-        text.push_str(&format!("  {name:<names$}  {}\n", sentence(&step.found, indent, width)));
+        text.push_str(&format!(
+            "  {name:<names$}  {}\n",
+            wrap_indented(&step.found, indent, width)
+        ));
     }
-    let outcome = sentence(&journey.outcome, 5, width);
+    let outcome = wrap_indented(&journey.outcome, 5, width);
     match journey.drop_reason.as_str() {
         "" => text.push_str(&format!("  => {outcome}\n")),
         reason => {
-            let outcome =
-                sentence(&format!("Dropped with reason {reason}. {}", journey.outcome), 5, width);
+            let outcome = wrap_indented(
+                &format!("Dropped with reason {reason}. {}", journey.outcome),
+                5,
+                width,
+            );
             text.push_str(&format!("  => {outcome}\n"));
-            let next_action = sentence(&journey.next_action, 18, width);
+            let next_action = wrap_indented(&journey.next_action, 18, width);
             text.push_str(&format!("     NEXT ACTION: {next_action}\n"));
         }
     }
@@ -196,11 +195,6 @@ fn label(step: &str) -> &str {
         "length" => "size",
         other => other,
     }
-}
-
-/// Wraps text that starts at column `indent`, without truncating it.
-fn sentence(text: &str, indent: usize, width: Width) -> String {
-    wrap(&escape(text), width.room(indent), usize::MAX).join(&format!("\n{:indent$}", ""))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! `holdfast flow list`: lists the flows in the tunnels and their targets.
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Outcome};
 use crate::cli::lists::ListOptions;
 use crate::cli::render::{Column, Table, Width, dash, duration, row_count};
 use crate::cli::request::{call, unexpected_response};
@@ -18,7 +18,7 @@ pub(super) enum FlowCommand {
     List(ListOptions),
 }
 
-pub(super) fn list(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault> {
+pub(super) fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     let request = FlowListRequest { limit: view.daemon_limit(), ..FlowListRequest::default() };
     let ResponseKind::FlowList(mut list) = call(socket, RequestKind::FlowList(request))? else {
         return Err(unexpected_response());
@@ -38,29 +38,14 @@ fn flow_list(list: &FlowList, width: Width) -> String {
     if list.flows.is_empty() {
         return "No flows.".to_owned();
     }
-    let mut table = Table::new(
-        width,
-        &[
-            Column::Key("PROTO"),
-            Column::Text("SOURCE"),
-            Column::Text("DESTINATION"),
-            Column::Text("TARGET"),
-            Column::Key("PATH"),
-            Column::Number("IDLE"),
-            Column::Number("WORKER"),
-        ],
-    );
-    for flow in &list.flows {
-        table.push([
-            flow.protocol.clone(),
-            flow.source.clone(),
-            flow.destination.clone(),
-            dash(&flow.target),
-            dash(&flow.way),
-            duration(flow.idle_ms),
-            flow.worker.to_string(),
-        ]);
-    }
+    let table = Table::new(width, &list.flows)
+        .column(Column::Key("PROTO"), |flow| &flow.protocol)
+        .column(Column::Text("SOURCE"), |flow| &flow.source)
+        .column(Column::Text("DESTINATION"), |flow| &flow.destination)
+        .column(Column::Text("TARGET"), |flow| dash(&flow.target))
+        .column(Column::Key("PATH"), |flow| dash(&flow.way))
+        .column(Column::Number("IDLE"), |flow| duration(flow.idle_ms))
+        .column(Column::Number("WORKER"), |flow| flow.worker);
     let (here, total) = (list.flows.len(), list.flows_total.unwrap_or(0));
     let is_vague = list.truncated && total <= here as u64;
     let more = if is_vague { " shown; more exist" } else { "" };

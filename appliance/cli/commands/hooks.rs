@@ -15,7 +15,7 @@ mod runner;
 mod tests;
 mod watch;
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use clap::Args;
 use runner::{Message, Runner};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -55,7 +55,7 @@ pub(super) struct HooksArguments {
 }
 
 /// Runs until the process gets a signal. A daemon that does not answer is asked again.
-pub(super) fn run(socket: &Path, arguments: &HooksArguments) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, arguments: &HooksArguments) -> Outcome {
     // A mistake on the command line shows at once.
     programs(&arguments.dir).map_err(|error| {
         let what = format_args!("cannot read {}: {error}", arguments.dir.display());
@@ -87,8 +87,8 @@ fn programs(folder: &Path) -> io::Result<Vec<PathBuf>> {
         fs::metadata(path).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
     };
     let entries = fs::read_dir(folder)?.filter_map(Result::ok);
-    let arguments = entries.filter(|entry| !is_leftover(&entry.file_name().to_string_lossy()));
-    Ok(arguments.map(|entry| entry.path()).filter(is_program).collect())
+    let entries = entries.filter(|entry| !is_leftover(&entry.file_name().to_string_lossy()));
+    Ok(entries.map(|entry| entry.path()).filter(is_program).collect())
 }
 
 fn is_leftover(name: &str) -> bool {

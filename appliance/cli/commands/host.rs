@@ -1,6 +1,6 @@
 //! `holdfast host`: prepares the local machine for a member.
 
-use crate::cli::answer::{Answer, Exit, Fault, config_error};
+use crate::cli::answer::{Answer, Exit, Fault, Outcome, config_error};
 use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::host_setup::{self, HostError, Step};
 use crate::common::programs::examples;
@@ -43,7 +43,7 @@ pub(super) enum HostCommand {
 }
 
 /// Runs a `holdfast host` subcommand.
-pub(super) fn run(command: HostCommand) -> Result<Answer, Fault> {
+pub(super) fn run(command: HostCommand) -> Outcome {
     match command {
         HostCommand::Prepare { config, dry_run } => prepare(&config, dry_run),
         HostCommand::KernelArguments { config } => kernel_arguments(&config),
@@ -52,7 +52,7 @@ pub(super) fn run(command: HostCommand) -> Result<Answer, Fault> {
 }
 
 /// Prepares this host for the member configured in `file`. With `dry_run`, only lists the steps.
-fn prepare(file: &Path, dry_run: bool) -> Result<Answer, Fault> {
+fn prepare(file: &Path, dry_run: bool) -> Outcome {
     let config = Config::load_own(file).map_err(|error| config_error(&error))?;
     let root = Path::new("/");
     let steps = host_setup::plan(&config, root).map_err(|error| refused(&error))?;
@@ -92,7 +92,7 @@ fn refused(error: &HostError) -> Fault {
 }
 
 /// Prepares the group ownership of the daemon's control sockets.
-fn sockets(file: &Path) -> Result<Answer, Fault> {
+fn sockets(file: &Path) -> Outcome {
     let config = Config::load_own(file).map_err(|error| config_error(&error))?;
     socket_access::prepare(&config.member).map_err(|error| {
         Fault::failure(error, "check member.socket_group and member.read_group; until this is fixed, only root can use the control socket")
@@ -101,7 +101,7 @@ fn sockets(file: &Path) -> Result<Answer, Fault> {
 }
 
 /// Returns the kernel boot parameters recommended for the member configured in `file`.
-fn kernel_arguments(file: &Path) -> Result<Answer, Fault> {
+fn kernel_arguments(file: &Path) -> Outcome {
     let config = Config::load_own(file).map_err(|error| config_error(&error))?;
     let arguments = host_setup::kernel_arguments(&config, Path::new("/"));
     let value = json!({ "file": file, "kernel_arguments": &arguments });

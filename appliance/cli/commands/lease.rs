@@ -1,6 +1,6 @@
 //! `holdfast lease list`: lists the leased pool addresses and their peers.
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Outcome};
 use crate::cli::lists::ListOptions;
 use crate::cli::render::{Column, Table, Width, dash};
 use crate::cli::request::{call, unexpected_response};
@@ -31,7 +31,7 @@ struct LeaseRow {
     connection: String,
 }
 
-pub(super) fn list(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault> {
+pub(super) fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     let sas = call(socket, RequestKind::SaList(SaListRequest::default()))?;
     let ResponseKind::SaList(sas) = sas else { return Err(unexpected_response()) };
     let mut rows = rows(&sas);
@@ -63,17 +63,11 @@ fn table(rows: &[LeaseRow], width: Width) -> String {
     if rows.is_empty() {
         return "No pool address is leased.".to_owned();
     }
-    let columns = [
-        Column::Key("ADDRESS"),
-        Column::Text("IDENTITY"),
-        Column::Text("PEER"),
-        Column::Text("CONNECTION"),
-    ];
-    let mut table = Table::new(width, &columns);
-    for row in rows {
-        let cells = [&row.address, &row.identity, &row.peer, &row.connection];
-        table.push(cells.map(|cell| dash(cell)));
-    }
+    let table = Table::new(width, rows)
+        .column(Column::Key("ADDRESS"), |row| dash(&row.address))
+        .column(Column::Text("IDENTITY"), |row| dash(&row.identity))
+        .column(Column::Text("PEER"), |row| dash(&row.peer))
+        .column(Column::Text("CONNECTION"), |row| dash(&row.connection));
     format!("{}\n{}.", table.render(), counted(rows.len(), "address lease"))
 }
 

@@ -2,7 +2,7 @@
 //! text.
 
 use crate::cli::Arguments;
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::help::sections;
 use crate::common::programs::{DaemonArguments, TargetArguments};
 use clap::{Command, CommandFactory};
@@ -18,7 +18,7 @@ const COMMANDS: &str = "1";
 const DAEMONS: &str = "8";
 
 /// Writes a man page for each program and each of its subcommands to `folder`.
-pub(super) fn write(folder: &Path) -> Result<Answer, Fault> {
+pub(super) fn write(folder: &Path) -> Outcome {
     pages(folder).map_err(|error| {
         let what = format_args!("cannot write to {}: {error}", folder.display());
         Fault::failure(what, "choose a writable directory")

@@ -1,8 +1,8 @@
 //! `holdfast refusals`: lists the refused peers, with one paragraph for each.
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Outcome};
 use crate::cli::lists::ListOptions;
-use crate::cli::render::{Width, escape, rfc3339, wrap};
+use crate::cli::render::{Width, escape, rfc3339, wrap_indented};
 use crate::cli::request::{call, unexpected_response};
 use crate::common::plural::counted;
 use holdfast_api::{IkeSa, Refusals, RefusalsRequest, RefusedPeer, RequestKind, ResponseKind};
@@ -11,7 +11,7 @@ use std::path::Path;
 /// The width of the labels, including their indent.
 const INDENT: usize = 14;
 
-pub(super) fn list(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault> {
+pub(super) fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     let ResponseKind::Refusals(mut list) = call(socket, RequestKind::Refusals(RefusalsRequest {}))?
     else {
         return Err(unexpected_response());
@@ -41,7 +41,7 @@ fn paragraph(peer: &RefusedPeer, width: Width) -> String {
         ("expected", &peer.accepted),
     ] {
         if !value.is_empty() {
-            text.push_str(&format!("  {title:<12}{}\n", sentence(value, width)));
+            text.push_str(&format!("  {title:<12}{}\n", wrap_indented(value, INDENT, width)));
         }
     }
     text.push('\n');
@@ -53,11 +53,8 @@ pub(super) fn of_established(sas: &[IkeSa], width: Width) -> String {
     let refused = sas.iter().filter(|sa| !sa.refused.is_empty());
     let lines = refused.map(|sa| {
         let name = if sa.identity.is_empty() { &sa.peer } else { &sa.identity };
-        format!("\nRefused       {}", sentence(&format!("{name}: {}", sa.refused), width))
+        let reason = format!("{name}: {}", sa.refused);
+        format!("\nRefused       {}", wrap_indented(&reason, INDENT, width))
     });
     lines.collect()
-}
-
-fn sentence(text: &str, width: Width) -> String {
-    wrap(&escape(text), width.room(INDENT), usize::MAX).join(&format!("\n{:INDENT$}", ""))
 }

@@ -3,7 +3,7 @@
 //!
 //! Keys are replaced by digests. The addresses and identities of peers are not redacted.
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::request::{self, DaemonClient, STATUS};
 use crate::common::pki::write_private;
 use crate::common::plural::counted;
@@ -29,7 +29,7 @@ pub(super) struct ReportArguments {
 
 /// Queries the members and writes the report. A failed query is recorded with its error in place of
 /// the response.
-pub(super) fn write(socket: &Path, arguments: &ReportArguments) -> Result<Answer, Fault> {
+pub(super) fn write(socket: &Path, arguments: &ReportArguments) -> Outcome {
     // Fail early if the local daemon is not running, because there is nothing to report.
     drop(DaemonClient::connect(socket)?);
     let sockets = std::iter::once(socket).chain(arguments.also.iter().map(PathBuf::as_path));

@@ -2,16 +2,18 @@
 //! in the same way.
 
 use super::refusals::of_established;
-use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen, add_peers, keep_related_sas, no_match_message};
-use crate::cli::render::{Column, Table, Width, byte_count, dash, row_count, shown_value, yes_no};
+use crate::cli::render::{
+    Column, Table, Width, byte_count, dash, or_dash, row_count, shown_value, yes_no,
+};
 use crate::cli::request::{call, unexpected_response};
 use crate::common::plural::counted;
 use crate::common::programs::examples;
 use clap::{Args, Subcommand};
 use holdfast_api::{
-    ChangeSas, ChangedSas, IkeSa, RequestKind, ResponseKind, SaChange, SaList, SaListRequest,
-    Traffic,
+    ChangeSas, ChangedSas, ChildSa, IkeSa, RequestKind, ResponseKind, SaChange, SaList,
+    SaListRequest, Traffic,
 };
 use std::net::SocketAddr;
 use std::path::Path;
@@ -97,11 +99,10 @@ impl Selection {
     /// Builds the request to close or rekey the selected SAs. An empty selection is a usage error.
     fn request(self, change: SaChange) -> Result<RequestKind, Fault> {
         if self.is_empty() {
-            return Err(Fault {
-                exit: Exit::Usage,
-                message: "no SAs were selected".to_owned(),
-                next_action: "give an SPI, --peer or --connection".to_owned(),
-            });
+            return Err(Fault::usage(
+                "no SAs were selected",
+                "give an SPI, --peer or --connection",
+            ));
         }
         let (ike_spi, child_spi) = match self.spi {
             None => (None, None),
@@ -144,34 +145,24 @@ fn is_peer(name: &str, sa: &IkeSa) -> bool {
 }
 
 /// Runs a `holdfast sa` subcommand.
-pub(super) fn run(
-    socket: &Path,
-    command: SaCommand,
-    width: Width,
-    screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, command: SaCommand, screen: &mut Screen<'_>) -> Outcome {
     match command {
         SaCommand::List { selection, view } => {
-            view.show(screen, || list(socket, &selection, &view, width))
+            view.show(screen, |width| list(socket, &selection, &view, width))
         }
         SaCommand::Close(selection) => change_sas(socket, selection, SaChange::Close),
         SaCommand::Rekey(selection) => change_sas(socket, selection, SaChange::Rekey),
     }
 }
 
-fn change_sas(socket: &Path, selection: Selection, change: SaChange) -> Result<Answer, Fault> {
+fn change_sas(socket: &Path, selection: Selection, change: SaChange) -> Outcome {
     let ResponseKind::ChangedSas(changed) = call(socket, selection.request(change)?)? else {
         return Err(unexpected_response());
     };
     Answer::new(changed_sas(&changed), &changed)
 }
 
-fn list(
-    socket: &Path,
-    selection: &Selection,
-    view: &ListOptions,
-    width: Width,
-) -> Result<Answer, Fault> {
+fn list(socket: &Path, selection: &Selection, view: &ListOptions, width: Width) -> Outcome {
     let limit = if selection.is_empty() { view.daemon_limit() } else { 0 };
     let request = RequestKind::SaList(SaListRequest { limit, ..SaListRequest::default() });
     let ResponseKind::SaList(mut list) = call(socket, request)? else {
@@ -185,31 +176,15 @@ fn list(
 
 /// Renders the tables of IKE SAs and Child SAs.
 fn sa_list(list: &SaList, width: Width) -> String {
-    let mut ike = Table::new(
-        width,
-        &[
-            Column::Key("IKE SPI"),
-            Column::WideText("INITIATOR SPI"),
-            Column::Text("CONNECTION"),
-            Column::Text("PEER"),
-            Column::Text("IDENTITY"),
-            Column::Text("STATE"),
-            Column::WideText("POLICY"),
-            Column::Key("READY"),
-        ],
-    );
-    for sa in &list.ike_sas {
-        ike.push([
-            format!("{:016x}", sa.responder_spi),
-            format!("{:016x}", sa.initiator_spi),
-            sa.connection.clone(),
-            dash(&sa.peer),
-            dash(&sa.identity),
-            dash(&sa.state),
-            dash(shown_value("policy", &sa.policy)),
-            yes_no(sa.takeover_ready),
-        ]);
-    }
+    let ike = Table::new(width, &list.ike_sas)
+        .column(Column::Key("IKE SPI"), |sa| format!("{:016x}", sa.responder_spi))
+        .column(Column::WideText("INITIATOR SPI"), |sa| format!("{:016x}", sa.initiator_spi))
+        .column(Column::Text("CONNECTION"), |sa| &sa.connection)
+        .column(Column::Text("PEER"), |sa| dash(&sa.peer))
+        .column(Column::Text("IDENTITY"), |sa| dash(&sa.identity))
+        .column(Column::Text("STATE"), |sa| dash(&sa.state))
+        .column(Column::WideText("POLICY"), |sa| dash(shown_value("policy", &sa.policy)))
+        .column(Column::Key("READY"), |sa| yes_no(sa.takeover_ready));
     let children = child_table(list, width);
     let ready = list.child_sas.iter().filter(|sa| sa.takeover_ready).count();
     let summary = format!(
@@ -240,68 +215,34 @@ fn changed_sas(changed: &ChangedSas) -> String {
 }
 
 fn child_table(list: &SaList, width: Width) -> String {
-    let mut table = Table::new(
-        width,
-        &[
-            Column::Key("SPI IN"),
-            Column::Key("SPI OUT"),
-            Column::WideText("IKE SPI"),
-            Column::Text("CONNECTION"),
-            Column::Text("PEER"),
-            Column::Text("CIPHER"),
-            Column::WideText("MODE"),
-            Column::Number("IN"),
-            Column::Number("OUT"),
-            Column::WideText("LOCAL TS"),
-            Column::WideText("REMOTE TS"),
-            Column::WideNumber("PACKETS IN"),
-            Column::WideNumber("PACKETS OUT"),
-            Column::WideNumber("MISSING"),
-            Column::WideNumber("REPLAYED"),
-            Column::WideNumber("BAD ICV"),
-            Column::WideNumber("OTHER DROPS"),
-            Column::WideNumber("OUT SEQ LIMIT"),
-            Column::WideNumber("IN SEQ FLOOR"),
-            Column::WideNumber("IN SEQ LIMIT"),
-            Column::WideText("POLICY"),
-            Column::Text("SEQUENCE"),
-            Column::Key("READY"),
-            Column::WideText("NOT READY BECAUSE"),
-        ],
-    );
-    for sa in &list.child_sas {
-        let count = |count: fn(&Traffic) -> u64| {
-            sa.traffic.as_ref().map_or_else(|| dash(""), |traffic| count(traffic).to_string())
-        };
-        let bytes = |bytes: fn(&Traffic) -> u64| {
-            sa.traffic.as_ref().map_or_else(|| dash(""), |traffic| byte_count(bytes(traffic)))
-        };
-        table.push([
-            format!("{:08x}", sa.inbound_spi),
-            format!("{:08x}", sa.outbound_spi),
-            format!("{:016x}", sa.ike_spi),
-            sa.connection.clone(),
-            sa.peer.clone(),
-            sa.suite.clone(),
-            dash(&sa.mode),
-            bytes(|traffic| traffic.octets_in),
-            bytes(|traffic| traffic.octets_out),
-            sa.local_ts.join(" "),
-            sa.remote_ts.join(" "),
-            count(|traffic| traffic.packets_in),
-            count(|traffic| traffic.packets_out),
-            count(|traffic| traffic.missing),
-            count(|traffic| traffic.replayed.into()),
-            count(|traffic| traffic.forged.into()),
-            count(|traffic| traffic.refused.into()),
-            sa.outbound_granted_end.to_string(),
-            sa.inbound_floor.to_string(),
-            sa.inbound_horizon.to_string(),
-            dash(shown_value("policy", &sa.policy)),
-            dash(&sa.continuity),
-            yes_no(sa.takeover_ready),
-            sa.takeover_reason.clone(),
-        ]);
-    }
-    table.render()
+    let count = |sa: &ChildSa, of: fn(&Traffic) -> u64| or_dash(sa.traffic.as_ref().map(of));
+    let bytes = |sa: &ChildSa, of: fn(&Traffic) -> u64| {
+        or_dash(sa.traffic.as_ref().map(of).map(byte_count))
+    };
+    Table::new(width, &list.child_sas)
+        .column(Column::Key("SPI IN"), |sa| format!("{:08x}", sa.inbound_spi))
+        .column(Column::Key("SPI OUT"), |sa| format!("{:08x}", sa.outbound_spi))
+        .column(Column::WideText("IKE SPI"), |sa| format!("{:016x}", sa.ike_spi))
+        .column(Column::Text("CONNECTION"), |sa| &sa.connection)
+        .column(Column::Text("PEER"), |sa| &sa.peer)
+        .column(Column::Text("CIPHER"), |sa| &sa.suite)
+        .column(Column::WideText("MODE"), |sa| dash(&sa.mode))
+        .column(Column::Number("IN"), |sa| bytes(sa, |traffic| traffic.octets_in))
+        .column(Column::Number("OUT"), |sa| bytes(sa, |traffic| traffic.octets_out))
+        .column(Column::WideText("LOCAL TS"), |sa| sa.local_ts.join(" "))
+        .column(Column::WideText("REMOTE TS"), |sa| sa.remote_ts.join(" "))
+        .column(Column::WideNumber("PACKETS IN"), |sa| count(sa, |traffic| traffic.packets_in))
+        .column(Column::WideNumber("PACKETS OUT"), |sa| count(sa, |traffic| traffic.packets_out))
+        .column(Column::WideNumber("MISSING"), |sa| count(sa, |traffic| traffic.missing))
+        .column(Column::WideNumber("REPLAYED"), |sa| count(sa, |traffic| traffic.replayed.into()))
+        .column(Column::WideNumber("BAD ICV"), |sa| count(sa, |traffic| traffic.forged.into()))
+        .column(Column::WideNumber("OTHER DROPS"), |sa| count(sa, |traffic| traffic.refused.into()))
+        .column(Column::WideNumber("OUT SEQ LIMIT"), |sa| sa.outbound_granted_end)
+        .column(Column::WideNumber("IN SEQ FLOOR"), |sa| sa.inbound_floor)
+        .column(Column::WideNumber("IN SEQ LIMIT"), |sa| sa.inbound_horizon)
+        .column(Column::WideText("POLICY"), |sa| dash(shown_value("policy", &sa.policy)))
+        .column(Column::Text("SEQUENCE"), |sa| dash(&sa.continuity))
+        .column(Column::Key("READY"), |sa| yes_no(sa.takeover_ready))
+        .column(Column::WideText("NOT READY BECAUSE"), |sa| &sa.takeover_reason)
+        .render()
 }

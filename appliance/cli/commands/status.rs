@@ -4,14 +4,14 @@
 //! of [`TERMINAL_COLUMNS`] columns. Each field has a line limit, and the limits add up to that
 //! total. In a pipe, lines are not limited in length.
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Outcome};
 use crate::cli::render::{
     TERMINAL_COLUMNS, Width, abbreviated_list, duration, escape, fitness, rfc3339, role_name,
     shown_value, truncate, wrap,
 };
-use crate::cli::request::{self, call, unexpected_response};
+use crate::cli::request;
 use crate::common::plural::counted;
-use holdfast_api::{ClusterStatus, Health, Named, Ownership, ResponseKind, Role, Status};
+use holdfast_api::{ClusterStatus, Health, Named, Ownership, Role, Status};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -54,10 +54,8 @@ const _: () = assert!(
 );
 
 /// Shows the status. The exit code says whether the cluster is healthy.
-pub(super) fn run(socket: &Path, width: Width) -> Result<Answer, Fault> {
-    let ResponseKind::Status(status) = call(socket, request::STATUS)? else {
-        return Err(unexpected_response());
-    };
+pub(super) fn run(socket: &Path, width: Width) -> Outcome {
+    let status = request::status(socket)?;
     let is_healthy = Health::try_from(status.health) == Ok(Health::Ok);
     Ok(Answer::new(screen(&status, width), &status)?.degraded_unless(is_healthy))
 }
@@ -252,7 +250,7 @@ fn members(cluster: &ClusterStatus) -> String {
         let unfit = !matches!(member.fitness.as_str(), "" | "fit");
         let fitness =
             if unfit { format!(" ({})", escape(&fitness(member))) } else { String::new() };
-        format!("{}: {}{this}{fitness}", member.member, role_name(member))
+        format!("{}: {}{this}{fitness}", member.member, role_name(member.role))
     });
     each.collect::<Vec<_>>().join(", ")
 }
@@ -298,9 +296,8 @@ fn policies(status: &Status) -> String {
     }
     let names: Vec<String> = match counts.len() {
         0 => return String::new(),
-        1 => counts.into_keys().map(escape).collect(),
-        // Counts would be misleading, because they would cover only the listed SAs.
-        _ if status.child_sas_total > status.child_sas.len() as u64 => {
+        // Counts add nothing to a single policy, and mislead if some SAs are not listed.
+        policies if policies == 1 || status.child_sas_total > status.child_sas.len() as u64 => {
             counts.into_keys().map(escape).collect()
         }
         _ => counts.iter().map(|(name, count)| format!("{count} {}", escape(name))).collect(),

@@ -1,8 +1,8 @@
 //! `holdfast store`: lists the replicated SA records, and checks the Raft log on disk.
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
-use crate::cli::render::{Column, Table, Width, duration, escape};
+use crate::cli::render::{Column, Table, Width, dash, duration, escape};
 use crate::cli::request::{call, unexpected_response};
 use crate::common::plural::{counted, counted_irregular};
 use crate::common::programs::examples;
@@ -46,21 +46,16 @@ pub(super) struct StoreListArguments {
 }
 
 /// Runs a `holdfast store` subcommand.
-pub(super) fn run(
-    socket: &Path,
-    command: StoreCommand,
-    width: Width,
-    screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, command: StoreCommand, screen: &mut Screen<'_>) -> Outcome {
     match command {
         StoreCommand::List(arguments) => {
-            arguments.view.show(screen, || list(socket, &arguments, width))
+            arguments.view.show(screen, |width| list(socket, &arguments, width))
         }
         StoreCommand::Check { folder } => check_store(&folder),
     }
 }
 
-fn list(socket: &Path, arguments: &StoreListArguments, width: Width) -> Result<Answer, Fault> {
+fn list(socket: &Path, arguments: &StoreListArguments, width: Width) -> Outcome {
     let address = arguments.address.map(|address| address.to_string()).unwrap_or_default();
     let limit = arguments.view.daemon_limit();
     let request = StoreListRequest { address, limit, ..StoreListRequest::default() };
@@ -83,13 +78,9 @@ fn store_list(list: &StoreList, width: Width) -> String {
     }
     text.push_str(&summary(list));
     if !list.refused_changes.is_empty() {
-        let mut table = Table::new(
-            width,
-            &[Column::Number("COUNT"), Column::Text("REASON FOR REFUSED CHANGES")],
-        );
-        for refusal in &list.refused_changes {
-            table.push([refusal.count.to_string(), refusal.reason.clone()]);
-        }
+        let table = Table::new(width, &list.refused_changes)
+            .column(Column::Number("COUNT"), |refusal| refusal.count)
+            .column(Column::Text("REASON FOR REFUSED CHANGES"), |refusal| &refusal.reason);
         text.push_str("\n\n");
         text.push_str(&table.render());
     }
@@ -118,49 +109,29 @@ fn head(list: &StoreList) -> String {
 }
 
 fn table(list: &StoreList, width: Width) -> String {
-    let mut table = Table::new(
-        width,
-        &[
-            Column::Key("RECORD"),
-            Column::Key("SPI"),
-            Column::Key("IKE SPI"),
-            Column::WideText("MODE"),
-            Column::WideText("CONNECTION"),
-            Column::WideText("PEER"),
-            Column::Number("OWNER"),
-            Column::WideNumber("INCARNATION"),
-            Column::Number("EPOCH"),
-            Column::Key("STATE"),
-            Column::Text("REASON"),
-        ],
-    );
-    for record in &list.records {
-        table.push(row(record));
-    }
-    table.render()
-}
-
-fn row(record: &StoreRecord) -> [String; 11] {
-    let kind = RecordKind::try_from(record.kind).ok();
-    let readiness = RecordReadiness::try_from(record.readiness);
-    let (spi, of) = match kind {
-        Some(RecordKind::IkeSa) => (format!("{:016x}", record.ike_spi), "-".to_owned()),
+    let kind = |record: &StoreRecord| RecordKind::try_from(record.kind);
+    let spis = |record: &StoreRecord| match kind(record) {
+        Ok(RecordKind::IkeSa) => (format!("{:016x}", record.ike_spi), "-".to_owned()),
         _ => (format!("{:08x}", record.inbound_spi), format!("{:016x}", record.ike_spi)),
     };
-    let kept = |keep_ms| format!("{}; kept for {}", record.reason, duration(keep_ms));
-    [
-        kind.map_or("unknown", RecordKind::name).to_owned(),
-        spi,
-        of,
-        if record.mode.is_empty() { "-".to_owned() } else { record.mode.clone() },
-        record.connection.clone(),
-        if record.peer.is_empty() { "-".to_owned() } else { record.peer.clone() },
-        record.owner_member.to_string(),
-        record.owner_incarnation.to_string(),
-        record.epoch.to_string(),
-        readiness.map_or("unknown", RecordReadiness::name).to_owned(),
-        if record.reason.is_empty() { "-".to_owned() } else { kept(record.keep_ms) },
-    ]
+    Table::new(width, &list.records)
+        .column(Column::Key("RECORD"), |record| kind(record).map_or("unknown", RecordKind::name))
+        .column(Column::Key("SPI"), |record| spis(record).0)
+        .column(Column::Key("IKE SPI"), |record| spis(record).1)
+        .column(Column::WideText("MODE"), |record| dash(&record.mode))
+        .column(Column::WideText("CONNECTION"), |record| &record.connection)
+        .column(Column::WideText("PEER"), |record| dash(&record.peer))
+        .column(Column::Number("OWNER"), |record| record.owner_member)
+        .column(Column::WideNumber("INCARNATION"), |record| record.owner_incarnation)
+        .column(Column::Number("EPOCH"), |record| record.epoch)
+        .column(Column::Key("STATE"), |record| {
+            RecordReadiness::try_from(record.readiness).map_or("unknown", RecordReadiness::name)
+        })
+        .column(Column::Text("REASON"), |record| match record.reason.as_str() {
+            "" => "-".to_owned(),
+            reason => format!("{reason}; kept for {}", duration(record.keep_ms)),
+        })
+        .render()
 }
 
 fn summary(list: &StoreList) -> String {
@@ -179,7 +150,7 @@ fn summary(list: &StoreList) -> String {
 }
 
 /// Checks the Raft log of a stopped member.
-fn check_store(folder: &Path) -> Result<Answer, Fault> {
+fn check_store(folder: &Path) -> Outcome {
     let checked = store::check(folder).map_err(|error| {
         Fault::failure(error, "check the path and make sure that holdfastd is stopped; if the log is damaged, replace the member with `holdfast cluster replace`")
     })?;

@@ -1,6 +1,6 @@
 //! `holdfast switchover`: moves the common address and all tunnels to another member.
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::Outcome;
 use crate::cli::request;
 use clap::Args;
 use holdfast_api::{Handover, RequestKind};
@@ -14,6 +14,6 @@ pub(super) struct HandoverArguments {
     to: Option<u64>,
 }
 
-pub(super) fn run(socket: &Path, arguments: HandoverArguments) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, arguments: HandoverArguments) -> Outcome {
     request::command(socket, RequestKind::Handover(Handover { to: arguments.to }))
 }

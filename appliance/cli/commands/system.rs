@@ -1,6 +1,7 @@
 //! `holdfast system`: shows, upgrades and rolls back the system images on an appliance's disk.
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
+use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::lists::Screen;
 use crate::cli::request;
 use crate::cli::stopping::may_stop;
@@ -8,7 +9,7 @@ use crate::common::ab_update::{self, Boot, Entry, SystemError, Trial, Verdict, n
 use crate::common::programs::examples;
 use crate::config::Config;
 use clap::Subcommand;
-use holdfast_api::{Handover, RequestKind, ResponseKind, Role, Status};
+use holdfast_api::{Handover, RequestKind, Role, Status};
 use holdfast_cluster::level;
 use serde_json::{Value, json};
 use std::io::ErrorKind;
@@ -23,8 +24,6 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// The number of times that the daemon is asked again, after an installation, whether the member
 /// may stop.
 const RETRIES_MAX: u32 = 15;
-/// The appliance's configuration file. Until it exists, the daemon does not run.
-const CONFIGURATION: &str = "/etc/holdfast/holdfast.toml";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SystemCommand {
@@ -61,32 +60,28 @@ pub(super) enum SystemCommand {
     },
 }
 
-pub(super) fn run(
-    socket: &Path,
-    command: &SystemCommand,
-    screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, command: &SystemCommand, screen: &mut Screen<'_>) -> Outcome {
     match command {
         SystemCommand::Status => {
             let boot = Boot::of_this_machine().map_err(refused)?;
             status(&boot.current().map_err(refused)?, &boot.entries().map_err(refused)?)
         }
         SystemCommand::Upgrade { file, force } => {
-            let mut tell = |what: &str| {
+            let mut report = |what: &str| {
                 let _closed = writeln!(screen.stderr, "holdfast: {what}");
             };
             let boot = Boot::of_this_machine().map_err(refused)?;
             ab_update::may_install(&boot).map_err(refused)?;
-            let status = member_status(socket);
+            let status = request::status(socket);
             // This program may be newer than the running system, so the daemon's own level is
             // preferred.
             let running_level = status.as_ref().ok().and_then(own_level).unwrap_or(level::LEVEL);
             if !force && may_restart(&status?)? {
-                tell("switching over to another member");
+                report("switching over to another member");
                 request::call(socket, RequestKind::Handover(Handover::default()))?;
             }
             let entry =
-                ab_update::install(&boot, file, running_level, &mut tell).map_err(refused)?;
+                ab_update::install(&boot, file, running_level, &mut report).map_err(refused)?;
             if !force {
                 may_still_stop(socket)?;
             }
@@ -100,9 +95,9 @@ pub(super) fn run(
             ab_update::previous(&boot, None).map_err(refused)?;
             // A daemon that does not run is of no use to the cluster, and is the usual reason for a
             // rollback.
-            let running = running_socket(socket, Path::new(CONFIGURATION)).filter(|_| !force);
+            let running = running_socket(socket, Path::new(CONFIG_DEFAULT)).filter(|_| !force);
             let status =
-                running.as_deref().map(member_status).transpose().map_err(unless_forced)?;
+                running.as_deref().map(request::status).transpose().map_err(unless_forced)?;
             status.as_ref().map_or(Ok(()), may_roll_back)?;
             let cluster_level = status.and_then(|status| Some(status.cluster?.level));
             let other = ab_update::roll_back(&boot, cluster_level).map_err(refused)?;
@@ -127,13 +122,6 @@ fn restart() -> Result<(), Fault> {
         return Ok(());
     }
     Err(Fault::failure("cannot schedule the reboot", "run `systemctl reboot`"))
-}
-
-fn member_status(socket: &Path) -> Result<Status, Fault> {
-    match request::call(socket, request::STATUS)? {
-        ResponseKind::Status(status) => Ok(*status),
-        _ => Err(request::unexpected_response()),
-    }
 }
 
 /// Returns the socket on which the daemon listens: the given socket, or the socket that the
@@ -175,7 +163,7 @@ fn may_restart(status: &Status) -> Result<bool, Fault> {
 
 /// Asks again after the installation, which takes long enough for another member to fail.
 fn may_still_stop(socket: &Path) -> Result<(), Fault> {
-    let ask = || this_member_may_stop(&member_status(socket)?);
+    let ask = || this_member_may_stop(&request::status(socket)?);
     for _ in 0..RETRIES_MAX {
         if ask().is_ok() {
             return Ok(());
@@ -202,7 +190,7 @@ fn serves(status: &Status) -> bool {
     status.is_ready() || status.role == i32::from(Role::Witness) && follows
 }
 
-fn trial(socket: &Path, within: Duration) -> Result<Answer, Fault> {
+fn trial(socket: &Path, within: Duration) -> Outcome {
     let boot = Boot::of_this_machine().map_err(refused)?;
     let entry = boot.current().map_err(refused)?;
     let value = json!({ "version": entry.version, "release": entry.release });
@@ -210,12 +198,13 @@ fn trial(socket: &Path, within: Duration) -> Result<Answer, Fault> {
         return Answer::new(format!("{} has already passed its trial.", release(&entry)), &value);
     }
     // This command runs unattended at boot, so take the socket path from the configuration.
-    let config = Config::load_own(Path::new(CONFIGURATION));
+    let config = Config::load_own(Path::new(CONFIG_DEFAULT));
     let socket = config.as_ref().map_or(socket, |config| &config.member.socket);
     let (start, mut trial) = (Instant::now(), Trial::new(within));
     loop {
-        let is_ready = !Path::new(CONFIGURATION).exists()
-            || matches!(request::call(socket, request::STATUS), Ok(ResponseKind::Status(status)) if serves(&status));
+        // The daemon does not run until the configuration file exists.
+        let is_ready = !Path::new(CONFIG_DEFAULT).exists()
+            || request::status(socket).is_ok_and(|status| serves(&status));
         match trial.observe(start.elapsed(), is_ready) {
             Verdict::Wait => thread::sleep(PAUSE),
             Verdict::Keep => {
@@ -260,7 +249,7 @@ fn boot_state(entry: &Entry, runs: bool) -> &'static str {
     }
 }
 
-fn status(current: &Entry, entries: &[Entry]) -> Result<Answer, Fault> {
+fn status(current: &Entry, entries: &[Entry]) -> Outcome {
     let following = next(entries);
     let mut text = String::new();
     let mut systems: Vec<Value> = Vec::new();

@@ -1,8 +1,8 @@
 //! `holdfast target`: lists, drains and configures the targets (backend servers).
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
-use crate::cli::render::{Column, Table, Width, dash, duration, shown_value};
+use crate::cli::render::{Column, Table, Width, dash, duration, files_written, shown_value};
 use crate::cli::request::{self, call, unexpected_response};
 use crate::cli::settings::{
     ChangeOptions, entry_of, entry_or_new, fetch, put, remove, seconds, set_others,
@@ -14,7 +14,7 @@ use holdfast_api::{
     RequestKind, ResponseKind, Target, TargetDrain, TargetList, TargetListRequest, TargetSet,
 };
 use serde_json::json;
-use std::fmt::Write;
+
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -97,30 +97,27 @@ pub(super) struct NewTarget {
 }
 
 /// Runs a `holdfast target` subcommand.
-pub(super) fn run(
-    socket: &Path,
-    command: TargetCommand,
-    width: Width,
-    screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, command: TargetCommand, screen: &mut Screen<'_>) -> Outcome {
     let set = |name, draining| {
         request::command(socket, RequestKind::TargetSet(TargetSet { name, draining }))
     };
     match command {
-        TargetCommand::List(view) => view.show(screen, || list(socket, &view, width)),
+        TargetCommand::List(view) => view.show(screen, |width| list(socket, &view, width)),
         TargetCommand::Drain { name, deadline: None } => set(name, true),
         TargetCommand::Drain { name, deadline: Some(deadline_s) } => {
             request::command(socket, RequestKind::TargetDrain(TargetDrain { name, deadline_s }))
         }
         TargetCommand::Undrain { name } => set(name, false),
         TargetCommand::Add(target) => add_target(socket, &target),
-        TargetCommand::Remove { name } => remove(socket, "target", &name, &ChangeOptions::none()),
+        TargetCommand::Remove { name } => {
+            remove(socket, "target", &name, &ChangeOptions::default())
+        }
         TargetCommand::Weight { name, weight } => set_weight(socket, &name, weight),
         TargetCommand::Certificate(arguments) => issue_certificate(&arguments),
     }
 }
 
-fn list(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault> {
+fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     let ResponseKind::TargetList(mut list) =
         call(socket, RequestKind::TargetList(TargetListRequest {}))?
     else {
@@ -131,25 +128,25 @@ fn list(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault
 }
 
 /// Adds or updates a target.
-fn add_target(socket: &Path, target: &NewTarget) -> Result<Answer, Fault> {
+fn add_target(socket: &Path, target: &NewTarget) -> Outcome {
     let mut entry = entry_or_new(socket, "target", &target.name)?;
     entry.insert("address".to_owned(), target.address.to_string().into());
     if let Some(weight) = target.weight {
         entry.insert("weight".to_owned(), i64::from(weight).into());
     }
     set_others("target", &mut entry, &target.others)?;
-    put(socket, "target", &target.name, entry, &ChangeOptions::none())
+    put(socket, "target", &target.name, entry, &ChangeOptions::default())
 }
 
 /// Sets a target's load-balancing weight.
-fn set_weight(socket: &Path, name: &str, weight: u32) -> Result<Answer, Fault> {
+fn set_weight(socket: &Path, name: &str, weight: u32) -> Outcome {
     let mut entry = entry_of(&fetch(socket, false)?, "target", name)?;
     entry.insert("weight".to_owned(), i64::from(weight).into());
-    put(socket, "target", name, entry, &ChangeOptions::none())
+    put(socket, "target", name, entry, &ChangeOptions::default())
 }
 
 /// Issues a target's certificate.
-fn issue_certificate(arguments: &CertificateArguments) -> Result<Answer, Fault> {
+fn issue_certificate(arguments: &CertificateArguments) -> Outcome {
     let CertificateArguments { name, dir, cluster } = arguments;
     let files = pki::issue_target(dir, cluster, name).map_err(|error| {
         let kind = match &error {
@@ -167,10 +164,7 @@ fn issue_certificate(arguments: &CertificateArguments) -> Result<Answer, Fault> 
         };
         Fault::failure(error, next_action)
     })?;
-    let mut text = String::new();
-    for file in &files {
-        let _infallible = writeln!(text, "Wrote {}", file.display());
-    }
+    let mut text = files_written(&files);
     text.push_str("\nCopy ca.pem and these two files to the target. Copy no other file.\n");
     Answer::new(text, &json!({ "target": name, "files": files }))
 }
@@ -180,46 +174,32 @@ fn target_list(list: &TargetList, width: Width) -> String {
     if list.targets.is_empty() {
         return "No targets are configured. Add one with `holdfast target add`.".to_owned();
     }
-    let mut table = Table::new(
-        width,
-        &[
-            Column::Text("NAME"),
-            Column::Key("ADDRESS"),
-            Column::Number("WEIGHT"),
-            Column::Key("STATE"),
-            Column::WideText("MAC"),
-            Column::Key("DELIVERY"),
-            Column::Text("OWNER ACK"),
-            Column::Text("HEALTH"),
-            Column::Number("FLOWS"),
-        ],
-    );
-    for target in &list.targets {
-        let state = match (target.mac.is_empty(), target.draining, target.open) {
-            (true, true, _) => "down, draining",
-            (true, false, _) => "down",
-            (false, true, _) => "draining",
-            (false, false, true) => "up",
-            (false, false, false) => "no new flows",
-        };
-        let state = match target.drain_deadline_s {
-            None => state.to_owned(),
-            Some(0) => state.replace("draining", "drained"),
-            Some(left_s) => format!("{state}, {} left", duration(left_s.saturating_mul(1_000))),
-        };
-        table.push([
-            target.name.clone(),
-            target.address.clone(),
-            target.weight.to_string(),
-            state,
-            dash(&target.mac),
-            shown_value("delivery", &target.delivery).to_owned(),
-            notice(target),
-            health(target),
-            target.connections.to_string(),
-        ]);
+    Table::new(width, &list.targets)
+        .column(Column::Text("NAME"), |target| &target.name)
+        .column(Column::Key("ADDRESS"), |target| &target.address)
+        .column(Column::Number("WEIGHT"), |target| target.weight)
+        .column(Column::Key("STATE"), state)
+        .column(Column::WideText("MAC"), |target| dash(&target.mac))
+        .column(Column::Key("DELIVERY"), |target| shown_value("delivery", &target.delivery))
+        .column(Column::Text("OWNER ACK"), notice)
+        .column(Column::Text("HEALTH"), health)
+        .column(Column::Number("FLOWS"), |target| target.connections)
+        .render()
+}
+
+fn state(target: &Target) -> String {
+    let state = match (target.mac.is_empty(), target.draining, target.open) {
+        (true, true, _) => "down, draining",
+        (true, false, _) => "down",
+        (false, true, _) => "draining",
+        (false, false, true) => "up",
+        (false, false, false) => "no new flows",
+    };
+    match target.drain_deadline_s {
+        None => state.to_owned(),
+        Some(0) => state.replace("draining", "drained"),
+        Some(left_s) => format!("{state}, {} left", duration(left_s.saturating_mul(1_000))),
     }
-    table.render()
 }
 
 /// Returns the OWNER ACK cell, which shows whether the target has acknowledged the current owner.

@@ -1,12 +1,12 @@
 //! `holdfast top`: a live view of the owner, member health, traffic rates and drops.
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{Screen, repeat};
-use crate::cli::render::{Column, Table, Width, duration, escape, shown_value};
+use crate::cli::render::{Column, Table, Width, duration, escape, or_dash, role_name, shown_value};
 use crate::common::plural::counted;
 use crate::common::sample::{Connection, Sample, Sampler};
 use clap::Args;
-use holdfast_api::{DropReason, Health, Named, Role};
+use holdfast_api::{DropReason, Health, Named};
 use serde::Serialize;
 use serde_json::json;
 use std::path::Path;
@@ -29,12 +29,8 @@ pub(super) struct TopArguments {
 }
 
 /// Refreshes the view until interrupted, or prints it once with `--once`.
-pub(super) fn run(
-    socket: &Path,
-    arguments: &TopArguments,
-    width: Width,
-    screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, arguments: &TopArguments, screen: &mut Screen<'_>) -> Outcome {
+    let width = screen.width;
     let pause = Duration::from_secs(arguments.every);
     let mut source = Sampler::new(socket);
     let mut look = || {
@@ -85,7 +81,7 @@ struct ConnectionRate<'a> {
     bits_in_per_s: f64,
     bits_out_per_s: f64,
     #[serde(skip)]
-    octets: u64,
+    bytes: u64,
 }
 
 /// The drop rate and total for one drop reason.
@@ -96,7 +92,7 @@ struct DropRate<'a> {
     packets: u64,
 }
 
-fn view(before: &Sample, now: &Sample, width: Width) -> Result<Answer, Fault> {
+fn view(before: &Sample, now: &Sample, width: Width) -> Outcome {
     let ms = now.status.now_unix_ms.saturating_sub(before.status.now_unix_ms).max(1);
     let seconds = ms as f64 / 1_000.0;
     let (connections, drops) =
@@ -104,12 +100,12 @@ fn view(before: &Sample, now: &Sample, width: Width) -> Result<Answer, Fault> {
     let mut text = head(now);
     for table in [members(now, width), busiest(&connections, width), most_dropped(&drops, width)] {
         text.push('\n');
-        text.push_str(table.render().trim_end());
+        text.push_str(table.trim_end());
         text.push('\n');
     }
     let value = json!({
         "health": health(now),
-        "role": role(now.status.role),
+        "role": role_name(now.status.role),
         "owner": now.cluster().and_then(|cluster| cluster.owner.as_ref()),
         "connections": connections,
         "drops": drops,
@@ -119,10 +115,6 @@ fn view(before: &Sample, now: &Sample, width: Width) -> Result<Answer, Fault> {
 
 fn health(sample: &Sample) -> &'static str {
     Health::try_from(sample.status.health).map_or("unknown", Health::name)
-}
-
-fn role(role: i32) -> &'static str {
-    Role::try_from(role).map_or("unknown", Role::name)
 }
 
 /// Renders the header with the health, the owner, the SA counts and the first problems.
@@ -140,7 +132,7 @@ fn head(sample: &Sample) -> String {
         "{}  {} {owned}; this member: {}\n{}, {}, {} ready for failover\n",
         health(sample).to_uppercase(),
         status.common_address,
-        role(status.role),
+        role_name(status.role),
         counted(status.ike_sas, "IKE SA"),
         counted(status.child_sas_total, "Child SA"),
         status.child_sas_ready
@@ -151,17 +143,14 @@ fn head(sample: &Sample) -> String {
     text
 }
 
-fn members(sample: &Sample, width: Width) -> Table {
-    let columns =
-        [Column::Key("MEMBER"), Column::Key("ROLE"), Column::Text("HEALTH"), Column::Number("RTT")];
-    let mut table = Table::new(width, &columns);
-    for it in sample.cluster().map(|it| it.members.as_slice()).unwrap_or_default() {
-        let ms = it.round_trip_us.map(|us| format!("{:.1} ms", us as f64 / 1e3));
-        let trip = ms.unwrap_or_else(|| "-".to_owned());
-        let health = shown_value("fitness", &it.fitness).to_owned();
-        table.push([it.member.to_string(), role(it.role).to_owned(), health, trip]);
-    }
-    table
+fn members(sample: &Sample, width: Width) -> String {
+    let milliseconds = |us: u64| format!("{:.1} ms", us as f64 / 1e3);
+    Table::new(width, sample.cluster().map(|it| it.members.as_slice()).unwrap_or_default())
+        .column(Column::Key("MEMBER"), |member| member.member)
+        .column(Column::Key("ROLE"), |member| role_name(member.role))
+        .column(Column::Text("HEALTH"), |member| shown_value("fitness", &member.fitness))
+        .column(Column::Number("RTT"), |member| or_dash(member.round_trip_us.map(milliseconds)))
+        .render()
 }
 
 /// Returns the rates of all connections, the busiest first.
@@ -174,28 +163,22 @@ fn connection_rates<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<C
             peers: it.peers,
             bits_in_per_s: rate(was.bytes_in, it.bytes_in, seconds) * 8.0,
             bits_out_per_s: rate(was.bytes_out, it.bytes_out, seconds) * 8.0,
-            octets: it.bytes_in.saturating_add(it.bytes_out),
+            bytes: it.bytes_in.saturating_add(it.bytes_out),
         }
     };
     let mut all: Vec<_> = now.connections.iter().map(of).collect();
     let bits = |it: &ConnectionRate<'_>| it.bits_in_per_s + it.bits_out_per_s;
-    all.sort_by(|a, b| bits(b).total_cmp(&bits(a)).then_with(|| b.octets.cmp(&a.octets)));
+    all.sort_by(|a, b| bits(b).total_cmp(&bits(a)).then_with(|| b.bytes.cmp(&a.bytes)));
     all
 }
 
-fn busiest(connections: &[ConnectionRate<'_>], width: Width) -> Table {
-    let columns = [
-        Column::Text("CONNECTION"),
-        Column::Number("PEERS"),
-        Column::Number("IN (bit/s)"),
-        Column::Number("OUT (bit/s)"),
-    ];
-    let mut table = Table::new(width, &columns);
-    for it in connections.iter().take(ROWS_MAX) {
-        let [in_, out] = [it.bits_in_per_s, it.bits_out_per_s].map(short);
-        table.push([it.connection.to_owned(), it.peers.to_string(), in_, out]);
-    }
-    table
+fn busiest(connections: &[ConnectionRate<'_>], width: Width) -> String {
+    Table::new(width, connections.get(..ROWS_MAX).unwrap_or(connections))
+        .column(Column::Text("CONNECTION"), |rate| rate.connection)
+        .column(Column::Number("PEERS"), |rate| rate.peers)
+        .column(Column::Number("IN (bit/s)"), |rate| short(rate.bits_in_per_s))
+        .column(Column::Number("OUT (bit/s)"), |rate| short(rate.bits_out_per_s))
+        .render()
 }
 
 /// Returns the drop reasons with a nonzero count, the highest current rate first.
@@ -213,14 +196,12 @@ fn drop_rates<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<DropRat
     all
 }
 
-fn most_dropped(drops: &[DropRate<'_>], width: Width) -> Table {
-    let columns =
-        [Column::Text("DROP REASON"), Column::Number("PACKETS/S"), Column::Number("TOTAL")];
-    let mut table = Table::new(width, &columns);
-    for it in drops.iter().take(ROWS_MAX) {
-        table.push([it.name.to_owned(), short(it.packets_per_s), it.packets.to_string()]);
-    }
-    table
+fn most_dropped(drops: &[DropRate<'_>], width: Width) -> String {
+    Table::new(width, drops.get(..ROWS_MAX).unwrap_or(drops))
+        .column(Column::Text("DROP REASON"), |rate| rate.name)
+        .column(Column::Number("PACKETS/S"), |rate| short(rate.packets_per_s))
+        .column(Column::Number("TOTAL"), |rate| rate.packets)
+        .render()
 }
 
 #[cfg(test)]

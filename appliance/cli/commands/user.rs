@@ -3,7 +3,7 @@
 //! Passwords are read from a file or standard input, because other users of the machine can see the
 //! command line.
 
-use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{self, Column, Width};
 use crate::cli::settings::{
@@ -67,16 +67,12 @@ impl Devices {
         name: &str,
         entry: Option<&Table>,
         trial: &ChangeOptions,
-    ) -> Result<Answer, Fault> {
+    ) -> Outcome {
         let setting = format!("{LIST}.{name}");
         let note = if entry.is_some() { setting.clone() } else { format!("remove {setting}") };
         let request = single_setting(setting, entry.map(to_toml).transpose()?);
-        change(
-            socket,
-            ChangeSettings { spares_users: self.keep_connected, ..request },
-            trial,
-            &note,
-        )
+        let request = ChangeSettings { spares_users: self.keep_connected, ..request };
+        change(socket, request, trial, &note)
     }
 }
 
@@ -98,14 +94,9 @@ struct UserRow {
 }
 
 /// Runs a `holdfast user` subcommand.
-pub(super) fn run(
-    socket: &Path,
-    command: UserCommand,
-    width: Width,
-    screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) -> Outcome {
     match command {
-        UserCommand::List(view) => view.show(screen, || list(socket, &view, width)),
+        UserCommand::List(view) => view.show(screen, |width| list(socket, &view, width)),
         UserCommand::Remove { name, devices, trial } => {
             let settings = fetch(socket, false)?;
             let name = spelling(names(&settings), &name).unwrap_or(name);
@@ -114,11 +105,10 @@ pub(super) fn run(
         }
         UserCommand::Add(UserArguments { name, password_file, trial }) => {
             if let Some(name) = spelling(names(&fetch(socket, false)?), &name) {
-                return Err(Fault {
-                    exit: Exit::Usage,
-                    message: format!("user {name:?} already exists"),
-                    next_action: "use `holdfast user passwd` to change the password".to_owned(),
-                });
+                return Err(Fault::usage(
+                    format!("user {name:?} already exists"),
+                    "use `holdfast user passwd` to change the password",
+                ));
             }
             let entry = Table::from_iter([("name".to_owned(), Value::from(name.as_str()))]);
             put(socket, LIST, &name, with_password(entry, &password_file)?, &trial)
@@ -158,7 +148,7 @@ fn with_password(mut entry: Table, file: &Path) -> Result<Table, Fault> {
     Ok(entry)
 }
 
-fn list(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault> {
+fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     let settings = fetch(socket, false)?;
     let mut rows: Vec<UserRow> =
         names(&settings).map(|name| UserRow { name: name.to_owned() }).collect();
@@ -172,10 +162,7 @@ fn table(rows: &[UserRow], width: Width) -> String {
     if rows.is_empty() {
         return "No user is configured.".to_owned();
     }
-    let mut table = render::Table::new(width, &[Column::Text("USER")]);
-    for row in rows {
-        table.push([row.name.clone()]);
-    }
+    let table = render::Table::new(width, rows).column(Column::Text("USER"), |row| &row.name);
     format!("{}\n{}.", table.render(), counted(rows.len(), "user"))
 }
 

@@ -63,11 +63,11 @@ pub struct Finding {
     pub remedy: String,
 }
 
-pub(super) fn passed(check: &'static str, what: impl Into<String>) -> Finding {
+pub(in crate::cli) fn passed(check: &'static str, what: impl Into<String>) -> Finding {
     Finding { check, verdict: Verdict::Well, what: what.into(), remedy: String::new() }
 }
 
-pub(super) fn finding(
+pub(in crate::cli) fn finding(
     check: &'static str,
     verdict: Verdict,
     what: impl Into<String>,

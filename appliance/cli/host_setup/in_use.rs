@@ -123,16 +123,16 @@ fn configured_by(root: &Path, address: &str, interfaces: &[PathBuf]) -> Option<P
 /// The names by which a systemd-networkd file can match a NIC (systemd.network(5)).
 struct Names {
     interfaces: Vec<String>,
-    stations: Vec<String>,
+    macs: Vec<String>,
     paths: Vec<String>,
 }
 
 impl Names {
     fn of(address: &str, interfaces: &[PathBuf]) -> Self {
-        let station = |folder: &PathBuf| fs::read_to_string(folder.join("address")).ok();
+        let mac = |folder: &PathBuf| fs::read_to_string(folder.join("address")).ok();
         Self {
             interfaces: interfaces.iter().filter_map(|folder| name(folder)).collect(),
-            stations: interfaces.iter().filter_map(station).map(|s| s.trim().to_owned()).collect(),
+            macs: interfaces.iter().filter_map(mac).map(|s| s.trim().to_owned()).collect(),
             paths: vec![format!("pci-{address}"), format!("virtio-pci-{address}")],
         }
     }
@@ -142,7 +142,7 @@ impl Names {
     fn are_matched_by(&self, file: &str) -> bool {
         let of_key = |key: &str| match key {
             "Name" => Some(&self.interfaces),
-            "MACAddress" | "PermanentMACAddress" => Some(&self.stations),
+            "MACAddress" | "PermanentMACAddress" => Some(&self.macs),
             "Path" => Some(&self.paths),
             _ => None,
         };

@@ -3,6 +3,7 @@
 
 use super::Width;
 use super::text::{columns, escape, truncate};
+use std::fmt::Display;
 
 const GAP: usize = 2;
 /// The minimum width of a truncated column, which is the length of a Child SA's SPI.
@@ -48,76 +49,60 @@ impl Column {
     }
 }
 
-/// A text table that is built row by row.
+/// A text table with one line for each of `rows`, built column by column.
 #[derive(Debug)]
-pub(in crate::cli) struct Table {
-    columns: Vec<Column>,
-    rows: Vec<Vec<String>>,
+pub(in crate::cli) struct Table<'a, T> {
+    rows: &'a [T],
+    /// The visible columns, each with its title followed by one cell per row.
+    columns: Vec<(Column, Vec<String>)>,
     width: Width,
 }
 
-impl Table {
-    pub(in crate::cli) fn new(width: Width, columns: &[Column]) -> Self {
-        Self { columns: columns.to_vec(), rows: Vec::new(), width }
+impl<'a, T> Table<'a, T> {
+    pub(in crate::cli) const fn new(width: Width, rows: &'a [T]) -> Self {
+        Self { rows, columns: Vec::new(), width }
     }
 
-    /// Adds a row, which must have a value for every column, including hidden columns.
-    pub(in crate::cli) fn push<const N: usize>(&mut self, row: [String; N]) {
-        debug_assert_eq!(row.len(), self.columns.len());
-        self.rows.push(row.iter().map(|value| escape(value)).collect());
-    }
-
-    /// Renders the header and one line per row.
-    pub(in crate::cli) fn render(&self) -> String {
-        let shown: Vec<usize> = (0..)
-            .zip(&self.columns)
-            .filter(|(_, column)| self.width == Width::Any || !column.is_wide())
-            .map(|(at, _)| at)
-            .collect();
-        let widths = self.widths(&shown);
-        let titles: Vec<String> = self.columns.iter().map(|c| c.title().to_owned()).collect();
-        let mut text = String::new();
-        for row in std::iter::once(&titles).chain(&self.rows) {
-            text.push_str(self.line(row, &shown, &widths).trim_end());
-            text.push('\n');
+    /// Adds a table column that shows the result of `cell` for each row, escaped for a terminal.
+    pub(in crate::cli) fn column<D: Display>(
+        mut self,
+        column: Column,
+        cell: impl Fn(&'a T) -> D,
+    ) -> Self {
+        if self.width == Width::Any || !column.is_wide() {
+            let mut cells = vec![column.title().to_owned()];
+            cells.extend(self.rows.iter().map(|row| escape(&cell(row).to_string())));
+            self.columns.push((column, cells));
         }
-        text
+        self
     }
 
-    fn line(&self, row: &[String], shown: &[usize], widths: &[usize]) -> String {
-        let cell = |(at, width): (&usize, &usize)| {
-            let column = self.columns.get(*at)?;
-            Some(column.align(row.get(*at)?, *width))
+    /// Renders the table's header and one line per row.
+    pub(in crate::cli) fn render(&self) -> String {
+        let widths = self.widths();
+        let line = |at: usize| {
+            let sized = self.columns.iter().zip(&widths);
+            let cells = sized.map(|((column, cells), width)| column.align(&cells[at], *width));
+            format!("{}\n", cells.collect::<Vec<_>>().join(&" ".repeat(GAP)).trim_end())
         };
-        let cells: Vec<String> = shown.iter().zip(widths).filter_map(cell).collect();
-        cells.join(&" ".repeat(GAP))
+        (0..=self.rows.len()).map(line).collect()
     }
 
-    /// Returns the width of each visible column.
-    fn widths(&self, shown: &[usize]) -> Vec<usize> {
-        let natural = |at: &usize| {
-            let values = self.rows.iter().filter_map(|row| row.get(*at)).map(|v| columns(v));
-            let title = self.columns.get(*at).map_or(0, |column| columns(column.title()));
-            values.max().unwrap_or(0).max(title)
-        };
-        let mut widths: Vec<usize> = shown.iter().map(natural).collect();
+    /// Returns the width of each visible table column. The widest text columns shrink until the
+    /// table fits the terminal.
+    fn widths(&self) -> Vec<usize> {
+        let natural = |cells: &[String]| cells.iter().map(|cell| columns(cell)).max().unwrap_or(0);
+        let mut widths: Vec<usize> = self.columns.iter().map(|(_, cells)| natural(cells)).collect();
         let room = self.width.room(GAP.saturating_mul(widths.len().saturating_sub(1)));
         while widths.iter().sum::<usize>() > room {
-            let Some(widest) = self.widest_text(shown, &mut widths) else { break };
+            let shrinkable =
+                self.columns.iter().zip(&mut widths).filter_map(|((column, _), width)| {
+                    (matches!(column, Column::Text(_)) && *width > SHRINK_MIN).then_some(width)
+                });
+            let Some(widest) = shrinkable.max_by_key(|width| **width) else { break };
             *widest = widest.saturating_sub(1);
         }
         widths
-    }
-
-    /// Returns the width of the widest column that can still shrink.
-    fn widest_text<'w>(&self, shown: &[usize], widths: &'w mut [usize]) -> Option<&'w mut usize> {
-        let may_shrink = |at: &usize| matches!(self.columns.get(*at), Some(Column::Text(_)));
-        shown
-            .iter()
-            .zip(widths)
-            .filter(|(at, width)| may_shrink(at) && **width > SHRINK_MIN)
-            .map(|(_, width)| width)
-            .max_by_key(|width| **width)
     }
 }
 
@@ -132,9 +117,11 @@ mod tests {
         &[Column::Key("ID"), Column::Text("NAME"), Column::Number("N"), Column::WideText("MORE")];
 
     fn table(width: Width, name: &str) -> String {
-        let mut table = Table::new(width, COLUMNS);
-        table.push(["a".into(), name.into(), "7".into(), "yes".into()]);
-        table.push(["b".into(), "y".into(), "1234".into(), "no".into()]);
+        let rows = [["a", name, "7", "yes"], ["b", "y", "1234", "no"]];
+        let mut table = Table::new(width, &rows);
+        for (at, column) in COLUMNS.iter().enumerate() {
+            table = table.column(*column, |row| row[at]);
+        }
         table.render()
     }
 

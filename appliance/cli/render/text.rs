@@ -1,5 +1,7 @@
 //! Escaping, wrapping and truncation of untrusted text for display on a terminal.
 
+use super::Width;
+
 const CUT: &str = "...";
 
 /// Escapes line breaks and other characters that could control a terminal. Peers choose their own
@@ -49,12 +51,8 @@ pub(in crate::cli) fn wrap(text: &str, width: usize, lines_max: usize) -> Vec<St
     for word in text.split(' ') {
         let full = lines.len() >= lines_max;
         match lines.last_mut() {
-            Some(line) if columns(line).saturating_add(columns(word)) < width => {
-                line.push(' ');
-                line.push_str(word);
-            }
             // The last line takes the remaining words and is truncated below.
-            Some(line) if full => {
+            Some(line) if full || columns(line).saturating_add(columns(word)) < width => {
                 line.push(' ');
                 line.push_str(word);
             }
@@ -62,6 +60,11 @@ pub(in crate::cli) fn wrap(text: &str, width: usize, lines_max: usize) -> Vec<St
         }
     }
     lines.iter().map(|line| truncate(line, width)).collect()
+}
+
+/// Escapes and wraps text that starts at column `indent`, and indents the following lines to match.
+pub(in crate::cli) fn wrap_indented(text: &str, indent: usize, width: Width) -> String {
+    wrap(&escape(text), width.room(indent), usize::MAX).join(&format!("\n{:indent$}", ""))
 }
 
 /// Joins as many `names` as fit in `width` columns (at least one), followed by "and N more" if any

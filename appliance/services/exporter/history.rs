@@ -50,7 +50,7 @@ pub(super) struct Curves {
 impl History {
     /// Adds a point, and drops the oldest point if the history is full.
     pub(super) fn add(&mut self, sample: &Sample) {
-        let octets_of = |side: Side| {
+        let bytes_of = |side: Side| {
             let name = side.name();
             let wanted = [format!("{name}_rx_bytes"), format!("{name}_tx_bytes")];
             let counters = sample.counters.iter().filter(|it| wanted.contains(&it.name));
@@ -63,7 +63,7 @@ impl History {
         }
         self.points.push_back(Point {
             unix_ms: sample.status.now_unix_ms,
-            bytes: Side::ALL.into_iter().map(octets_of).collect(),
+            bytes: Side::ALL.into_iter().map(bytes_of).collect(),
             connections: sample.connections.iter().map(|(n, it)| (n.clone(), both(it))).collect(),
             targets: sample
                 .status

@@ -139,14 +139,13 @@ impl Policy {
         request: &Request,
         answer: &impl Fn(&Request) -> HttpResponse,
     ) -> (HttpResponse, &'static str) {
-        let is_verdict = PROBE_PATHS.contains(&request.path.as_str());
-        let allow =
-            if is_verdict { "Allow: GET, HEAD, OPTIONS\r\n" } else { "Allow: GET, HEAD\r\n" };
+        let is_probe = PROBE_PATHS.contains(&request.path.as_str());
+        let allow = if is_probe { "Allow: GET, HEAD, OPTIONS\r\n" } else { "Allow: GET, HEAD\r\n" };
         let status_only = || HttpResponse::text(answer(request).status, "");
         match request.method.as_str() {
             "GET" | "HEAD" => {}
             // HAProxy's `option httpchk` uses this method unless it is given another.
-            "OPTIONS" if is_verdict => return (status_only(), allow),
+            "OPTIONS" if is_probe => return (status_only(), allow),
             _ => {
                 return (
                     HttpResponse::text(405, "this method is not allowed; use GET or HEAD\n"),
@@ -156,7 +155,7 @@ impl Policy {
         }
         let answer = match self.refusal(request) {
             None => answer(request),
-            Some(_) if is_verdict => status_only(),
+            Some(_) if is_probe => status_only(),
             Some(refusal) => refusal,
         };
         (answer, "")

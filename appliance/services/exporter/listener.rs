@@ -105,14 +105,8 @@ impl Listener {
     ) -> Result<Self, ListenerError> {
         let listener = TcpListener::bind(address);
         let listener = listener.map_err(|source| ListenerError::Listen { address, source })?;
-        let table = Mutex::new(ConnectionTable::new());
-        Ok(Self {
-            listener,
-            tls,
-            policy,
-            connection_timeout: CONNECTION_TIMEOUT,
-            connections: table,
-        })
+        let connections = Mutex::new(ConnectionTable::new());
+        Ok(Self { listener, tls, policy, connection_timeout: CONNECTION_TIMEOUT, connections })
     }
 
     /// Returns the listening address.

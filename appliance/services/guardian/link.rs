@@ -96,18 +96,18 @@ impl Connection {
     /// Waits for the process to die and reports it. Returns whether a report was sent.
     fn wait_and_report(&mut self, recipient: Recipient, watch: &ProcessWatch) -> io::Result<bool> {
         for _ in 0..POLLS_BEFORE_RECONNECT {
-            let (is_dead, has_reports) = {
+            let (is_dead, is_readable) = {
                 let mut ends = [
-                    PollFd::new(watch.signal(), PollFlags::IN),
+                    PollFd::new(&watch.signal, PollFlags::IN),
                     PollFd::from_borrowed_fd(self.stream.as_fd(), PollFlags::IN),
                 ];
                 poll(&mut ends, Some(&POLL_INTERVAL))?;
                 (!ends[0].revents().is_empty(), !ends[1].revents().is_empty())
             };
             if is_dead {
-                return self.send_report(watch.process()).map(|()| true);
+                return self.send_report(watch.process).map(|()| true);
             }
-            if has_reports {
+            if is_readable {
                 self.read()?;
             }
             if !watch.is_recipient(recipient) {

@@ -1,13 +1,14 @@
 //! `holdfast cluster init`, `certificate` and `renew`: issue and rotate the members' certificates.
 
 use super::NamedMember;
-use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::answer::{Answer, Exit, Fault, Outcome};
 use crate::cli::commands::CONFIG_DEFAULT;
-use crate::cli::request::{call, unexpected_response};
+use crate::cli::render::files_written;
+use crate::cli::request::{call, cluster_status, unexpected_response};
 use crate::common::pki::{self, CredentialFiles, PkiError};
 use crate::config::Config;
 use clap::Args;
-use holdfast_api::{ClusterStatusRequest, RequestKind, ResponseKind, TakeCertificates};
+use holdfast_api::{RequestKind, ResponseKind, TakeCertificates};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -63,7 +64,7 @@ pub(crate) struct RenewArguments {
 }
 
 /// Creates the cluster's CA and the members' certificates.
-pub(super) fn init(arguments: &InitArguments) -> Result<Answer, Fault> {
+pub(super) fn init(arguments: &InitArguments) -> Outcome {
     let ids = members_of(arguments)?;
     let made = match &arguments.after {
         None => pki::init(&arguments.dir, &arguments.name, &ids),
@@ -79,10 +80,7 @@ pub(super) fn init(arguments: &InitArguments) -> Result<Answer, Fault> {
         };
         Fault::failure(error, next_action)
     })?;
-    let mut text = String::new();
-    for file in &files {
-        let _infallible = writeln!(text, "Wrote {}", file.display());
-    }
+    let mut text = files_written(&files);
     text.push_str(
         "\nCopy ca.pem, member-N.pem and member-N.key to member N. Copy no other file.\n\
          Keep ca.key off the members, because anyone who has it can add members.\n",
@@ -102,10 +100,8 @@ fn members_of(arguments: &InitArguments) -> Result<Vec<u64>, Fault> {
     if let Some(count) = arguments.members {
         return Ok((1..=count).collect());
     }
-    let usage = |message: String| Fault {
-        exit: Exit::Usage,
-        message,
-        next_action: "give every member once, each with its own ID and address".to_owned(),
+    let usage = |message: String| {
+        Fault::usage(message, "give every member once, each with its own ID and address")
     };
     let most = crate::config::MEMBERS_MAX;
     if arguments.named.len() > most {
@@ -124,7 +120,7 @@ fn members_of(arguments: &InitArguments) -> Result<Vec<u64>, Fault> {
 }
 
 /// Issues a certificate for a new member.
-pub(super) fn certificate(arguments: &MemberCertificateArguments) -> Result<Answer, Fault> {
+pub(super) fn certificate(arguments: &MemberCertificateArguments) -> Outcome {
     let (id, address) = (arguments.member.id, arguments.member.address);
     let files = pki::issue(&arguments.dir, id).map_err(|error| {
         let next_action = match &error {
@@ -138,10 +134,7 @@ pub(super) fn certificate(arguments: &MemberCertificateArguments) -> Result<Answ
         };
         Fault::failure(error, next_action)
     })?;
-    let mut text = String::new();
-    for file in &files {
-        let _infallible = writeln!(text, "Wrote {}", file.display());
-    }
+    let mut text = files_written(&files);
     let _infallible = write!(
         text,
         "\nNext steps:\n\n\
@@ -159,7 +152,7 @@ pub(super) fn certificate(arguments: &MemberCertificateArguments) -> Result<Answ
 }
 
 /// Installs a new certificate on the running member or, with `--conclude`, removes the previous CA.
-pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer, Fault> {
+pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Outcome {
     let config = Config::load_own(&arguments.config).map_err(|error| {
         Fault::failure(error, "give this member's configuration file with --config")
     })?;
@@ -183,9 +176,8 @@ pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer,
         }
     };
     let is_new = outcome.map_err(|error| Fault::failure(error, next_action))?;
-    let ResponseKind::Done(done) =
-        call(socket, RequestKind::TakeCertificates(TakeCertificates {}))?
-    else {
+    let request = RequestKind::TakeCertificates(TakeCertificates {});
+    let ResponseKind::Done(done) = call(socket, request)? else {
         return Err(unexpected_response());
     };
     let text = format!("Member {}: {}.", config.member.id, done.text);
@@ -195,8 +187,7 @@ pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer,
 /// Checks that all members are connected and that no member or target still uses the previous CA.
 /// Removing that CA would lock them out.
 fn check_all_use_new_ca(socket: &Path) -> Result<(), Fault> {
-    let answer = call(socket, RequestKind::ClusterStatus(ClusterStatusRequest {}))?;
-    let ResponseKind::ClusterStatus(status) = answer else { return Err(unexpected_response()) };
+    let status = cluster_status(socket)?;
     let away = status.members.iter().filter(|member| !member.this && !member.connected);
     let away = away.map(|member| format!("member {} (not connected)", member.member));
     let left: Vec<String> = status.of_former_authority.iter().cloned().chain(away).collect();

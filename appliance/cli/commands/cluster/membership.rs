@@ -1,7 +1,7 @@
 //! `holdfast cluster add`, `remove`, `replace` and `force-quorum`: change the set of members.
 
 use super::NamedMember;
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::Screen;
 use crate::cli::render::{escape, fitness};
 use crate::cli::request::{self, call, unexpected_response};
@@ -51,7 +51,7 @@ pub(super) fn add(
     arguments: AddArguments,
     leaving: Option<u64>,
     screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
+) -> Outcome {
     let AddArguments { member: NamedMember { id, address }, witness, wait } = arguments;
     let new = NewMember { member: id, address: address.to_string(), witness };
     change(socket, Some(new), leaving, wait, screen)
@@ -65,7 +65,7 @@ pub(super) fn change(
     leaving: Option<u64>,
     waits: bool,
     screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
+) -> Outcome {
     let new = add.as_ref().map(|it| it.member);
     let request = RequestKind::ChangeMembers(ChangeMembers { add, remove: leaving });
     let answer = request::command(socket, request)?;
@@ -103,7 +103,7 @@ fn step(cluster: &ClusterStatus, new: Option<u64>) -> Option<String> {
 }
 
 /// Makes a stopped surviving member the only member of the cluster.
-pub(super) fn force_quorum(arguments: &ForceArguments) -> Result<Answer, Fault> {
+pub(super) fn force_quorum(arguments: &ForceArguments) -> Outcome {
     let config = Config::load_own(&arguments.config).map_err(|error| {
         Fault::failure(error, "fix the file, then verify it with `holdfast config check`")
     })?;

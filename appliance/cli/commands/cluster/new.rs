@@ -1,12 +1,12 @@
 //! `holdfast cluster new`: generates all files for a new cluster.
 //!
 //! ```text
-//!   arguments --Reading--> Plan --founding--> directories and next steps
+//!   arguments --Validator--> Plan --bootstrap--> directories and next steps
 //!                 |
 //!                 '--> all problems in one error; nothing is written
 //! ```
 
-use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::bootstrap::{
     self, BootstrapError, Connection, InterfaceAddress, Member, Plan, RESERVED, Service, Shared,
     Target, generate_psk,
@@ -96,20 +96,19 @@ pub(crate) struct NewArguments {
 }
 
 /// Creates the cluster's directory and prints the next steps.
-pub(super) fn run(arguments: &NewArguments) -> Result<Answer, Fault> {
-    let mut reading = Validator { words: arguments, problems: Vec::new() };
-    let plan = reading.plan();
-    let Some(plan) = plan.filter(|_| reading.problems.is_empty()) else {
+pub(super) fn run(arguments: &NewArguments) -> Outcome {
+    let mut validator = Validator { arguments, problems: Vec::new() };
+    let plan = validator.plan();
+    let Some(plan) = plan.filter(|_| validator.problems.is_empty()) else {
         let message =
-            format!("invalid arguments; nothing was written\n{}", reading.problems.join("\n"));
-        let next_action =
-            "fix the arguments; see `holdfast cluster new --help` for an example".to_owned();
-        return Err(Fault { exit: Exit::Usage, message, next_action });
+            format!("invalid arguments; nothing was written\n{}", validator.problems.join("\n"));
+        let next_action = "fix the arguments; see `holdfast cluster new --help` for an example";
+        return Err(Fault::usage(message, next_action));
     };
-    let doubts = bootstrap::write(&plan, &arguments.folder).map_err(explain)?;
+    let warnings = bootstrap::write(&plan, &arguments.folder).map_err(explain)?;
     let folder = &arguments.folder;
     let mut answer = Answer::new(next_steps(&plan, folder), &summary(&plan, folder))?;
-    answer.notes.extend(doubts.iter().map(|doubt| render::escape(doubt)));
+    answer.notes.extend(warnings.iter().map(|warning| render::escape(warning)));
     if let Shared::First(Service { gateway: None, common, .. }) = &plan.shared {
         let network = common.network;
         answer.notes.push(format!("without --gateway only peers in {network} can connect"));
@@ -200,7 +199,7 @@ fn summary(plan: &Plan, folder: &Path) -> serde_json::Value {
 
 /// A validator that collects all problems in the arguments.
 struct Validator<'a> {
-    words: &'a NewArguments,
+    arguments: &'a NewArguments,
     problems: Vec<String>,
 }
 
@@ -209,12 +208,16 @@ impl<'a> Validator<'a> {
         self.problems.push(format!("{what}; {remedy}"));
     }
 
+    fn missing(&mut self, option: &str, example: &str) {
+        self.problems.push(format!("{option} is required; write {option} {example}"));
+    }
+
     /// Validates all arguments, continuing after errors. Returns `None` only if a problem was
     /// recorded.
     fn plan(&mut self) -> Option<Plan> {
         let name = self.name();
         let members = self.members();
-        let shared = match &self.words.from {
+        let shared = match &self.arguments.from {
             Some(file) => self.load_export(file).map(Shared::Former),
             None => self.service().map(Shared::First),
         };
@@ -254,9 +257,10 @@ impl<'a> Validator<'a> {
     /// Reads the addresses, targets and connections of a cluster that is not restored from an
     /// export.
     fn service(&mut self) -> Option<Service> {
-        let common = self.interface_address("--common", &self.words.common, "198.51.100.100/24");
+        let common =
+            self.interface_address("--common", &self.arguments.common, "198.51.100.100/24");
         let gateway = self.gateway(common);
-        let inside = self.interface_address("--inside", &self.words.inside, "192.0.2.100/24");
+        let inside = self.interface_address("--inside", &self.arguments.inside, "192.0.2.100/24");
         let targets = self.targets(inside);
         let connections = self.connections();
         let (common, inside) = (common?, inside?);
@@ -264,8 +268,8 @@ impl<'a> Validator<'a> {
     }
 
     fn name(&mut self) -> Option<String> {
-        let folder = self.words.folder.file_name().and_then(|name| name.to_str());
-        let name = self.words.name.as_deref().or(folder).unwrap_or_default();
+        let folder = self.arguments.folder.file_name().and_then(|name| name.to_str());
+        let name = self.arguments.name.as_deref().or(folder).unwrap_or_default();
         if !is_name(name) {
             let what = format!("{name:?} is not a valid cluster name");
             self.problem(what, format_args!("set --name to a name of {NAME_FORM}"));
@@ -304,16 +308,13 @@ impl<'a> Validator<'a> {
             pairs.push((name, value));
         }
         if words.is_empty() {
-            self.problem(
-                format_args!("{option} is required"),
-                format_args!("write {option} {example}"),
-            );
+            self.missing(option, example);
         }
         pairs
     }
 
     fn members(&mut self) -> Vec<Member> {
-        let named = self.named("--member", &self.words.members, "m1=10.99.0.1");
+        let named = self.named("--member", &self.arguments.members, "m1=10.99.0.1");
         self.count(named.len());
         let names: Vec<_> = named.iter().map(|(name, _)| *name).collect();
         let ports = self.ports(&names);
@@ -358,7 +359,7 @@ impl<'a> Validator<'a> {
             let what = format!("{members} members are too many");
             self.problem(what, format_args!("a cluster has at most {MEMBERS_MAX}"));
         }
-        let witnesses: BTreeSet<_> = self.words.witnesses.iter().collect();
+        let witnesses: BTreeSet<_> = self.arguments.witnesses.iter().collect();
         if members > 0 && witnesses.len() >= members {
             self.problem(
                 "every member is a witness, so no member could carry traffic",
@@ -370,7 +371,7 @@ impl<'a> Validator<'a> {
     /// Parses the `--ports` arguments. Each pair of devices is for one member, or for all members
     /// (`None`).
     fn ports(&mut self, members: &[&str]) -> Vec<(Option<&'a str>, [String; 2])> {
-        for witness in &self.words.witnesses {
+        for witness in &self.arguments.witnesses {
             if !members.contains(&witness.as_str()) {
                 self.problem(
                     format_args!("--witness {witness}: no such member"),
@@ -379,7 +380,7 @@ impl<'a> Validator<'a> {
             }
         }
         let mut all = Vec::new();
-        for word in &self.words.ports {
+        for word in &self.arguments.ports {
             // In a device string, a colon or comma precedes any `=`, so its start is never a valid
             // name.
             let (member, devices) = match word.split_once('=') {
@@ -418,7 +419,7 @@ impl<'a> Validator<'a> {
         ports: &[(Option<&str>, [String; 2])],
     ) -> Option<[String; 2]> {
         let own = ports.iter().find(|(owner, _)| *owner == Some(member));
-        if self.words.witnesses.iter().any(|witness| witness == member) {
+        if self.arguments.witnesses.iter().any(|witness| witness == member) {
             if own.is_some() {
                 self.problem(
                     format_args!("--ports {member}=...: a witness has no ports"),
@@ -444,10 +445,7 @@ impl<'a> Validator<'a> {
         example: &str,
     ) -> Option<InterfaceAddress> {
         let Some(word) = word else {
-            self.problem(
-                format_args!("{option} is required"),
-                format_args!("write {option} {example}"),
-            );
+            self.missing(option, example);
             return None;
         };
         let found = interface_address(word);
@@ -460,7 +458,7 @@ impl<'a> Validator<'a> {
     }
 
     fn gateway(&mut self, common: Option<InterfaceAddress>) -> Option<Ipv4Addr> {
-        let word = self.words.gateway.as_ref()?;
+        let word = self.arguments.gateway.as_ref()?;
         let Ok(gateway) = word.parse() else {
             self.problem(
                 format_args!("--gateway {word}: not an IPv4 address"),
@@ -483,7 +481,7 @@ impl<'a> Validator<'a> {
     fn targets(&mut self, inside: Option<InterfaceAddress>) -> Vec<Target> {
         let mut addresses: BTreeSet<_> = inside.iter().map(|inside| inside.address).collect();
         let mut targets = Vec::new();
-        for (name, value) in self.named("--target", &self.words.targets, "web1=192.0.2.11") {
+        for (name, value) in self.named("--target", &self.arguments.targets, "web1=192.0.2.11") {
             let Ok(address) = value.parse() else {
                 let what = format!("--target {name}: {value:?} is not an IPv4 address");
                 self.problem(what, format_args!("write {name}=192.0.2.11"));
@@ -505,10 +503,10 @@ impl<'a> Validator<'a> {
     }
 
     fn connections(&mut self) -> Vec<Connection> {
-        let named = self.named("--connection", &self.words.connections, "road=10.77.0.0/16");
-        let mut keys = match self.words.psk_files.is_empty() {
+        let named = self.named("--connection", &self.arguments.connections, "road=10.77.0.0/16");
+        let mut keys = match self.arguments.psk_files.is_empty() {
             true => Vec::new(),
-            false => self.named("--psk-file", &self.words.psk_files, "road=road.psk"),
+            false => self.named("--psk-file", &self.arguments.psk_files, "road=road.psk"),
         };
         let mut connections = Vec::new();
         for (name, value) in named {

@@ -1,27 +1,21 @@
 //! `holdfast cluster status`: shows the members and the state of the replication.
 
-use crate::cli::answer::{Answer, Fault};
+use crate::cli::answer::{Answer, Outcome};
 use crate::cli::lists::ListOptions;
 use crate::cli::render::{
-    Column, Table, Width, dash, escape, fitness, rfc3339, role_name, wrap, yes_no,
+    Column, Table, Width, dash, escape, fitness, or_dash, rfc3339, role_name, wrap_indented, yes_no,
 };
-use crate::cli::request::{call, unexpected_response};
+use crate::cli::request;
 use crate::common::plural::counted;
-use holdfast_api::{
-    ClusterStatus, ClusterStatusRequest, MemberInfo, RequestKind, ResponseKind, Role,
-};
+use holdfast_api::{ClusterStatus, MemberInfo, Role};
 use std::path::Path;
 
 /// The width of the labels in `cluster status`.
 const LABEL_COLUMNS: usize = 14;
 
 /// Shows the status. The exit code says whether the cluster is healthy.
-pub(super) fn run(socket: &Path, view: &ListOptions, width: Width) -> Result<Answer, Fault> {
-    let ResponseKind::ClusterStatus(mut cluster) =
-        call(socket, RequestKind::ClusterStatus(ClusterStatusRequest {}))?
-    else {
-        return Err(unexpected_response());
-    };
+pub(super) fn run(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
+    let mut cluster = request::cluster_status(socket)?;
     let is_healthy = is_healthy(&cluster);
     let mut picked = view.pick_rows(&mut cluster.members, "member");
     // The output has more than the member table, so it is kept even if no row matches.
@@ -67,11 +61,9 @@ fn cluster_status(cluster: &ClusterStatus, width: Width) -> String {
     text.push('\n');
     text.push_str(&member_table(cluster, width));
     if !cluster.refusals.is_empty() {
-        let mut table =
-            Table::new(width, &[Column::Number("COUNT"), Column::Text("REASON FOR REFUSAL")]);
-        for refusal in &cluster.refusals {
-            table.push([refusal.count.to_string(), refusal.reason.clone()]);
-        }
+        let table = Table::new(width, &cluster.refusals)
+            .column(Column::Number("COUNT"), |refusal| refusal.count)
+            .column(Column::Text("REASON FOR REFUSAL"), |refusal| &refusal.reason);
         text.push('\n');
         text.push_str(&table.render());
         for refusal in cluster.refusals.iter().filter(|refusal| !refusal.next_action.is_empty()) {
@@ -90,8 +82,7 @@ fn field(label: &str, value: &str, width: Width) -> String {
     if value.is_empty() {
         return String::new();
     }
-    let lines = wrap(&escape(value), width.room(LABEL_COLUMNS), usize::MAX);
-    format!("{label:<LABEL_COLUMNS$}{}\n", lines.join(&format!("\n{:LABEL_COLUMNS$}", "")))
+    format!("{label:<LABEL_COLUMNS$}{}\n", wrap_indented(value, LABEL_COLUMNS, width))
 }
 
 /// Lists the members for which `value` returns a text, each with its ID.
@@ -166,33 +157,16 @@ fn succession(cluster: &ClusterStatus) -> Vec<Field> {
 }
 
 fn member_table(cluster: &ClusterStatus, width: Width) -> String {
-    let mut table = Table::new(
-        width,
-        &[
-            Column::Number("MEMBER"),
-            Column::Key("ROLE"),
-            Column::Text("ADDRESS"),
-            Column::Key("CONNECTED"),
-            Column::Number("LOG INDEX"),
-            Column::Number("BEHIND"),
-            Column::Text("RELEASE"),
-            Column::WideNumber("CERT DAYS LEFT"),
-        ],
-    );
-    for member in &cluster.members {
-        let behind = |matched| cluster.commit_index.saturating_sub(matched);
-        let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |n| n.to_string());
-        let this = if member.this { " (this)" } else { "" };
-        table.push([
-            member.member.to_string(),
-            format!("{}{this}", role_name(member)),
-            dash(&member.address),
-            yes_no(member.connected),
-            number(member.matched_index),
-            number(member.matched_index.map(behind)),
-            dash(&member.release),
-            member.certificate_days.map_or_else(|| dash(""), |days| days.to_string()),
-        ]);
-    }
-    table.render()
+    let behind = |matched| cluster.commit_index.saturating_sub(matched);
+    let this = |member: &MemberInfo| if member.this { " (this)" } else { "" };
+    Table::new(width, &cluster.members)
+        .column(Column::Number("MEMBER"), |member| member.member)
+        .column(Column::Key("ROLE"), |member| format!("{}{}", role_name(member.role), this(member)))
+        .column(Column::Text("ADDRESS"), |member| dash(&member.address))
+        .column(Column::Key("CONNECTED"), |member| yes_no(member.connected))
+        .column(Column::Number("LOG INDEX"), |member| or_dash(member.matched_index))
+        .column(Column::Number("BEHIND"), |member| or_dash(member.matched_index.map(behind)))
+        .column(Column::Text("RELEASE"), |member| dash(&member.release))
+        .column(Column::WideNumber("CERT DAYS LEFT"), |member| or_dash(member.certificate_days))
+        .render()
 }

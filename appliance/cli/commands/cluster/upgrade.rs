@@ -12,7 +12,7 @@
 
 mod remote;
 
-use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::answer::{Answer, Exit, Fault, Outcome};
 use crate::cli::lists::Screen;
 use crate::cli::stopping::may_stop;
 use clap::Args;
@@ -114,15 +114,11 @@ fn is_release_of(package: &str, running: &str) -> bool {
 }
 
 /// Upgrades all members to the given package or system image.
-pub(super) fn run(wanted: &UpgradeArguments, screen: &mut Screen<'_>) -> Result<Answer, Fault> {
+pub(super) fn run(wanted: &UpgradeArguments, screen: &mut Screen<'_>) -> Outcome {
     upgrade_all(wanted, SETTLE_TIMEOUT, screen)
 }
 
-fn upgrade_all(
-    wanted: &UpgradeArguments,
-    settle: Duration,
-    screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
+fn upgrade_all(wanted: &UpgradeArguments, settle: Duration, screen: &mut Screen<'_>) -> Outcome {
     let name = wanted.file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._+~-".contains(c);
     if !wanted.file.is_file() || !name.chars().all(is_plain) {

@@ -1,6 +1,6 @@
 //! `holdfast config check`: reports the problems in a configuration file.
 
-use crate::cli::answer::{Answer, Exit, Fault, config_error};
+use crate::cli::answer::{Answer, Exit, Outcome, config_error};
 use crate::cli::render::{escape, escape_lines};
 use crate::common::plural::counted;
 use crate::common::preflight::{self, Checked};
@@ -14,7 +14,7 @@ const FINDINGS_SHOWN: usize = 100;
 
 /// Reports a configuration file's errors and warnings, and the checks that could not be run on this
 /// machine.
-pub(super) fn run(path: &Path) -> Result<Answer, Fault> {
+pub(super) fn run(path: &Path) -> Outcome {
     let Checked { config, findings, unchecked } = match preflight::check_member(path) {
         Ok(checked) => checked,
         Err(ConfigError::Invalid { problems, .. }) => {
@@ -42,8 +42,8 @@ pub(super) fn run(path: &Path) -> Result<Answer, Fault> {
     }
     let sound =
         if unchecked.is_empty() { "sound" } else { "sound as far as this machine can check" };
-    if let Some(object) = value.as_object_mut().filter(|_| !unchecked.is_empty()) {
-        object.insert("unchecked".to_owned(), unchecked.into());
+    if !unchecked.is_empty() {
+        value["unchecked"] = unchecked.into();
     }
     let (connections, targets) = config
         .traffic
@@ -71,8 +71,8 @@ fn verdict(path: &Path, problems: &[Problem], warnings: &[Problem]) -> serde_jso
     let list = |all: &[Problem]| all.iter().map(problem_json).collect::<Vec<_>>();
     let mut value =
         json!({ "file": path, "valid": problems.is_empty(), "problems": list(problems) });
-    if let Some(object) = value.as_object_mut().filter(|_| !warnings.is_empty()) {
-        object.insert("warnings".to_owned(), list(warnings).into());
+    if !warnings.is_empty() {
+        value["warnings"] = list(warnings).into();
     }
     value
 }

@@ -1,7 +1,7 @@
 //! `holdfast config import`: converts strongSwan and libreswan connections to Holdfast's
 //! configuration format.
 
-use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::answer::{Answer, Exit, Fault, Outcome};
 use crate::cli::render::escape;
 use crate::common::pki::write_private;
 use crate::common::plural::counted;
@@ -32,7 +32,7 @@ pub(crate) struct ImportArguments {
 }
 
 /// Converts the file and writes the result to standard output or to `--output`.
-pub(super) fn run(arguments: &ImportArguments) -> Result<Answer, Fault> {
+pub(super) fn run(arguments: &ImportArguments) -> Outcome {
     let ImportArguments { file, output, from_peer, local, dialect } = arguments;
     let choices = ImportOptions { from_peer: *from_peer, dialect: *dialect, local: local.clone() };
     let import = import::import(file, &choices).map_err(|error| import_error(&error))?;
@@ -46,16 +46,12 @@ pub(super) fn run(arguments: &ImportArguments) -> Result<Answer, Fault> {
         "left_out": import.left_out,
         "notes": import.notes,
     });
-    let (name, result) = match output {
-        Some(output) => ("output", json!(output)),
-        None => ("configuration", json!(*import.text)),
-    };
-    if let Some(object) = value.as_object_mut() {
-        object.insert(name.to_owned(), result);
-    }
-    let text = match output {
-        Some(output) => format!("Wrote {}", escape(&output.display().to_string())),
-        None => import.text.to_string(),
+    let text = if let Some(output) = output {
+        value["output"] = json!(output);
+        format!("Wrote {}", escape(&output.display().to_string()))
+    } else {
+        value["configuration"] = json!(*import.text);
+        import.text.to_string()
     };
     let mut answer = Answer::new(text, &value)?;
     answer.notes = notes(&import, output.is_none());

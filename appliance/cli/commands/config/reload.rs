@@ -1,7 +1,8 @@
 //! `holdfast config reload`: reloads like SIGHUP, and reports the result. It is the systemd unit's
 //! `ExecReload`.
 
-use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::answer::{Answer, Exit, Fault, Outcome};
+use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::render::escape;
 use crate::cli::settings::{as_map, fetch, send_change};
 use crate::config::{Config, SOCKET_DEFAULT};
@@ -10,12 +11,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-/// The file that the systemd unit starts the daemon with.
-const UNIT_CONFIGURATION: &str = "/etc/holdfast/holdfast.toml";
-
 /// Makes the member reread its configuration file and its certificates, and fails if the member
 /// refuses either.
-pub(super) fn run(socket: &Path) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path) -> Outcome {
     let socket = &unit_socket(socket).unwrap_or_else(|| socket.to_owned());
     // A member that cannot show its configuration can still be reloaded.
     let before = fetch(socket, false);
@@ -45,13 +43,13 @@ pub(super) fn run(socket: &Path) -> Result<Answer, Fault> {
 /// unit cannot pass `--socket`.
 fn unit_socket(socket: &Path) -> Option<PathBuf> {
     let is_missing = socket == Path::new(SOCKET_DEFAULT) && !socket.exists();
-    let config = is_missing.then(|| Config::load_own(Path::new(UNIT_CONFIGURATION)))?.ok()?;
+    let config = is_missing.then(|| Config::load_own(Path::new(CONFIG_DEFAULT)))?.ok()?;
     Some(config.member.socket)
 }
 
 /// Sends SIGHUP to the daemon that systemd names. After a package upgrade the unit is newer than
 /// the running daemon.
-fn signal_earlier_release(fault: Fault) -> Result<Answer, Fault> {
+fn signal_earlier_release(fault: Fault) -> Outcome {
     let daemon = std::env::var("MAINPID").ok().and_then(|pid| pid.parse::<i32>().ok());
     let Some(daemon) = daemon.filter(|pid| *pid > 0).and_then(Pid::from_raw) else {
         return Err(Fault { next_action: "send SIGHUP to holdfastd instead".to_owned(), ..fault });

@@ -7,7 +7,7 @@
 //! This command sees only the new key. The connection's existing keys are represented by their
 //! digests.
 
-use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::answer::{Exit, Fault, Outcome};
 use crate::cli::render::shell_word;
 use crate::cli::request::unexpected_response;
 use crate::cli::settings::{ChangeOptions, entry_of, fetch, is_applied, put, read_key};
@@ -34,7 +34,7 @@ pub(crate) struct KeyArguments {
 }
 
 /// Sets a connection's new key, or removes its previous key.
-pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Outcome {
     let KeyArguments { name, psk_file, forget_former, trial } = arguments;
     let key = psk_file.as_deref().map(read_key).transpose()?;
     let settings = fetch(socket, false)?;
@@ -84,13 +84,12 @@ fn without_previous(mut entry: Table) -> Table {
 fn rotate_key(entry: Table, name: &str, key: &str) -> Result<Table, Fault> {
     if entry.contains_key(PREVIOUS_DIGEST) {
         let command = format!("holdfast connection key {} --forget-previous", shell_word(name));
-        return Err(Fault {
-            exit: Exit::Usage,
-            message: format!(
+        return Err(Fault::usage(
+            format!(
                 "connection {name:?} still has a previous key, and another rotation would lock out peers that use it"
             ),
-            next_action: format!("once all peers use the current key, run: {command}"),
-        });
+            format!("once all peers use the current key, run: {command}"),
+        ));
     }
     let present = entry.get(CURRENT_DIGEST).cloned().ok_or_else(unexpected_response)?;
     let mut entry = with_key(entry, key);

@@ -6,12 +6,10 @@ use super::queue::ownership;
 use super::runner::Message;
 use crate::cli::answer::Fault;
 use crate::cli::commands::events::Follower;
-use crate::cli::request::{self, STATUS, unexpected_response};
+use crate::cli::request;
 use crate::common::plural::counted;
 use crossbeam::channel::Sender;
-use holdfast_api::{
-    Event, Named, Problem, RequestKind, ResponseKind, Role, Service, ServiceReport,
-};
+use holdfast_api::{Event, Named, Problem, RequestKind, Role, Service, ServiceReport};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -119,9 +117,7 @@ impl EventPosition {
 
 /// Returns the current role as an event, for hooks that have missed the events that led to it.
 fn state(socket: &Path) -> Result<Event, Fault> {
-    let ResponseKind::Status(status) = request::call(socket, STATUS)? else {
-        return Err(unexpected_response());
-    };
+    let status = request::status(socket)?;
     let owner = status.cluster.as_ref().and_then(|cluster| cluster.owner.clone());
     let role = Role::try_from(status.role).map_or("unknown", Role::name);
     let member = status.cluster.as_ref().map_or(0, |cluster| cluster.member);

@@ -100,8 +100,13 @@ fn upgraded_with(name: &str, files: &[(&str, &str)]) -> (Result<Answer, Fault>, 
         ssh: path("ssh").display().to_string(),
     };
     let (mut out, mut stderr) = (Vec::new(), Vec::new());
-    let screen =
-        &mut Screen { out: &mut out, stderr: &mut stderr, json: false, is_terminal: false };
+    let screen = &mut Screen {
+        out: &mut out,
+        stderr: &mut stderr,
+        json: false,
+        is_terminal: false,
+        width: crate::cli::Width::Any,
+    };
     let result = upgrade_all(&wanted, Duration::ZERO, screen);
     (result, fs::read_to_string(path("log")).unwrap())
 }
