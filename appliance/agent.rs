@@ -55,7 +55,8 @@ const FIRST_LINK_TOKEN: usize = 16;
 /// The maximum number of socket events that the agent takes from one poll.
 const EVENTS_MAX: usize = 64;
 
-/// The interval at which the agent reports its health to the members and writes the state file.
+/// The interval at which the agent reports its health to the cluster members and writes the state
+/// file.
 const REPORT_INTERVAL_MS: u64 = 1_000;
 const EVENT_LOOP_FAILED: &str = "cannot set up the event loop";
 
@@ -106,7 +107,7 @@ struct Agent<'a> {
     host: Host<'a>,
     owner_tracker: OwnerTracker,
     health: Arc<Mutex<Health>>,
-    /// The latest health check results, which are reported to the members.
+    /// The latest health check results, which are reported to the cluster members.
     latest_health: Health,
     state: StateFile,
     /// The reason why the latest owner announcement could not be applied, if any.
@@ -344,7 +345,7 @@ impl<'a> Agent<'a> {
     }
 
     /// Restores the host's return routes and its nftables filter if needed, and reports to the
-    /// members at once when that starts or stops failing.
+    /// cluster members at once when that starts or stops failing.
     fn repair_host(&mut self) {
         let followed = self.owner_tracker.latest().filter(|_| self.announcement_error.is_none());
         let kept = self.host.repair(followed).and_then(|()| {
@@ -366,7 +367,8 @@ impl<'a> Agent<'a> {
         self.next_report = Nanos::ZERO;
     }
 
-    /// Returns whether the services accept connections and replies can reach the owner.
+    /// Returns whether the services accept connections and replies can reach the owner (active
+    /// node).
     fn is_healthy(&self) -> bool {
         self.latest_health.is_healthy() && self.restore_error.is_none()
     }

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 
 const TABLES: [&str; 6] =
     ["rfc7296.md", "rfc7383.md", "rfc7427.md", "rfc4555.md", "rfc6311.md", "rfc8598.md"];
-/// The prefixes of the reasons that may replace a test.
+/// The prefixes of the reasons that an RFC compliance table may give instead of naming a test.
 const REASONS: [&str; 3] = ["untested: ", "not met: ", "not ours: "];
 
 fn root() -> PathBuf {
@@ -35,7 +35,7 @@ fn table(name: &str) -> String {
     fs::read_to_string(root().join("tests/compliance").join(name)).expect("a table is text")
 }
 
-/// One requirement, with the cells of its table row.
+/// One RFC requirement, with the cells of its row in a compliance table.
 struct Entry {
     line: String,
     section: String,
@@ -59,7 +59,7 @@ fn entries(table: &str) -> Vec<Entry> {
     rows.map(entry).collect()
 }
 
-/// Returns the sections that contain requirements, from the list below a table.
+/// Returns the RFC sections that contain requirements, from the list below a compliance table.
 fn sections(table: &str) -> BTreeSet<&str> {
     fn name(section: &str) -> &str {
         let (name, words) =
@@ -71,7 +71,7 @@ fn sections(table: &str) -> BTreeSet<&str> {
     list.split_whitespace().map(name).collect()
 }
 
-/// Returns the names in backticks.
+/// Returns the file and test names that a Markdown table cell has in backticks.
 fn names(cell: &str) -> impl Iterator<Item = &str> {
     cell.split('`').skip(1).step_by(2)
 }

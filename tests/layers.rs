@@ -11,7 +11,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// The layer of each package in the workspace.
+/// The architectural layer of each package in the workspace. A package may depend only on lower
+/// layers.
 const LAYERS: &[(&str, u32)] = &[
     ("holdfast-api", 0),
     ("holdfast-crypto", 0),
@@ -105,7 +106,8 @@ fn no_library_crate_depends_on_dpdk() {
     }
 }
 
-/// The CLI must run on an operator's laptop, and the agent on a target, neither of which has DPDK.
+/// Tests that only the daemon links DPDK. The CLI must run on an operator's laptop, and the agent
+/// on a backend server, neither of which has DPDK.
 #[test]
 fn only_the_daemon_needs_the_dpdk_libraries() {
     for (program, needs_dpdk) in
@@ -140,8 +142,8 @@ fn shipped_binaries_are_built_without_the_testing_feature() {
     assert!(testing.is_empty(), "{testing:#?}");
 }
 
-/// A crate that is tested together with `holdfast-features` gets the same features as in the whole
-/// workspace, so no dependency is built twice.
+/// Tests that a crate that is tested together with `holdfast-features` gets the same Cargo features
+/// as in the whole workspace, so that no dependency is built twice.
 #[test]
 fn single_crate_test_builds_use_the_same_features_as_the_workspace() {
     let all = features_in_tests(&["--workspace"]);
@@ -186,7 +188,7 @@ fn product_code(module: &Path) -> String {
 }
 
 #[test]
-fn parts_of_the_appliance_import_only_shared_parts() {
+fn top_level_appliance_modules_do_not_import_each_other() {
     let appliance = Path::new(env!("CARGO_MANIFEST_DIR")).join("appliance");
     let lib = fs::read_to_string(appliance.join("lib.rs")).expect("lib.rs is readable");
     let declared: BTreeSet<&str> =

@@ -132,7 +132,7 @@ fn rust_sources(dir: &Path, into: &mut String) {
 }
 
 #[test]
-fn every_guarantee_names_a_test_that_exists() {
+fn every_guarantee_in_the_manual_names_an_existing_test() {
     let page = fs::read_to_string(root().join("docs/guarantees.md")).expect("the page");
     let mut sources = String::new();
     for dir in ["appliance", "crates", "tests"] {

@@ -19,7 +19,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use syn::visit::Visit;
 
-/// The one message without a Rust type. The code adds its fields to a message of raft-rs.
+/// The name of the only protobuf message without a Rust type. The code adds its fields to a message
+/// of raft-rs.
 const RAFT_EXTENSIONS: &str = "holdfast.replica.RaftExtensions";
 
 fn root() -> PathBuf {
@@ -55,13 +56,14 @@ fn compile(directory: &Path) -> DescriptorPool {
 /// A field of a Rust struct, or a variant of a Rust enum.
 #[derive(Clone, Default)]
 struct Field {
-    /// The name in snake case.
+    /// The name of the Rust field or variant, in snake case.
     name: String,
-    /// The label and type as in a schema, but with `message` or `enum` in place of a type's name.
+    /// The field's label and type as in a `.proto` file, but with `message` or `enum` in place of a
+    /// type's name.
     shape: String,
     /// The name of the message, enum or oneof type that the field holds.
     holds: Option<String>,
-    /// The tag, or the `tags` list of a oneof, or the value of an enum's variant.
+    /// The field's protobuf tag, or the `tags` list of a oneof, or the value of an enum's variant.
     tags: Vec<i64>,
 }
 
@@ -102,7 +104,7 @@ impl Field {
         field
     }
 
-    /// Returns the line that a schema needs for this field.
+    /// Returns the line that a `.proto` file needs for this Rust field.
     fn schema_line(&self, tag: i64) -> String {
         let held = self.holds.as_deref().unwrap_or("Empty");
         let shape = self.shape.replace("message", held).replace("enum", held);
@@ -134,7 +136,8 @@ fn innermost_name(ty: &syn::Type) -> Option<String> {
     }
 }
 
-/// Returns the equivalent of [`Field::shape`] for a field of a schema.
+/// Returns the label and type of a field in a `.proto` file, in the form that is compared with the
+/// Rust field.
 fn shape_of(field: &FieldDescriptor) -> String {
     let name = |kind: Kind| match kind {
         Kind::Message(_) => "message".to_owned(),
@@ -218,7 +221,7 @@ impl Visit<'_> for RustTypes {
     }
 }
 
-/// A comparison of the Rust types of one crate with its schemas.
+/// A comparison of the prost types of one crate with its `.proto` files.
 struct Comparison {
     rust: RustTypes,
     /// The pairs of a Rust type and a schema type that have been compared.
@@ -263,7 +266,8 @@ impl Comparison {
         }
     }
 
-    /// Compares one field and returns its tag. `oneof` lists the tags of the field's oneof, if any.
+    /// Compares one protobuf field with its Rust field, and returns its tag. `oneof` lists the tags
+    /// of the field's oneof, if any.
     fn field(&mut self, message: &MessageDescriptor, field: &Field, oneof: &[i64]) -> u32 {
         let schema = message.full_name();
         let &[tag] = &field.tags[..] else { panic!("{schema}: {} needs a tag", field.name) };
@@ -348,7 +352,7 @@ fn proto_files_match_the_prost_types() {
 }
 
 #[test]
-fn comparison_reports_each_kind_of_difference() {
+fn proto_check_reports_each_kind_of_mismatch_with_the_rust_types() {
     const RUST: &str = r#"
         #[derive(Message)]
         struct Top {

@@ -168,8 +168,8 @@ fn controller_thread_uses_no_blocking_calls() {
     }
 }
 
-/// The calls that enforce an invariant, each with the only module of the `member` crate that may
-/// use it.
+/// The calls that enforce a safety invariant, each with the only module of the `member` crate that
+/// may make the call.
 const INVARIANTS: &[(&str, &str)] = &[
     ("Output::Lease(", "ownership"),
     ("WorkerCommand::Grant", "sas"),
@@ -287,7 +287,7 @@ const UNSAFE_PLACES: &[&str] = &[
 ];
 
 #[test]
-fn no_other_file_has_unsafe_code() {
+fn unsafe_code_appears_only_in_allowlisted_files() {
     let forms =
         [" {", " fn", " impl", " trait", " extern", "("].map(|next| format!("unsafe{next}"));
     let places: Vec<PathBuf> = UNSAFE_PLACES.iter().map(|place| root().join(place)).collect();
@@ -322,8 +322,8 @@ fn no_test_is_ignored() {
 }
 
 #[test]
-fn files_stay_readable_in_length() {
-    /// The hard limit. The goal is 600 lines.
+fn no_source_file_exceeds_the_line_limit() {
+    /// The maximum number of lines in a source file. The goal is 600 lines.
     const LINES_MAX: usize = 1000;
     for file in all_rust_files() {
         let lines = fs::read_to_string(&file).expect("a source file is readable").lines().count();

@@ -45,8 +45,8 @@ pub(super) struct GueReceiver {
     accepted: Option<AcceptedEpoch>,
     /// The service addresses in this host's configuration.
     service: Vec<IpAddr>,
-    /// Whether the member on this host is the owner. If so, any GUE packet comes from another
-    /// sender and is refused.
+    /// Whether the member on this host is the owner (active node). If so, any GUE packet comes from
+    /// another sender and is refused.
     local: bool,
     pub(super) counts: GueCounters,
     buffer: Vec<u8>,
@@ -55,9 +55,9 @@ pub(super) struct GueReceiver {
 /// The counters of received GUE packets.
 #[derive(Debug, Clone, Default)]
 pub(super) struct GueCounters {
-    /// Packets that were delivered to the host.
+    /// The number of GUE packets whose inner packet was delivered to the host.
     pub(super) accepted: u64,
-    /// Packets that were dropped, by reason.
+    /// The number of received GUE packets that were dropped, by reason.
     pub(super) refused: BTreeMap<&'static str, u64>,
     /// Authentic packets that the TUN device did not accept.
     pub(super) undelivered: u64,
@@ -75,7 +75,7 @@ impl GueCounters {
     }
 }
 
-/// The reason for refusing a GUE packet while the member on this host is the owner.
+/// The reason for refusing a GUE packet while the member on this host is the owner (active node).
 const LOCAL: &str = "local";
 /// The reason for refusing a GUE packet before any owner is known.
 const NO_OWNER: &str = "no_owner";

@@ -83,7 +83,8 @@ fn load_percent(loadavg: &str, cpus: usize) -> Option<u32> {
     Some((load * 100.0 / cpus.max(1) as f64) as u32)
 }
 
-/// Returns the count in the line "TCP: inuse 5 orphan ..." of `/proc/net/sockstat`.
+/// Returns the number of TCP sockets from the line "TCP: inuse 5 orphan ..." of
+/// `/proc/net/sockstat`.
 fn tcp_in_use(sockstat: &str) -> Option<u64> {
     let line = sockstat.lines().find_map(|line| line.strip_prefix("TCP: inuse "))?;
     line.split_whitespace().next()?.parse().ok()

@@ -97,7 +97,7 @@ fn has_pinned(text: &str, address: Ipv4Addr, station: MacAddr, device: &str) -> 
 mod tests {
     use super::*;
 
-    /// The routing table as a little-endian kernel prints it.
+    /// Sample contents of `/proc/net/route`, as a little-endian kernel prints them.
     const ROUTE_TABLE: &str = "\
 Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT
 inside\t00004D0A\t640200C0\t0003\t0\t0\t0\t0000FFFF\t0\t0\t0
@@ -111,7 +111,7 @@ IP address       HW type     Flags       HW address            Mask     Device
 
     #[test]
     #[cfg(target_endian = "little")]
-    fn a_route_is_found_by_its_exact_network() {
+    fn kernel_route_table_lookup_matches_only_the_exact_prefix() {
         let routes = parse_routes(ROUTE_TABLE);
         let to = |text: &str| {
             routes.iter().filter(|route| route.destination.to_string() == text).count()

@@ -1,4 +1,4 @@
-//! Maintains one TLS connection to each member, and reconnects with exponential backoff.
+//! Maintains one TLS connection to each cluster member, and reconnects with exponential backoff.
 
 use crate::common::agent_protocol::{
     FromTarget, FromTargetBody, Hello, MESSAGE_BYTES_MAX, ToTarget, VERSION_MAJOR,
@@ -17,14 +17,14 @@ use std::io;
 use std::net::SocketAddr;
 use zeroize::Zeroizing;
 
-/// The initial and the maximum delay before reconnecting to a member. The maximum is short because
-/// a returning member may be the next owner, whose announcement is urgent.
+/// The initial and the maximum delay before reconnecting to a cluster member. The maximum is short
+/// because a returning member may be the next owner, whose announcement is urgent.
 const RECONNECT_DELAY_MS: (u64, u64) = (50, 1_000);
 
 /// The timeout for connecting and completing the TLS handshake.
 const CONNECT_TIMEOUT_MS: u64 = 3_000;
 
-/// The limits of the send queue for one member, which holds a few reports and replies.
+/// The limits of the send queue for one cluster member, which holds a few reports and replies.
 const QUEUE_LIMITS: QueueLimits = QueueLimits { messages: 16, bytes: 16 * MESSAGE_BYTES_MAX };
 
 #[derive(Debug)]
@@ -36,7 +36,7 @@ enum State {
         channel: Box<Channel>,
         deadline: Nanos,
         greeted: bool,
-        /// The previous connection to the member, which stays open until the new one is
+        /// The previous connection to the cluster member, which stays open until the new one is
         /// established, and is used again if the new one fails.
         previous: Option<Box<Channel>>,
     },
@@ -62,7 +62,7 @@ pub(crate) struct Links {
     first_token: usize,
     links: Vec<Link>,
     received: VecDeque<(u64, ToTarget)>,
-    /// The members whose connection was established since the last call of `take_joined`.
+    /// The cluster members whose connection was established since the last call of `take_joined`.
     joined: Vec<u64>,
 }
 
@@ -108,23 +108,23 @@ impl Links {
         }
     }
 
-    /// Returns the IDs of the connected members.
+    /// Returns the IDs of the connected cluster members.
     pub(crate) fn connected(&self) -> Vec<u64> {
         let up = self.links.iter().filter(|link| matches!(link.state, State::Up { .. }));
         up.map(|link| link.member).collect()
     }
 
-    /// Returns the next received message and the ID of the member that sent it.
+    /// Returns the next received message and the ID of the cluster member that sent it.
     pub(crate) fn poll_received(&mut self) -> Option<(u64, ToTarget)> {
         self.received.pop_front()
     }
 
-    /// Returns the members whose connection was established since the last call.
+    /// Returns the cluster members whose connection was established since the last call.
     pub(crate) fn take_joined(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.joined)
     }
 
-    /// Sends a message to a member. The message is dropped if the member is not connected.
+    /// Sends a message to a cluster member. The message is dropped if the member is not connected.
     pub(crate) fn send(&mut self, now: Nanos, member: u64, body: FromTargetBody) {
         let found = self.links.iter().position(|link| link.member == member);
         let Some(at) = found else { return };

@@ -1,5 +1,5 @@
-//! Tracks the current owner for a target. This module does no I/O, and is the only place that
-//! accepts or rejects an owner announcement (notice).
+//! Tracks, on a backend server, which cluster node is the owner (active node). This module does no
+//! I/O, and is the only place that accepts or rejects a node's announcement that it is the owner.
 
 use crate::common::agent_protocol::{ToTarget, VERSION_MAJOR};
 use holdfast_cluster::{Epoch, Incarnation, MemberId, Owner};
@@ -7,18 +7,19 @@ use holdfast_datapath::MarkKey;
 use holdfast_packet::MacAddr;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// A well-formed owner announcement.
+/// A validated message in which a cluster node tells a backend server that it is the owner (active
+/// node).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
     /// The member that announces itself as the owner (active node), with its ownership epoch.
     pub owner: Owner,
-    /// The common address (cluster VIP) that the owner holds.
+    /// The common address (cluster VIP) that the owner (active node) holds.
     pub common: Ipv4Addr,
-    /// All service addresses. The list is empty if the member runs an earlier release.
+    /// All service addresses. The list is empty if the cluster member runs an earlier release.
     pub services: Vec<IpAddr>,
-    /// The inside address, which is the next hop for replies.
+    /// The cluster's address on the inside network, which is the backend's next hop for replies.
     pub inside: Ipv4Addr,
-    /// The MAC address of the inside address.
+    /// The MAC address at which the active node receives the backend's replies.
     pub inside_mac: MacAddr,
     /// The key that authenticates GUE packets in this epoch.
     pub key: Option<MarkKey>,
@@ -74,7 +75,8 @@ pub enum Verdict {
     },
 }
 
-/// The latest owner announcement, with counters.
+/// A backend agent's record of which cluster node is active, with counters of the announcements
+/// that it has acknowledged and rejected.
 #[derive(Debug, Default)]
 pub struct OwnerTracker {
     latest: Option<Notice>,
@@ -113,7 +115,8 @@ impl OwnerTracker {
         self.latest.as_ref()
     }
 
-    /// Returns the time at which the current owner was first announced, in Unix milliseconds.
+    /// Returns the time at which the current owner (active node) was first announced, in Unix
+    /// milliseconds.
     #[must_use]
     pub const fn since_unix_ms(&self) -> u64 {
         self.since_unix_ms
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_announcement_with_the_highest_epoch_wins_in_any_arrival_order() {
+    fn agent_follows_the_active_node_with_the_highest_epoch_in_any_arrival_order() {
         for command in [[2, 3], [3, 2]] {
             let mut tracker = OwnerTracker::default();
             assert_eq!(tracker.evaluate(notice(1, 1), 10), Verdict::New);
@@ -160,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_previous_owners_announcement_is_rejected_with_the_latest_epoch() {
+    fn agent_rejects_a_previous_active_node_and_reports_the_latest_epoch() {
         let mut tracker = OwnerTracker::default();
         tracker.evaluate(notice(2, 7), 10);
         assert_eq!(tracker.evaluate(notice(1, 6), 20), Verdict::Stale { known: Epoch(7) });
@@ -170,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_announcement_is_known_unless_it_adds_a_gue_key() {
+    fn agent_treats_a_repeated_announcement_as_a_duplicate_unless_it_adds_a_gue_key() {
         let mut tracker = OwnerTracker::default();
         assert_eq!(tracker.evaluate(notice(2, 7), 10), Verdict::New);
         assert_eq!(tracker.evaluate(notice(2, 7), 20), Verdict::Known);

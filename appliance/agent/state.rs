@@ -20,27 +20,27 @@ const STALE_MS: u64 = 5_000;
 /// The status that a running agent publishes. It never contains a secret.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateFile {
-    /// The target's name.
+    /// The backend server's name.
     pub name: String,
     /// The agent's process ID.
     pub process: u32,
     /// The time at which the file was written, in Unix milliseconds.
     pub updated_unix_ms: u64,
-    /// The owner of the common address, once it is known.
+    /// The owner (active node) of the common address, once it is known.
     pub owner: Option<OwnerState>,
-    /// The IDs of the connected members.
+    /// The IDs of the connected cluster members.
     pub connected: Vec<u64>,
-    /// The number of owner announcements that were acknowledged.
+    /// The number of announcements of an active node that the agent has acknowledged.
     pub notices_acknowledged: u64,
-    /// The number of owner announcements that were rejected as stale.
+    /// The number of announcements of an active node that the agent has rejected as stale.
     pub notices_refused_stale: u64,
-    /// The number of messages that were not a valid owner announcement, or that named a member
-    /// other than their sender.
+    /// The number of messages that were not a valid owner announcement, or that named a cluster
+    /// member other than their sender.
     pub notices_malformed: u64,
-    /// The reason why the latest announcement cannot be applied or replies cannot reach the owner,
-    /// if any.
+    /// The reason why the latest announcement cannot be applied or replies cannot reach the owner
+    /// (active node), if any.
     pub problem: Option<String>,
-    /// Whether all services accept connections and replies can reach the owner.
+    /// Whether all services accept connections and replies can reach the owner (active node).
     pub healthy: bool,
     /// The addresses of the services that failed their health check.
     pub failed_checks: Vec<String>,
@@ -63,22 +63,23 @@ pub struct OwnerState {
     pub epoch: u64,
     /// The MAC address that belongs to the cluster's inside IP address, the next hop for replies.
     pub inside_mac: String,
-    /// The time at which this owner was first announced, in Unix milliseconds.
+    /// The time at which this owner (active node) was first announced, in Unix milliseconds.
     pub since_unix_ms: u64,
-    /// Whether the owner is the member on this host, so that packets are delivered locally.
+    /// Whether the owner (active node) is the member on this host, so that packets are delivered
+    /// locally.
     pub local: bool,
 }
 
 /// The counters of GUE packets, and of packets that should have arrived in GUE.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GueState {
-    /// Packets that were delivered to the host.
+    /// The number of GUE packets whose inner packet was delivered to the host.
     pub accepted: u64,
     /// GUE packets that were refused.
     pub refused_total: u64,
     /// GUE packets that were refused, by reason.
     pub refused: BTreeMap<String, u64>,
-    /// Authentic packets that the kernel did not accept.
+    /// The number of authentic GUE packets whose inner packet the kernel did not accept.
     pub undelivered: u64,
     /// Packets that were dropped because they arrived without GUE.
     pub clear_dropped: u64,
@@ -130,7 +131,7 @@ impl StateFile {
         clock::unix_ms().saturating_sub(self.updated_unix_ms) > STALE_MS
     }
 
-    /// Returns a message for each current problem.
+    /// Returns a message for each problem that the backend agent's state shows.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
@@ -165,7 +166,7 @@ impl StateFile {
         problems
     }
 
-    /// Returns the state as JSON, with the additional field `problems`.
+    /// Returns the backend agent's state as JSON, with the additional field `problems`.
     #[must_use]
     pub fn json(&self) -> String {
         let mut value = serde_json::to_value(self).unwrap_or_default();
@@ -173,7 +174,7 @@ impl StateFile {
         format!("{value:#}")
     }
 
-    /// Returns the state as human-readable text.
+    /// Returns the backend agent's state as human-readable text.
     #[must_use]
     pub fn text(&self) -> String {
         let mut lines = vec![format!("Target    {}", self.name)];

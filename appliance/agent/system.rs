@@ -120,8 +120,8 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// Returns the device that leads to the owner: the local device if the owner is on this host,
-    /// and otherwise the network interface.
+    /// Returns the device that leads to the owner (active node): the local device if the owner is
+    /// on this host, and otherwise the network interface.
     fn device_towards(&self, notice: &Notice) -> &str {
         let local = self.config.local.as_ref().filter(|l| l.member == notice.owner.member.0);
         local.map_or(&self.config.network.interface, |local| &local.device)

@@ -17,7 +17,7 @@ pub enum Exit {
     Usage = 2,
     /// The cluster or host is degraded, or the request was refused for that reason.
     Degraded = 3,
-    /// The command must be run on the owner.
+    /// The command must be run on the owner (active node).
     NotOwner = 4,
     /// A comparison found differences.
     Different = 5,
@@ -61,7 +61,8 @@ impl Answer {
         Ok(Self { text, json, notes: Vec::new(), exit: Exit::Ok })
     }
 
-    /// Moves the text into a note, for commands whose standard output carries other data.
+    /// Moves a command's text output to standard error, for commands whose standard output carries
+    /// other data.
     pub(super) fn into_note(mut self) -> Self {
         self.notes.push(std::mem::take(&mut self.text));
         self
@@ -93,7 +94,7 @@ pub(super) struct Fault {
     pub(super) exit: Exit,
     /// The error message. It is one line, unless it lists several problems.
     pub(super) message: String,
-    /// The suggested fix, which may be empty.
+    /// The suggested fix that is printed below the error message. It may be empty.
     pub(super) next_action: String,
 }
 

@@ -32,7 +32,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// The names of the entries beside the members' directories, which cannot be used as member names.
+/// The names of the entries beside the cluster members' directories, which cannot be used as member
+/// names.
 pub const RESERVED: [&str; 3] = ["authority", "peers", "targets.sh"];
 
 /// The length of a generated pre-shared key. With 32 unambiguous characters that is 260 bits, more
@@ -40,13 +41,13 @@ pub const RESERVED: [&str; 3] = ["authority", "peers", "targets.sh"];
 const KEY_LETTERS: usize = 52;
 const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
-/// The description of a cluster to create. Its names are also used for files and sections, so they
-/// may contain only letters, digits, `.`, `_` and `-`.
+/// The description of a cluster to create. The names in it are also used for files and
+/// configuration sections, so they may contain only letters, digits, `.`, `_` and `-`.
 #[derive(Debug)]
 pub struct Plan {
     /// The cluster's name, used in its certificates and its peers' configuration.
     pub name: String,
-    /// The members, in the order of their IDs.
+    /// The cluster members, in the order of their IDs.
     pub members: Vec<Member>,
     /// The cluster-wide configuration.
     pub shared: Shared,
@@ -79,11 +80,11 @@ pub struct Service {
 /// A member of the new cluster.
 #[derive(Debug)]
 pub struct Member {
-    /// The member ID, starting at 1.
+    /// The cluster member ID, starting at 1.
     pub id: u64,
-    /// The name of the member's directory.
+    /// The name of the cluster member's directory.
     pub name: String,
-    /// The address on which the member listens for the other members.
+    /// The address on which the cluster member listens for the other members.
     pub address: SocketAddr,
     /// The devices of the outside and inside ports, or `None` for a witness.
     pub ports: Option<[String; 2]>,
@@ -101,9 +102,9 @@ pub struct InterfaceAddress {
 /// A target (backend) of the new cluster.
 #[derive(Debug)]
 pub struct Target {
-    /// The target's name.
+    /// The backend server's name.
     pub name: String,
-    /// The target's address on the inside network.
+    /// The backend server's address on the inside network.
     pub address: Ipv4Addr,
 }
 
@@ -205,7 +206,7 @@ fn write_member_files(
     Ok(())
 }
 
-/// Loads every member's file as the daemon will, and returns the warnings.
+/// Loads every cluster member's file as the daemon will, and returns the warnings.
 fn validate_member_files(plan: &Plan, draft: &Path) -> Result<Vec<String>, BootstrapError> {
     let mut warnings = Vec::new();
     let describe = |problem: &Problem| {

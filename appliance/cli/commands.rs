@@ -47,7 +47,7 @@ Exit codes:
   4  The command must be run on the owner.
   5  `holdfast config diff` found differences.";
 
-/// The default path of a member's configuration file.
+/// The default path of a cluster member's configuration file.
 const CONFIG_DEFAULT: &str = "/etc/holdfast/holdfast.toml";
 
 /// The top-level commands under their headings, in the order in which the help lists them.

@@ -1,4 +1,4 @@
-//! Prepares a machine for a member: reserves hugepages and binds the NICs to DPDK.
+//! Prepares a machine for a cluster member: reserves hugepages and binds the NICs to DPDK.
 //!
 //! ```text
 //!   Config + sysfs and procfs --plan--> steps --take--> kernel
@@ -27,10 +27,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use thiserror::Error;
 
-/// The number of hugepages of the size that every x86-64 machine has, in the directory of a node or
-/// of the machine.
+/// The sysfs file with the number of 2 MiB hugepages, the size that every x86-64 machine has,
+/// relative to the hugepage directory of a NUMA node or of the machine.
 const PAGE_COUNT: &str = "hugepages-2048kB/nr_hugepages";
-/// The size of those pages in MiB.
+/// The size in MiB of the hugepages that are reserved for DPDK.
 const PAGE_MB: u32 = 2;
 
 /// An error that prevents a machine from being prepared.
@@ -62,22 +62,22 @@ pub enum HostError {
     Shared {
         /// The NIC's PCI address.
         address: String,
-        /// The PCI address of the other device.
+        /// The PCI address of the device that shares the NIC's IOMMU group.
         neighbour: String,
-        /// The driver of the other device.
+        /// The kernel driver of the device that shares the NIC's IOMMU group.
         driver: String,
     },
-    /// A step failed.
+    /// A step in preparing the host, such as loading a module or writing to sysfs, failed.
     #[error("`{step}` failed: {source}")]
     Refused {
-        /// The step, as a shell command.
+        /// The host preparation step that failed, as a shell command.
         step: String,
         /// The underlying error.
         source: io::Error,
     },
 }
 
-/// One change to the machine.
+/// One change that prepares the host for DPDK, such as loading a kernel module.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Loads a kernel module.
@@ -86,7 +86,7 @@ pub enum Step {
     Write {
         /// The path, relative to the machine's root.
         file: PathBuf,
-        /// The text to write.
+        /// The text to write to the sysfs or procfs file.
         text: String,
     },
     /// Creates a configuration file for a service, which lasts until the next reboot.
@@ -127,7 +127,7 @@ impl Step {
     }
 
     /// Returns whether the error comes from reserving hugepages in a container, where sysfs is
-    /// read-only. The member runs without them.
+    /// read-only. The cluster member runs without them.
     fn is_read_only_hugepages(&self, error: &io::Error) -> bool {
         let is_memory = matches!(self, Self::Write { file, .. } if file.ends_with(PAGE_COUNT));
         is_memory && error.kind() == io::ErrorKind::ReadOnlyFilesystem

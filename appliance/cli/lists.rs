@@ -83,7 +83,8 @@ pub(super) struct FilterResult {
 }
 
 impl FilterResult {
-    /// Adds these messages to the rendered list.
+    /// Adds the filter's notes to a command's output, and replaces the list with a message if no
+    /// row matched.
     pub(super) fn complete(self, mut answer: Answer) -> Answer {
         if let Some(nothing) = self.no_match {
             answer.text = nothing;
@@ -219,7 +220,7 @@ impl ListOptions {
         unknown.map(|name| format!("unknown column {name:?}; the columns are {known}")).collect()
     }
 
-    /// Runs `ask` once, or repeatedly with `--watch`.
+    /// Produces a list command's output by calling `ask` once, or repeatedly with `--watch`.
     pub(super) fn show(&self, screen: &mut Screen<'_>, ask: impl Fn(Width) -> Outcome) -> Outcome {
         let width = screen.width;
         match self.watch {
@@ -283,8 +284,8 @@ pub(super) fn keep_related_sas(list: &mut SaList, needed: bool) {
         (list.ike_sas.len() as u64, list.child_sas.len() as u64);
 }
 
-/// Fills in missing peer addresses of IKE SAs from their Child SAs. Only the owner knows the peer
-/// address of an IKE SA.
+/// Fills in missing peer addresses of IKE SAs from their Child SAs. Only the owner (active node)
+/// knows the peer address of an IKE SA.
 pub(super) fn add_peers(list: &mut SaList) {
     let peers = list.child_sas.iter().map(|child| (child.ike_spi, &child.peer));
     let peers: BTreeMap<u64, &String> = peers.collect();
@@ -415,7 +416,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn where_matches_wildcards_addresses_and_ignores_case() {
+    fn list_filter_matches_wildcards_and_addresses_and_ignores_case() {
         for (value, wanted, expected) in [
             (json!("Road"), "road", true),
             (json!("road"), "roa", false),
@@ -434,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn sort_orders_numbers_and_addresses_numerically() {
+    fn list_sort_orders_numbers_and_addresses_numerically() {
         let sorted = |column: &str, rows: [Value; 3]| {
             let view = ListOptions { sort: Some(column.to_owned()), ..ListOptions::default() };
             let mut rows = rows.to_vec();

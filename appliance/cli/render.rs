@@ -61,8 +61,8 @@ pub(super) fn shown_value<'a>(field: &str, value: &'a str) -> &'a str {
     }
 }
 
-/// Describes a member's health, with the number of Child SAs left to load or the checks that are
-/// not verified.
+/// Describes a cluster member's health, with the number of Child SAs left to load or the checks
+/// that are not verified.
 pub(super) fn fitness(member: &MemberInfo) -> String {
     let health = shown_value("fitness", &member.fitness);
     match member.unready_sas {

@@ -1,4 +1,4 @@
-//! Requests to a member's daemon over its control socket.
+//! Requests to a cluster member's daemon over its control socket.
 
 use super::answer::{Answer, Exit, Fault, Outcome};
 use super::pages;

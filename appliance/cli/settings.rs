@@ -1,5 +1,5 @@
-//! Reads and edits the cluster-wide configuration, for `holdfast config`, `connection`, `target` and
-//! `user`.
+//! Reads and edits the cluster-wide configuration, for `holdfast config`, `connection`, `target`
+//! and `user`.
 
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::render::{duration, escape};
@@ -89,7 +89,7 @@ pub(super) fn set_others(list: &str, entry: &mut Table, others: &[String]) -> Re
         .map_err(|message| Fault::usage(message, "give each option only once with --set"))
 }
 
-/// Adds or replaces one named entry, such as a connection or a target.
+/// Adds or replaces one named entry, such as a connection or a target (backend server).
 pub(super) fn put(
     socket: &Path,
     list: &str,
@@ -212,7 +212,7 @@ pub(super) fn preview(socket: &Path, request: ChangeSettings) -> Result<Settings
     }
 }
 
-/// Applies a change, and returns a description of its effects.
+/// Applies a change to the cluster-wide configuration, and returns a description of its effects.
 pub(super) fn change(
     socket: &Path,
     request: ChangeSettings,
@@ -250,7 +250,8 @@ pub(super) fn change(
     Answer::new(text, &value)
 }
 
-/// Formats a plan with one line per changed setting and per connection that loses SAs.
+/// Formats the preview of a configuration change, with one line per changed setting and per
+/// connection that loses SAs.
 pub(super) fn format_plan(plan: &SettingsPlan) -> String {
     if plan.changes.is_empty() {
         return format!("No changes: the configuration is the same as revision {}.", plan.revision);
@@ -316,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_shows_each_change_when_it_takes_effect_and_the_sas_it_closes() {
+    fn config_preview_shows_when_each_change_applies_and_which_sas_it_closes() {
         let change = |name: &str, kind: SettingChangeKind| SettingChange {
             name: name.to_owned(),
             kind: kind.into(),
@@ -341,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn set_parses_values_as_toml_and_rejects_secrets() {
+    fn set_option_parses_values_as_toml_and_rejects_secrets() {
         let mut entry = Table::new();
         let others = ["esn=never", "liveness_s=0", "per_worker=true", "local_ts=[\"10.0.0.1\"]"];
         set_others("connection", &mut entry, &others.map(str::to_owned)).unwrap();

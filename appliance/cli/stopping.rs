@@ -1,4 +1,4 @@
-//! Answers the question "may this member stop?" for upgrades and rollbacks.
+//! Answers the question "may this cluster member stop?" for upgrades and rollbacks.
 //!
 //! The answer is derived from the JSON of `holdfast status`, and only from fields that every
 //! release has, because the daemon that is about to be upgraded runs an older release. For the same
@@ -8,7 +8,8 @@ use super::answer::Fault;
 use crate::common::plural::counted;
 use serde_json::Value;
 
-/// The faults in a member's `fitness` that keep it from storing or replicating log entries in time.
+/// The faults in a cluster member's `fitness` that keep it from storing or replicating log entries
+/// in time.
 ///
 /// Members of every release use these exact texts.
 const REPLICATION_FAULTS: [&str; 3] = [
@@ -17,8 +18,8 @@ const REPLICATION_FAULTS: [&str; 3] = [
     "its replication link was too slow or lossy for a lease",
 ];
 
-/// The number of committed entries that a voter may lack and still count. A handover allows the
-/// same lag.
+/// The number of committed Raft log entries that a voter may lack and still count towards the
+/// majority. A switchover allows the same lag.
 const LAG_MAX: u64 = 256;
 
 /// Checks that the cluster keeps its majority and a member that can serve while member `id` is
@@ -93,8 +94,8 @@ fn why_not_counted(status: &Value, member: &Value, members: &[Value]) -> Option<
     })
 }
 
-/// Returns whether a member has answered recently. A connection alone does not show that: a frozen
-/// process keeps it.
+/// Returns whether a cluster member has answered recently. A connection alone does not show that: a
+/// frozen process keeps it.
 fn answers(member: &Value, members: &[Value]) -> bool {
     if member["this"] == true {
         return true;
@@ -117,8 +118,8 @@ mod tests {
     use holdfast_api::{ClusterStatus, MemberInfo, Problem, Role, Status};
     use holdfast_member::Fault::{Bgp, Commits, Disk, Lease};
 
-    /// Returns the obstacle for member `id` in a healthy cluster of three, owned by member 1, after
-    /// an edit.
+    /// Returns the reason why node `id` may not be stopped, if any, after `edit` has changed the
+    /// status of a healthy three-node cluster whose active node is node 1.
     fn obstacle_after(id: u64, edit: impl FnOnce(&mut ClusterStatus)) -> Option<String> {
         let mut status = samples::status();
         edit(status.cluster.as_mut().unwrap());
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_the_majority_needs_may_not_stop() {
+    fn node_needed_for_quorum_may_not_be_stopped_for_an_upgrade() {
         assert!((1..=3).all(|id| obstacle_after(id, |_| {}).is_none()));
         let down = |cluster: &mut ClusterStatus| cluster.members[2].connected = false;
         assert_eq!(
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn learners_do_not_vote_and_a_membership_change_has_to_end_first() {
+    fn stop_check_ignores_raft_learners_and_refuses_during_a_membership_change() {
         let learner = obstacle_after(2, |cluster| cluster.members[2].standing = "learner".into());
         assert!(learner.unwrap().contains("2 of 2 voters"));
         let joint = obstacle_after(2, |cluster| cluster.members[2].standing = "leaving".into());

@@ -119,7 +119,7 @@ fn keys(value: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn the_command_line_is_consistent() {
+fn cli_definition_passes_claps_consistency_checks() {
     Arguments::command().debug_assert();
 }
 
@@ -137,7 +137,7 @@ fn version_and_help_succeed_and_invalid_arguments_are_usage_errors() {
 }
 
 #[test]
-fn refusals_shows_what_each_peer_offered_and_what_was_expected() {
+fn refused_peers_list_shows_what_each_peer_offered_and_what_was_expected() {
     let list = samples::refusals();
     let (ran, asked) = against(ResponseKind::Refusals(list.clone()), &["refusals"]);
     assert_eq!(asked, Some(RequestKind::Refusals(RefusalsRequest {})));
@@ -261,7 +261,7 @@ fn status_counts_all_child_sas_even_if_only_some_are_listed() {
 }
 
 #[test]
-fn status_reports_a_common_address_without_an_owner() {
+fn status_reports_a_cluster_vip_that_no_node_holds() {
     let cluster = Some(holdfast_api::ClusterStatus { owner: None, ..samples::cluster() });
     let failed = Status { cluster, health: Health::Failed.into(), ..samples::status() };
     let ran = status_of(&failed, &["status"]);
@@ -374,7 +374,7 @@ fn cluster_status_shows_round_trip_times() {
 }
 
 #[test]
-fn cluster_status_shows_whose_guardian_is_connected() {
+fn cluster_status_shows_which_nodes_crash_monitors_are_connected() {
     let mut cluster = samples::cluster();
     let what = "this virtual machine has no generation ID device".to_owned();
     cluster.members[0].guardian_problem =
@@ -579,7 +579,7 @@ fn switchover_and_drain_send_the_requests_given_on_the_command_line() {
 }
 
 #[test]
-fn a_drain_deadline_is_requested_and_listed() {
+fn backend_drain_deadline_is_sent_to_the_daemon_and_shown_in_the_list() {
     let done = ResponseKind::Done(Done { operation: 9, text: "target web1 drains".into() });
     let asked = against(done, &["target", "drain", "web1", "--deadline", "5m"]).1;
     let drain = holdfast_api::TargetDrain { name: "web1".into(), deadline_s: 300 };
@@ -594,7 +594,7 @@ fn a_drain_deadline_is_requested_and_listed() {
 }
 
 #[test]
-fn a_refused_request_keeps_its_exit_code_and_next_action() {
+fn cli_reports_a_refused_request_with_its_exit_code_and_suggested_fix() {
     for (kind, exit, name) in [
         (FailureKind::Failed, Exit::Failure, "failed"),
         (FailureKind::Usage, Exit::Usage, "usage"),

@@ -1,5 +1,5 @@
-//! `holdfast exporter`: serves one member's Prometheus metrics, health probes for load balancers,
-//! and a status page.
+//! `holdfast exporter`: serves one cluster member's Prometheus metrics, health probes for load
+//! balancers, and a status page.
 //!
 //! The exporter is a separate process, so that a scrape cannot delay the controller. It makes no
 //! decisions and only reports what the member provides.
@@ -47,7 +47,7 @@ const PROBE_TTL: Duration = Duration::from_millis(200);
 /// The interval between two points of the status page's graphs.
 const HISTORY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The state shared by all requests.
+/// The state of the metrics exporter that all HTTP requests share.
 #[derive(Debug)]
 struct Exporter {
     socket: PathBuf,
@@ -66,12 +66,12 @@ struct State {
     logged: Option<String>,
 }
 
-/// The daemon's last answer, with the time of its arrival.
+/// A cache of the daemon's last status response, with the time of its arrival.
 #[derive(Debug, Default)]
 struct Cache(Option<(Instant, Result<Arc<Sample>, String>)>);
 
-/// Serves the state of the member at `socket` on the listeners `listener` and `probes`, until the
-/// process is stopped.
+/// Serves the state of the cluster member at `socket` on the listeners `listener` and `probes`,
+/// until the process is stopped.
 ///
 /// # Errors
 /// When a thread cannot be started.
@@ -132,7 +132,8 @@ impl Exporter {
 }
 
 impl State {
-    /// Returns a fresh sample, and writes a new problem with the statistics segment to `log`.
+    /// Returns the daemon's current status and counters, and writes any new error in reading its
+    /// statistics file to `log`.
     fn sample(&mut self, log: &mut impl Write) -> Result<Arc<Sample>, String> {
         let sample = self.last.get(SAMPLE_TTL, || self.source.sample())?;
         if self.logged != sample.counters_problem {
@@ -149,7 +150,8 @@ impl State {
 }
 
 impl Cache {
-    /// Returns the last answer if it is younger than `fresh`, and otherwise asks again.
+    /// Returns the cached status of the daemon if it is younger than `fresh`, and otherwise fetches
+    /// a new status with `ask`.
     fn get(
         &mut self,
         fresh: Duration,

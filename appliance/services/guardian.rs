@@ -1,5 +1,5 @@
 //! `holdfast guardian`, the crash monitor: proves that the local daemon is dead, and notifies the
-//! other members.
+//! other cluster members.
 //!
 //! ```text
 //!   daemon: every thread that can send holds a lock ---- killed ----> the kernel releases them
@@ -42,8 +42,8 @@ use std::time::Duration;
 /// than this to appear.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The time for which a crash report is retried. After that, the other members have detected the
-/// crash themselves.
+/// The time for which a crash report is retried. After that, the other cluster members have
+/// detected the crash themselves.
 const REPORT_RETRY_PERIOD: Duration = Duration::from_secs(2);
 
 /// The interval at which the guardian (crash monitor) reports its state to the daemon, for
@@ -58,9 +58,10 @@ const REAL_TIME_PRIORITY: i32 = 10;
 #[derive(Debug)]
 pub(crate) struct ProcessWatch {
     process: u64,
-    /// An eventfd that becomes readable when the death is to be reported.
+    /// An eventfd that becomes readable when the daemon's crash is to be reported to the other
+    /// nodes.
     signal: OwnedFd,
-    /// The members to notify of a crash, with their addresses.
+    /// The cluster members to notify of a crash, with their addresses.
     recipients: Mutex<BTreeSet<Recipient>>,
     /// Whether watching has ended: the process has been dead for a while, or its death cannot be
     /// proved.
@@ -84,7 +85,7 @@ impl ProcessWatch {
         !self.finished.load(Ordering::Relaxed) && recipients.contains(&recipient)
     }
 
-    /// Waits for the process to die, and signals the threads that notify the members.
+    /// Waits for the process to die, and signals the threads that notify the cluster members.
     fn wait_for_exit(&self, watched: WatchedLocks) {
         let _ordinary = crate::common::os::set_realtime_priority(REAL_TIME_PRIORITY);
         // The order matters: a clone that is made after the check has a daemon that is dead in both
@@ -101,7 +102,7 @@ impl ProcessWatch {
         self.finished.store(true, Ordering::Relaxed);
     }
 
-    /// Replaces the members to notify, and returns the entries that are new.
+    /// Replaces the cluster members to notify, and returns the entries that are new.
     fn set_recipients(&self, recipients: BTreeSet<Recipient>) -> Vec<Recipient> {
         let mut known = self.recipients.lock().unwrap_or_else(PoisonError::into_inner);
         let new = recipients.difference(&known).copied().collect();
@@ -129,8 +130,8 @@ pub fn run(socket: &Path, policy: WithoutCloneDetection) -> io::Result<()> {
     }
 }
 
-/// Starts watching the process in `info` if it is new, and updates the connections to the members
-/// listed there.
+/// Starts watching the process in `info` if it is new, and updates the connections to the cluster
+/// members listed there.
 fn update_watch(
     info: &WatchInfo,
     socket: &Path,
@@ -231,7 +232,7 @@ mod tests {
         }
     }
 
-    /// Drives the transport until it returns an event.
+    /// Polls the TLS transport between cluster nodes until it returns an event.
     fn next_event(poll: &mut Poll, transport: &mut Transport) -> TransportEvent {
         let mut events = Events::with_capacity(16);
         loop {
@@ -248,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn guardian_reports_a_crash_with_the_member_id_and_process_number() {
+    fn crash_monitor_reports_a_daemon_crash_with_the_node_id_and_process_number() {
         let dir = tempfile::tempdir().unwrap();
         pki::init(dir.path(), "test", &[1, 2]).unwrap();
         let socket = dir.path().join("m1.socket");
@@ -284,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn guardian_of_a_cloned_vm_reports_no_crash_even_if_the_daemon_missed_the_clone() {
+    fn crash_monitor_on_a_cloned_vm_reports_no_crash_even_if_the_daemon_missed_the_clone() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("m.life");
         let locks = crate::common::life_locks::LifeLocks::create(&path, PROCESS).unwrap();

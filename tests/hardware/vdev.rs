@@ -531,7 +531,8 @@ fn frame(number: u32, len: usize) -> Vec<u8> {
     frame
 }
 
-/// Applies the same random steps to an mbuf and to the model.
+/// Applies the same random operations to a DPDK mbuf and to a reference buffer, and compares the
+/// results.
 fn compare_with_model(pool: &Mempool, random: &mut u64) {
     let bytes = frame(*random as u32, 60 + draw(random, 1_400));
     let mut mbuf = pool.alloc(bytes.len()).unwrap();
@@ -563,7 +564,8 @@ fn compare_with_model(pool: &Mempool, random: &mut u64) {
     }
 }
 
-/// Fills both buffers with `value`, because prepended and appended bytes are unspecified.
+/// Fills the mbuf and the reference buffer with `value`, because prepended and appended bytes are
+/// unspecified.
 fn mark(mbuf: &mut Mbuf, model: &mut HeapBuf, value: u8) {
     mbuf.bytes_mut().fill(value);
     model.bytes_mut().fill(value);

@@ -1,5 +1,5 @@
-//! Tests of the worker threads on real DPDK ports, with three members on one machine, each in its
-//! own namespace.
+//! Tests of the worker threads on real DPDK ports, with three cluster members on one machine, each
+//! in its own namespace.
 //!
 //! ```text
 //!   kernel: ping ── peer-out 198.51.100.10 ~~ veth ~~ out0 ── net_af_packet0 ┐
@@ -141,7 +141,8 @@ fn two_af_xdp_ports_have_enough_buffers_to_start() {
     });
 }
 
-/// Checks, in one member's process, that the worker answers only while it holds the lease.
+/// Checks that a data plane worker replies only while its node holds the lease that makes it the
+/// active node.
 fn assert_replies_only_with_lease() {
     for (end, address) in [("peer-out", "198.51.100.10/24"), ("peer-in", "192.0.2.11/24")] {
         assert!(succeeds(&["ip", "address", "add", address, "dev", end]));

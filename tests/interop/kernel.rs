@@ -29,7 +29,8 @@ const HOST_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 1, 0, 0, 0, 0, 0x77);
 const INNER_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x77);
 const IDENTITY: &str = "host@holdfast.example";
 
-/// Returns a plan whose members accept the host with the traffic selectors `host_ts`.
+/// Returns the test setup options for a cluster that accepts the Linux peer host with the traffic
+/// selectors `host_ts`.
 fn options_for(host_ts: &str, large_file_bytes: u64, limit_bytes_per_s: u64) -> TestPlan {
     let settings = format!(
         "\n[[connection]]\nname = \"host\"\nremote_id = \"{IDENTITY}\"\npsk = \"{PRE_SHARED_KEY}\"\n\
@@ -38,7 +39,7 @@ fn options_for(host_ts: &str, large_file_bytes: u64, limit_bytes_per_s: u64) -> 
     TestPlan { large_file_bytes, limit_bytes_per_s, settings, ..TestPlan::default() }
 }
 
-/// Boots the host and gives the targets a return route to it.
+/// Boots the Linux peer host and gives the backend servers a return route to it.
 fn boot(setup: &TestSetup, place: Location, connection: &Connection) -> Guest {
     for target in &setup.testbed.topology.targets {
         target.ip_batch(&format!("route add {HOST}/32 via {INSIDE}\n")).expect("a return route");
@@ -90,7 +91,7 @@ fn transport_spis(host: &Guest) -> Vec<String> {
 }
 
 #[test]
-fn a_download_in_transport_mode_survives_the_kill_of_its_owner() {
+fn download_in_transport_mode_survives_a_crash_of_the_active_node() {
     for place in [Location::Outside(HOST), Location::BehindNat(HOST)] {
         let (mut setup, host) = connected(place);
         let captures = setup.testbed.start_member_captures().expect("captures start");
@@ -155,7 +156,8 @@ struct Algorithm {
 /// The algorithm that every mode and IP version is tested with.
 const DEFAULT_ALGORITHM: Algorithm =
     Algorithm { proposal: "aes256gcm16", in_kernel: "rfc4106(gcm(aes))" };
-/// One algorithm of each other family. Each is tested with one connection.
+/// One ESP algorithm of each cipher family other than the default. Each is tested with one
+/// connection.
 const OTHER_ALGORITHMS: [Algorithm; 4] = [
     Algorithm { proposal: "aes256-sha256", in_kernel: "enc cbc(aes)" },
     Algorithm { proposal: "aes256ctr-sha256", in_kernel: "enc rfc3686(ctr(aes))" },
@@ -179,8 +181,8 @@ struct Case {
 }
 
 impl Case {
-    /// Returns every combination under `scripts/test long`. Otherwise returns a subset that has
-    /// each value of each parameter with each outer IP version.
+    /// Returns the SA parameters to test: every combination under `scripts/test long`, and
+    /// otherwise a subset that has each value of each parameter with each outer IP version.
     fn chosen() -> Vec<Self> {
         let is_long = std::env::var_os("HOLDFAST_LONG").is_some();
         let mut cases = Vec::new();
@@ -231,7 +233,7 @@ impl Case {
         }
     }
 
-    /// Asserts that the kernel's SAs match this case.
+    /// Asserts that the SAs in the Linux peer's kernel have the parameters of this test case.
     fn expect_in(self, host: &Guest) {
         let states = host.run("ip xfrm state\n").expect("the kernel lists");
         let count = |words: &str| states.matches(words).count();
@@ -298,7 +300,8 @@ const FORBIDDEN_DROPS: [&str; 11] = [
     "bad_checksum",
 ];
 
-/// Makes a member load-balance traffic to the IPv6 common address, which transport mode requires.
+/// Makes a cluster member load-balance traffic to the IPv6 common address, which transport mode
+/// requires.
 fn serve_common_v6(configuration: &Path) {
     let text = fs::read_to_string(configuration).expect("a configuration");
     let changed = text.replace(&format!("\"{SERVICE_V6}\""), &format!("\"{COMMON_V6}\""));

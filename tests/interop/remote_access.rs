@@ -26,8 +26,8 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// The service addresses that the targets serve in addition to the common address (the cluster
-/// VIP).
+/// The service addresses that the targets (backend servers) serve in addition to the common address
+/// (the cluster VIP).
 const SERVICES: [Ipv4Addr; 2] = [Ipv4Addr::new(203, 0, 113, 8), Ipv4Addr::new(203, 0, 113, 9)];
 /// A DNS server on the inside network.
 const RESOLVER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 53);
@@ -40,7 +40,8 @@ const POOL: &str =
 /// The port on which every test server listens.
 const PORT: u16 = 53;
 
-/// Starts the members with the extra service addresses, an inside gateway and the address pool.
+/// Starts the cluster members with the extra service addresses, an inside gateway and the address
+/// pool.
 fn start(
     cluster: &mut Cluster,
     testbed: &Testbed,
@@ -196,7 +197,8 @@ fn echo(host: &Namespace, address: Ipv4Addr) {
     drop(host.spawn("echo", serve).expect("a thread starts"));
 }
 
-/// A TCP connection from the client that pauses between two exchanges.
+/// A TCP connection from the VPN client that pauses between two exchanges, to test that it survives
+/// a failover.
 struct Call {
     resume: Sender<()>,
     rest: JoinHandle<io::Result<io::Result<()>>>,

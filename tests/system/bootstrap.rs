@@ -28,8 +28,8 @@ const WORDS: &str = "--member m1=10.99.0.1 --member m2=10.99.0.2 --member m3=10.
     --ports net_af_packet0,iface=outside,net_af_packet1,iface=inside \
     --target web1=192.0.2.11 --target web2=192.0.2.12 --connection road=10.77.0.0/16";
 
-/// Starts a member from its generated directory. Changes only the settings that three members on
-/// one machine cannot share.
+/// Starts a cluster member from its generated directory. Changes only the settings that three
+/// members on one machine cannot share.
 fn start(testbed: &Testbed, lab: &Path, number: u8) -> Process {
     let dir = lab.join(format!("m{number}"));
     let file = dir.join("holdfast.toml");
@@ -46,7 +46,8 @@ fn start(testbed: &Testbed, lab: &Path, number: u8) -> Process {
         .expect("the program starts")
 }
 
-/// Removes the testbed's own setup from a target and runs the generated setup script instead.
+/// Removes the testbed's own setup from a target (backend server) and runs the generated setup
+/// script instead.
 fn make_target(testbed: &Testbed, lab: &Path, number: u8) {
     let target = testbed.topology.target(number).expect("a target");
     let forget = format!("addr del {COMMON}/32 dev lo\nroute del 10.77.0.0/16 via {INSIDE}\n");

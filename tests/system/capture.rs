@@ -74,7 +74,7 @@ impl Frame {
     }
 }
 
-/// A running `holdfast capture` on one member.
+/// A running `holdfast capture` on one cluster member.
 struct Recording {
     tool: Process,
     file: PathBuf,
@@ -181,7 +181,7 @@ fn wireshark_reads_captures_of_either_side_with_drop_reasons_and_decrypts_them()
     expect_drop(&frames);
 }
 
-/// Makes connections through the tunnel, and sends one packet that the owner drops.
+/// Makes connections through the tunnel, and sends one packet that the owner (active node) drops.
 fn connect_and_cause_drop(setup: &TestSetup, owner: u8, hostile_host: &UnauthenticatedHost) {
     let connections =
         short_connections(&setup.testbed.topology.client, CONNECTIONS).expect("threads start");

@@ -26,7 +26,7 @@ fn programs() -> Programs {
 }
 
 #[test]
-fn random_faults_violate_no_guarantee() {
+fn cluster_keeps_its_safety_guarantees_under_random_injected_faults() {
     let options = ChaosOptions {
         programs: programs(),
         profile: Profile::Relaxed,

@@ -46,7 +46,7 @@ const HANDOVERS: u8 = 10;
 const CLEAN_MIN: usize = 9;
 
 #[test]
-fn a_handover_loses_no_probe_and_keeps_the_security_association() {
+fn planned_switchover_loses_no_packet_and_keeps_the_sa() {
     let mut setup = TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
     setup.expect_traffic();
     setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
@@ -102,8 +102,8 @@ fn expect_no_repeat(outside: &OutsideAnalysis) {
 /// The idle time after each switchover, during which a lost probe would be noticed.
 const AFTER_HANDOVER: Duration = Duration::from_secs(1);
 
-/// Makes the owner hand over to a member of its choice. Returns the time of the request and the
-/// response.
+/// Makes the owner (active node) hand over to a member of its choice. Returns the time of the
+/// request and the response.
 fn hand_over(setup: &mut TestSetup) -> Result<(Timestamp, String), TestbedError> {
     let before = setup.cluster.wait_until_ready(TIMEOUT)?;
     sleep_for(AFTER_HANDOVER)?;
@@ -119,7 +119,7 @@ fn hand_over(setup: &mut TestSetup) -> Result<(Timestamp, String), TestbedError>
     Ok((asked, answer))
 }
 
-/// The witness, which only votes. Members 1 and 2 can be the owner.
+/// The ID of the witness, a cluster node that only votes. Nodes 1 and 2 can be the active node.
 const WITNESS: u8 = 3;
 
 fn pair_with_witness() -> Result<TestSetup, TestbedError> {
@@ -127,7 +127,7 @@ fn pair_with_witness() -> Result<TestSetup, TestbedError> {
 }
 
 #[test]
-fn a_pair_with_a_witness_survives_the_kill_of_its_owner() {
+fn two_nodes_with_a_witness_fail_over_when_the_active_node_is_killed() {
     let mut setup = pair_with_witness().expect("the tunnel comes up");
     setup.expect_traffic();
     let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
@@ -214,7 +214,7 @@ fn silent_port_or_stalled_disk_causes_a_failover_and_is_shown_in_status() {
 }
 
 #[test]
-fn a_frozen_owner_that_wakes_up_sends_nothing_as_the_owner() {
+fn frozen_active_node_sends_no_traffic_when_it_wakes_after_a_failover() {
     let mut setup = TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
     setup.expect_traffic();
     let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
@@ -242,7 +242,8 @@ fn a_frozen_owner_that_wakes_up_sends_nothing_as_the_owner() {
 /// A delay that is longer than the ownership lease under relaxed timing.
 const AFTER_START: Duration = Duration::from_secs(1);
 
-/// Returns the cause of the most recent owner failure in the log of the new owner `next`.
+/// Returns the cause of the most recent owner failure in the log of the new owner (active node)
+/// `next`.
 fn cause_of_takeover(setup: &TestSetup, next: u8) -> Option<String> {
     let log = std::fs::read_to_string(setup.cluster.log(next)).unwrap_or_default();
     let last =
@@ -251,7 +252,7 @@ fn cause_of_takeover(setup: &TestSetup, next: u8) -> Option<String> {
 }
 
 #[test]
-fn guardian_reports_a_crashed_owner_but_not_a_frozen_one() {
+fn crash_monitor_reports_a_crashed_active_node_but_not_a_frozen_one() {
     let mut setup = TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
     setup.expect_traffic();
     let TestSetup { cluster, testbed, .. } = &mut setup;

@@ -1,5 +1,5 @@
-//! Tests of the failover policies, which decide what a new owner does with the SAs that it
-//! inherits. The peer is strongSwan. Needs root.
+//! Tests of the failover policies, which decide what a new owner (active node) does with the SAs
+//! that it inherits. The peer is strongSwan. Needs root.
 //!
 //! The tests assert safety properties. They print timings without asserting them, because the
 //! machine may be busy.
@@ -37,8 +37,8 @@ fn client_log(setup: &TestSetup) -> String {
     fs::read_to_string(setup.client.log()).expect("the client logs")
 }
 
-/// Kills the owner and waits until the client logs `words`, which must not be in its log before the
-/// kill.
+/// Kills the owner (active node) and waits until the client logs `words`, which must not be in its
+/// log before the kill.
 fn kill_the_owner_and_wait_for(setup: &mut TestSetup, words: &str) {
     let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
     assert!(!client_log(setup).contains(words), "{words}: too early");

@@ -1,5 +1,5 @@
-//! Tests that targets running `holdfast-target` follow the current owner and, with marked delivery,
-//! accept no cleartext packets. Needs root.
+//! Tests that backend servers running `holdfast-target` send their replies to the current active
+//! node and, with GUE delivery, accept no unencapsulated packets. Needs root.
 
 #![allow(
     clippy::expect_used,
@@ -51,7 +51,7 @@ fn connected(delivery: Delivery) -> Result<TestSetup, TestbedError> {
 }
 
 #[test]
-fn targets_follow_a_failover_and_accept_only_marked_packets() {
+fn backends_follow_a_failover_and_accept_only_gue_packets() {
     let mut setup = connected(Delivery::Marked).expect("the testbed starts");
     let (first, epoch) = setup.wait_until_followed();
     assert_eq!(setup.neighbor_entries(), BTreeSet::from([pinned_to(first)]));
@@ -96,8 +96,8 @@ fn targets_follow_a_failover_and_accept_only_marked_packets() {
 }
 
 /// Builds a test setup with a dual-stack client and with targets that accept GUE-encapsulated
-/// packets and also serve IPv6 until `stop` is set. `member_target` names a member whose host is also a
-/// target.
+/// packets and also serve IPv6 until `stop` is set. `member_target` names a member whose host is
+/// also a target.
 fn serving_ipv6(member_target: Option<u8>, stop: &Arc<AtomicBool>) -> TestSetup {
     let selectors = format!(
         "local_ts = {CLIENT_INNER}/32,{CLIENT_INNER_V6}/128\n\
@@ -130,7 +130,7 @@ fn serving_ipv6(member_target: Option<u8>, stop: &Arc<AtomicBool>) -> TestSetup 
 }
 
 #[test]
-fn ipv6_reaches_a_target_on_a_member_host_under_every_owner() {
+fn ipv6_reaches_a_backend_on_a_cluster_node_whichever_node_is_active() {
     const SERVING: u8 = 2;
     let stop = Arc::new(AtomicBool::new(false));
     let mut setup = serving_ipv6(Some(SERVING), &stop);
@@ -146,7 +146,7 @@ fn ipv6_reaches_a_target_on_a_member_host_under_every_owner() {
 }
 
 #[test]
-fn ipv6_is_delivered_marked_and_replies_follow_a_failover() {
+fn ipv6_reaches_backends_in_gue_and_replies_follow_a_failover() {
     let stop = Arc::new(AtomicBool::new(false));
     let mut setup = serving_ipv6(None, &stop);
     let answers = |setup: &TestSetup| {
@@ -160,8 +160,8 @@ fn ipv6_is_delivered_marked_and_replies_follow_a_failover() {
     stop.store(true, Ordering::Relaxed);
 }
 
-/// The third target's IPv6 address, which is the only address at which it accepts GUE-encapsulated
-/// packets.
+/// The third backend server's IPv6 address, which is the only address at which it accepts
+/// GUE-encapsulated packets.
 const THIRD_V6: &str = "fd00::13";
 
 fn mark_third_over_ipv6(testbed: &Testbed) -> Result<(), TestbedError> {
@@ -176,17 +176,18 @@ fn mark_third_over_ipv6(testbed: &Testbed) -> Result<(), TestbedError> {
 }
 
 #[test]
-fn marked_delivery_works_to_a_target_with_an_ipv6_address() {
+fn gue_delivery_works_to_a_backend_with_an_ipv6_address() {
     let setup = download_from_third_over_ipv6(Delivery::Marked);
     assert!(setup.followers().count(3, "/marks/accepted") > 0, "it came marked");
 }
 
 #[test]
-fn clear_delivery_works_to_a_target_with_an_ipv6_address() {
+fn unencapsulated_delivery_works_to_a_backend_with_an_ipv6_address() {
     download_from_third_over_ipv6(Delivery::Clear);
 }
 
-/// Downloads from the third target, configured with an IPv6 address, across a failover.
+/// Downloads from the third target (backend server), configured with an IPv6 address, across a
+/// failover.
 fn download_from_third_over_ipv6(delivery: Delivery) -> TestSetup {
     let plan = TestPlan {
         large_file_bytes: LARGE_BYTES,
@@ -217,7 +218,7 @@ fn download_from_third_over_ipv6(delivery: Delivery) -> TestSetup {
 }
 
 #[test]
-fn targets_follow_the_last_owner_after_two_quick_switchovers() {
+fn backends_reply_to_the_last_active_node_after_two_quick_switchovers() {
     let mut setup = connected(Delivery::Clear).expect("the testbed starts");
     let (first, epoch) = setup.wait_until_followed();
     let others: Vec<u8> =
@@ -234,8 +235,8 @@ fn targets_follow_the_last_owner_after_two_quick_switchovers() {
     assert_eq!(connections.failures, Vec::<String>::new());
 }
 
-/// Simulates a short switch port outage or a VM migration, after which the target must have its
-/// previous state.
+/// Tests that a backend server keeps its flows and its return route after a short switch port
+/// outage or a VM migration.
 #[test]
 fn target_keeps_its_flows_and_return_route_across_a_link_outage() {
     let mut setup = connected(Delivery::Clear).expect("the testbed starts");
@@ -274,9 +275,10 @@ fn target_keeps_its_flows_and_return_route_across_a_link_outage() {
     setup.expect_traffic();
 }
 
-/// The target's new certificate has a new private key, as it would after the old key was lost.
+/// Tests that a backend's agent reloads a certificate with a new private key, as after the old key
+/// was lost, and still follows a failover.
 #[test]
-fn target_reloads_its_certificate_and_follows_the_next_owner() {
+fn backend_agent_reloads_its_certificate_and_follows_the_next_active_node() {
     let mut setup = connected(Delivery::Marked).expect("the testbed starts");
     let (owner, epoch) = setup.wait_until_followed();
     let (old, new) = (setup.testbed.dir("cluster"), setup.testbed.dir("new"));
@@ -310,7 +312,7 @@ fn target_reloads_its_certificate_and_follows_the_next_owner() {
     setup.expect_traffic();
 }
 
-/// Returns whether the owner reports that the target does not answer ARP.
+/// Returns whether the owner (active node) reports that the target does not answer ARP.
 fn is_reported_unreachable(setup: &TestSetup, owner: u8, name: &str) -> bool {
     let status = setup.cluster.status(owner).expect("a status");
     let problems = status.0["problems"].as_array().cloned().unwrap_or_default();
@@ -338,8 +340,8 @@ fn members_see_acknowledgements(setup: &TestSetup, owner: u8, epoch: u64) {
     });
 }
 
-/// Prints when the new owner took the address and when each target acknowledged it. The times are
-/// not asserted, because the machine may be busy.
+/// Prints when the new owner (active node) took the address and when each target acknowledged it.
+/// The times are not asserted, because the machine may be busy.
 fn print_failover_times(setup: &TestSetup, owner: u8) {
     let log = fs::read_to_string(setup.cluster.log(owner)).expect("a log");
     let output = ["ownership_taken", "target_acknowledged"];

@@ -1,4 +1,4 @@
-//! Generates a member's `holdfast.toml`, in the order and wording of the complete example
+//! Generates a cluster member's `holdfast.toml`, in the order and wording of the complete example
 //! configuration.
 
 use super::{Member, Plan, Service, Shared, peer};
@@ -10,8 +10,8 @@ use std::net::SocketAddr;
 use toml::Table;
 use zeroize::Zeroizing;
 
-/// Returns the configuration file of `member`. Paths are relative, so that the member's directory
-/// can be copied anywhere.
+/// Returns the configuration file of `member`. Paths are relative, so that the cluster member's
+/// directory can be copied anywhere.
 pub(super) fn configuration(plan: &Plan, member: &Member) -> Zeroizing<String> {
     let Member { id, name, ports, .. } = member;
     let mut text = format!(

@@ -44,8 +44,8 @@ After `swanctl --load-all`, the first packet to {common} brings up the tunnel.",
     })
 }
 
-/// Returns the script that configures a host as a target. It sets the ARP options first, so that
-/// the host never answers ARP for the common address.
+/// Returns the script that configures a host as a target (backend server). It sets the ARP options
+/// first, so that the host never answers ARP for the common address.
 pub(super) fn targets(cluster: &str, service: &Service) -> String {
     let (common, inside) = (service.common.address, service.inside.address);
     let mut text = format!(

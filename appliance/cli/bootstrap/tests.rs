@@ -11,7 +11,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// The arguments for a valid cluster, without the output directory.
+/// The `holdfast cluster new` arguments for a valid cluster, without the output directory.
 const WORDS: &str = "--member m1=10.99.0.1 --member m2=10.99.0.2:7100 --member m3=10.99.0.3 \
     --common 198.51.100.100/24 --gateway 198.51.100.1 --inside 192.0.2.100/24 \
     --ports 0000:41:00.0,0000:41:00.1 --target web1=192.0.2.11 --target web2=192.0.2.12 \
@@ -236,7 +236,8 @@ fn cluster_new_reads_an_existing_psk_from_a_file() {
     );
 }
 
-/// The member arguments for a cluster that replaces a lost cluster.
+/// The `holdfast cluster new` arguments that name the nodes of a cluster that replaces a lost
+/// cluster.
 const ANEW: &str = "--member n1=10.99.1.1 --member n2=10.99.1.2 --member n3=10.99.1.3 --witness n3 \
     --ports 0000:41:00.0,0000:41:00.1";
 

@@ -1,4 +1,4 @@
-//! `holdfast capture`: writes a member's packets as pcapng.
+//! `holdfast capture`: writes a cluster member's packets as pcapng.
 //!
 //! ```text
 //!   member --page of packets--> blocks --whole pages--> file or standard output
@@ -107,7 +107,7 @@ impl CaptureArguments {
 /// The reason why a capture ended.
 #[derive(Debug)]
 enum End {
-    /// The count or time limit was reached, or a signal arrived.
+    /// The capture reached its packet count or time limit, or a signal arrived.
     Wanted,
     /// The reader closed the pipe.
     Closed,
@@ -155,7 +155,7 @@ fn expect_page(answer: ResponseKind) -> Result<CapturePage, Fault> {
     }
 }
 
-/// A capture being written.
+/// The state of a packet capture that is being written as pcapng.
 struct Recording<'a> {
     sink: Sink<'a>,
     blocks: Blocks,

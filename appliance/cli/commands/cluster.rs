@@ -152,7 +152,7 @@ pub(super) fn run(socket: &Path, command: ClusterCommand, screen: &mut Screen<'_
     }
 }
 
-/// A member given on the command line as `ID=ADDRESS:PORT`.
+/// A cluster member given on the command line as `ID=ADDRESS:PORT`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct NamedMember {
     id: u64,

@@ -121,14 +121,15 @@ pub(in crate::cli) struct ConnectionRow {
     /// True if the previous pre-shared key is still accepted.
     pub(in crate::cli) former_key: bool,
     /// The connection's `start` option, which says when the cluster initiates the tunnel. It is
-    /// empty on a member that is not the owner, and if no peer address is configured.
+    /// empty on a member that is not the owner (active node), and if no peer address is configured.
     pub(in crate::cli) start: String,
     /// The time at which the current initiation started, or 0 if none is in progress.
     pub(in crate::cli) dialling_since_unix_ms: u64,
     /// The time of the next attempt to initiate, or 0 if the tunnel is up or no attempt is
     /// scheduled.
     pub(in crate::cli) next_attempt_unix_ms: u64,
-    /// The latest reason why a peer was refused or refused us. Only the owner knows it.
+    /// The latest reason why a peer was refused or refused us. Only the owner (active node) knows
+    /// it.
     pub(in crate::cli) last_refusal: String,
 }
 

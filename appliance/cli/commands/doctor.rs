@@ -10,8 +10,8 @@ use holdfast_api::{Problem, ResponseKind};
 use serde_json::json;
 use std::path::Path;
 
-/// Checks this host against the member's configuration, and adds the problems that the running
-/// daemon reports.
+/// Checks this host against the cluster member's configuration, and adds the problems that the
+/// running daemon reports.
 pub(super) fn run(socket: &Path, file: &Path) -> Outcome {
     let config = Config::load_own(file).map_err(|error| config_error(&error))?;
     // The checks need only the member's own sections, so a fault in the shared sections is one
@@ -40,7 +40,8 @@ pub(super) fn run(socket: &Path, file: &Path) -> Outcome {
     Ok(answer.degraded_unless(is_well))
 }
 
-/// Returns the label of a check in text output. The JSON keeps the released names.
+/// Returns the label of a `holdfast doctor` check in text output. The JSON keeps its original names
+/// for compatibility.
 fn check_label(check: &str) -> &str {
     match check {
         "cards" => "NICs",

@@ -1,4 +1,5 @@
-//! `holdfast events` and `holdfast log level`: show a member's events and change its log level.
+//! `holdfast events` and `holdfast log level`: show a cluster member's events and change its log
+//! level.
 
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::Screen;

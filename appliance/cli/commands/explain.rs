@@ -1,5 +1,5 @@
-//! `holdfast explain`: parses a flow, such as `tcp 10.77.0.5:40000 198.51.100.100:443`, and shows how
-//! the owner handles it, with one paragraph per direction.
+//! `holdfast explain`: parses a flow, such as `tcp 10.77.0.5:40000 198.51.100.100:443`, and shows
+//! how the owner (active node) handles it, with one paragraph per direction.
 
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::render::{Width, columns, escape, wrap_indented};
@@ -32,7 +32,7 @@ pub(super) struct ExplainArguments {
 }
 
 impl ExplainArguments {
-    /// Parses the flow and builds the request for the owner.
+    /// Parses the flow and builds the request for the owner (active node).
     fn request(&self) -> Result<RequestKind, Fault> {
         let flow =
             Flow::parse(&self.words.join(" ")).map_err(|message| Fault::usage(message, FORM))?;
@@ -185,7 +185,8 @@ fn journey(journey: &Journey, width: Width) -> String {
     text
 }
 
-/// Returns the label of a step in text output. The JSON keeps the released names.
+/// Returns the label of a packet processing step in the text of `holdfast explain`. The JSON keeps
+/// its original names for compatibility.
 fn label(step: &str) -> &str {
     match step {
         "policy" => "selectors",

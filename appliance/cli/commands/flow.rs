@@ -1,4 +1,4 @@
-//! `holdfast flow list`: lists the flows in the tunnels and their targets.
+//! `holdfast flow list`: lists the flows in the tunnels and their targets (backend servers).
 
 use crate::cli::answer::{Answer, Outcome};
 use crate::cli::lists::ListOptions;
@@ -33,7 +33,7 @@ pub(super) fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     Ok(picked.complete(answer))
 }
 
-/// Renders the table of flows and their targets.
+/// Renders the table of flows and their targets (backend servers).
 fn flow_list(list: &FlowList, width: Width) -> String {
     if list.flows.is_empty() {
         return "No flows.".to_owned();

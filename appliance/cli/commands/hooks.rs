@@ -1,5 +1,5 @@
-//! `holdfast hooks`: runs the operator's programs for the member's events, for example to move an
-//! address in a cloud.
+//! `holdfast hooks`: runs the operator's programs for the cluster member's events, for example to
+//! move an address in a cloud.
 //!
 //! ```text
 //!   daemon --events, role--> `watch` (a thread) --> `runner` --> one `queue` per program --> child processes
@@ -54,7 +54,8 @@ pub(super) struct HooksArguments {
     limit_s: u64,
 }
 
-/// Runs until the process gets a signal. A daemon that does not answer is asked again.
+/// Runs hook scripts for the daemon's events until the process gets a signal. A daemon that does
+/// not answer is polled again.
 pub(super) fn run(socket: &Path, arguments: &HooksArguments) -> Outcome {
     // A mistake on the command line shows at once.
     programs(&arguments.dir).map_err(|error| {
@@ -81,7 +82,7 @@ pub(super) fn run(socket: &Path, arguments: &HooksArguments) -> Outcome {
     Answer::new(String::new(), &serde_json::Value::Null)
 }
 
-/// Returns the hooks in a directory.
+/// Returns the executable hook scripts in a directory, without hidden files and backup copies.
 fn programs(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let is_program = |path: &PathBuf| {
         fs::metadata(path).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)

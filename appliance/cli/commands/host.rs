@@ -1,4 +1,4 @@
-//! `holdfast host`: prepares the local machine for a member.
+//! `holdfast host`: prepares the local machine for a cluster member.
 
 use crate::cli::answer::{Answer, Exit, Fault, Outcome, config_error};
 use crate::cli::commands::CONFIG_DEFAULT;
@@ -51,7 +51,8 @@ pub(super) fn run(command: HostCommand) -> Outcome {
     }
 }
 
-/// Prepares this host for the member configured in `file`. With `dry_run`, only lists the steps.
+/// Prepares this host for the cluster member configured in `file`. With `dry_run`, only lists the
+/// steps.
 fn prepare(file: &Path, dry_run: bool) -> Outcome {
     let config = Config::load_own(file).map_err(|error| config_error(&error))?;
     let root = Path::new("/");
@@ -100,7 +101,7 @@ fn sockets(file: &Path) -> Outcome {
     Answer::new(String::new(), &json!({ "file": file }))
 }
 
-/// Returns the kernel boot parameters recommended for the member configured in `file`.
+/// Returns the kernel boot parameters recommended for the cluster member configured in `file`.
 fn kernel_arguments(file: &Path) -> Outcome {
     let config = Config::load_own(file).map_err(|error| config_error(&error))?;
     let arguments = host_setup::kernel_arguments(&config, Path::new("/"));

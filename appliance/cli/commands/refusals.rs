@@ -8,7 +8,7 @@ use crate::common::plural::counted;
 use holdfast_api::{IkeSa, Refusals, RefusalsRequest, RefusedPeer, RequestKind, ResponseKind};
 use std::path::Path;
 
-/// The width of the labels, including their indent.
+/// The width of the labels in the list of refused peers, including their indent.
 const INDENT: usize = 14;
 
 pub(super) fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {

@@ -118,7 +118,8 @@ impl Selection {
         }))
     }
 
-    /// Removes the SAs that are not selected from `list`. Returns a message if no SA matches.
+    /// Removes from `list` the SAs that do not match the SPI, peer and connection filters. Returns
+    /// a message if no SA matches.
     fn pick(&self, list: &mut SaList) -> Option<String> {
         if self.is_empty() {
             return None;

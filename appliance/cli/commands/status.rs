@@ -53,7 +53,8 @@ const _: () = assert!(
             + ACTION_LINES
 );
 
-/// Shows the status. The exit code says whether the cluster is healthy.
+/// Runs the command that prints the cluster's status. The exit code says whether the cluster is
+/// healthy.
 pub(super) fn run(socket: &Path, width: Width) -> Outcome {
     let status = request::status(socket)?;
     let is_healthy = Health::try_from(status.health) == Ok(Health::Ok);

@@ -1,4 +1,4 @@
-//! `holdfast switchover`: moves the common address and all tunnels to another member.
+//! `holdfast switchover`: moves the common address and all tunnels to another cluster member.
 
 use crate::cli::answer::Outcome;
 use crate::cli::request;

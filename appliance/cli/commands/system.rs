@@ -21,8 +21,8 @@ use std::time::{Duration, Instant};
 
 /// The interval for polling the daemon's status.
 const PAUSE: Duration = Duration::from_secs(2);
-/// The number of times that the daemon is asked again, after an installation, whether the member
-/// may stop.
+/// The number of times that the daemon is asked again, after an installation, whether the cluster
+/// member may stop.
 const RETRIES_MAX: u32 = 15;
 
 #[derive(Debug, Subcommand)]
@@ -114,7 +114,7 @@ fn refused(error: SystemError) -> Fault {
 }
 
 /// Schedules a reboot in three seconds, so that a remote caller still receives the output. The
-/// reboot stops the systemd units first, so an owner switches over.
+/// reboot stops the systemd units first, so an owner (active node) switches over.
 fn restart() -> Result<(), Fault> {
     let words = ["--quiet", "--on-active=3s", "systemctl", "reboot"];
     let ordered = Command::new("systemd-run").args(words).status();
@@ -151,7 +151,7 @@ fn this_member_may_stop(status: &Status) -> Result<(), Fault> {
 }
 
 /// Checks that an upgrade may begin, and returns whether the member has to hand over first: writing
-/// a disk leaves an owner less time for packets.
+/// a disk leaves an owner (active node) less time for packets.
 fn may_restart(status: &Status) -> Result<bool, Fault> {
     if !serves(status) {
         let what = "this member is not ready to take over, so an upgrade would fail its trial boot and be rolled back";
@@ -161,7 +161,8 @@ fn may_restart(status: &Status) -> Result<bool, Fault> {
     Ok(status.role == i32::from(Role::Owner))
 }
 
-/// Asks again after the installation, which takes long enough for another member to fail.
+/// Checks again that the cluster can do without this node, because installing an image takes long
+/// enough for another node to fail.
 fn may_still_stop(socket: &Path) -> Result<(), Fault> {
     let ask = || this_member_may_stop(&request::status(socket)?);
     for _ in 0..RETRIES_MAX {
@@ -175,8 +176,8 @@ fn may_still_stop(socket: &Path) -> Result<(), Fault> {
     ask().map_err(|fault| Fault::failure(fault.message, next_action))
 }
 
-/// Checks that a rollback may restart the machine. A member that reaches no other member is not
-/// part of any majority.
+/// Checks that a rollback may restart the machine. A cluster member that reaches no other member is
+/// not part of any majority.
 fn may_roll_back(status: &Status) -> Result<(), Fault> {
     let is_isolated = status.cluster.as_ref().is_some_and(|cluster| {
         cluster.leader.is_none() && cluster.members.iter().all(|it| it.this || !it.connected)
@@ -184,7 +185,7 @@ fn may_roll_back(status: &Status) -> Result<(), Fault> {
     if is_isolated { Ok(()) } else { this_member_may_stop(status).map_err(unless_forced) }
 }
 
-/// Returns whether the member is ready to serve or, for a witness, knows a Raft leader.
+/// Returns whether the cluster member is ready to serve or, for a witness, knows a Raft leader.
 fn serves(status: &Status) -> bool {
     let follows = status.cluster.as_ref().is_some_and(|cluster| cluster.leader.is_some());
     status.is_ready() || status.role == i32::from(Role::Witness) && follows
@@ -316,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_restarts_only_while_others_could_serve() {
+    fn system_upgrade_reboots_a_node_only_if_another_node_can_serve() {
         let sample = || crate::cli::tests::samples::status();
         let asked = |status: Status| may_restart(&status);
         assert!(asked(sample()).unwrap(), "an owner hands over");

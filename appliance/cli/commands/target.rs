@@ -127,7 +127,7 @@ fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     Ok(picked.complete(Answer::new(target_list(&list, width), &list)?))
 }
 
-/// Adds or updates a target.
+/// Adds or updates a target (backend server).
 fn add_target(socket: &Path, target: &NewTarget) -> Outcome {
     let mut entry = entry_or_new(socket, "target", &target.name)?;
     entry.insert("address".to_owned(), target.address.to_string().into());
@@ -138,14 +138,14 @@ fn add_target(socket: &Path, target: &NewTarget) -> Outcome {
     put(socket, "target", &target.name, entry, &ChangeOptions::default())
 }
 
-/// Sets a target's load-balancing weight.
+/// Sets a backend server's load-balancing weight.
 fn set_weight(socket: &Path, name: &str, weight: u32) -> Outcome {
     let mut entry = entry_of(&fetch(socket, false)?, "target", name)?;
     entry.insert("weight".to_owned(), i64::from(weight).into());
     put(socket, "target", name, entry, &ChangeOptions::default())
 }
 
-/// Issues a target's certificate.
+/// Issues a backend server's certificate.
 fn issue_certificate(arguments: &CertificateArguments) -> Outcome {
     let CertificateArguments { name, dir, cluster } = arguments;
     let files = pki::issue_target(dir, cluster, name).map_err(|error| {
@@ -202,7 +202,8 @@ fn state(target: &Target) -> String {
     }
 }
 
-/// Returns the OWNER ACK cell, which shows whether the target has acknowledged the current owner.
+/// Returns the OWNER ACK cell, which shows whether the target has acknowledged the current owner
+/// (active node).
 fn notice(target: &Target) -> String {
     match (target.notice.as_str(), target.epoch, target.waiting_ms) {
         ("acknowledged", Some(epoch), _) => format!("epoch {epoch}"),

@@ -1,4 +1,4 @@
-//! `holdfast top`: a live view of the owner, member health, traffic rates and drops.
+//! `holdfast top`: a live view of the owner (active node), member health, traffic rates and drops.
 
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{Screen, repeat};
@@ -117,7 +117,8 @@ fn health(sample: &Sample) -> &'static str {
     Health::try_from(sample.status.health).map_or("unknown", Health::name)
 }
 
-/// Renders the header with the health, the owner, the SA counts and the first problems.
+/// Renders the header with the health, the owner (active node), the SA counts and the first
+/// problems.
 fn head(sample: &Sample) -> String {
     let status = &sample.status;
     let owner = sample.cluster().and_then(|cluster| cluster.owner.as_ref());

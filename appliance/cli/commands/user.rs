@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_find_a_user_by_the_normal_form_of_the_name() {
+    fn user_commands_find_a_user_by_the_normalized_name() {
         let find = |name| spelling(["Alice", "alice", "Bob"].into_iter(), name);
         let found = ["Alice", "alice", r"OFFICE\bob", "carol"].map(find);
         assert_eq!(found, [Some("Alice".into()), Some("alice".into()), Some("Bob".into()), None]);

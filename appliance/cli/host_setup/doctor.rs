@@ -27,14 +27,14 @@ const CLOCKS_FOLLOWED: [&str; 3] =
 /// The link that exists if systemd-timesyncd, Debian's default time service, is enabled.
 const CLOCK_SERVICE: &str = "etc/systemd/system/sysinit.target.wants/systemd-timesyncd.service";
 
-/// The severity of a finding.
+/// The severity of the result of a `holdfast doctor` check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// The check passed.
     Well,
-    /// The member can run, but a change would improve it.
+    /// The cluster member can run, but a change would improve it.
     Advice,
-    /// The member cannot work.
+    /// The cluster member cannot work.
     Fault,
 }
 
@@ -50,14 +50,14 @@ impl Verdict {
     }
 }
 
-/// The result of one check.
+/// The result of one `holdfast doctor` check of the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     /// The name of the check.
     pub check: &'static str,
-    /// The severity.
+    /// Whether the host check passed, suggests an improvement, or found a fault.
     pub verdict: Verdict,
-    /// A description of the result.
+    /// A description of what the host check found.
     pub what: String,
     /// The fix, or an empty string if the check passed.
     pub remedy: String,
@@ -76,8 +76,8 @@ pub(in crate::cli) fn finding(
     Finding { check, verdict, what: what.into(), remedy: remedy.into() }
 }
 
-/// Runs all checks on the machine whose root directory is `root`, for the member configured in
-/// `file`.
+/// Runs all checks on the machine whose root directory is `root`, for the cluster member configured
+/// in `file`.
 #[must_use]
 pub fn examine(file: &Path, config: &Config, root: &Path, now_unix_ms: u64) -> Vec<Finding> {
     let prepare = format!("holdfast host prepare --config {}", file.display());
@@ -137,8 +137,8 @@ fn copy_certificates_command(config: &Config) -> String {
     format!("scp lab/m{id}/*.pem lab/m{id}/*.key root@{host}:{}/", folder.display())
 }
 
-/// DPDK looks for the vfio module at every start, also with virtual ports, and gives up if the
-/// directory is missing.
+/// Checks that `/sys/module` exists. DPDK looks for the vfio module there at every start, also with
+/// virtual ports, and gives up if the directory is missing.
 fn modules(root: &Path) -> Option<Finding> {
     let what = "/sys/module is missing, so DPDK fails to start with `Cannot init VFIO`";
     let remedy = "mount the host's /sys/module read-only into this container; with systemd-nspawn, add \
@@ -220,8 +220,8 @@ fn processors(dpdk: &Dpdk, tuning: &Tuning<'_>, root: &Path, file: &Path) -> Fin
     )
 }
 
-/// Linux stops a real-time thread that has used up its share of a period, usually for longer than a
-/// lease lasts.
+/// Checks the kernel's real-time throttling. Linux stops a real-time thread that has used up its
+/// share of a period, usually for longer than the active node's lease lasts.
 fn real_time(root: &Path) -> Option<Finding> {
     const CHECK: &str = "real time";
     let read = |name: &str| -> Option<i64> {

@@ -56,7 +56,7 @@ pub(super) fn find_interfaces(folder: &Path, depth: usize, into: &mut Vec<PathBu
 /// An interface stacked on another interface.
 struct Upper {
     name: String,
-    /// Whether the lower interface is a port of this one, as in a bond or a bridge.
+    /// Whether this interface is a bond or a bridge that has the interface below it as a port.
     is_master: bool,
 }
 

@@ -92,7 +92,7 @@ fn prepare_binds_nics_to_dpdk_and_reserves_hugepages() {
 }
 
 #[test]
-fn prepare_has_no_steps_for_a_prepared_machine() {
+fn host_prepare_changes_nothing_on_an_already_prepared_machine() {
     let machine = Machine::new();
     machine.put("sys/kernel/mm/hugepages/hugepages-1048576kB/free_hugepages", "1\n");
     machine.drive(OUTSIDE, "vfio-pci");
@@ -127,7 +127,8 @@ fn prepare_refuses_a_nic_that_has_a_route() {
     );
 }
 
-/// Returns the planning error for a machine that uses the inside NIC itself.
+/// Returns the error that `holdfast host prepare` gives on a machine that uses the inside NIC for
+/// its own traffic.
 fn refusal(machine: &Machine) -> String {
     machine.plan("").expect_err("the machine's own card was taken")
 }
@@ -301,7 +302,8 @@ fn kernel_arguments_reserve_hugepages_and_isolate_worker_cpus() {
     assert!(!kernel_arguments(&config(""), Path::new("/nowhere")).contains("isolcpus"));
 }
 
-/// Returns the check name and the remedy of each finding that is not OK.
+/// Runs the `holdfast doctor` checks, and returns the name and the suggested fix of each check that
+/// did not pass.
 fn ills(machine: &Machine, dpdk: &str) -> Vec<(&'static str, String)> {
     let file = Path::new("/etc/holdfast/holdfast.toml");
     let found = examine(file, &config(dpdk), machine.0.path(), 0).into_iter();

@@ -17,7 +17,8 @@ const RINGS_ADVISED: [u16; 2] = [2_048, 1_024];
 /// The PCI vendor and device IDs of Amazon's Elastic Network Adapter.
 const ENA: (&str, [&str; 2]) = ("0x1d0f", ["0xec20", "0xec21"]);
 
-/// A member's configuration on the machine whose root directory is `root`.
+/// The inputs of the throughput checks: a node's data plane configuration, and the machine whose
+/// root directory is `root`.
 #[derive(Debug)]
 pub(super) struct Tuning<'a> {
     traffic: &'a Traffic,
@@ -134,8 +135,8 @@ impl<'a> Tuning<'a> {
         near.into_iter().chain([online]).find_map(choose).unwrap_or_default()
     }
 
-    /// Returns [`Self::move_workers`] if `is_better` accepts the best CPUs, or else the advice to
-    /// use fewer workers.
+    /// Returns the command that moves the workers to the best CPUs if `is_better` accepts those
+    /// CPUs, or else the advice to use fewer workers.
     fn move_or_reduce(&self, is_better: impl Fn(&[usize]) -> bool) -> String {
         let best = self.best_cpus();
         if !best.is_empty() && is_better(&best) {
@@ -249,8 +250,8 @@ impl<'a> Tuning<'a> {
         self.edit(&format!("set {pages}memory_mb = {}", self.demand.ideal_mb()))
     }
 
-    /// An ENA with low-latency queues has its transmit descriptors written into BAR 2, which is
-    /// slow without write combining.
+    /// Checks that an Amazon ENA NIC is mapped with write combining. With low-latency queues, its
+    /// transmit descriptors are written into BAR 2, which is otherwise slow.
     fn write_combining(&self, nic: &str) -> Option<Finding> {
         let device = self.root.join(DEVICES).join(nic);
         let read = |file: &Path| fs::read_to_string(file).unwrap_or_default();

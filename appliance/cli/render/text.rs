@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clean_escapes_control_characters_and_keeps_letters() {
+    fn terminal_escaping_replaces_control_characters_and_keeps_letters() {
         assert_eq!(escape("\u{1b}[2Jgone\r\n"), "\\u{1b}[2Jgone\\r\\n");
         assert_eq!(escape("\u{202e}txt büro-ß"), "\\u{202e}txt büro-ß");
         assert_eq!(escape_lines("a\u{7}\nb\n"), "a\\u{7}\nb");
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_list_ends_with_a_count() {
+    fn list_of_names_too_wide_to_show_ends_with_the_number_omitted() {
         let names: Vec<String> = (1..=9).map(|n| format!("web{n}")).collect();
         assert_eq!(abbreviated_list(&names[..3], 20), "web1, web2, web3");
         assert_eq!(abbreviated_list(&names, 22), "web1, web2 and 7 more");

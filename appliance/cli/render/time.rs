@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_use_two_units() {
+    fn durations_are_formatted_in_their_two_largest_units() {
         assert_eq!(duration(0), "0 ms");
         assert_eq!(duration(41_250), "41.2 s");
         assert_eq!(duration(192_000), "3 min 12 s");

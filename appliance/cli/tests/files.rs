@@ -54,8 +54,7 @@ fn host_commands_derive_kernel_arguments_and_steps_from_the_configuration() {
     assert_eq!(json["done"], false);
 }
 
-/// Writes a configuration that names a key file that does not exist, and has its data directory in
-/// `folder`.
+/// Writes a configuration whose key file does not exist and whose data directory is in `folder`.
 fn configuration_with_deleted_key(folder: &Path) -> String {
     configuration(folder, |text| {
         assert!(text.contains("\"/var/lib/holdfast\""));

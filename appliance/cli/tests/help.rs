@@ -1,4 +1,5 @@
-//! The help of all three programs is complete, its examples parse, and released names still work.
+//! Tests that the `--help` text of all three programs is complete, that its examples parse, and
+//! that renamed commands and options still work under their old names.
 
 use super::manual::typed;
 use super::*;
@@ -12,7 +13,7 @@ const VERBS: &str = "Add Apply Back Cancel Capture Change Check Close Collect Co
     Generate Initiate Inspect Install Issue List Manage Monitor Move Prepare Print Reboot Rekey Remove Replace Reserve \
     Restore Resume Rotate Run Serve Set Show Stop Upgrade";
 
-/// Returns the command lines of `holdfast`, `holdfastd` and `holdfast-target`.
+/// Returns the clap definitions of `holdfast`, `holdfastd` and `holdfast-target`.
 pub(super) fn programs() -> [Command; 3] {
     [Arguments::command(), DaemonArguments::command(), TargetArguments::command()].map(|program| {
         let mut program = program.disable_help_subcommand(true);
@@ -91,7 +92,7 @@ fn every_command_has_an_example_and_every_example_parses() {
 }
 
 #[test]
-fn released_names_parse_like_the_new_names() {
+fn old_command_and_option_names_parse_like_the_new_names() {
     let parsed = |line: &str| {
         format!("{:?}", Arguments::try_parse_from(typed(&format!("holdfast {line}"))).unwrap())
     };

@@ -20,7 +20,8 @@ man pages.
 
 ";
 
-/// Returns the tables that link to the top-level commands of `holdfast`.
+/// Returns the Markdown tables of the command reference that link to the top-level commands of
+/// `holdfast`.
 fn index(program: &Command) -> String {
     let mut text = "Every command accepts `--socket`, `--json` and `--wide`.\n\n".to_owned();
     for (heading, names) in GROUPS {
@@ -88,7 +89,7 @@ fn description(command: &Command, is_program: bool) -> String {
     text
 }
 
-/// Returns the sections of a command and of the commands below it.
+/// Returns the Markdown reference sections of a CLI command and of its subcommands.
 fn chapter(command: &Command) -> String {
     let section = |command: &Command| {
         let name = full_name(command);

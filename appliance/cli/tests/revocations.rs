@@ -1,4 +1,5 @@
-//! `config reload` and `config rollback` warn when they take back revocations.
+//! Tests that `config reload` and `config rollback` warn when they install an older CRL, which
+//! undoes certificate revocations.
 
 use super::*;
 use holdfast_api::{Setting, SettingChange, Settings, SettingsPlan};

@@ -6,7 +6,7 @@ use holdfast_api::{
     Status, StoreList, StoreRecord, Target, TargetList, Traffic,
 };
 
-/// 2026-03-01T12:00:00Z.
+/// The fixed time of the sample responses, 2026-03-01T12:00:00Z, in Unix milliseconds.
 const NOON: u64 = 1_772_366_400_000;
 
 pub(super) fn child_sa(number: u32) -> ChildSa {
@@ -69,7 +69,7 @@ pub(super) fn sa_list(count: u32) -> SaList {
     }
 }
 
-/// Returns one refused client that used the wrong key.
+/// Returns a sample list of refused IKE peers, with one client that used the wrong key.
 pub(super) fn refusals() -> Refusals {
     let refused = RefusedPeer {
         peer: "198.51.100.21:4500".into(),
@@ -151,7 +151,8 @@ pub(super) fn target(number: u8) -> Target {
     }
 }
 
-/// Returns `target` with the fields that a running holdfast-target agent provides.
+/// Returns the backend server entry `target` with the fields filled in that a running
+/// `holdfast-target` agent reports.
 fn following(target: Target) -> Target {
     Target {
         delivery: "marked".into(),

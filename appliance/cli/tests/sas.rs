@@ -22,7 +22,8 @@ fn three_peers() -> SaList {
     list
 }
 
-/// Returns the identities and Child SA SPIs that `sa list` shows with these arguments.
+/// Returns the identities and Child SA SPIs that `holdfast sa list` shows with the arguments
+/// `words`.
 fn chosen(words: &[&str]) -> (Vec<String>, Vec<String>) {
     let words = [&["sa", "list", "--json"][..], words].concat();
     let json = against(ResponseKind::SaList(three_peers()), &words).0.json();

@@ -15,19 +15,20 @@ pub(super) const CONNECTIONS_MAX: usize = 128;
 /// The maximum number of open connections from one IPv4 address or one IPv6 /64.
 pub(super) const PER_SOURCE_MAX: usize = 32;
 
-/// The progress of a connection. Connections are closed in this order to make room.
+/// The progress of an HTTP connection. When the connection table is full, connections are evicted
+/// in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     /// The HTTP response has been sent, and the connection is closing.
     Closing,
     Reading,
     Writing,
-    /// The thread waits for the daemon. Closing the connection would not end the thread, so it
-    /// stays.
+    /// The HTTP connection's thread waits for the daemon. Closing the connection would not end the
+    /// thread, so it is never evicted.
     Answering,
 }
 
-/// Open connections `C` by their number, the oldest first.
+/// A table of open HTTP connections of type `C` by their number, the oldest first.
 #[derive(Debug)]
 pub(super) struct ConnectionTable<C> {
     next: u64,

@@ -5,7 +5,8 @@ use holdfast_packet::Side;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The number of points kept: one hour at one point every ten seconds.
+/// The number of counter samples kept for the status page's graphs: one hour at one sample every
+/// ten seconds.
 const POINTS_MAX: usize = 360;
 /// The number of connections or targets that get their own curve, chosen by traffic. The rest are
 /// summed into one curve.
@@ -21,7 +22,7 @@ struct Point {
     drops: BTreeMap<String, u64>,
 }
 
-/// The recent points, oldest first.
+/// The recent samples of the traffic counters for the status page's graphs, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct History {
     points: VecDeque<Point>,
@@ -43,12 +44,12 @@ pub(super) struct Curves {
     pub(super) sides: Vec<Curve>,
     /// Bits per second in the tunnels, in both directions, by connection.
     pub(super) connections: Vec<Curve>,
-    /// New flows per second, by target.
+    /// New flows per second, by target (backend server).
     pub(super) targets: Vec<Curve>,
 }
 
 impl History {
-    /// Adds a point, and drops the oldest point if the history is full.
+    /// Adds a sample of the traffic counters, and drops the oldest sample if the history is full.
     pub(super) fn add(&mut self, sample: &Sample) {
         let bytes_of = |side: Side| {
             let name = side.name();
@@ -75,7 +76,7 @@ impl History {
         });
     }
 
-    /// Returns the rates between consecutive points.
+    /// Returns the traffic rates between consecutive counter samples, for the status page's graphs.
     pub(super) fn curves(&self) -> Curves {
         let sides = |point: &Point| {
             point.bytes.iter().map(|(name, bytes)| ((*name).to_owned(), *bytes)).collect()
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn busiest_connections_get_their_own_curves_and_the_rest_are_summed() {
+    fn status_page_graphs_the_busiest_connections_and_sums_the_rest() {
         let names: Vec<String> = (0..1_000).map(|n| format!("c{n:03}")).collect();
         let with = |factor: u64| -> Vec<(&str, u64)> {
             names.iter().zip(1..).map(|(name, n)| (name.as_str(), n * factor)).collect()

@@ -22,7 +22,7 @@ const PROBE_PATHS: [&str; 3] = ["/owner", "/ready", "/live"];
 /// The clients that may see more than the status codes of the probe paths.
 #[derive(Debug)]
 pub(super) enum Policy {
-    /// Clients that present this bearer token.
+    /// Only HTTP clients that present this bearer token get full access.
     Token(String),
     /// Clients that ask for `localhost`, an IP address or one of these names. A web page that has
     /// pointed its own name at 127.0.0.1 (DNS rebinding) asks for that name.
@@ -133,7 +133,8 @@ impl Policy {
         [answer.head(allow).as_bytes(), body].concat()
     }
 
-    /// Returns the answer and its `Allow` line, if it needs one.
+    /// Returns the HTTP response that the access policy permits, and its `Allow` header line if it
+    /// needs one.
     fn decide(
         &self,
         request: &Request,
@@ -263,7 +264,8 @@ fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    /// Returns the response of an exporter that answers with the path, and with 503 for `/ready`.
+    /// Returns the HTTP response to the request `head` from a mock exporter that echoes the path,
+    /// and answers `/ready` with 503.
     fn response(policy: &Policy, head: &[u8]) -> String {
         let echo = |it: &Request| {
             HttpResponse::text(if it.path == "/ready" { 503 } else { 200 }, &it.path)
@@ -271,7 +273,7 @@ mod tests {
         String::from_utf8(policy.respond(head, &echo)).unwrap()
     }
 
-    /// Returns the status code and the body for a request that arrives in these pieces.
+    /// Returns the HTTP status code and body for a request that arrives split into several reads.
     fn status_of_pieces(policy: &Policy, pieces: &[&'static [u8]]) -> String {
         let empty: Box<dyn Read> = Box::new(io::empty());
         let mut wire = pieces.iter().fold(empty, |wire, piece| Box::new(wire.chain(*piece)));
@@ -326,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn the_probe_port_serves_status_codes_only() {
+    fn health_probe_port_serves_http_status_codes_only() {
         assert_eq!(get(&Policy::ProbesOnly, "/owner", BEARER), "200 ");
         assert!(get(&Policy::ProbesOnly, "/metrics", BEARER).starts_with("404"));
     }
@@ -357,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn on_loopback_a_foreign_host_name_is_refused() {
+    fn exporter_on_loopback_refuses_a_foreign_http_host_name() {
         let policy = Policy::Hosts(vec!["Gateway.example.org".into()]);
         let status = |host: &str| get(&policy, "/data.json", &format!("Host: {host}"));
         for host in [

@@ -11,8 +11,8 @@ const PAGE: &str = include_str!("page.html");
 const DATA: &str = "{\"placeholder\":true}";
 /// The maximum number of ownership changes shown.
 const TAKEOVERS_MAX: usize = 8;
-/// The maximum time between an owner's failure and a new owner for the two to count as one
-/// failover.
+/// The maximum time between an owner's failure and a new owner (active node) for the two to count
+/// as one failover.
 const ONE_TAKEOVER_MS: u64 = 10_000;
 /// The maximum number of down connections that are listed by name. The others are only counted.
 const DOWN_MAX: usize = 50;
@@ -76,7 +76,7 @@ fn drops(drops: &[DropReason], history: &History) -> Vec<Value> {
     drops.into_iter().map(drop).collect()
 }
 
-/// Returns a target's row for the page.
+/// Returns a backend server's row for the page.
 fn target(it: &Target) -> Value {
     let state = match it {
         it if it.mac.is_empty() => "down",
@@ -87,8 +87,8 @@ fn target(it: &Target) -> Value {
     json!({ "name": it.name, "state": state, "weight": it.weight, "connections": it.connections })
 }
 
-/// Returns the latest ownership changes known to this member, newest first, with the duration of
-/// each phase.
+/// Returns the latest ownership changes known to this cluster member, newest first, with the
+/// duration of each phase.
 fn takeovers(events: &[Event]) -> Vec<Value> {
     let row = |(at, event): (usize, &Event)| {
         let member = owner_after(event)?;
@@ -103,7 +103,7 @@ fn takeovers(events: &[Event]) -> Vec<Value> {
     events.iter().enumerate().rev().filter_map(row).take(TAKEOVERS_MAX).collect()
 }
 
-/// Returns the new owner if `event` is an ownership change.
+/// Returns the new owner (active node) if `event` is an ownership change.
 fn owner_after(event: &Event) -> Option<u64> {
     match event.event.as_str() {
         "handover_done" => number(event, "to"),
@@ -113,7 +113,7 @@ fn owner_after(event: &Event) -> Option<u64> {
 }
 
 /// Returns the cause and the phases of an ownership change, or `None` if the same member became the
-/// owner again without a failure.
+/// owner (active node) again without a failure.
 fn takeover(event: &Event, earlier: &[Event]) -> Option<(String, Vec<(&'static str, f64)>)> {
     // Ignore failures from before the previous ownership change.
     let mut since = earlier.iter().rev().take_while(|it| owner_after(it).is_none());

@@ -1,4 +1,4 @@
-//! The exporter over sockets on loopback, with a mock daemon.
+//! Tests of the metrics exporter's HTTP server on loopback sockets, with a mock daemon.
 
 use super::connections::PER_SOURCE_MAX;
 use super::*;
@@ -10,7 +10,7 @@ use std::io::{ErrorKind, Read};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixListener;
 
-/// Only a failing test waits this long.
+/// The timeout for a response from the exporter. Only a failing test waits this long.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A mock daemon that answers every request with a status that contains only its role.
@@ -47,7 +47,7 @@ impl Daemon {
         self.dir.path().join("holdfast.sock")
     }
 
-    /// Serves `listener` in a thread, and returns its address and its exporter.
+    /// Runs a metrics exporter on `listener` in a thread, and returns the address and the exporter.
     fn export(&self, listener: Listener) -> (SocketAddr, Arc<Exporter>) {
         let (address, exporter) =
             (listener.address().unwrap(), Arc::new(Exporter::new(&self.socket())));
@@ -67,7 +67,7 @@ fn connect(address: SocketAddr) -> TcpStream {
     stream
 }
 
-/// Returns the status code and the body.
+/// Sends an HTTP GET request, and returns the status code and the body of the response.
 fn get(address: SocketAddr, path: &str) -> (u16, String) {
     let (mut stream, mut response) = (connect(address), String::new());
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").as_bytes()).unwrap();
@@ -91,7 +91,7 @@ fn exporter_serves_its_health_probe_port_beside_the_metrics_port() {
 }
 
 #[test]
-fn probes_cost_the_daemon_one_status_request_per_interval_and_follow_its_role() {
+fn health_probes_share_one_status_request_per_interval_and_reflect_the_role() {
     let daemon = Daemon::start();
     let (address, exporter) = daemon.export(Listener::for_probes(any_port()).unwrap());
     let _a_slow_scrape = lock(&exporter.state);

@@ -1,5 +1,5 @@
-//! The crash monitor's connection to one member. It is opened in advance, because connecting after
-//! a crash would take too long.
+//! The crash monitor's connection to one cluster member. It is opened in advance, because
+//! connecting after a crash would take too long.
 
 use super::ProcessWatch;
 use crate::common::guardian_files::CredentialPaths;
@@ -25,7 +25,8 @@ const POLL_INTERVAL: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 /// connection rereads the certificates, so this picks up a renewed certificate.
 const POLLS_BEFORE_RECONNECT: u32 = 3_600;
 
-/// The local member, and a member to notify at one of its addresses.
+/// The addressing of a crash report: the local node's ID, and the ID and one address of the node to
+/// notify.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Recipient {
     pub(super) from: u64,
@@ -33,8 +34,8 @@ pub(super) struct Recipient {
     pub(super) address: SocketAddr,
 }
 
-/// Keeps a connection to a member until the crash has been reported or the connection is no longer
-/// needed.
+/// Keeps a connection to a cluster member until the crash has been reported or the connection is no
+/// longer needed.
 pub(super) fn maintain(recipient: Recipient, credentials: &CredentialPaths, watch: &ProcessWatch) {
     let mut pause_ms = RECONNECT_DELAY_MS.0;
     while watch.is_recipient(recipient) {
@@ -93,7 +94,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for the process to die and reports it. Returns whether a report was sent.
+    /// Waits for the daemon to die and reports the crash to the connected node. Returns whether a
+    /// report was sent.
     fn wait_and_report(&mut self, recipient: Recipient, watch: &ProcessWatch) -> io::Result<bool> {
         for _ in 0..POLLS_BEFORE_RECONNECT {
             let (is_dead, is_readable) = {
@@ -117,8 +119,8 @@ impl Connection {
         Ok(false)
     }
 
-    /// Sends the report and waits for the member to close the connection. Closing first could
-    /// discard the report.
+    /// Sends the crash report and waits for the receiving node to close the connection. Closing
+    /// first could discard the report.
     fn send_report(&mut self, process: u64) -> io::Result<()> {
         self.write(&process.to_be_bytes())?;
         self.tls.send_close_notify();

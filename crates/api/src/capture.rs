@@ -22,7 +22,7 @@ pub struct CaptureRequest {
     /// Captures only ARP packets.
     #[prost(bool, tag = "4")]
     pub arp: bool,
-    /// Captures only packets with this port.
+    /// Captures only packets with this TCP or UDP port.
     #[prost(uint32, optional, tag = "5")]
     pub port: Option<u32>,
     /// Captures only ESP packets with this SPI.
@@ -43,22 +43,22 @@ pub struct CaptureRequest {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct CaptureNextRequest {}
 
-/// The packets captured since the previous page.
+/// One response during a packet capture, with the packets captured since the previous response.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct CapturePage {
-    /// The packets, in chronological order.
+    /// The captured packets, in chronological order.
     #[prost(message, repeated, tag = "1")]
     pub packets: Vec<CapturedPacket>,
-    /// The interfaces, which packets refer to by index.
+    /// The capture interfaces, which captured packets refer to by index.
     #[prost(message, repeated, tag = "2")]
     pub interfaces: Vec<CaptureInterface>,
-    /// Whether more packets are already waiting.
+    /// Whether more captured packets are already waiting to be fetched.
     #[prost(bool, tag = "3")]
     pub more: bool,
     /// Whether the member is the owner (active node).
     #[prost(bool, tag = "4")]
     pub owner: bool,
-    /// The member's current time, in Unix nanoseconds.
+    /// The cluster member's current time, in Unix nanoseconds.
     #[prost(uint64, tag = "5")]
     pub now_unix_ns: u64,
     /// The maximum number of bytes that are kept of each packet.
@@ -69,7 +69,7 @@ pub struct CapturePage {
 /// An interface on which packets are captured.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct CaptureInterface {
-    /// "outside" or "inside".
+    /// The name of the capture interface: "outside" or "inside".
     #[prost(string, tag = "1")]
     pub name: String,
     /// The name of the port's network device.

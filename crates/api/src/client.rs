@@ -11,8 +11,8 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The maximum number of event pages that one call fetches, which is more than a member keeps.
-/// Further pages are left for the next call.
+/// The maximum number of event pages that one call fetches, which is more than a cluster member
+/// keeps. Further pages are left for the next call.
 const EVENT_PAGES_MAX: usize = 1_000;
 
 /// Returns the path of the read-only socket, which is next to the main socket:
@@ -24,21 +24,21 @@ pub fn readers_socket(socket: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// The reason why a request got no response.
+/// The reason why a management API request got no response from the daemon.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// No daemon listens on the socket, or this user may not open it.
     #[error("cannot reach the daemon at {path}: {source}")]
     Connect {
-        /// The path of the socket.
+        /// The path of the daemon's control socket.
         path: PathBuf,
-        /// The error from the operating system.
+        /// The operating system's error from connecting to the socket.
         source: io::Error,
     },
     /// The connection broke or the response timed out.
     #[error("the daemon did not answer: {0}")]
     Io(#[from] io::Error),
-    /// The other side does not speak this protocol.
+    /// The process at the other end of the socket does not speak the management protocol.
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// The response cannot be decoded, or is of a kind that this CLI does not know.
@@ -48,7 +48,7 @@ pub enum ClientError {
     NotUnderstood,
 }
 
-/// A blocking connection to one member.
+/// A blocking connection to the management API of one cluster node's daemon.
 #[derive(Debug)]
 pub struct Client {
     stream: UnixStream,

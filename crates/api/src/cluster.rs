@@ -5,17 +5,17 @@ use crate::names::{Named, by_name};
 use prost::{Enumeration, Message};
 use serde::Serialize;
 
-/// A request for [`ClusterStatus`].
+/// A request for the state of all cluster nodes and of Raft ([`ClusterStatus`]).
 #[derive(Clone, PartialEq, Message)]
 pub struct ClusterStatusRequest {}
 
 /// The cluster as one member sees it.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct ClusterStatus {
-    /// The ID of the responding member.
+    /// The ID of the responding cluster member.
     #[prost(uint64, tag = "1")]
     pub member: u64,
-    /// The responding member's boot counter.
+    /// The responding cluster member's boot counter.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
     /// The Raft term.
@@ -24,13 +24,13 @@ pub struct ClusterStatus {
     /// The ID of the current term's Raft leader.
     #[prost(uint64, optional, tag = "4")]
     pub leader: Option<u64>,
-    /// The highest log index that the responding member knows to be committed.
+    /// The highest log index that the responding cluster member knows to be committed.
     #[prost(uint64, tag = "5")]
     pub commit_index: u64,
-    /// The highest log index that the responding member has applied.
+    /// The highest log index that the responding cluster member has applied.
     #[prost(uint64, tag = "6")]
     pub applied_index: u64,
-    /// All members.
+    /// The state of every member (node) of the cluster.
     #[prost(message, repeated, tag = "7")]
     pub members: Vec<MemberInfo>,
     /// The current owner (active node).
@@ -42,7 +42,8 @@ pub struct ClusterStatus {
     /// The refused connections between members, by reason.
     #[prost(message, repeated, tag = "10")]
     pub refusals: Vec<Refusal>,
-    /// The cluster's feature level, which every member can read and write.
+    /// The cluster's feature level: the version of the replicated data formats that every member
+    /// can read and write.
     #[prost(uint32, tag = "50")]
     pub level: u32,
     /// The progress of the current membership change; empty if there is none.
@@ -58,106 +59,110 @@ pub struct ClusterStatus {
     /// `never`, `idle` or `now`.
     #[prost(string, tag = "20")]
     pub takeback: String,
-    /// The time for which a member must have been healthy before a failback to it, in milliseconds.
+    /// The time for which a cluster member must have been healthy before a failback to it, in
+    /// milliseconds.
     #[prost(uint64, tag = "21")]
     pub hold_down_ms: u64,
-    /// The member IDs in order of preference for ownership, most preferred first.
+    /// The cluster member IDs in order of preference for ownership, most preferred first.
     #[prost(uint64, repeated, tag = "22")]
     pub preference: Vec<u64>,
-    /// The number of other members that could take over immediately. Only the leader reports it.
+    /// The number of other cluster members that could take over immediately. Only the Raft leader
+    /// reports this number.
     #[prost(uint32, optional, tag = "23")]
     pub successors_ready: Option<u32>,
-    /// The number of days until the first CA certificate that this member trusts expires; negative
-    /// if one has expired.
+    /// The number of days until the first CA certificate that this cluster member trusts expires;
+    /// negative if one has expired.
     #[prost(int64, optional, tag = "64")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub authority_days: Option<i64>,
-    /// The members and targets whose certificates were not issued by this member's newest CA. They
-    /// will be locked out once only that CA is trusted.
+    /// The cluster members and backend servers whose certificates were not issued by this member's
+    /// newest CA. They will be locked out once only that CA is trusted.
     #[prost(string, repeated, tag = "65")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub of_former_authority: Vec<String>,
-    /// The feature level that [`Finalize`](crate::Finalize) would activate, if an upgrade is pending.
+    /// The feature level (data format version) that [`Finalize`](crate::Finalize) would activate,
+    /// if a cluster upgrade is pending.
     #[prost(uint32, optional, tag = "160")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub level_held_back: Option<u32>,
-    /// The features that `level_held_back` would enable.
+    /// The names of the features that finalizing the pending cluster upgrade would enable.
     #[prost(string, repeated, tag = "161")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub held_back: Vec<String>,
 }
 
-/// The state of one member, as seen by the responding member.
+/// The state of one cluster member, as seen by the responding member.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct MemberInfo {
-    /// The member's ID.
+    /// The cluster member's ID.
     #[prost(uint64, tag = "1")]
     pub member: u64,
-    /// The member's replication address.
+    /// The cluster member's replication address.
     #[prost(string, tag = "2")]
     pub address: String,
-    /// The member's [`Role`].
+    /// The cluster member's role, such as active node or standby, as a [`Role`] number.
     #[prost(enumeration = "Role", tag = "3")]
     #[serde(serialize_with = "by_name::<Role, _>")]
     pub role: i32,
-    /// Whether this is the responding member.
+    /// Whether this entry describes the cluster member that sent the response.
     #[prost(bool, tag = "4")]
     pub this: bool,
-    /// The highest index up to which the member's log is known to match the leader's. Only the
-    /// leader reports it.
+    /// The highest index up to which the cluster member's log is known to match the leader's. Only
+    /// the leader reports it.
     #[prost(uint64, optional, tag = "5")]
     pub matched_index: Option<u64>,
-    /// Whether the connections to the member are established.
+    /// Whether the connections to the cluster member are established.
     #[prost(bool, tag = "6")]
     pub connected: bool,
-    /// The member's own report of whether it can serve traffic: `fit`, or the reason why it cannot.
-    /// Empty if no report has arrived recently.
+    /// The cluster member's own report of whether it can serve traffic: `fit`, or the reason why it
+    /// cannot. Empty if no report has arrived recently.
     #[prost(string, tag = "20")]
     pub fitness: String,
-    /// Whether the member is a witness, which votes but never becomes the owner.
+    /// Whether the member is a witness, which votes but never becomes the owner (active node).
     #[prost(bool, tag = "50")]
     pub witness: bool,
-    /// The release that the member runs; empty until the responding member has heard from it.
+    /// The release that the cluster member runs; empty until the responding member has heard from
+    /// it.
     #[prost(string, tag = "51")]
     pub release: String,
-    /// The feature level that the member's release supports; 0 until the responding member has
-    /// heard from it.
+    /// The highest feature level (data format version) that the cluster member's release supports;
+    /// 0 until the responding member has heard from it.
     #[prost(uint32, tag = "52")]
     pub level: u32,
-    /// The membership state: "voter", "learner" or "leaving".
+    /// The node's Raft membership state: "voter", "learner" or "leaving".
     #[prost(string, tag = "53")]
     pub standing: String,
-    /// The typical round-trip time from the responding member, in microseconds; `None` while there
-    /// are no replies.
+    /// The typical round-trip time from the responding cluster member, in microseconds; `None`
+    /// while there are no replies.
     #[prost(uint64, optional, tag = "60")]
     pub round_trip_us: Option<u64>,
-    /// The number of days until the member's certificate expires; negative if it has expired. Known
-    /// only for connected members.
+    /// The number of days until the cluster member's certificate expires; negative if it has
+    /// expired. Known only for connected members.
     #[prost(int64, optional, tag = "64")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_days: Option<i64>,
-    /// The failed links to the member, numbered from 1, if it has two links. The other link carries
-    /// the traffic.
+    /// The failed management links to a cluster member that has two redundant links, numbered from
+    /// 1. The remaining link carries the traffic.
     #[prost(uint32, repeated, tag = "65")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missing_ways: Vec<u32>,
-    /// The number of Child SAs that the member must still prepare before it can take over; `None`
-    /// if there are none.
+    /// The number of Child SAs that the cluster member must still prepare before it can take over;
+    /// `None` if there are none.
     #[prost(uint64, optional, tag = "66")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unready_sas: Option<u64>,
-    /// The destinations that have never answered this member's health probes: a whole network
-    /// (`outside`, `inside`), or only the hosts on a network (`gateway`, `targets`).
+    /// The destinations that have never answered this cluster member's health probes: a whole
+    /// network (`outside`, `inside`), or only the hosts on a network (`gateway`, `targets`).
     #[prost(string, repeated, tag = "67")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unverified: Vec<String>,
-    /// Whether the member's guardian (crash monitor) is connected to the responding member; `None`
-    /// if the responding member cannot know.
+    /// Whether the cluster member's guardian (crash monitor) is connected to the responding member;
+    /// `None` if the responding member cannot know.
     #[prost(bool, optional, tag = "150")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub guardian_connected: Option<bool>,
-    /// The reason why the member's guardian (crash monitor) would not report a crash. Only the
-    /// member itself knows this.
+    /// The reason why the cluster member's guardian (crash monitor) would not report a crash. Only
+    /// the member itself knows this.
     #[prost(message, optional, tag = "151")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub guardian_problem: Option<Problem>,
@@ -167,18 +172,19 @@ pub struct MemberInfo {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum Role {
-    /// The member takes over if the owner fails.
+    /// The cluster member is a standby, which takes over if the active node fails.
     Standby = 0,
     /// The member is the active node: it serves the common address (cluster VIP).
     Owner = 1,
-    /// The member is requesting votes, or is the Raft leader but not the owner yet.
+    /// The member is requesting votes, or is the Raft leader but not the owner (active node) yet.
     Candidate = 2,
-    /// The member does not respond.
+    /// The cluster member does not respond.
     Unreachable = 3,
-    /// The member has just started, and waits for the longest possible ownership lease to expire
-    /// before it votes.
+    /// The cluster member has just started, and waits for the longest possible ownership lease to
+    /// expire before it votes.
     Quarantined = 4,
-    /// The member votes but never becomes the owner.
+    /// The cluster member is a witness, which votes in Raft elections but never becomes the active
+    /// node.
     Witness = 50,
 }
 
@@ -198,16 +204,17 @@ impl Named for Role {
 /// A period during which one member owns the common address (cluster VIP).
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Ownership {
-    /// The owner's member ID.
+    /// The member ID of the owner (active node).
     #[prost(uint64, tag = "1")]
     pub member: u64,
-    /// The owner's boot counter.
+    /// The boot counter of the owner (active node).
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
-    /// The Raft term in which the owner acquired the address.
+    /// The ownership epoch: the Raft term in which the active node acquired the cluster VIP.
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
-    /// The time at which the responding member saw the ownership begin, in Unix milliseconds.
+    /// The time at which the responding cluster member saw the ownership begin, in Unix
+    /// milliseconds.
     #[prost(uint64, tag = "4")]
     pub since_unix_ms: u64,
 }
@@ -215,13 +222,13 @@ pub struct Ownership {
 /// A counter of refusals with one reason, such as refused connections between members.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Refusal {
-    /// The name of the reason.
+    /// The name of the reason for which connections or changes were refused.
     #[prost(string, tag = "1")]
     pub reason: String,
     /// The number of refusals since the daemon started.
     #[prost(uint64, tag = "2")]
     pub count: u64,
-    /// The suggested fix, if the reason does not make it obvious.
+    /// The suggested fix for these refusals, if the reason does not make it obvious.
     #[prost(string, tag = "3")]
     #[serde(skip_serializing_if = "String::is_empty")]
     pub next_action: String,

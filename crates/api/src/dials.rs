@@ -3,7 +3,7 @@
 use prost::Message;
 use serde::Serialize;
 
-/// A request for [`Dials`].
+/// A request for the state of the IKE connections that the cluster can initiate ([`Dials`]).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct DialsRequest {}
 
@@ -18,10 +18,10 @@ pub struct StartConnection {
 }
 
 /// The connections that have peer addresses configured and so can be initiated, sorted by name.
-/// Only the owner has this information.
+/// Only the owner (active node) has this information.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Dials {
-    /// One entry for each connection.
+    /// One entry for each IKE connection that the cluster can initiate.
     #[prost(message, repeated, tag = "1")]
     pub dials: Vec<Dial>,
 }
@@ -35,20 +35,22 @@ pub struct Dial {
     /// The trigger for initiating the connection: `now`, `on-traffic` or `never`.
     #[prost(string, tag = "2")]
     pub start: String,
-    /// The state: `up`, `dialling` (being initiated) or `down`.
+    /// The state of the IKE connection: `up`, `dialling` (being initiated) or `down`.
     #[prost(string, tag = "3")]
     pub state: String,
-    /// The peer address of the current or next attempt.
+    /// The peer address of the current or next attempt to initiate the IKE connection.
     #[prost(string, tag = "4")]
     pub address: String,
     /// The time at which the connection came up or initiation began, in Unix milliseconds; 0 if it
     /// is down.
     #[prost(uint64, tag = "5")]
     pub since_unix_ms: u64,
-    /// The time of the next attempt, in Unix milliseconds; 0 if none is scheduled.
+    /// The time of the next attempt to initiate the IKE connection, in Unix milliseconds; 0 if none
+    /// is scheduled.
     #[prost(uint64, tag = "6")]
     pub next_attempt_unix_ms: u64,
-    /// The reason why the last attempt failed, in one word; empty once the connection is up.
+    /// The reason why the last attempt to initiate the IKE connection failed, in one word; empty
+    /// once the connection is up.
     #[prost(string, tag = "7")]
     pub last_refusal: String,
 }

@@ -1,9 +1,9 @@
-//! Messages that read a member's event log and change its log level.
+//! Messages that read a cluster member's event log and change its log level.
 
 use prost::Message;
 use serde::Serialize;
 
-/// A request for [`Events`].
+/// A request for a page of the daemon's event log ([`Events`]).
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct EventsRequest {
     /// Selects only events with a number above this value; 0 for all stored events.
@@ -22,7 +22,7 @@ pub struct Events {
     /// the daemon restarts.
     #[prost(uint64, tag = "1")]
     pub started_unix_ms: u64,
-    /// The events.
+    /// The event log entries on this page, oldest first.
     #[prost(message, repeated, tag = "2")]
     pub events: Vec<Event>,
     /// Whether more events follow this page.
@@ -39,7 +39,7 @@ pub struct Event {
     /// The time of the event, in Unix milliseconds.
     #[prost(uint64, tag = "2")]
     pub unix_ms: u64,
-    /// The severity: `error`, `warn` or `info`.
+    /// The severity of the logged event: `error`, `warn` or `info`.
     #[prost(string, tag = "3")]
     pub level: String,
     /// The name of the event type. These names are stable across releases.
@@ -48,7 +48,8 @@ pub struct Event {
     /// A one-line description of the event.
     #[prost(string, tag = "5")]
     pub message: String,
-    /// The ownership epoch that this member knew at the time; 0 if it knew none.
+    /// The ownership epoch, which increases with every change of the active node, at the time of
+    /// the event; 0 if it was unknown.
     #[prost(uint64, tag = "6")]
     pub epoch: u64,
     /// The event's structured fields, by name.
@@ -56,8 +57,8 @@ pub struct Event {
     pub fields: std::collections::BTreeMap<String, String>,
 }
 
-/// A reader's position in the event log of one member. It yields each event once, even across
-/// daemon restarts.
+/// A reader's position in the event log of one cluster member. It yields each event once, even
+/// across daemon restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct EventCursor {
     next: EventsRequest,
@@ -71,7 +72,7 @@ impl EventCursor {
         Self { next: EventsRequest { after: 0, since_unix_ms }, started_unix_ms: 0 }
     }
 
-    /// Returns the next request to send to the member.
+    /// Returns the request for the event log entries after the cursor.
     #[must_use]
     pub const fn question(&self) -> EventsRequest {
         self.next
@@ -99,7 +100,8 @@ pub struct SetLogLevel {
     /// A log level or a list of filters, in the syntax of the `level` option in `[log]`.
     #[prost(string, tag = "1")]
     pub filter: String,
-    /// The duration of the change, after which the configured level applies again.
+    /// The duration of the temporary log level in seconds, after which the configured level applies
+    /// again.
     #[prost(uint32, tag = "2")]
     pub seconds: u32,
 }

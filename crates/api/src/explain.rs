@@ -4,7 +4,8 @@ use crate::sas::ChildSa;
 use prost::Message;
 use serde::Serialize;
 
-/// A request for an [`Explanation`]. Only the owner can answer it.
+/// A request for an [`Explanation`] of how the gateway would handle a flow's packets. Only the
+/// owner (active node) can answer it.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ExplainRequest {
     /// The IP protocol number.
@@ -30,13 +31,13 @@ pub struct ExplainRequest {
 /// An explanation of how the gateway handles the packets of a flow, and why.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Explanation {
-    /// "tcp", "udp", "icmp" or the protocol's number.
+    /// The flow's IP protocol: "tcp", "udp", "icmp" or the protocol's number.
     #[prost(string, tag = "1")]
     pub protocol: String,
     /// The peer's end of the flow, inside the tunnel.
     #[prost(string, tag = "2")]
     pub source: String,
-    /// The service's end of the flow.
+    /// The address and port of the load-balanced service at the other end of the peer's flow.
     #[prost(string, tag = "3")]
     pub destination: String,
     /// The index of the worker that holds the flow's SA.
@@ -57,10 +58,10 @@ pub struct Explanation {
     /// The target of the flow's next packet; empty if there is no target or the ports are unknown.
     #[prost(string, tag = "9")]
     pub target: String,
-    /// The path of packets from the peer to the target.
+    /// The path of packets from the peer to the target (backend server).
     #[prost(message, optional, tag = "10")]
     pub to_target: Option<Journey>,
-    /// The path of packets from the target to the peer.
+    /// The path of packets from the target (backend server) to the peer.
     #[prost(message, optional, tag = "11")]
     pub to_peer: Option<Journey>,
 }
@@ -68,7 +69,7 @@ pub struct Explanation {
 /// The processing of a flow's packets in one direction.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Journey {
-    /// The lookups and their results, in processing order.
+    /// The table lookups for a flow's packets and their results, in processing order.
     #[prost(message, repeated, tag = "1")]
     pub steps: Vec<Step>,
     /// The name of the [`DropReason`](crate::DropReason) for which the packets are dropped; empty
@@ -78,7 +79,7 @@ pub struct Journey {
     /// A one-sentence description of what happens to the packets.
     #[prost(string, tag = "3")]
     pub outcome: String,
-    /// The suggested fix; empty if the packets are delivered.
+    /// The suggested fix if the flow's packets are dropped; empty if they are delivered.
     #[prost(string, tag = "4")]
     pub next_action: String,
     /// The length of the longest packet that is delivered without fragmentation, in bytes without
@@ -87,13 +88,13 @@ pub struct Journey {
     pub whole_max: u32,
 }
 
-/// One step of a [`Journey`].
+/// One table lookup in the explanation of how the gateway processes a flow's packets.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Step {
-    /// A one-word name for the lookup.
+    /// A one-word name for this step of packet processing, such as `policy`.
     #[prost(string, tag = "1")]
     pub what: String,
-    /// The result of the lookup.
+    /// A description of what the table lookup in this step of packet processing found.
     #[prost(string, tag = "2")]
     pub found: String,
 }

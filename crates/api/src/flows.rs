@@ -1,4 +1,4 @@
-//! Messages that list the flows and their targets.
+//! Messages that list the flows and their targets (backend servers).
 
 use prost::Message;
 use serde::Serialize;
@@ -12,7 +12,7 @@ pub struct FlowListRequest {
     /// The index of the first worker whose flows are listed.
     #[prost(uint32, tag = "2")]
     pub worker: u32,
-    /// The position in that worker's flow table at which the page starts.
+    /// The position in the first listed worker's flow table at which the page starts.
     #[prost(uint32, tag = "3")]
     pub place: u32,
     /// The number of flows on the previous pages.
@@ -20,13 +20,13 @@ pub struct FlowListRequest {
     pub listed: u64,
 }
 
-/// A page of the flows of this member.
+/// A page of the load balancer's flow table on one cluster member.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct FlowList {
-    /// The flows.
+    /// The load-balanced flows on this page.
     #[prost(message, repeated, tag = "1")]
     pub flows: Vec<Flow>,
-    /// Whether there are more flows.
+    /// Whether the flow table has more flows than the response lists.
     #[prost(bool, tag = "2")]
     pub truncated: bool,
     /// The workers that did not respond in time. Some or all of their flows are missing from the
@@ -44,10 +44,10 @@ pub struct FlowList {
     pub flows_total: Option<u64>,
 }
 
-/// A flow and its target.
+/// A flow and its target (backend server).
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Flow {
-    /// "tcp", "udp", "icmp" or the protocol's number.
+    /// The flow's IP protocol: "tcp", "udp", "icmp" or the protocol's number.
     #[prost(string, tag = "1")]
     pub protocol: String,
     /// Source address and port inside the tunnel.
@@ -56,7 +56,7 @@ pub struct Flow {
     /// Destination address and port inside the tunnel.
     #[prost(string, tag = "3")]
     pub destination: String,
-    /// Name of the target.
+    /// The name of the target (backend server) that serves the flow.
     #[prost(string, tag = "4")]
     pub target: String,
     /// The time since the last packet, in milliseconds.
@@ -65,8 +65,8 @@ pub struct Flow {
     /// The index of the worker that handles the flow.
     #[prost(uint32, tag = "6")]
     pub worker: u32,
-    /// "local" if the target is on the member's own host, so that the flow never uses the inside
-    /// network; otherwise "distributed".
+    /// "local" if the target (backend server) is on the member's own host, so that the flow never
+    /// uses the inside network; otherwise "distributed".
     #[prost(string, tag = "60")]
     pub way: String,
 }

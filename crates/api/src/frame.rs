@@ -1,4 +1,4 @@
-//! Length-prefixed frames.
+//! The framing of management API messages on a stream socket: each message has a length prefix.
 
 /// The maximum size of a message that either side accepts, which is enough for a list of about ten
 /// thousand SAs.
@@ -6,7 +6,8 @@ pub const FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 const PREFIX_BYTES: usize = 4;
 
-/// The other side does not speak this protocol.
+/// An error in the length-prefixed framing, which means that the other end of the socket does not
+/// speak the management protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// A frame longer than [`FRAME_BYTES_MAX`].
@@ -43,7 +44,7 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
-    /// Appends received bytes.
+    /// Appends bytes received from the socket to the reassembly buffer.
     pub fn push(&mut self, bytes: &[u8]) {
         let skipped = self.to_skip.min(bytes.len());
         self.to_skip -= skipped;

@@ -21,10 +21,11 @@ use crate::targets::{TargetList, TargetListRequest};
 use prost::{Enumeration, Message, Oneof};
 use serde::Serialize;
 
-/// A query or a command for the member that listens on the socket.
+/// A query or a command for the cluster member that listens on the socket.
 #[derive(Clone, PartialEq, Message)]
 pub struct Request {
-    /// The request; `None` if a newer CLI sent a kind of request that this member does not know.
+    /// The request; `None` if a newer CLI sent a kind of request that this cluster member does not
+    /// know.
     #[prost(
         oneof = "RequestKind",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 50, 51, 70, 71, 72, 90, 100, 101, 102, 110, 120, 130, 131, 132, 140, 150, 160, 170, 171"
@@ -32,10 +33,10 @@ pub struct Request {
     pub kind: Option<RequestKind>,
 }
 
-/// The kinds of [`Request`].
+/// The queries and commands that a management API [`Request`] can carry.
 #[derive(Clone, PartialEq, Oneof)]
 pub enum RequestKind {
-    /// Adds, removes or replaces a member.
+    /// Adds, removes or replaces a cluster member.
     #[prost(message, tag = "50")]
     ChangeMembers(ChangeMembers),
     /// Cancels the membership change that is in progress.
@@ -47,7 +48,7 @@ pub enum RequestKind {
     /// Lists the security associations.
     #[prost(message, tag = "2")]
     SaList(SaListRequest),
-    /// Lists the flows and their targets.
+    /// Lists the flows and their targets (backend servers).
     #[prost(message, tag = "3")]
     FlowList(FlowListRequest),
     /// Lists the targets (backends).
@@ -56,7 +57,7 @@ pub enum RequestKind {
     /// Drains a target or returns it to service.
     #[prost(message, tag = "5")]
     TargetSet(TargetSet),
-    /// Drains a target with a deadline.
+    /// Drains a target (backend server) with a deadline.
     #[prost(message, tag = "120")]
     TargetDrain(TargetDrain),
     /// Requests this member's view of the cluster.
@@ -80,7 +81,7 @@ pub enum RequestKind {
     /// Requests the next page of the packet capture.
     #[prost(message, tag = "72")]
     CaptureNext(CaptureNextRequest),
-    /// Lists the peers that were recently refused.
+    /// Lists the IKE peers whose connection attempts were recently refused.
     #[prost(message, tag = "90")]
     Refusals(RefusalsRequest),
     /// Requests the cluster-wide configuration.
@@ -92,7 +93,7 @@ pub enum RequestKind {
     /// Confirms the last configuration change, so that it is not rolled back.
     #[prost(message, tag = "102")]
     ConfirmSettings(ConfirmSettings),
-    /// Applies the edits in the member's local configuration file.
+    /// Applies the edits in the cluster member's local configuration file.
     #[prost(message, tag = "132")]
     ReloadSettings(ReloadSettings),
     /// Closes or rekeys security associations.
@@ -104,13 +105,13 @@ pub enum RequestKind {
     /// Initiates a connection.
     #[prost(message, tag = "131")]
     StartConnection(StartConnection),
-    /// Reloads the member's certificates from their files.
+    /// Reloads the cluster member's certificates from their files.
     #[prost(message, tag = "140")]
     TakeCertificates(TakeCertificates),
     /// Reports the state of the hook runner or the guardian (crash monitor).
     #[prost(message, tag = "150")]
     ServiceReport(crate::ServiceReport),
-    /// Finalizes the pending upgrade.
+    /// Finalizes the pending cluster upgrade, which enables the new release's features.
     #[prost(message, tag = "160")]
     Finalize(Finalize),
     /// Requests a page of the event log.
@@ -127,7 +128,7 @@ pub enum AccessLevel {
     /// The request changes nothing, and its response contains neither keys nor packet contents. The
     /// read-only socket accepts it.
     Read,
-    /// The request needs full access, and the member answers it without the other members.
+    /// The request needs full access, and the cluster member answers it without the other members.
     Local,
     /// The request needs full access, and its response may wait for a quorum or for a peer.
     Change,
@@ -177,18 +178,18 @@ impl RequestKind {
     }
 }
 
-/// A command to reload the certificate files with which the member authenticates to the other
-/// members.
+/// A command to reload the certificate files with which the cluster member authenticates to the
+/// other members.
 #[derive(Clone, PartialEq, Message)]
 pub struct TakeCertificates {}
 
-/// A command to add a member, remove a member, or replace one member with another.
+/// A command to add a cluster member, remove a member, or replace one member with another.
 #[derive(Clone, PartialEq, Message)]
 pub struct ChangeMembers {
-    /// The member to add.
+    /// The cluster member to add.
     #[prost(message, optional, tag = "1")]
     pub add: Option<NewMember>,
-    /// The ID of the member to remove permanently.
+    /// The ID of the cluster member to remove permanently.
     #[prost(uint64, optional, tag = "2")]
     pub remove: Option<u64>,
 }
@@ -199,10 +200,10 @@ pub struct NewMember {
     /// The member's ID, which must never have been used in this cluster.
     #[prost(uint64, tag = "1")]
     pub member: u64,
-    /// The address on which the member listens for the other members.
+    /// The address on which the cluster member listens for the other members.
     #[prost(string, tag = "2")]
     pub address: String,
-    /// Whether the member is a witness, which votes but never becomes the owner.
+    /// Whether the member is a witness, which votes but never becomes the owner (active node).
     #[prost(bool, tag = "3")]
     pub witness: bool,
 }
@@ -216,13 +217,14 @@ pub struct CancelMemberChange {}
 #[derive(Clone, PartialEq, Message)]
 pub struct Finalize {}
 
-/// A command to drain a target, so that it gets no new flows, or to return it to service.
+/// A command to drain a target (backend server), so that it gets no new flows, or to return it to
+/// service.
 #[derive(Clone, PartialEq, Message)]
 pub struct TargetSet {
-    /// The target's name.
+    /// The backend server's name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// `true` to drain the target, `false` to return it to service.
+    /// `true` to drain the target (backend server), `false` to return it to service.
     #[prost(bool, tag = "2")]
     pub draining: bool,
 }
@@ -232,10 +234,11 @@ pub struct TargetSet {
 /// deadline.
 #[derive(Clone, PartialEq, Message)]
 pub struct TargetDrain {
-    /// The target's name.
+    /// The backend server's name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Seconds from now to the deadline.
+    /// The number of seconds from now until a draining backend's remaining flows are moved to other
+    /// backends.
     #[prost(uint32, tag = "2")]
     pub deadline_s: u32,
 }
@@ -243,12 +246,12 @@ pub struct TargetDrain {
 /// A command to move the common address (cluster VIP) to another member: a planned switchover.
 #[derive(Clone, PartialEq, Message)]
 pub struct Handover {
-    /// The ID of the new owner; `None` selects the member that is most up to date.
+    /// The ID of the new owner (active node); `None` selects the member that is most up to date.
     #[prost(uint64, optional, tag = "1")]
     pub to: Option<u64>,
 }
 
-/// The response to one [`Request`].
+/// The daemon's response to one management API [`Request`].
 #[derive(Clone, PartialEq, Message)]
 pub struct Response {
     /// The response; `None` if a newer member sent a kind of response that this CLI does not know.
@@ -259,59 +262,60 @@ pub struct Response {
     pub kind: Option<ResponseKind>,
 }
 
-/// The kinds of [`Response`].
+/// The results that a management API [`Response`] can carry.
 #[derive(Clone, PartialEq, Oneof, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ResponseKind {
     /// The request was refused or failed.
     #[prost(message, tag = "1")]
     Failure(Failure),
-    /// Answers a [`StatusRequest`].
+    /// The response with a health summary of the node and its cluster.
     #[prost(message, tag = "2")]
     Status(Box<Status>),
-    /// Answers a [`SaListRequest`].
+    /// The response with a page of IKE SAs and Child SAs.
     #[prost(message, tag = "3")]
     SaList(SaList),
-    /// Answers a [`FlowListRequest`].
+    /// The response with a page of load-balanced flows.
     #[prost(message, tag = "4")]
     FlowList(FlowList),
-    /// Answers a [`TargetListRequest`].
+    /// The response with the list of targets (backend servers).
     #[prost(message, tag = "5")]
     TargetList(TargetList),
-    /// Answers a [`ClusterStatusRequest`].
+    /// The response with the state of all cluster nodes and of Raft.
     #[prost(message, tag = "6")]
     ClusterStatus(Box<ClusterStatus>),
-    /// Answers a [`DropReasonsRequest`].
+    /// The response with the counts of dropped packets by reason.
     #[prost(message, tag = "7")]
     DropReasons(DropReasons),
-    /// Answers a command that succeeded.
+    /// The response to a command that succeeded.
     #[prost(message, tag = "8")]
     Done(Done),
-    /// Answers a [`StoreListRequest`].
+    /// The response with a page of replicated SA records.
     #[prost(message, tag = "40")]
     StoreList(Box<StoreList>),
-    /// Answers an [`ExplainRequest`].
+    /// The response that explains how the gateway would handle a flow's packets.
     #[prost(message, tag = "70")]
     Explain(Box<Explanation>),
-    /// Answers a [`CaptureRequest`] and a [`CaptureNextRequest`].
+    /// The response with the next packets of a running packet capture.
     #[prost(message, tag = "71")]
     Capture(CapturePage),
-    /// Answers a [`RefusalsRequest`].
+    /// The response with the IKE peers that were recently refused.
     #[prost(message, tag = "90")]
     Refusals(Refusals),
-    /// Answers a [`SettingsRequest`].
+    /// The response with the cluster-wide configuration.
     #[prost(message, tag = "100")]
     Settings(Box<Settings>),
-    /// Answers a [`ChangeSettings`] that is a dry run.
+    /// The response to a dry run of a configuration change, with the effects that the change would
+    /// have.
     #[prost(message, tag = "101")]
     SettingsPlan(SettingsPlan),
-    /// Answers a [`ChangeSas`].
+    /// The response with the number of SAs that are being closed or rekeyed.
     #[prost(message, tag = "110")]
     ChangedSas(ChangedSas),
-    /// Answers a [`DialsRequest`] and a [`StartConnection`].
+    /// The response with the state of the IKE connections that the cluster can initiate.
     #[prost(message, tag = "130")]
     Dials(Dials),
-    /// Answers an [`EventsRequest`].
+    /// The response with a page of the daemon's event log.
     #[prost(message, tag = "170")]
     Events(Events),
 }
@@ -319,10 +323,10 @@ pub enum ResponseKind {
 /// The response to a command that succeeded.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Done {
-    /// The ID under which the operation appears in the log.
+    /// The ID under which the completed command appears in the log.
     #[prost(uint64, tag = "1")]
     pub operation: u64,
-    /// A one-line description of the result.
+    /// A one-line description of the command's result.
     #[prost(string, tag = "2")]
     pub text: String,
 }
@@ -337,13 +341,13 @@ pub struct Failure {
     /// A one-line description of the failure.
     #[prost(string, tag = "2")]
     pub message: String,
-    /// The suggested fix; may be empty.
+    /// The suggested fix for the failed request; may be empty.
     #[prost(string, tag = "3")]
     pub next_action: String,
 }
 
-/// The advice that comes with a temporary failure. Members of other releases compare it, so it must
-/// not change.
+/// The suggested fix in the response to a request that failed temporarily. Cluster members of other
+/// releases compare this text, so it must not change.
 const TRY_AGAIN: &str = "try again in a moment";
 
 impl Failure {
@@ -375,7 +379,7 @@ impl Failure {
     }
 }
 
-/// Kinds of [`Failure`].
+/// The categories of failed management API requests, which determine the CLI's exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum FailureKind {

@@ -4,7 +4,7 @@ use serde::Serializer;
 
 /// An enumerated value with a stable `snake_case` name.
 pub trait Named: TryFrom<i32> + Copy {
-    /// Returns the name, as it appears in JSON output.
+    /// Returns the name of the enum value, as it appears in JSON output.
     fn name(self) -> &'static str;
 }
 

@@ -3,15 +3,15 @@
 use prost::Message;
 use serde::Serialize;
 
-/// A request for [`Refusals`].
+/// A request for the IKE peers that were recently refused ([`Refusals`]).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct RefusalsRequest {}
 
-/// The peers that the responding member has refused recently, newest first. Only the owner receives
-/// messages from peers.
+/// The peers that the responding member has refused recently, newest first. Only the owner (active
+/// node) receives messages from peers.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Refusals {
-    /// One entry for each combination of peer and reason.
+    /// One entry for each combination of refused IKE peer and reason.
     #[prost(message, repeated, tag = "1")]
     pub refusals: Vec<RefusedPeer>,
 }
@@ -29,22 +29,23 @@ pub struct RefusedPeer {
     /// empty if no connection was selected.
     #[prost(string, tag = "3")]
     pub connection: String,
-    /// The reason, in one word.
+    /// The reason why the IKE peer was refused, in one word.
     #[prost(string, tag = "4")]
     pub reason: String,
-    /// The values that the peer proposed.
+    /// The values, such as algorithms or traffic selectors, that the refused IKE peer proposed.
     #[prost(string, tag = "5")]
     pub offered: String,
-    /// The values that the gateway would accept.
+    /// The values, such as algorithms or traffic selectors, that the gateway would have accepted
+    /// from the refused IKE peer.
     #[prost(string, tag = "6")]
     pub accepted: String,
-    /// The number of refusals.
+    /// The number of times that the IKE peer was refused for this reason.
     #[prost(uint64, tag = "7")]
     pub count: u64,
-    /// The time of the first refusal, in Unix milliseconds.
+    /// The time at which the IKE peer was first refused, in Unix milliseconds.
     #[prost(uint64, tag = "8")]
     pub first_unix_ms: u64,
-    /// The time of the latest refusal, in Unix milliseconds.
+    /// The time at which the IKE peer was last refused, in Unix milliseconds.
     #[prost(uint64, tag = "9")]
     pub last_unix_ms: u64,
 }

@@ -10,10 +10,10 @@ pub struct SaListRequest {
     /// The maximum number of IKE SAs, and of Child SAs, on all pages together; 0 for no limit.
     #[prost(uint64, tag = "1")]
     pub limit: u64,
-    /// Lists only the IKE SAs after the one with this local SPI.
+    /// The pagination cursor: only IKE SAs whose local SPI follows this SPI are listed.
     #[prost(uint64, optional, tag = "2")]
     pub after_ike_spi: Option<u64>,
-    /// Lists only the Child SAs after the one with this inbound SPI.
+    /// The pagination cursor: only Child SAs whose inbound SPI follows this SPI are listed.
     #[prost(uint32, optional, tag = "3")]
     pub after_child_spi: Option<u32>,
 }
@@ -22,7 +22,7 @@ pub struct SaListRequest {
 /// required.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ChangeSas {
-    /// The [`SaChange`] to apply.
+    /// Whether to close or rekey the selected SAs, as a [`SaChange`] number.
     #[prost(enumeration = "SaChange", tag = "1")]
     pub change: i32,
     /// Either side's SPI of an IKE SA.
@@ -58,10 +58,11 @@ impl Named for SaChange {
     }
 }
 
-/// The operations that a [`ChangeSas`] has started. Each still has to be negotiated with its peer.
+/// The response to a command that closes or rekeys SAs, with the number of affected SAs. Each
+/// change still has to be negotiated with the peer.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct ChangedSas {
-    /// The [`SaChange`] that is being applied.
+    /// Whether the SAs are being closed or rekeyed, as a [`SaChange`] number.
     #[prost(enumeration = "SaChange", tag = "1")]
     #[serde(serialize_with = "by_name::<SaChange, _>")]
     pub change: i32,
@@ -100,12 +101,12 @@ pub struct IkeSa {
     /// Whether a standby could take over the SA.
     #[prost(bool, tag = "7")]
     pub takeover_ready: bool,
-    /// The failover policy that a new owner applies to the SA: `renew`, `sync`, `strict` or
-    /// `reestablish`.
+    /// The failover policy that a new owner (active node) applies to the SA: `renew`, `sync`,
+    /// `strict` or `reestablish`.
     #[prost(string, tag = "30")]
     pub policy: String,
     /// The peer's recently refused request, and the reason; empty unless the responding member is
-    /// the owner.
+    /// the owner (active node).
     #[prost(string, tag = "90")]
     #[serde(skip_serializing_if = "String::is_empty")]
     pub refused: String,
@@ -130,7 +131,7 @@ pub struct ChildSa {
     #[prost(uint64, tag = "3")]
     #[serde(serialize_with = "ike_spi")]
     pub ike_spi: u64,
-    /// The name of the pair's connection.
+    /// The name of the configured connection that the Child SA pair belongs to.
     #[prost(string, tag = "4")]
     pub connection: String,
     /// The peer's address.
@@ -146,36 +147,37 @@ pub struct ChildSa {
     #[prost(string, repeated, tag = "8")]
     pub remote_ts: Vec<String>,
     /// The end of the reserved outbound sequence numbers: every lower number has been granted to an
-    /// owner.
+    /// owner (active node).
     #[prost(uint64, tag = "9")]
     pub outbound_granted_end: u64,
     /// The lower bound of inbound sequence numbers: numbers at or below it were accepted by a
-    /// previous owner or are rejected.
+    /// previous owner (active node) or are rejected.
     #[prost(uint64, tag = "10")]
     pub inbound_floor: u64,
     /// The upper bound of inbound sequence numbers: higher numbers are rejected until the bound is
     /// raised.
     #[prost(uint64, tag = "11")]
     pub inbound_horizon: u64,
-    /// Whether a standby could take over the pair immediately.
+    /// Whether a standby could take over the Child SA pair immediately.
     #[prost(bool, tag = "12")]
     pub takeover_ready: bool,
-    /// The reason why `takeover_ready` is false; empty if it is true.
+    /// The reason why a standby could not take over the Child SA pair; empty if it could.
     #[prost(string, tag = "13")]
     pub takeover_reason: String,
-    /// The failover policy that a new owner applies to the pair: `renew`, `sync`, `strict` or
-    /// `reestablish`.
+    /// The failover policy that a new owner (active node) applies to the Child SA pair: `renew`,
+    /// `sync`, `strict` or `reestablish`.
     #[prost(string, tag = "30")]
     pub policy: String,
-    /// The pair's recovery progress since the last failover; empty unless the responding member is
-    /// the owner.
+    /// The Child SA pair's recovery progress since the last failover; empty unless the responding
+    /// member is the owner (active node).
     #[prost(string, tag = "31")]
     pub continuity: String,
-    /// "tunnel" or "transport"; empty if the member runs an older release that supports only tunnel
-    /// mode.
+    /// The IPsec mode, "tunnel" or "transport"; empty if the daemon runs an older release that
+    /// supports only tunnel mode.
     #[prost(string, tag = "32")]
     pub mode: String,
-    /// The traffic counters since the responding member became the owner; `None` on other members.
+    /// The traffic counters since the responding member became the owner (active node); `None` on
+    /// other members.
     #[prost(message, optional, tag = "33")]
     pub traffic: Option<Traffic>,
 }
@@ -206,7 +208,7 @@ pub struct Traffic {
     /// Packets refused because their ICV is wrong.
     #[prost(uint32, tag = "6")]
     pub forged: u32,
-    /// Packets refused for another reason.
+    /// Inbound ESP packets that were dropped for a reason other than a replay or a wrong ICV.
     #[prost(uint32, tag = "7")]
     pub refused: u32,
 }
@@ -214,18 +216,18 @@ pub struct Traffic {
 /// A page of the security associations.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct SaList {
-    /// IKE SAs.
+    /// The IKE SAs on this page of the list.
     #[prost(message, repeated, tag = "1")]
     pub ike_sas: Vec<IkeSa>,
-    /// Child SAs.
+    /// The Child SA pairs on this page of the list.
     #[prost(message, repeated, tag = "2")]
     pub child_sas: Vec<ChildSa>,
-    /// The total number of IKE SAs; 0 if the member runs an older release, which lists all SAs on
-    /// one page.
+    /// The total number of IKE SAs; 0 if the cluster member runs an older release, which lists all
+    /// SAs on one page.
     #[prost(uint64, tag = "3")]
     pub ike_sas_total: u64,
-    /// The total number of Child SAs; 0 if the member runs an older release, which lists all SAs on
-    /// one page.
+    /// The total number of Child SAs; 0 if the cluster member runs an older release, which lists
+    /// all SAs on one page.
     #[prost(uint64, tag = "4")]
     pub child_sas_total: u64,
     /// The request for the next page, if there is one.

@@ -7,7 +7,7 @@ use prost::{Enumeration, Message};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum Service {
-    /// `holdfast hooks`, the hook runner. Its problems are listed in the member's status.
+    /// `holdfast hooks`, the hook runner. Its problems are listed in the cluster member's status.
     Hooks = 0,
     /// `holdfast guardian`, the crash monitor. Its problem is the reason why it would not report a
     /// crash.
@@ -18,10 +18,10 @@ pub enum Service {
 /// after a few seconds, so a service repeats it for as long as it runs.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ServiceReport {
-    /// The service that reports.
+    /// The auxiliary service (hook runner or crash monitor) that sends the report to the daemon.
     #[prost(enumeration = "Service", tag = "1")]
     pub service: i32,
-    /// The problems that the service has now; empty when it works.
+    /// The problems that the reporting auxiliary service has now; empty when the service works.
     #[prost(message, repeated, tag = "2")]
     pub problems: Vec<Problem>,
 }

@@ -4,7 +4,7 @@ use crate::names::{Named, by_name};
 use prost::{Enumeration, Message};
 use serde::Serialize;
 
-/// A request for [`Settings`].
+/// A request for the cluster-wide configuration ([`Settings`]).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SettingsRequest {
     /// Whether to show secret keys in plaintext. Otherwise each key is shown as a digest, which a
@@ -32,7 +32,7 @@ pub struct Setting {
 /// [`SettingsPlan`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ChangeSettings {
-    /// The new settings.
+    /// The configuration settings to add, replace or remove.
     #[prost(message, repeated, tag = "1")]
     pub settings: Vec<Setting>,
     /// Whether `settings` replaces the whole configuration. Otherwise settings that are not listed
@@ -49,7 +49,7 @@ pub struct ChangeSettings {
     /// needs no confirmation.
     #[prost(uint32, tag = "5")]
     pub confirm_within_s: u32,
-    /// Whether this is a dry run, which only reports what would change.
+    /// Whether the configuration change is a dry run, which only reports what would change.
     #[prost(bool, tag = "6")]
     pub plan: bool,
     /// Whether users stay connected even if the change modifies their entries.
@@ -57,35 +57,36 @@ pub struct ChangeSettings {
     pub spares_users: bool,
 }
 
-/// A command to confirm the latest revision, so that it is not rolled back.
+/// A command to confirm the latest configuration revision, so that it is not rolled back
+/// automatically.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ConfirmSettings {}
 
-/// A command to reread the member's local configuration file and apply its edits. The response is
-/// sent once the edits have been applied or rejected.
+/// A command to reread the cluster member's local configuration file and apply its edits. The
+/// response is sent once the edits have been applied or rejected.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ReloadSettings {}
 
 /// The cluster-wide configuration, as stored on one member.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Settings {
-    /// The current revision; 0 while each member uses its local file, in which case that file is
-    /// shown.
+    /// The current revision of the cluster-wide configuration; 0 while each member uses its local
+    /// file, in which case that file is shown.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// The revision that this member uses.
+    /// The configuration revision that this cluster member uses.
     #[prost(uint64, tag = "2")]
     pub used_revision: u64,
-    /// The reason why this member cannot use the current revision; empty if it can.
+    /// The reason why this cluster member cannot use the current revision; empty if it can.
     #[prost(string, tag = "3")]
     pub problem: String,
-    /// The changed sections that take effect only when this member restarts.
+    /// The changed sections that take effect only when this cluster member restarts.
     #[prost(string, repeated, tag = "4")]
     pub at_next_start: Vec<String>,
-    /// The settings.
+    /// All settings of the cluster-wide configuration.
     #[prost(message, repeated, tag = "5")]
     pub settings: Vec<Setting>,
-    /// The most recent changes, newest first.
+    /// The most recent configuration changes, newest first.
     #[prost(message, repeated, tag = "6")]
     pub revisions: Vec<Revision>,
 }
@@ -93,7 +94,7 @@ pub struct Settings {
 /// A change in the history of the configuration.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Revision {
-    /// The revision number.
+    /// The number of the configuration revision.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
     /// The time of the change, in Unix seconds.
@@ -123,7 +124,7 @@ pub struct SettingsPlan {
     /// The security associations that would be closed, by connection.
     #[prost(message, repeated, tag = "3")]
     pub ends: Vec<EndingSas>,
-    /// Sections that take effect at each member's next start.
+    /// The changed configuration sections that take effect only when each cluster member restarts.
     #[prost(string, repeated, tag = "4")]
     pub at_next_start: Vec<String>,
 }
@@ -134,13 +135,13 @@ pub struct SettingChange {
     /// The name of the setting.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The [`SettingChangeKind`].
+    /// Whether the setting is added, changed or removed, as a [`SettingChangeKind`] number.
     #[prost(enumeration = "SettingChangeKind", tag = "2")]
     #[serde(serialize_with = "by_name::<SettingChangeKind, _>")]
     pub kind: i32,
 }
 
-/// Kinds of [`SettingChange`].
+/// The ways in which a configuration change can affect one setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum SettingChangeKind {

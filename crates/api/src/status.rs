@@ -1,11 +1,11 @@
-//! Messages that describe a member's health and its dropped packets.
+//! Messages that describe a cluster member's health and its dropped packets.
 
 use crate::names::{Named, by_name};
 use crate::{ChildSa, ClusterStatus, Role, Target};
 use prost::{Enumeration, Message};
 use serde::Serialize;
 
-/// A request for [`Status`].
+/// A request for a health summary of the node and its cluster ([`Status`]).
 #[derive(Clone, PartialEq, Message)]
 pub struct StatusRequest {}
 
@@ -15,7 +15,7 @@ pub struct Status {
     /// Version of the daemon.
     #[prost(string, tag = "1")]
     pub version: String,
-    /// The member's overall [`Health`].
+    /// The cluster member's overall health (OK, degraded or failed), as a [`Health`] number.
     #[prost(enumeration = "Health", tag = "2")]
     #[serde(serialize_with = "by_name::<Health, _>")]
     pub health: i32,
@@ -28,11 +28,13 @@ pub struct Status {
     /// The gateway's address on the inside network.
     #[prost(string, tag = "5")]
     pub inside_address: String,
-    /// The [`Role`] of the responding member.
+    /// The role of the responding cluster member, such as active node or standby, as a [`Role`]
+    /// number.
     #[prost(enumeration = "Role", tag = "6")]
     #[serde(serialize_with = "by_name::<Role, _>")]
     pub role: i32,
-    /// The remaining time of this member's ownership lease, in microseconds; 0 if it has no lease.
+    /// The remaining time of the lease that allows this cluster member to act as the active node,
+    /// in microseconds; 0 if it has no lease.
     #[prost(uint64, tag = "7")]
     pub lease_left_us: u64,
     /// This member's view of the cluster.
@@ -44,14 +46,14 @@ pub struct Status {
     /// The Child SAs, a few hundred at most.
     #[prost(message, repeated, tag = "10")]
     pub child_sas: Vec<ChildSa>,
-    /// All targets.
+    /// The state of all targets (backend servers).
     #[prost(message, repeated, tag = "11")]
     pub targets: Vec<Target>,
     /// The drop reasons with a non-zero count: first losses at the ports, then drops by workers.
     /// Each group is sorted by count, highest first.
     #[prost(message, repeated, tag = "12")]
     pub drops: Vec<DropReason>,
-    /// The member's current time, in Unix milliseconds.
+    /// The cluster member's current time, in Unix milliseconds.
     #[prost(uint64, tag = "13")]
     pub now_unix_ms: u64,
     /// The time at which the daemon started, in Unix milliseconds.
@@ -76,7 +78,7 @@ pub struct Status {
     /// started.
     #[prost(uint64, tag = "150")]
     pub disk_writes: u64,
-    /// The total duration of the `disk_writes`, in microseconds.
+    /// The total time spent writing and syncing the replicated log to disk, in microseconds.
     #[prost(uint64, tag = "151")]
     pub disk_writes_us: u64,
     /// The free space on the disk that holds the replicated log, in bytes.
@@ -86,7 +88,7 @@ pub struct Status {
     #[prost(uint64, tag = "153")]
     pub commits: u64,
     /// The total commit latency of the `commits`, in microseconds. It is measured from when this
-    /// member received each entry or, on the leader, from when the entry was proposed.
+    /// cluster member received each entry or, on the leader, from when the entry was proposed.
     #[prost(uint64, tag = "154")]
     pub commits_us: u64,
     /// The additional common addresses (cluster VIPs).
@@ -108,11 +110,11 @@ impl Status {
     }
 }
 
-/// The overall health of a member.
+/// The overall health of a cluster member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum Health {
-    /// No action is needed.
+    /// The cluster is healthy, and no action is needed.
     Ok = 0,
     /// The cluster works, but might not survive another failure.
     Degraded = 1,
@@ -133,22 +135,22 @@ impl Named for Health {
 /// A problem and its suggested fix.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Problem {
-    /// A description of the problem.
+    /// A description of the problem, for the operator.
     #[prost(string, tag = "1")]
     pub what: String,
-    /// The suggested fix.
+    /// The action that the operator should take to fix the problem.
     #[prost(string, tag = "2")]
     pub next_action: String,
 }
 
-/// A request for [`DropReasons`].
+/// A request for the counts of dropped packets by reason ([`DropReasons`]).
 #[derive(Clone, PartialEq, Message)]
 pub struct DropReasonsRequest {}
 
 /// All drop reasons, including losses at the network ports and reasons whose count is zero.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct DropReasons {
-    /// The reasons.
+    /// One packet counter for each drop reason.
     #[prost(message, repeated, tag = "1")]
     pub reasons: Vec<DropReason>,
 }
@@ -156,13 +158,13 @@ pub struct DropReasons {
 /// A reason for dropping packets, and its counter.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct DropReason {
-    /// The name of the reason.
+    /// The name of the reason for dropping packets.
     #[prost(string, tag = "1")]
     pub name: String,
     /// The number of packets dropped for this reason.
     #[prost(uint64, tag = "2")]
     pub packets: u64,
-    /// A one-sentence explanation of the reason.
+    /// A one-sentence explanation of why the packets are dropped.
     #[prost(string, tag = "3")]
     pub description: String,
 }

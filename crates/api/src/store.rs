@@ -1,5 +1,5 @@
-//! Messages that list the SA records in the replicated store, and the owner of each record. They
-//! never contain keys.
+//! Messages that list the SA records in the replicated store, and the owner (active node) of each
+//! record. They never contain keys.
 
 use crate::cluster::{Ownership, Refusal};
 use crate::names::{Named, by_name, ike_spi, spi};
@@ -17,15 +17,15 @@ pub struct StoreListRequest {
     /// together; 0 for no limit. The counts in the response always cover all records.
     #[prost(uint64, tag = "2")]
     pub limit: u64,
-    /// Lists only the IKE SAs after the one with this local SPI.
+    /// The pagination cursor: only IKE SAs whose local SPI follows this SPI are listed.
     #[prost(uint64, optional, tag = "3")]
     pub after_ike_spi: Option<u64>,
-    /// Lists only the Child SAs after the one with this inbound SPI.
+    /// The pagination cursor: only Child SAs whose inbound SPI follows this SPI are listed.
     #[prost(uint32, optional, tag = "4")]
     pub after_child_spi: Option<u32>,
 }
 
-/// Kinds of records.
+/// The kinds of SA records in the store that is replicated between cluster nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum RecordKind {
@@ -47,13 +47,15 @@ impl Named for RecordKind {
     }
 }
 
-/// The failover state of a record.
+/// The failover state of a replicated SA record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum RecordReadiness {
-    /// The current owner created or adopted the record, so a new owner could take it over.
+    /// The current owner (active node) created or adopted the replicated SA record, so a standby
+    /// could take the SA over.
     Ready = 0,
-    /// The record is from a previous owner. The current owner has it but has not adopted it yet.
+    /// The replicated SA record was written by a previous owner (active node). The current owner
+    /// has not adopted the SA yet.
     Inherited = 1,
     /// The record's SA is being re-established.
     Pending = 2,
@@ -73,10 +75,12 @@ impl Named for RecordReadiness {
     }
 }
 
-/// A record in the replicated store.
+/// The record of an IKE SA, a Child SA pair or their relation, in the store that is replicated
+/// between cluster nodes.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct StoreRecord {
-    /// The [`RecordKind`].
+    /// Whether the record describes an IKE SA, a Child SA or their relation, as a [`RecordKind`]
+    /// number.
     #[prost(enumeration = "RecordKind", tag = "1")]
     #[serde(serialize_with = "by_name::<RecordKind, _>")]
     pub kind: i32,
@@ -91,30 +95,30 @@ pub struct StoreRecord {
     /// The name of the SA's connection.
     #[prost(string, tag = "4")]
     pub connection: String,
-    /// The peer's address; empty if only the owner knows it.
+    /// The IKE peer's address; empty if only the owner (active node) knows the address.
     #[prost(string, tag = "5")]
     pub peer: String,
-    /// The ID of the member that owns the record.
+    /// The ID of the cluster member that owns the record.
     #[prost(uint64, tag = "6")]
     pub owner_member: u64,
-    /// The boot counter of the member that owns the record.
+    /// The boot counter of the cluster member that owns the record.
     #[prost(uint64, tag = "7")]
     pub owner_incarnation: u64,
-    /// The ownership epoch that the record belongs to.
+    /// The ownership epoch (the term of one active node) that the replicated SA record belongs to.
     #[prost(uint64, tag = "8")]
     pub epoch: u64,
-    /// The record's [`RecordReadiness`].
+    /// The failover state of the replicated SA record, as a [`RecordReadiness`] number.
     #[prost(enumeration = "RecordReadiness", tag = "9")]
     #[serde(serialize_with = "by_name::<RecordReadiness, _>")]
     pub readiness: i32,
-    /// The reason why the record is pending or failed; otherwise empty.
+    /// The reason why the SA is being re-established or was lost in a failover; otherwise empty.
     #[prost(string, tag = "10")]
     pub reason: String,
     /// The time for which a pending or failed record is kept after its owner set that state, in
     /// milliseconds.
     #[prost(uint64, tag = "11")]
     pub keep_ms: u64,
-    /// "tunnel" or "transport" in Child SA records; otherwise empty.
+    /// The IPsec mode, "tunnel" or "transport", in Child SA records; otherwise empty.
     #[prost(string, tag = "12")]
     pub mode: String,
 }
@@ -123,22 +127,23 @@ pub struct StoreRecord {
 /// records.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct StoreList {
-    /// The common address.
+    /// The common address (cluster VIP) whose SA records are listed.
     #[prost(string, tag = "1")]
     pub common_address: String,
-    /// The ID of the responding member.
+    /// The ID of the responding cluster member.
     #[prost(uint64, tag = "2")]
     pub member: u64,
     /// The index of the last log entry that this response reflects.
     #[prost(uint64, tag = "3")]
     pub applied_index: u64,
-    /// The number of log entries that this member knows to be committed but has not applied yet.
+    /// The number of log entries that this cluster member knows to be committed but has not applied
+    /// yet.
     #[prost(uint64, tag = "4")]
     pub lag_entries: u64,
-    /// Whether this member receives new log entries: it is the leader, or knows the leader.
+    /// Whether this cluster member receives new log entries: it is the leader, or knows the leader.
     #[prost(bool, tag = "5")]
     pub follows: bool,
-    /// The current owner.
+    /// The current owner (active node).
     #[prost(message, optional, tag = "6")]
     pub owner: Option<Ownership>,
     /// The number of IKE SA records.
@@ -147,7 +152,8 @@ pub struct StoreList {
     /// The number of Child SA pair records, which equals the number of relation records.
     #[prost(uint64, tag = "8")]
     pub child_sas: u64,
-    /// The number of IKE SA and Child SA records that still belong to a previous owner.
+    /// The number of IKE SA and Child SA records that still belong to a previous owner (active
+    /// node).
     #[prost(uint64, tag = "9")]
     pub inherited: u64,
     /// The number of records whose SA is being re-established.
@@ -156,20 +162,20 @@ pub struct StoreList {
     /// The number of records whose SA could not be taken over.
     #[prost(uint64, tag = "11")]
     pub failed: u64,
-    /// Whether a standby could take over now, as far as this member knows.
+    /// Whether a standby could take over now, as far as this cluster member knows.
     #[prost(bool, tag = "12")]
     pub takeover_ready: bool,
-    /// The explanation of `takeover_ready`.
+    /// The reason why a standby could or could not take over now.
     #[prost(string, tag = "13")]
     pub takeover_reason: String,
     /// A page of records: first IKE SAs, then Child SAs with their relations.
     #[prost(message, repeated, tag = "14")]
     pub records: Vec<StoreRecord>,
-    /// Whether there are more records.
+    /// Whether the store has more SA records than the response lists.
     #[prost(bool, tag = "15")]
     pub truncated: bool,
     /// The changes to the store that were rejected since this member started, by reason. They
-    /// include deletes by a stale owner and deletes of a stale record.
+    /// include deletes by a stale owner (active node) and deletes of a stale record.
     #[prost(message, repeated, tag = "16")]
     pub refused_changes: Vec<Refusal>,
     /// The request for the next page, if there are more records and the limit has not been reached.

@@ -27,7 +27,7 @@ pub(crate) const ALL: &[(&str, AeadAlgorithm)] = &[
     ("aes-256-cbc-sha512", composed(BlockMode::Cbc256, IntegrityAlgorithm::HmacSha512_256)),
 ];
 
-/// Holdfast's implementation at one instruction set level.
+/// The benchmark candidate for Holdfast's AES-CBC with HMAC at one CPU instruction set level.
 pub(crate) struct Ours {
     level: Level,
     composition: Composition,

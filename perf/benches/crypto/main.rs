@@ -69,7 +69,7 @@ impl Direction {
     }
 }
 
-/// The AEADs to measure, in addition to the [encrypt-then-MAC algorithms](composed::ALL).
+/// The AEAD algorithms to measure, in addition to the encrypt-then-MAC algorithms.
 const AEADS: [AeadAlgorithm; 4] = [
     AeadAlgorithm::Aes128Gcm16,
     AeadAlgorithm::Aes192Gcm16,
@@ -88,7 +88,7 @@ struct Case {
     sas: usize,
 }
 
-/// An implementation, with keys for one algorithm.
+/// A cipher implementation under benchmark, with keys for one algorithm.
 trait Candidate {
     fn name(&self) -> String;
     /// Returns the library version if this is an ipsec-mb build.
@@ -140,10 +140,10 @@ impl Packets {
     }
 }
 
-/// Holdfast's implementation at one instruction set level.
+/// The benchmark candidate for Holdfast's AEAD implementation at one CPU instruction set level.
 struct Ours {
     level: Level,
-    /// The name of the crate that implements [`Level::Portable`].
+    /// The name of the crate that provides the portable (non-SIMD) implementation of the cipher.
     portable: &'static str,
     keys: Vec<AeadKey>,
     packets: Option<Packets>,
@@ -430,7 +430,8 @@ fn candidates(
     candidates
 }
 
-/// Measures one case. The implementations alternate in each round.
+/// Measures one set of cipher parameters with every implementation. The implementations alternate
+/// in each round.
 fn measure(case: Case, options: &Options, clock_ns: f64, tsc: Tsc) -> Vec<Row> {
     let mut candidates = candidates(case.algorithm, &options.ipsec_mb);
     let mut cycles: Vec<Vec<f64>> = candidates.iter().map(|_| Vec::new()).collect();
@@ -471,8 +472,8 @@ fn row(name: &'static str, size: usize) -> Row {
     Row { aead: Some(name), size: Some(size.to_string()), ..Row::default() }
 }
 
-/// Returns rows with this CPU's theoretical lower bound, which is independent of the direction and
-/// the number of SAs.
+/// Returns result rows with this CPU's theoretical minimum time per packet, which is independent of
+/// the direction and the number of SAs.
 fn bounds(
     algorithm: AeadAlgorithm,
     sizes: &[usize],

@@ -1,4 +1,5 @@
-//! A test harness that times rounds of packets through one worker between two in-memory ports.
+//! A benchmark harness that times batches of packets through one data plane worker between two
+//! in-memory ports.
 
 use crate::port::{LoopPort, PooledBuf};
 use crate::support::clock::Tsc;

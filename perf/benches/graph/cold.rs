@@ -9,7 +9,8 @@ use crate::support::setup::Direction;
 use holdfast_crypto::Engine;
 use std::hint::black_box;
 
-/// Reading this much memory replaces the contents of an L3 cache of up to about 100 MiB.
+/// The number of bytes read to evict the CPU caches, which is enough for an L3 cache of up to about
+/// 100 MiB.
 const SWEEP_BYTES: usize = 256 << 20;
 const CACHE_LINE: usize = 64;
 

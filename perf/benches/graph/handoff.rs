@@ -52,8 +52,8 @@ impl Arrival {
     }
 }
 
-/// Cycles per packet with [`Arrival::AtSaWorker`], with [`Arrival::AtEitherWorker`], and for only fetching the
-/// packet's buffer from the other CPU's cache.
+/// Cycles per packet with [`Arrival::AtSaWorker`], with [`Arrival::AtEitherWorker`], and for only
+/// fetching the packet's buffer from the other CPU's cache.
 type Cycles = [f64; 3];
 
 pub(crate) fn run(options: &Options, tsc: Tsc) {
@@ -149,7 +149,7 @@ impl Shared {
     }
 }
 
-/// One CPU and the workers that run on it.
+/// One CPU of the handoff benchmark, and the data plane workers that run on it.
 struct Processor<'a> {
     number: usize,
     workers: Vec<WorkerBench>,
@@ -161,7 +161,8 @@ struct Processor<'a> {
 }
 
 impl Processor<'_> {
-    /// Returns the medians of one run's rounds, after one extra warm-up round.
+    /// Performs one benchmark run, after one extra warm-up round, and returns the median cycles per
+    /// packet of its rounds.
     fn run(&mut self, tsc: Tsc) -> Cycles {
         let round = |_| {
             [
@@ -230,7 +231,7 @@ struct WorkerBench {
     controls: Controls,
     direction: Direction,
     sas: u32,
-    /// The index of the first frame of the next round.
+    /// The index of the first frame that the next benchmark round sends to the worker.
     next: usize,
     /// The value that the worker's packet counter reaches at the end of the current round.
     wanted: u64,

@@ -37,7 +37,7 @@ use support::frames::{Load, Size, Tunnel};
 use support::report::{self, Row};
 use support::setup::Direction;
 
-/// The default number of runs per row.
+/// The default number of benchmark runs for each row of results.
 const RUNS: usize = 7;
 const WIDE_WINDOW: u32 = 131_072;
 const MANY_FLOWS: u32 = 1_000_000;
@@ -53,8 +53,8 @@ const ALL_SIZES: [Size; 6] = [
 /// The command-line options.
 struct Options {
     runs: usize,
-    /// The number of passes over the whole table. On a shared machine, several passes give each row
-    /// a chance to be measured while the machine is quiet.
+    /// The number of passes over all benchmark cases. On a shared machine, several passes give each
+    /// case a chance to be measured while the machine is quiet.
     turns: usize,
     quick: bool,
     /// Measures scaling with SAs, flows and workers instead of the main table.
@@ -113,7 +113,8 @@ impl Options {
         options
     }
 
-    /// Returns whether all rows are measured. Only a complete set may replace the stored results.
+    /// Returns whether all benchmark cases are selected. Only a complete set may replace the stored
+    /// results.
     fn is_all(&self) -> bool {
         self.only.is_empty() && self.implementation.is_none() && !self.quick
     }
@@ -166,7 +167,8 @@ fn main() {
     report::write("graph", &rows, options.is_all(), &markdown(&rows));
 }
 
-/// Measures every row. In each pass, prints the row with the statistics of all its runs so far.
+/// Measures every case of the main benchmark table. In each pass, prints the case's row with the
+/// statistics of all its runs so far.
 fn table(options: &Options, tsc: Tsc) -> Vec<Row> {
     let mut cases = cases(options.quick);
     cases.retain(|(direction, load)| options.wants(&direction.row(load)));
@@ -194,7 +196,8 @@ fn markdown(rows: &[Row]) -> String {
     format!("Cycles per packet: minimum / median of the runs.\n\n{table}")
 }
 
-/// Returns the direction and load of every row, in table order.
+/// Returns the traffic direction and load of every benchmark case, in the order of the results
+/// table.
 fn cases(quick: bool) -> Vec<(Direction, Load)> {
     let mut cases = Vec::new();
     for direction in [Direction::Encrypt, Direction::Decrypt] {

@@ -20,11 +20,11 @@ const FLOWS: [u32; 4] = [1_000, 100_000, 1_000_000, 4_000_000];
 /// The numbers of SAs per worker to measure with more than one worker.
 const SAS_PER_WORKER: [u32; 2] = [1, 1_000];
 
-/// The parameters of one result row.
+/// The parameters of one measurement in the scaling benchmark.
 #[derive(Debug, Clone, Copy)]
 struct Case {
     direction: Direction,
-    /// The load on each worker.
+    /// The traffic that each worker processes in the benchmark.
     load: Load,
     workers: usize,
 }
@@ -98,7 +98,8 @@ fn run_concurrently(case: &Case, implementation: &str, runs: usize, tsc: Tsc) ->
 }
 
 impl Case {
-    /// Returns the row for this case, without results.
+    /// Returns the row of the results table that describes this benchmark case, without
+    /// measurements.
     fn row(&self) -> Row {
         Row { workers: Some(self.workers as u32), ..self.direction.row(&self.load) }
     }

@@ -55,7 +55,7 @@ fn cases() -> impl Iterator<Item = (Direction, Load)> {
     cases.into_iter()
 }
 
-/// Returns one row for Holdfast and one for each VPP crypto engine.
+/// Benchmarks one case, and returns one result row for Holdfast and one for each VPP crypto engine.
 fn measure(
     vpp: &Vpp,
     direction: Direction,

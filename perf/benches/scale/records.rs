@@ -34,7 +34,7 @@ fn exported_ike_sa() -> Vec<u8> {
 }
 
 /// Returns the SPI for SA `number`. The SPIs are spread over the whole range, like those that the
-/// owner chooses.
+/// owner (active node) chooses.
 pub(crate) fn spi(number: u32) -> Spi {
     Spi::new(0x0001_0000 + number.wrapping_mul(0x9e37)).expect("an SPI")
 }
@@ -60,8 +60,8 @@ fn child(number: u32) -> ChildSaParameters {
     }
 }
 
-/// Returns a state with `sas` IKE SAs that have one Child SA each, and the index of its last log
-/// entry.
+/// Returns a replicated cluster state with `sas` IKE SAs that have one Child SA each, and the index
+/// of its last log entry.
 pub(crate) fn state(sas: u32) -> (State, u64) {
     let exported = exported_ike_sa();
     let (mut state, mut index) = (State::new(), 1);

@@ -1,5 +1,5 @@
-//! Measures a member that is so far behind that the leader sends it a full snapshot. Each call into
-//! the member's controller is timed until the member has prepared all SAs.
+//! Measures a cluster member that is so far behind that the leader sends it a full snapshot. Each
+//! call into the member's controller is timed until the member has prepared all SAs.
 
 use crate::member::config;
 use crate::support::report::Row;
@@ -14,11 +14,12 @@ use std::collections::VecDeque;
 const LEADER: MemberId = MemberId(1);
 const FOLLOWER: MemberId = MemberId(2);
 
-/// The maximum simulated time that the member needs, after installing the snapshot, to prepare
-/// 100,000 SAs incrementally.
+/// The maximum simulated time that the cluster member needs, after installing the snapshot, to
+/// prepare 100,000 SAs incrementally.
 const WARMING_MS: u64 = 5_000;
 
-/// The durations of the lagging member's longest calls, in milliseconds.
+/// The durations of the longest calls into a cluster node while it catches up from a snapshot, in
+/// milliseconds.
 #[derive(Default)]
 struct Longest {
     received: f64,
@@ -28,7 +29,7 @@ struct Longest {
     storage_thread: f64,
 }
 
-/// A leader, a follower and the messages in flight between them.
+/// A Raft leader, a follower and the messages in flight between them.
 struct Pair {
     now: Nanos,
     members: [Member; 2],

@@ -36,7 +36,8 @@ fn print_progress(lab: &Lab, what: &str, tried: Tried) {
     }
 }
 
-/// Checks that the machine stays the owner if either link fails, and hands over if both fail.
+/// Checks that the emulated machine stays the active node if either link of its bond fails, and
+/// hands over if both fail.
 fn serve_by(lab: &Lab, options: &str) -> Tried {
     let (testbed, cluster) = (&lab.setup.testbed, &lab.setup.cluster);
     lab.insist(|| lab.machine.serve_through_bonds(testbed, cluster, LINKS, options))?;

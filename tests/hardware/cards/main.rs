@@ -32,7 +32,7 @@ use table::{Finding, Row, Table};
 /// The environment variable that lists the NIC models to test, separated by spaces. The default is
 /// all models.
 const NICS_VARIABLE: &str = "HOLDFAST_CARDS";
-/// The member that runs in the emulated machine.
+/// The cluster member that runs in the emulated machine.
 const MACHINE: u8 = 3;
 /// The timeout for each step. With half a core, the emulated machine takes half a minute to restart
 /// its member.
@@ -149,7 +149,8 @@ impl Lab {
         self.wait_until_fit()
     }
 
-    /// Waits until the machine's service is active and its member is eligible to take over.
+    /// Waits until the daemon in the emulated machine runs and is eligible to become the active
+    /// node.
     fn wait_until_eligible(&self) -> Tried {
         self.wait_for("the machine to be fit", || {
             let active = self.machine.run(&self.setup.testbed, "systemctl is-active holdfastd");
@@ -157,7 +158,7 @@ impl Lab {
         })
     }
 
-    /// Returns the machine's `fitness` as member 1 reports it.
+    /// Returns the health of the cluster node in the emulated machine, as node 1 reports it.
     fn fitness(&self) -> Option<String> {
         let status = self.setup.cluster.status(1).ok()?.0;
         let mut members = status.pointer("/cluster/members")?.as_array()?.iter();
@@ -174,8 +175,8 @@ impl Lab {
         self.hand_over_to(MACHINE)
     }
 
-    /// Hands ownership to `member`. Retries, because the handover is refused until every SA is
-    /// ready there, and while the owner is too busy.
+    /// Makes `member` the active node with a switchover. Retries, because the switchover is refused
+    /// until every SA is ready there, and while the active node is too busy.
     fn hand_over_to(&self, member: u8) -> Tried {
         let Scene { testbed, cluster, .. } = &self.setup;
         let to = member.to_string();
@@ -193,8 +194,8 @@ impl Lab {
         })
     }
 
-    /// Starts a download while the machine is the owner, and finishes it after a switchover.
-    /// Returns the results of serving and of the switchover.
+    /// Starts a download while the machine is the owner (active node), and finishes it after a
+    /// switchover. Returns the results of serving and of the switchover.
     fn serve_and_hand_over(&self) -> (Tried, Tried) {
         let Scene { testbed, .. } = &self.setup;
         let started = self.own().and_then(|()| self.expect_connections());
@@ -218,8 +219,8 @@ impl Lab {
         if connections.failures.is_empty() { Ok(()) } else { Err(connections.failures.join("; ")) }
     }
 
-    /// Checks IPv6. Neighbor solicitations are multicast, which a NIC delivers only if it is
-    /// configured to.
+    /// Checks that the emulated machine answers IPv6. Neighbor solicitations are multicast, which a
+    /// NIC delivers only if it is configured to.
     fn answer_ipv6(&self) -> Tried {
         self.own()?;
         self.ping(&self.far, &[&COMMON_V6.to_string()])?;
@@ -277,7 +278,8 @@ impl Lab {
         }
     }
 
-    /// Resets the NIC while the machine is the owner, and checks that another member takes over.
+    /// Resets the NIC while the machine is the owner (active node), and checks that another member
+    /// takes over.
     fn reset(&self, nic: Card) -> Tried {
         self.own()?;
         self.insist(|| self.machine.reset(&self.setup.testbed, nic))?;
@@ -285,8 +287,8 @@ impl Lab {
         self.expect_connections()
     }
 
-    /// Restarts members 1 and 2 with the jumbo MTU. A member is unhealthy if no other member
-    /// answers its full-size probes.
+    /// Restarts members 1 and 2 with the jumbo MTU. A cluster member is unhealthy if no other
+    /// member answers its full-size probes.
     fn give_other_members_jumbo_ports(&mut self) -> Result<(), TestbedError> {
         let Scene { testbed, cluster, .. } = &mut self.setup;
         cluster.stop();
@@ -334,7 +336,7 @@ impl Lab {
         wait_until(what, PATIENCE, || Ok(condition().then_some(()))).map_err(text)
     }
 
-    /// Prints the logs of the machine and of the other members.
+    /// Prints the logs of the machine and of the other cluster members.
     fn print_logs(&self) {
         let journal =
             "journalctl --no-pager -u holdfastd -u holdfast-host | tail -40; dmesg | tail";

@@ -44,7 +44,8 @@ fn serve_without_handoffs(lab: &Lab) -> Tried {
     lab.expect_connections()
 }
 
-/// Sends datagrams through the tunnel. Returns by how much the [`counters`] rose.
+/// Sends datagrams through the tunnel, and returns the increases of the emulated machine's counters
+/// of decrypted, encrypted and handed-off packets.
 fn trial(lab: &Lab) -> Option<[u64; 3]> {
     let before = counters(lab)?;
     let script = format!("for _ in $(seq {DATAGRAMS}); do echo >/dev/udp/{COMMON}/9; done");

@@ -15,7 +15,7 @@ pub(crate) const CHECKS: [&str; 8] = [
     "handed over",
 ];
 
-/// The result of one check.
+/// The result of one check of a NIC model.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CheckResult {
     Yes,
@@ -58,7 +58,8 @@ impl Row {
     }
 }
 
-/// The results, displayed as a table with the reasons for failed and skipped checks below it.
+/// The results of the NIC checks, displayed as a table with the reasons for failed and skipped
+/// checks below it.
 pub(crate) struct Table<'a>(pub(crate) &'a [Row]);
 
 impl fmt::Display for Table<'_> {

@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// The member that runs in the emulated machine.
+/// The cluster member that runs in the emulated machine.
 const MACHINE: u8 = 3;
 /// The path in the machine to which a release is uploaded.
 const FILE: &str = "/var/tmp/holdfast.system";
@@ -230,14 +230,14 @@ fn upgrade_all(setup: &Scene, machine: &Machine, file: &Path) -> Result<Value, T
     Ok(serde_json::from_str(&output).expect("JSON"))
 }
 
-/// Returns the start time of the process of a member outside the machine.
+/// Returns the start time of the daemon of a cluster node that runs outside the emulated machine.
 fn started(setup: &Scene, member: u8) -> u64 {
     let status = setup.cluster.status(member).expect("it answers");
     status.0["started_unix_ms"].as_u64().expect("a time")
 }
 
-/// Returns the number of probes lost from the start of `command` until a member other than the
-/// machine serves after it.
+/// Returns the number of probe packets lost from the start of `command` until a node other than the
+/// emulated machine serves traffic.
 fn probes_lost_during(setup: &Scene, prober: &Prober, command: impl FnOnce()) -> u64 {
     let from = Wall::now();
     command();
@@ -325,8 +325,8 @@ fn wait_until_eligible(setup: &Scene, machine: &Machine) {
         .expect("the machine is a healthy member");
 }
 
-/// Hands ownership to the machine. Retries, because the handover is refused until every SA is ready
-/// there, and while the emulator is too busy to respond in time.
+/// Makes the emulated machine the active node with a switchover. Retries, because the switchover is
+/// refused until every SA is ready there, and while the emulator is too busy to respond in time.
 fn hand_over_to_machine(setup: &Scene) {
     let given = wait_until("the machine to own", STARTING, || {
         if let Some(owner) = owner_by(setup, 1) {
@@ -337,7 +337,7 @@ fn hand_over_to_machine(setup: &Scene) {
     given.inspect_err(|_| setup.explain()).expect("the switchover succeeds");
 }
 
-/// Hands ownership to a member outside the machine.
+/// Makes a cluster node outside the emulated machine the active node with a switchover.
 fn hand_over_to(setup: &Scene, machine: &Machine, member: u8) {
     let to = member.to_string();
     let given = wait_until("the member to own", STARTING, || {

@@ -17,7 +17,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-/// The directory that contains these members' directories.
+/// The name of the directory that holds one subdirectory for each simulated appliance.
 const DIRECTORY: &str = "neighbours";
 
 /// Starts member `number` as a simulated appliance.
@@ -44,8 +44,8 @@ fn prepare_dir(own: &Path, socket: &Path, programs: &Programs) -> std::io::Resul
     fs::copy(source("holdfast.sh"), own.join("holdfast")).map(drop)
 }
 
-/// Returns the path of a script that replaces the SSH client and reaches these members and
-/// `machine`.
+/// Returns the path of a script that replaces the SSH client and reaches the simulated appliances
+/// and the emulated `machine`.
 pub(crate) fn ssh_script(testbed: &Testbed, machine: &Machine) -> Result<String, TestbedError> {
     let dir = testbed.folder(FOLDER);
     let visit = dir.join("visit");

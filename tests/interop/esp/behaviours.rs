@@ -18,7 +18,8 @@
 
 use std::path::Path;
 
-/// The file or directory of a test, the behavior, and the test's name.
+/// An entry of the ESP test index: the file or directory of a test, the behavior, and the test's
+/// name.
 type Row = (&'static str, &'static str, &'static str);
 
 const ESP: &str = "tests/interop/esp/main.rs";

@@ -41,7 +41,8 @@ impl ModeAndFamily {
 /// The replay window sizes under test: the smallest, a typical size and the largest.
 pub(crate) const WINDOWS: [u32; 3] = [64, 1_024, 131_072];
 
-/// One combination in the test matrix.
+/// One combination of ESP parameters in the test matrix: algorithm, mode, IP version, ESN and
+/// replay window.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Case {
     pub(crate) algorithm: AeadAlgorithm,
@@ -57,7 +58,8 @@ impl Case {
         Self::senders().flat_map(Self::with_every_window)
     }
 
-    /// Returns the combinations that differ for a sender, which has no replay window.
+    /// Returns the combinations of ESP parameters that differ for a sender, which has no replay
+    /// window.
     pub(crate) fn senders() -> impl Iterator<Item = Self> {
         let shapes =
             || ModeAndFamily::ALL.into_iter().flat_map(|mode| [(mode, false), (mode, true)]);
@@ -67,7 +69,7 @@ impl Case {
         })
     }
 
-    /// Returns this combination once for each of the [`WINDOWS`].
+    /// Returns this combination of ESP parameters once for each replay window size under test.
     pub(crate) fn with_every_window(self) -> [Self; 3] {
         WINDOWS.map(|window_packets| Self { window_packets, ..self })
     }

@@ -24,7 +24,8 @@ const REPLAYED: Result<(), DropReason> = Err(DropReason::Replayed);
 const TOO_OLD: Result<(), DropReason> = Err(DropReason::TooOld);
 const FORGED: Result<(), DropReason> = Err(DropReason::IcvMismatch);
 
-/// The highest accepted sequence number, the number that arrives next, and the expected result.
+/// An ESN test case: the highest accepted sequence number, the number that arrives next, and the
+/// expected result.
 type Row = (u64, u64, Result<(), DropReason>);
 
 /// The highest accepted sequence number T for case A of RFC 4303 appendix A2.2, in which the replay
@@ -72,7 +73,7 @@ const ROWS: &[Row] = &[
     (10, WRAP - 1, FINE),
 ];
 
-/// Returns a case with ESN and the smallest window for every algorithm.
+/// Returns an ESP test case with ESN and the smallest replay window for every algorithm.
 fn cases() -> impl Iterator<Item = Case> {
     let case = |case: &Case| case.esn && case.mode == ModeAndFamily::TunnelV4;
     Case::senders().filter(case)

@@ -2,7 +2,7 @@
 //! replay window, mode and IP version.
 //!
 //! ```text
-//!   Case { algorithm x esn x window x shape }
+//!   Case { algorithm x esn x window x mode and IP version }
 //!      Holdfast encrypts, scapy decrypts            this file
 //!      scapy encrypts, Holdfast decrypts            this file
 //!      reordered, replayed and forged packets       replay_window.rs

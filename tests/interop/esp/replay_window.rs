@@ -149,7 +149,8 @@ fn arrive(sa: &mut InboundSa, case: &Case, sequence: u64) -> Result<(), DropReas
     case.open(sa, &case.seal(sequence, &inner), &inner).map(|_| ())
 }
 
-/// Returns the cases of one algorithm, because the SA's counters do not depend on the algorithm.
+/// Returns the ESP test cases of one algorithm, because the SA's counters do not depend on the
+/// algorithm.
 fn single_algorithm_cases() -> impl Iterator<Item = Case> {
     let of_it = |case: &Case| case.algorithm == AeadAlgorithm::Aes256Gcm16;
     Case::all().filter(of_it)

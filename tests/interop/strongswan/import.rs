@@ -124,7 +124,7 @@ impl Charon {
         self.run(&["/usr/sbin/swanctl", command, "--pretty", "--uri", &uri])
     }
 
-    /// Returns each connection, or each pool, that a command lists.
+    /// Runs a `swanctl` list command, and returns each connection or address pool in its output.
     fn list(&self, command: &str) -> Vec<(String, Tree)> {
         let events = Tree::parse(&mut self.swanctl(command).expect("swanctl lists").lines());
         events.sections.into_iter().flat_map(|(_, event)| event.sections).collect()
@@ -181,7 +181,8 @@ fn method(round: &Tree) -> &'static str {
     }
 }
 
-/// Returns the differences between the two views of a connection that the import does not report.
+/// Returns the differences between strongSwan's reading of a connection and the imported
+/// connection, except those that the import itself reports.
 fn differences(theirs: &Theirs<'_>, all: &[Theirs<'_>], import: &Import) -> Vec<String> {
     let outcome =
         |name: &str| import.connections.iter().find(|it| it.name == name).expect("it is imported");

@@ -103,8 +103,8 @@ fn traffic_continues_when_the_client_rekeys_its_child_sa_and_ike_sa() {
     setup.expect_traffic();
 }
 
-/// The IKE SA uses an elliptic curve, but the client requires another PFS group for its Child SAs,
-/// which only becomes visible at a rekey.
+/// Tests rekeying after failovers when the IKE SA uses an elliptic curve but the client requires
+/// another PFS group for its Child SAs, which only becomes visible at a rekey.
 #[test]
 fn child_sa_with_its_own_pfs_group_is_rekeyed_after_each_of_three_failovers() {
     let child_settings = "esp_proposals = aes256gcm16-modp2048".to_owned();
@@ -294,8 +294,8 @@ fn client_with_outer_ipv6_stays_connected_after_a_failover() {
     assert_eq!(ike_spis(&setup), before, "the client has not reconnected");
 }
 
-/// The cluster is the initiator, and strongSwan only responds. Whatever ends the tunnel, the
-/// cluster initiates it again and creates no duplicate.
+/// Tests a tunnel that the cluster initiates while strongSwan only responds. Whatever ends the
+/// tunnel, the cluster initiates it again and creates no duplicate.
 #[test]
 fn cluster_initiated_tunnel_survives_failover_and_returns_after_peer_restart() {
     let ours = format!("remote_addresses = [\"{CLIENT_OUTER}\"]\nstart = \"now\"\nliveness_s = 2");

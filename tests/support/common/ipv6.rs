@@ -37,8 +37,8 @@ fn serve_ipv6_on(device: &str, target: &Namespace, number: u8, service: Ipv6Addr
 /// The IPv6 socket address at which each target replies with its number.
 const NAMES: SocketAddrV6 = SocketAddrV6::new(SERVICE_V6, ECHO_PORT, 0, 0);
 
-/// Makes a target answer UDP requests over IPv6 with its number until `stop` is set. `device` is
-/// its interface toward the members.
+/// Makes a target (backend server) answer UDP requests over IPv6 with its number until `stop` is
+/// set. `device` is its interface toward the members.
 pub(crate) fn serve_target_number(
     target: &Namespace,
     device: &str,
@@ -65,8 +65,8 @@ pub(crate) fn serve_target_number(
     drop(target.spawn("names", serve).expect("a thread starts"));
 }
 
-/// Sends `calls` UDP requests, each from its own source port, and returns the targets that
-/// answered.
+/// Sends `calls` UDP requests, each from its own source port, and returns the targets (backend
+/// servers) that answered.
 pub(crate) fn responding_targets(client: &Namespace, calls: usize) -> BTreeSet<u8> {
     let call = |_| -> io::Result<u8> {
         let socket = UdpSocket::bind(SocketAddrV6::new(CLIENT_INNER_V6, 0, 0, 0))?;

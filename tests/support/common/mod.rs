@@ -36,30 +36,34 @@ use std::time::Duration;
 /// A timeout that is long enough for a busy machine. Tests never use it as a performance limit.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The options for building a [`TestSetup`].
+/// The options for building the cluster, backend servers and clients of an end-to-end test.
 #[derive(Clone)]
 pub(crate) struct TestPlan {
-    /// The number of members and targets.
+    /// The number of cluster members and targets.
     pub(crate) size: Size,
-    /// The witnesses: members that vote but never become the owner.
+    /// The witnesses: members that vote but never become the owner (active node).
     pub(crate) witnesses: Vec<u8>,
     /// The number of clients, including the testbed's default client.
     pub(crate) clients: u8,
-    /// The size of the file that the targets serve.
+    /// The size of the file that the targets (backend servers) serve.
     pub(crate) large_file_bytes: u64,
-    /// The rate limit for downloading that file.
+    /// The rate limit for downloading the large test file from a backend server, in bytes per
+    /// second.
     pub(crate) limit_bytes_per_s: u64,
-    /// Extra lines for each client's `[[connection]]` table in the members' configuration.
+    /// Extra lines for each client's `[[connection]]` table in the cluster members' configuration.
     pub(crate) settings: String,
     /// The connection settings of the first client. The other clients use the defaults.
     pub(crate) connection: Connection,
-    /// Settings of the first client's daemon.
+    /// The settings of the first VPN client's strongSwan daemon.
     pub(crate) daemon: Daemon,
-    /// The delivery mode of the targets. If set, `holdfast-target` runs on every target.
+    /// How packets are delivered to the backend servers: plain or GUE-encapsulated. If set, the
+    /// `holdfast-target` agent runs on every backend.
     pub(crate) delivery: Option<Delivery>,
-    /// The member whose host is also a target, and that target's rate limit in bytes per second.
+    /// The member whose host is also a target (backend server), and that target's rate limit in
+    /// bytes per second.
     pub(crate) member_target: Option<(u8, u64)>,
-    /// Whether to capture every link, starting before the first member does.
+    /// Whether to capture the packets on every link of the testbed, from before the first cluster
+    /// node starts.
     pub(crate) captured: bool,
     /// The Holdfast binaries under test.
     pub(crate) programs: Programs,
@@ -91,7 +95,7 @@ pub(crate) struct TestSetup {
     /// The additional clients, numbered from 2.
     pub(crate) peers: Vec<Peer>,
     pub(crate) target_agents: Option<TargetAgents>,
-    /// Captures of every link.
+    /// The running packet captures of every link of the testbed.
     pub(crate) links: Option<LinkCaptures>,
     pub(crate) cluster: Cluster,
     pub(crate) testbed: Testbed,
@@ -119,7 +123,8 @@ impl TestPlan {
         self.build_with(|cluster, testbed| cluster.start_all(testbed))
     }
 
-    /// Builds the testbed and calls `start` to start the members, without connecting any client.
+    /// Builds the testbed and calls `start` to start the cluster members, without connecting any
+    /// client.
     pub(crate) fn build_with(
         &self,
         start: impl FnOnce(&mut Cluster, &Testbed) -> Result<(), TestbedError>,
@@ -170,15 +175,15 @@ impl TestPlan {
 }
 
 impl TestSetup {
-    /// Builds a test setup with one unconnected client. `settings` are extra lines for the members'
-    /// `[[connection]]` table.
+    /// Builds a test setup with one unconnected client. `settings` are extra lines for the cluster
+    /// members' `[[connection]]` table.
     pub(crate) fn build(connection: &Connection, settings: &str) -> Result<Self, TestbedError> {
         let (connection, settings) = (connection.clone(), settings.to_owned());
         TestPlan { connection, settings, ..TestPlan::default() }.build()
     }
 
-    /// Builds a test setup with one connected client. `settings` are extra lines for the members'
-    /// `[[connection]]` table.
+    /// Builds a test setup with one connected client. `settings` are extra lines for the cluster
+    /// members' `[[connection]]` table.
     pub(crate) fn connected(connection: &Connection, settings: &str) -> Result<Self, TestbedError> {
         let setup = Self::build(connection, settings)?;
         setup.connect_all()?;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 /// One record of the replicated store.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Record {
-    /// "ike_sa", "child_sa" or "relation".
+    /// The kind of the replicated SA record: "ike_sa", "child_sa" or "relation".
     pub(crate) kind: String,
     /// The cluster's SPI of the IKE SA that the record describes or belongs to.
     pub(crate) ike_spi: String,
@@ -18,23 +18,24 @@ pub(crate) struct Record {
     pub(crate) connection: String,
 }
 
-/// One member's view of the replicated store.
+/// One cluster member's view of the replicated store.
 #[derive(Debug, Clone)]
 pub(crate) struct Store {
-    /// The records.
+    /// The SA records that `holdfast store list` shows.
     pub(crate) records: BTreeSet<Record>,
-    /// The owners of the records, as pairs of member and epoch.
+    /// The cluster nodes that own the replicated SA records, as pairs of node ID and ownership
+    /// epoch.
     pub(crate) owners: BTreeSet<(u64, u64)>,
-    /// The distinct readiness states of the records.
+    /// The distinct failover states, such as `ready` or `inherited`, of the replicated SA records.
     pub(crate) readiness: BTreeSet<String>,
-    /// The number of records that still belong to an earlier owner.
+    /// The number of records that still belong to an earlier owner (active node).
     pub(crate) inherited: u64,
-    /// The complete JSON response.
+    /// The complete JSON output of `holdfast store list`.
     pub(crate) answer: Value,
 }
 
 impl Store {
-    /// Returns the records of one kind.
+    /// Returns the replicated records of one kind: IKE SA, Child SA or relation.
     pub(crate) fn of(&self, kind: &str) -> BTreeSet<&Record> {
         self.records.iter().filter(|record| record.kind == kind).collect()
     }
@@ -55,7 +56,8 @@ pub(crate) struct SaParameters {
 }
 
 impl TestSetup {
-    /// Returns `member`'s view of the store.
+    /// Returns the replicated SA records that `holdfast store list` shows on the cluster node
+    /// `member`.
     pub(crate) fn store(&self, member: u8) -> Result<Store, TestbedError> {
         let answer = self.cluster.run_cli(member, &["store", "list"])?;
         let text = |record: &Value, field: &str| record[field].as_str().unwrap_or("").to_owned();
@@ -106,7 +108,7 @@ impl TestSetup {
     }
 
     /// Waits until all running members have the same records and all records belong to `owner`.
-    /// Call this before making the owner fail again.
+    /// Call this before making the owner (active node) fail again.
     pub(crate) fn wait_until_current(&mut self, owner: u8) -> Store {
         self.cluster.expect_running().expect("no member has exited unexpectedly");
         self.wait_for("the store to be current", |setup| {

@@ -1,4 +1,5 @@
-//! Helpers that cause a failover, wait for the new owner and check the packet captures.
+//! Helpers that cause a failover, wait for the new owner (active node) and check the packet
+//! captures.
 
 use super::{TIMEOUT, TestSetup};
 use holdfast_testbed::fetch::short_connections;
@@ -17,19 +18,19 @@ use std::net::Ipv4Addr;
 /// The time after a failover in which the captures are searched for IKE messages, in milliseconds.
 const AFTER_MS: u64 = 600_000;
 
-/// The time of one failover, with the previous and the new owner.
+/// The time of one failover, with the previous and the new owner (active node).
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Takeover {
-    /// The time at which the previous owner failed.
+    /// The time at which the previous owner (active node) failed.
     pub(crate) at: Timestamp,
-    /// The previous owner.
+    /// The ID of the cluster node that was active before the failover.
     pub(crate) from: u8,
-    /// The new owner.
+    /// The ID of the cluster node that is active after the failover.
     pub(crate) to: u8,
 }
 
 impl TestSetup {
-    /// Returns the owner that the running members agree on, and its epoch.
+    /// Returns the owner (active node) that the running members agree on, and its epoch.
     pub(crate) fn owner(&mut self) -> (u8, u64) {
         let owner = self.cluster.wait_for_owner(TIMEOUT).expect("an owner");
         let status = self.cluster.status(owner).expect("a status");
@@ -37,7 +38,7 @@ impl TestSetup {
         (owner, epoch.expect("an epoch"))
     }
 
-    /// Simulates a power failure: kills a member and takes its three links down.
+    /// Simulates a power failure: kills a cluster member and takes its three links down.
     pub(crate) fn power_off(&mut self, member: u8) -> Timestamp {
         let at = self.cluster.kill(member).expect("the member is killed");
         self.plug(member, false);
@@ -51,7 +52,7 @@ impl TestSetup {
         self.cluster.start(&self.testbed, member).expect("the member starts");
     }
 
-    /// Sets the three links of a member up or down.
+    /// Sets the outside, inside and management links of a cluster node up or down.
     pub(crate) fn plug(&self, member: u8, plugged: bool) {
         let state = if plugged { "up" } else { "down" };
         let links =
@@ -60,7 +61,8 @@ impl TestSetup {
         host.ip_batch(&links).expect("the links change state");
     }
 
-    /// Waits until the other running members agree on an owner other than `before`, and returns it.
+    /// Waits until the other running members agree on an owner (active node) other than `before`,
+    /// and returns it.
     pub(crate) fn wait_for_new_owner(&self, before: u8) -> u8 {
         let next = wait_until("another owner", TIMEOUT, || {
             let others = self.cluster.running().into_iter().filter(|member| *member != before);
@@ -73,7 +75,7 @@ impl TestSetup {
         next.inspect_err(|_| self.print_logs()).expect("another member is the owner")
     }
 
-    /// Powers the owner off and waits for the new owner.
+    /// Powers the owner (active node) off and waits for the new owner.
     pub(crate) fn fail_over_from(&mut self, owner: u8) -> Takeover {
         let at = self.power_off(owner);
         let to = self.wait_for_new_owner(owner);
@@ -89,7 +91,8 @@ impl TestSetup {
         fs::read_to_string(self.cluster.log(member)).unwrap_or_default()
     }
 
-    /// Returns the last line in which `member` logged the failure of the owner `failed`.
+    /// Returns the last line in which `member` logged the failure of the owner (active node)
+    /// `failed`.
     pub(crate) fn failure_log_line(&self, member: u8, failed: u8) -> String {
         let log = self.log_of(member);
         let of_it = format!(" member={failed} ");
@@ -129,7 +132,7 @@ impl TestSetup {
     }
 
     /// Returns the current IKE SAs of these clients that are also in the replicated store. If an
-    /// owner died during a negotiation, a client may have an SA that no member knows.
+    /// owner (active node) died during a negotiation, a client may have an SA that no member knows.
     pub(crate) fn stored_ike_sas(&self, clients: &[u8]) -> IkeSaNames {
         let member = self.cluster.running().first().copied();
         let store = member.map(|member| self.store(member).expect("a store"));
@@ -183,8 +186,8 @@ impl TestSetup {
 pub(crate) type IkeSaNames = BTreeMap<u8, BTreeSet<String>>;
 
 impl Takeover {
-    /// Checks that the new owner renegotiates (claim 1 (c)): for each client, the first IKE message
-    /// after the failure is an `IKE_SA_INIT` request from the new owner.
+    /// Checks that the new active node renegotiates its tunnels (claim 1 (c)): for each client, the
+    /// first IKE message after the failure is an `IKE_SA_INIT` request from that node.
     pub(crate) fn expect_restarted(&self, outside: &OutsideAnalysis, clients: &[u8]) {
         for number in clients {
             let first = self.first_ike(outside, outer(*number)).expect("IKE after the failure");
@@ -210,7 +213,7 @@ impl Takeover {
         behind.find(|message| message.peer == client)
     }
 
-    /// Checks in the capture that the new owner sends ESP (claim 1 (e)).
+    /// Checks in the capture that the new owner (active node) sends ESP (claim 1 (e)).
     pub(crate) fn expect_esp(&self, outside: &OutsideAnalysis) {
         let first = outside.first_esp_after(self.to, self.at).expect("ESP of the new owner");
         println!("ESP {:.0} ms after the failure", first.ms_since(self.at));
@@ -249,7 +252,7 @@ impl Takeover {
 }
 
 /// Asserts the invariants of every outside capture: no reused sequence number or IV, no cleartext,
-/// no packet that bypasses the members, and no ESP or IKE from a non-owner.
+/// no packet that bypasses the cluster members, and no ESP or IKE from a non-owner.
 pub(crate) fn assert_wire_invariants(outside: &OutsideAnalysis) {
     let repeats = &outside.repeats;
     let output = repeats.details(Timestamp::default());

@@ -1,5 +1,5 @@
-//! Helpers for targets that run `holdfast-target`: checks of the owner that they follow and of the
-//! path that flows take.
+//! Test helpers for backend servers that run the `holdfast-target` agent. They check which cluster
+//! node a backend treats as active, and the path that flows take.
 
 use super::{TIMEOUT, TestSetup};
 use holdfast::common::pki::Credentials;
@@ -39,20 +39,21 @@ impl TestSetup {
         self.target_agents.as_mut().expect("targets that run the program")
     }
 
-    /// Waits until every target follows the current owner. Returns the owner and its epoch.
+    /// Waits until every backend server sends its replies to the current active node. Returns that
+    /// node and its epoch.
     pub(crate) fn wait_until_followed(&mut self) -> (u8, u64) {
         self.wait_until_followed_after(0)
     }
 
-    /// Waits until every target follows an owner with an epoch after `before`. Returns the owner
-    /// and its epoch.
+    /// Waits until every backend server has switched to an active node with an epoch after
+    /// `before`. Returns that node and its epoch.
     pub(crate) fn wait_until_followed_after(&mut self, before: u64) -> (u8, u64) {
         let numbers = self.followers().numbers();
         self.wait_until_followed_by(&numbers, before)
     }
 
-    /// Waits until `targets` follow an owner with an epoch after `before`. Returns the owner and
-    /// its epoch.
+    /// Waits until the backend servers `targets` have switched to an active node with an epoch
+    /// after `before`. Returns that node and its epoch.
     pub(crate) fn wait_until_followed_by(&mut self, targets: &[u8], before: u64) -> (u8, u64) {
         let agreed = wait_until("every target to follow the owner", TIMEOUT, || {
             self.target_agents_mut().expect_running()?;
@@ -68,8 +69,8 @@ impl TestSetup {
         agreed.inspect_err(|_| self.print_logs()).expect("every target follows")
     }
 
-    /// Requests a switchover until it succeeds. A member that has just become the owner may not be
-    /// ready to hand over yet.
+    /// Requests a switchover until it succeeds. A member that has just become the owner (active
+    /// node) may not be ready to hand over yet.
     pub(crate) fn ask_to_hand_over(&self, from: u8, to: u8) {
         self.wait_for("a handover", |setup| {
             let moved = setup.cluster.status(to).is_ok_and(|status| status.owner() == Some(to));
@@ -81,7 +82,8 @@ impl TestSetup {
         });
     }
 
-    /// Requests a switchover until it succeeds, and waits until every target follows the new owner.
+    /// Requests a switchover until it succeeds, and waits until every target follows the new owner
+    /// (active node).
     pub(crate) fn hand_over(&mut self, from: u8, to: u8) {
         self.ask_to_hand_over(from, to);
         let (owner, _) = self.wait_until_followed();
@@ -145,8 +147,8 @@ impl TestSetup {
         self.wait_for("both to be refused", |setup| refused(setup) == before + 2);
     }
 
-    /// Asserts that every target refuses and counts an announcement that has a dead owner's
-    /// certificate and its stale epoch.
+    /// Asserts that every backend server refuses and counts an announcement in which a dead node
+    /// claims to be active, with its real certificate and a stale epoch.
     pub(crate) fn a_revived_owner_is_refused(&self, member: u8, epoch: u64) {
         let dir = self.testbed.dir("cluster");
         let names = self.testbed.target_names();
@@ -167,7 +169,8 @@ impl TestSetup {
     }
 }
 
-/// Returns the neighbor table entry of a target that follows `member`.
+/// Returns the neighbor table entry that a backend server has while it sends its replies to the
+/// cluster node `member`.
 pub(crate) fn pinned_to(member: u8) -> String {
     let mac = MacAddr(member_inside_mac(member));
     format!("{INSIDE} dev inside lladdr {mac} PERMANENT")
@@ -183,8 +186,8 @@ pub(crate) fn forged_marked_packet(epoch: u64, target: Ipv4Addr) -> Vec<u8> {
     udp_between(from, SocketAddrV4::new(target, GUE_PORT), &payload)
 }
 
-/// Announces a stale ownership to every target that connects. Returns the epoch that each target
-/// reports in its refusal.
+/// Claims to be the active node, with a stale epoch, to every backend agent that connects. Returns
+/// the epoch that each agent reports in its refusal.
 fn announce_stale_owner(
     dir: &Path,
     member: u8,

@@ -45,7 +45,7 @@ const PACKETS_PER_KIND: usize = 60;
 const BATCH_LEN: usize = 32;
 /// The longest gap between replies that is attributed to a busy machine, in milliseconds.
 const TOLERATED_GAP_MS: f64 = 300.0;
-/// Share of probes that must be answered.
+/// The minimum fraction of probe packets that must be answered while bad input arrives.
 const ANSWERED_MIN: f64 = 0.95;
 /// The timeout for one reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -118,7 +118,7 @@ impl Fixture {
         }
     }
 
-    /// Sends random datagrams.
+    /// Sends random datagrams to the gateway.
     fn noise(&mut self) {
         let noise: Vec<Vec<u8>> =
             (0..PACKETS_PER_KIND).map(|i| self.random.octets(40 + i * 7)).collect();
@@ -211,7 +211,8 @@ impl Fixture {
         swan.stop();
     }
 
-    /// Floods the owner with `IKE_SA_INIT` requests, and checks that it demands cookies.
+    /// Floods the owner (active node) with `IKE_SA_INIT` requests, and checks that it demands
+    /// cookies.
     fn ike_sa_init_flood(&mut self) {
         let messages = self.client_capture(Kind::Ike);
         let init = messages.iter().find(|message| message.content.get(18) == Some(&IKE_SA_INIT));
@@ -343,8 +344,8 @@ impl Fixture {
         listener.expect("a thread")
     }
 
-    /// Truncates the last write in a member's log, as a power failure would, and checks that the
-    /// member recovers.
+    /// Truncates the last write in a cluster member's log, as a power failure would, and checks
+    /// that the member recovers.
     fn torn_tail_of(&mut self, member: u8) {
         let dir = self.setup.testbed.dir(&format!("m{member}")).join("data");
         let segments = fs::read_dir(&dir).expect("a data directory").map(|entry| {
@@ -368,8 +369,8 @@ impl Fixture {
         self.setup.expect_traffic();
     }
 
-    /// Asserts that the targets received no probe twice, all of scapy's valid packets, and none of
-    /// the forbidden packets.
+    /// Asserts that the targets (backend servers) received no probe twice, all of scapy's valid
+    /// packets, and none of the forbidden packets.
     fn expect_only_valid_deliveries(mut self) {
         self.client_capture.stop();
         let mut delivered: BTreeMap<(u16, u32), u32> = BTreeMap::new();
@@ -465,7 +466,7 @@ impl Fixture {
         .expect("the client stops sending")
     }
 
-    /// Starts a prober and waits for its first replies.
+    /// Starts sending periodic probe packets through the tunnel, and waits for the first replies.
     fn probing(&self) -> Prober {
         let prober = self.setup.testbed.start_prober().expect("a prober");
         self.wait_for_answers(&prober);
@@ -510,7 +511,7 @@ impl Fixture {
     }
 }
 
-/// Starts a capture of the real and forged probes that reach a target.
+/// Starts a capture of the real and forged probes that reach a target (backend server).
 fn deliveries(setup: &TestSetup, target: u8) -> Capture {
     let file = setup.testbed.memory_path(&format!("delivered-{target}.pcap"));
     let filter = format!("udp and dst port {ECHO_PORT}");

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 impl Fixture {
-    /// Kills the owner and checks that the new owner refuses packets that its predecessor may have
-    /// accepted. Returns the killed member.
+    /// Kills the owner (active node) and checks that the new owner refuses packets that its
+    /// predecessor may have accepted. Returns the killed member.
     pub(super) fn replays_after_a_takeover(&mut self) -> u8 {
         // The prober is stopped again, so that the replayed packets are the first to reach the new
         // owner.

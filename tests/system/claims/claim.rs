@@ -1,4 +1,5 @@
-//! The tests of the numbered claims (see `tests/system/claims/main.rs`), and their shared helpers.
+//! The end-to-end tests of the product's numbered failover claims (see
+//! `tests/system/claims/main.rs`), and their shared helpers.
 #![allow(
     clippy::expect_used,
     clippy::panic,
@@ -18,11 +19,12 @@ use holdfast_testbed::fetch::{Download, DownloadLog};
 use holdfast_testbed::topology::Size;
 use std::collections::BTreeSet;
 
-/// Settings with which a new owner renegotiates from the stored records. DPD is off, so nothing
-/// else causes IKE traffic.
+/// Settings with which a new owner (active node) renegotiates from the stored records. DPD is off,
+/// so nothing else causes IKE traffic.
 const REESTABLISH: &str = "policy = \"reestablish\"\nliveness_s = 0\n";
 
-/// Returns a plan with three members, two targets, one client and captures on every link.
+/// Returns the test setup options for three cluster nodes, two backend servers, one client and
+/// packet captures on every link.
 fn plan() -> TestPlan {
     TestPlan {
         size: Size { members: 3, targets: 2 },
@@ -34,8 +36,8 @@ fn plan() -> TestPlan {
     }
 }
 
-/// Starts flow "c1", a download by the first client from the first target, and waits until it is
-/// running.
+/// Starts flow "c1", a download by the first client from the first target (backend server), and
+/// waits until it is running.
 fn c1(setup: &TestSetup) -> Download {
     let download = setup.testbed.start_download_from("target1").expect("a download");
     setup.wait_for("the download to run", |_| download.bytes() > 256 << 10);

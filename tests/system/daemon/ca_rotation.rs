@@ -1,10 +1,11 @@
-//! Rotation of the cluster's CA while the members run.
+//! Tests of rotating the cluster's CA while the nodes run.
 
 use super::{Cluster, others};
 use std::fs;
 
 impl Cluster {
-    /// Gives each member its own certificate directory, as it would have on its own machine.
+    /// Gives each cluster member its own certificate directory, as it would have on its own
+    /// machine.
     fn split_certificate_dirs(&self) {
         for member in 1..=3 {
             let own = format!("pki-{member}");
@@ -22,7 +23,7 @@ impl Cluster {
         self.run_cli(member, &["cluster", "renew", how, "--config", &config])
     }
 
-    /// Waits until `member` reports that `left` other members still use certificates of the
+    /// Waits until `member` reports that `left` other cluster members still use certificates of the
     /// previous CA.
     fn wait_for_previous_ca_count(&self, member: u8, left: usize) {
         self.wait("certificates of the new authority", || {

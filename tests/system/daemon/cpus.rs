@@ -1,4 +1,4 @@
-//! The placement of the daemon's threads on CPUs.
+//! Tests of the placement of the daemon's threads on CPUs.
 
 use super::Cluster;
 use rustix::process::Pid;
@@ -6,7 +6,7 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 use std::fs;
 
 #[test]
-fn only_the_worker_runs_on_its_cpu_if_the_machine_has_another() {
+fn other_daemon_threads_avoid_the_workers_cpu_if_the_machine_has_another() {
     let allowed = sched_getaffinity(None).unwrap();
     let cpu = (0..CpuSet::MAX_CPU).rfind(|cpu| allowed.is_set(*cpu)).unwrap();
     let mut cluster = Cluster::new(143);

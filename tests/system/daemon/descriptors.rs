@@ -1,4 +1,4 @@
-//! A member that has reached its limit on open files.
+//! Tests of a daemon that has reached its limit on open files.
 
 use super::*;
 

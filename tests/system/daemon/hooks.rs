@@ -1,4 +1,4 @@
-//! The hook runner as a separate process, while the daemon starts and stops.
+//! Tests of the hook runner as a separate process, while the daemon starts and stops.
 
 use super::{CLI, Cluster};
 use std::fs;

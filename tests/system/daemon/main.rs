@@ -47,8 +47,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Prepares three members. `network` must be unique per test, because it selects the loopback
-    /// addresses.
+    /// Prepares three cluster members. `network` must be unique per test, because it selects the
+    /// loopback addresses.
     fn new(network: u8) -> Self {
         let dir = tempfile::tempdir().unwrap();
         holdfast::common::pki::init(&dir.path().join("pki"), "test", &[1, 2, 3]).unwrap();
@@ -70,8 +70,8 @@ impl Cluster {
         self.start(4);
     }
 
-    /// Runs the `holdfast` CLI against a member. Returns the exit code, and stdout followed by
-    /// stderr.
+    /// Runs the `holdfast` CLI against a cluster member. Returns the exit code, and stdout followed
+    /// by stderr.
     fn run_cli(&self, member: u8, arguments: &[&str]) -> (Option<i32>, String) {
         let socket = self.path(&format!("socket-{member}"));
         let output =
@@ -152,7 +152,7 @@ address = "192.0.2.11"
         self.start_writing_to(member, log.into());
     }
 
-    /// Starts a member that logs to `log` and treats it as the systemd journal.
+    /// Starts a cluster member that logs to `log` and treats it as the systemd journal.
     fn start_writing_to(&mut self, member: u8, log: OwnedFd) {
         let journal = fstat(&log).unwrap();
         let daemon = Command::new(DAEMON)
@@ -178,7 +178,7 @@ address = "192.0.2.11"
         kill_process(Pid::from_child(daemon), signal).unwrap();
     }
 
-    /// Asks a member to stop and waits for its exit code.
+    /// Asks a cluster member to stop and waits for its exit code.
     fn stop(&mut self, member: u8) -> Option<i32> {
         self.signal(member, Signal::TERM);
         let mut daemon = self.daemons[usize::from(member) - 1].take().unwrap();
@@ -197,7 +197,7 @@ address = "192.0.2.11"
         }
     }
 
-    /// Returns the member that all of `members` report as the connected owner.
+    /// Returns the cluster member that all of `members` report as the connected owner.
     fn agreed_owner(&self, members: &[u8]) -> Option<u8> {
         let seen = |member: &u8| {
             let status = self.cluster_status(*member)?;
@@ -248,8 +248,8 @@ fn refused(config: &Path) -> (Option<i32>, String) {
     refused_with(&[], config)
 }
 
-/// Works like `refused`, with extra arguments. A daemon that does start is killed and has no exit
-/// code.
+/// Runs a daemon with extra arguments that is expected not to start, and returns its exit code and
+/// stderr. A daemon that does start is killed and has no exit code.
 fn refused_with(arguments: &[&str], config: &Path) -> (Option<i32>, String) {
     let log = config.with_extension("refusal");
     let mut daemon = Command::new(DAEMON)
@@ -298,7 +298,7 @@ fn cluster_fails_over_and_the_killed_owner_rejoins_as_a_standby() {
 }
 
 #[test]
-fn handover_and_drain_work_and_a_standby_names_the_owner() {
+fn switchover_and_drain_succeed_and_a_standby_redirects_to_the_active_node() {
     let mut cluster = Cluster::started(72);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let to = others(owner)[0];
@@ -335,7 +335,7 @@ fn handover_and_drain_work_and_a_standby_names_the_owner() {
 }
 
 #[test]
-fn explain_works_on_the_owner_and_a_standby_names_the_owner() {
+fn explain_command_works_on_the_active_node_and_a_standby_redirects_to_it() {
     let cluster = Cluster::started(80);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let words = ["explain", "tcp", "10.77.0.5:40000", "198.51.100.100:443"];
@@ -449,7 +449,7 @@ fn full_log_pipe_blocks_neither_a_member_nor_its_shutdown() {
 }
 
 #[test]
-fn lines_reach_the_journal_with_their_priority() {
+fn log_lines_reach_the_systemd_journal_with_their_priority() {
     let cluster = Cluster::started(84);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let has = |priority: &str, word: &str| {

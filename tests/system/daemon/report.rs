@@ -1,4 +1,4 @@
-//! The support report, which must be safe to share and so must contain no configured secret.
+//! Tests that the support report contains no configured secret, so that it is safe to share.
 
 use super::*;
 

@@ -1,10 +1,10 @@
-//! The `sa close` command, and list output in pipes.
+//! Tests of `holdfast sa close`, and of list output in pipes.
 
 use super::{CLI, Cluster, others};
 use std::process::{Command, Stdio};
 
 #[test]
-fn sa_close_names_the_owner_and_reports_that_no_sa_matches() {
+fn sa_close_redirects_to_the_active_node_and_reports_when_no_sa_matches() {
     let cluster = Cluster::started(87);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let words = ["sa", "close", "--connection", "road"];

@@ -1,4 +1,4 @@
-//! Changes to the cluster-wide configuration, through commands and through the members' files.
+//! Tests of changing the cluster-wide configuration, through commands and through the nodes' files.
 
 use super::{Cluster, KEY, others};
 use rustix::process::Signal;
@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 impl Cluster {
-    /// Runs a command with `--json` against a member and returns the parsed output.
+    /// Runs a command with `--json` against a cluster member and returns the parsed output.
     pub(super) fn run_json(&self, member: u8, words: &[&str]) -> Option<serde_json::Value> {
         let (_, output) = self.run_cli(member, &[words, &["--json"]].concat());
         // Human-readable notes may follow the JSON value.
@@ -30,7 +30,7 @@ impl Cluster {
         self.run_json(member, &["target", "list"])?["targets"][0]["weight"].as_u64()
     }
 
-    /// Writes a member's `config show` output, without the human-readable notes, to a file.
+    /// Writes a cluster member's `config show` output, without the human-readable notes, to a file.
     pub(super) fn write_shown(&self, member: u8) -> PathBuf {
         let (_, shown) = self.run_cli(member, &["config", "show"]);
         let lines = shown.lines().filter(|line| !line.starts_with("holdfast: "));
@@ -200,7 +200,7 @@ fn unconfirmed_configuration_change_is_rolled_back() {
 }
 
 #[test]
-fn connection_in_only_one_file_is_replicated_and_flagged_until_confirmed() {
+fn connection_in_only_one_nodes_config_file_is_replicated_and_flagged_until_confirmed() {
     let mut cluster = Cluster::new(97);
     let office = "[[connection]]\nname = \"office\"\npsk = \"hush-hush-hush\"\n\
                   remote_ts = [\"10.78.0.0/16\"]\n[[target]]";

@@ -1,4 +1,4 @@
-//! Commands that add, change and remove users in the cluster-wide configuration.
+//! Tests of the commands that add, change and remove VPN users in the cluster-wide configuration.
 
 use super::*;
 

@@ -69,7 +69,7 @@ fn queries_of_alerts() -> Vec<(String, String)> {
     names.zip(expressions).filter(|(_, expression)| expression != "|").chain(series).collect()
 }
 
-/// Starts Prometheus with the rules, for the exporters of all members.
+/// Starts Prometheus with the rules, for the exporters of all cluster members.
 fn start_prometheus(watched: &MonitoredCluster) -> Process {
     let dir = watched.testbed.dir("prometheus");
     fs::create_dir_all(&dir).expect("a directory");

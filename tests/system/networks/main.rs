@@ -29,19 +29,19 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 
-/// The interface name of a member's trunk port.
+/// The interface name of a cluster member's trunk port.
 const TRUNK: &str = "trunk";
-/// The default port settings in the members' configuration.
+/// The default port settings in the cluster members' configuration.
 const PORTS: [&str; 2] = ["net_af_packet0,iface=outside\"", "net_af_packet1,iface=inside\""];
 
-/// A VLAN trunk to a member.
+/// A VLAN trunk to a cluster member.
 struct Trunk {
     log: PathBuf,
     _switch: Process,
 }
 
 impl Trunk {
-    /// Connects a member to a switch that carries the networks in `vlans`, each given as
+    /// Connects a cluster member to a switch that carries the networks in `vlans`, each given as
     /// `ID=DEVICE`, on one port.
     fn plug_in(testbed: &Testbed, member: u8, vlans: &[&str]) -> Result<Self, TestbedError> {
         let log = testbed.dir(&format!("trunk{member}.log"));
@@ -53,7 +53,7 @@ impl Trunk {
         Ok(Self { log, _switch: switch })
     }
 
-    /// Returns the switch's log lines about frames that the member sent outside its VLANs.
+    /// Returns the switch's log lines about frames that the cluster member sent outside its VLANs.
     fn strays(&self) -> String {
         let output = fs::read_to_string(&self.log).expect("a log");
         output.lines().filter(|line| line.contains("stray")).collect::<Vec<_>>().join("\n")
@@ -75,7 +75,7 @@ fn start_ready(
     Ok(process)
 }
 
-/// Applies each pair of old and new text in `changes` to a member's configuration.
+/// Applies each pair of old and new text in `changes` to a cluster member's configuration.
 fn change_settings(
     cluster: &Cluster,
     member: u8,
@@ -87,7 +87,7 @@ fn change_settings(
     fs::write(path, changed).map_err(|e| TestbedError::file("write", path, e))
 }
 
-/// Replaces the two default `PORTS` in a member's configuration with `ports`.
+/// Replaces the two default `PORTS` in a cluster member's configuration with `ports`.
 fn change_ports(cluster: &Cluster, member: u8, ports: [&str; 2]) -> Result<(), TestbedError> {
     change_settings(cluster, member, &[(PORTS[0], ports[0]), (PORTS[1], ports[1])])
 }
@@ -135,10 +135,10 @@ fn members_on_vlan_trunks_serve_and_fail_over() {
     assert_wire_invariants(&setup.captured().outside().expect("captures are readable"));
 }
 
-/// The interface to the second management network.
+/// The name of the interface to the second management network.
 const SECOND: &str = "mgmt2";
 
-/// Connects all members with a second management network and configures them to use it.
+/// Connects all cluster members with a second management network and configures them to use it.
 fn connect_twice(cluster: &Cluster, testbed: &Testbed) -> Result<(), TestbedError> {
     let wires = &testbed.topology.bridges;
     wires.ip_batch("link add second type bridge forward_delay 0 stp_state 0 mcast_snooping 0\nlink set second up\n")?;
@@ -161,7 +161,7 @@ fn connect_twice(cluster: &Cluster, testbed: &Testbed) -> Result<(), TestbedErro
     })
 }
 
-/// Returns the problems in a member's status.
+/// Returns the problems in a cluster member's status.
 fn problems(setup: &TestSetup, member: u8) -> String {
     let status = setup.cluster.status(member).expect("a status");
     status.0["problems"].to_string()
@@ -258,8 +258,8 @@ fn cluster_forms_and_fails_over_on_an_ipv6_management_network() {
     setup.expect_traffic();
 }
 
-/// The neighbors have static entries for the MAC address of virtual router 51, so they ignore
-/// gratuitous ARP.
+/// Tests a failover with neighbors that have static entries for the MAC address of virtual router
+/// 51, and so ignore gratuitous ARP.
 #[test]
 fn virtual_mac_keeps_static_neighbors_working_after_a_failover() {
     let setup =
@@ -288,7 +288,7 @@ fn virtual_mac_keeps_static_neighbors_working_after_a_failover() {
     assert_wire_invariants(&setup.captured().outside().expect("captures are readable"));
 }
 
-/// Starts an HTTP server for the members' health checks on a target.
+/// Starts an HTTP server for the members' health checks on a target (backend server).
 fn serve_health(testbed: &Testbed, target: u8) -> Result<Process, TestbedError> {
     let log = testbed.dir(&format!("health{target}.log"));
     let words =
@@ -412,11 +412,11 @@ fn additional_common_address_uses_its_own_gateway_and_survives_a_failover() {
     drop(router);
 }
 
-/// The two links of a member's bond.
+/// The two links of a cluster member's bond.
 const CABLES: [&str; 2] = ["cable0", "cable1"];
 
-/// Starts the members with a bond of two links as the first member's outside port. The links are
-/// connected after the member has created them.
+/// Starts the cluster members with a bond of two links as the first member's outside port. The
+/// links are connected after the member has created them.
 fn start_with_bond(cluster: &mut Cluster, testbed: &Testbed) -> Result<Process, TestbedError> {
     let bond = "net_bonding0,mode=1,slave=net_tap0,slave=net_tap1\"";
     change_ports(cluster, 1, [bond, PORTS[1]])?;
@@ -456,8 +456,8 @@ fn member_serves_traffic_through_a_bonded_port() {
     drop(hub);
 }
 
-/// Puts each member in its own outside network, behind a router that provides the only route to the
-/// clients.
+/// Puts each cluster member in its own outside network, behind a router that provides the only
+/// route to the clients.
 fn separate(cluster: &Cluster, testbed: &Testbed) -> Result<Namespace, TestbedError> {
     let wires = &testbed.topology.bridges;
     let mac = [2, 0x68, 0x66, 0x0c, 0, 2];
@@ -494,7 +494,7 @@ fn separate(cluster: &Cluster, testbed: &Testbed) -> Result<Namespace, TestbedEr
     Ok(router)
 }
 
-/// Starts BGP between the router and every member, as described in docs/networks.md.
+/// Starts BGP between the router and every cluster member, as described in docs/networks.md.
 fn route(testbed: &Testbed, router: &Namespace) -> Result<Vec<Frr>, TestbedError> {
     let common = format!("{COMMON}/32");
     let filter = format!(
@@ -531,7 +531,7 @@ fn route(testbed: &Testbed, router: &Namespace) -> Result<Vec<Frr>, TestbedError
 }
 
 #[test]
-fn bgp_route_to_the_common_address_follows_the_owner() {
+fn bgp_route_to_the_cluster_vip_follows_the_active_node() {
     let mut routers = None;
     let plan =
         TestPlan { large_file_bytes: 12 << 20, limit_bytes_per_s: 1 << 20, ..TestPlan::default() };

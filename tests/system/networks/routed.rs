@@ -1,4 +1,5 @@
-//! Tests with a target that is behind a router instead of on the members' inside network.
+//! Tests with a target (backend server) that is behind a router instead of on the members' inside
+//! network.
 
 use crate::common::{
     TIMEOUT, TestPlan, allow_ipv6, assert_wire_invariants, responding_targets, serve_target_number,
@@ -22,11 +23,11 @@ use std::time::Duration;
 
 /// The router between the inside network and other networks.
 const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
-/// The third target's address in the other network.
+/// The third backend server's address in the other network.
 const FAR: &str = "10.20.0.13";
 const FAR_V6: &str = "fd20::13";
 
-/// Moves the third target to a network that can be reached only through a router.
+/// Moves the third target (backend server) to a network that can be reached only through a router.
 fn move_behind_router(cluster: &Cluster, testbed: &Testbed) -> Result<Namespace, TestbedError> {
     let (wires, target) = (&testbed.topology.bridges, testbed.topology.target(3)?);
     let router = testbed.topology.join_inside("router", ROUTER, [2, 0x68, 0x66, 0x0c, 0, 1])?;
@@ -93,8 +94,8 @@ fn target_behind_a_router_keeps_its_flows_across_a_failover() {
     drop(router);
 }
 
-/// Enables IPv6 on the router and the third target, and delivers marked packets to that target over
-/// IPv6.
+/// Enables IPv6 on the router and the third target (backend server), and delivers marked packets to
+/// that target over IPv6.
 fn route_ipv6(
     cluster: &Cluster,
     testbed: &Testbed,

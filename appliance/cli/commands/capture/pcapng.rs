@@ -81,7 +81,7 @@ impl Blocks {
         });
     }
 
-    /// Describes the next interface.
+    /// Adds a pcapng Interface Description Block.
     pub(super) fn interface(&mut self, name: &str, description: &str, snap_len: u32) {
         self.block(INTERFACE_DESCRIPTION, |body| {
             body.put(&LINKTYPE_ETHERNET.to_be_bytes());

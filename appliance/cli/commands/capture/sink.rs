@@ -1,4 +1,4 @@
-//! The destination of a capture.
+//! The output of a packet capture: a file or standard output.
 
 use crate::cli::answer::Fault;
 use std::fs::{File, OpenOptions};

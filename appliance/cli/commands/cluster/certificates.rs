@@ -119,7 +119,7 @@ fn members_of(arguments: &InitArguments) -> Result<Vec<u64>, Fault> {
     Ok(ids.into_iter().collect())
 }
 
-/// Issues a certificate for a new member.
+/// Issues a certificate for a new cluster member.
 pub(super) fn certificate(arguments: &MemberCertificateArguments) -> Outcome {
     let (id, address) = (arguments.member.id, arguments.member.address);
     let files = pki::issue(&arguments.dir, id).map_err(|error| {
@@ -151,7 +151,8 @@ pub(super) fn certificate(arguments: &MemberCertificateArguments) -> Outcome {
     Answer::new(text, &json!({ "member": id, "files": files }))
 }
 
-/// Installs a new certificate on the running member or, with `--conclude`, removes the previous CA.
+/// Installs a new certificate on the running cluster member or, with `--conclude`, removes the
+/// previous CA.
 pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Outcome {
     let config = Config::load_own(&arguments.config).map_err(|error| {
         Fault::failure(error, "give this member's configuration file with --config")
@@ -184,8 +185,8 @@ pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Outcome {
     Answer::new(text, &json!({ "member": config.member.id, "changed": is_new }))
 }
 
-/// Checks that all members are connected and that no member or target still uses the previous CA.
-/// Removing that CA would lock them out.
+/// Checks that all cluster members are connected and that no member or target still uses the
+/// previous CA. Removing that CA would lock them out.
 fn check_all_use_new_ca(socket: &Path) -> Result<(), Fault> {
     let status = cluster_status(socket)?;
     let away = status.members.iter().filter(|member| !member.this && !member.connected);

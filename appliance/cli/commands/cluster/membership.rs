@@ -42,10 +42,10 @@ pub(crate) struct ForceArguments {
     i_know_the_others_are_dead: bool,
 }
 
-/// The interval for polling the progress.
+/// The interval for polling the progress of a cluster membership change.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Adds a member and, if `leaving` is set, removes that member in the same change.
+/// Adds a cluster member and, if `leaving` is set, removes that member in the same change.
 pub(super) fn add(
     socket: &Path,
     arguments: AddArguments,
@@ -58,7 +58,7 @@ pub(super) fn add(
 }
 
 /// Requests a membership change. With `waits`, returns only when the change is complete and any new
-/// member is ready to serve.
+/// cluster member is ready to serve.
 pub(super) fn change(
     socket: &Path,
     add: Option<NewMember>,
@@ -92,7 +92,8 @@ pub(super) fn change(
     }
 }
 
-/// Describes the step that is in progress, or returns `None` if the change is complete.
+/// Describes the current step of a cluster membership change, or returns `None` if the change is
+/// complete.
 fn step(cluster: &ClusterStatus, new: Option<u64>) -> Option<String> {
     if !cluster.change.is_empty() {
         return Some(cluster.change.clone());
@@ -149,7 +150,7 @@ mod tests {
     use holdfast_api::MemberInfo;
 
     #[test]
-    fn wait_ends_when_the_new_member_is_ready_to_serve() {
+    fn cluster_add_waits_until_the_new_member_is_ready_to_serve() {
         let mut cluster =
             ClusterStatus { change: "member 4 joins: it votes".into(), ..Default::default() };
         assert_eq!(step(&cluster, Some(4)), Some("member 4 joins: it votes".to_owned()));

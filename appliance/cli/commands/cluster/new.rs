@@ -368,8 +368,8 @@ impl<'a> Validator<'a> {
         }
     }
 
-    /// Parses the `--ports` arguments. Each pair of devices is for one member, or for all members
-    /// (`None`).
+    /// Parses the `--ports` arguments. Each pair of devices is for one cluster member, or for all
+    /// members (`None`).
     fn ports(&mut self, members: &[&str]) -> Vec<(Option<&'a str>, [String; 2])> {
         for witness in &self.arguments.witnesses {
             if !members.contains(&witness.as_str()) {
@@ -412,7 +412,7 @@ impl<'a> Validator<'a> {
         all
     }
 
-    /// Returns the ports of one member, or `None` for a witness.
+    /// Returns the ports of one cluster member, or `None` for a witness.
     fn ports_of(
         &mut self,
         member: &str,

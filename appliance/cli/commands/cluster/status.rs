@@ -13,7 +13,8 @@ use std::path::Path;
 /// The width of the labels in `cluster status`.
 const LABEL_COLUMNS: usize = 14;
 
-/// Shows the status. The exit code says whether the cluster is healthy.
+/// Runs the command that prints the cluster's status. The exit code says whether the cluster is
+/// healthy.
 pub(super) fn run(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     let mut cluster = request::cluster_status(socket)?;
     let is_healthy = is_healthy(&cluster);
@@ -24,7 +25,8 @@ pub(super) fn run(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     Ok(picked.complete(answer).degraded_unless(is_healthy))
 }
 
-/// Returns whether the cluster has an owner and a leader, and all members are reachable.
+/// Returns whether the cluster has an owner (active node) and a leader, and all members are
+/// reachable.
 fn is_healthy(cluster: &ClusterStatus) -> bool {
     let absent = i32::from(Role::Unreachable);
     cluster.owner.is_some()
@@ -85,7 +87,7 @@ fn field(label: &str, value: &str, width: Width) -> String {
     format!("{label:<LABEL_COLUMNS$}{}\n", wrap_indented(value, LABEL_COLUMNS, width))
 }
 
-/// Lists the members for which `value` returns a text, each with its ID.
+/// Lists the cluster members for which `value` returns a text, each with its ID.
 fn per_member(cluster: &ClusterStatus, value: impl Fn(&MemberInfo) -> Option<String>) -> String {
     let each = cluster
         .members
@@ -94,7 +96,8 @@ fn per_member(cluster: &ClusterStatus, value: impl Fn(&MemberInfo) -> Option<Str
     each.collect::<Vec<_>>().join("; ")
 }
 
-/// Lists whose guardian is connected, and says why this member's guardian would not report a crash.
+/// Returns the status lines that say which nodes' crash monitors are connected, and why this node's
+/// monitor would not report a crash.
 fn guardians(cluster: &ClusterStatus) -> Vec<Field> {
     if cluster.members.iter().all(|member| member.guardian_connected.is_none()) {
         return Vec::new();

@@ -25,13 +25,14 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The polling interval while waiting for a member.
+/// The polling interval while waiting for a cluster member.
 const PAUSE: Duration = Duration::from_secs(5);
-/// The timeout for a member to become ready. An appliance gives a new release 15 minutes, may boot
-/// twice, and may have slow firmware.
+/// The timeout for a cluster member to become ready. An appliance gives a new release 15 minutes,
+/// may boot twice, and may have slow firmware.
 const READY_TIMEOUT: Duration = Duration::from_secs(45 * 60);
 
-/// After a restart or a handover, the members' views of each other may need this long to settle.
+/// The time that the cluster nodes' views of each other may need to settle after a restart or a
+/// switchover.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const STATUS: &str = "holdfast status --json";
@@ -65,7 +66,7 @@ struct Member {
     owns: bool,
 }
 
-/// Returns the members in upgrade order, with the owner last.
+/// Returns the members in upgrade order, with the owner (active node) last.
 fn order(status: &Value) -> Option<Vec<Member>> {
     let owner = status.pointer("/owner/member")?.as_u64()?;
     let members = status.get("members")?.as_array()?.iter().map(|member| {
@@ -113,7 +114,7 @@ fn is_release_of(package: &str, running: &str) -> bool {
         && (commit == "debug build" || version.contains(commit))
 }
 
-/// Upgrades all members to the given package or system image.
+/// Upgrades all cluster members to the given package or system image.
 pub(super) fn run(wanted: &UpgradeArguments, screen: &mut Screen<'_>) -> Outcome {
     upgrade_all(wanted, SETTLE_TIMEOUT, screen)
 }
@@ -184,8 +185,8 @@ impl Upgrade<'_> {
         Remote { ssh: &self.wanted.ssh, login: format!("{}@{}", self.user, member.host) }
     }
 
-    /// Returns the member's status if the member may stop. The owner is asked too, because a third
-    /// member may be reachable from this member but not from the owner.
+    /// Returns the member's status if the member may stop. The owner (active node) is asked too,
+    /// because a third member may be reachable from this member but not from the owner.
     fn status_if_it_may_stop(&self, member: &Member) -> Result<Value, Fault> {
         let status = self.reach(member).ask(STATUS, SHORT_TIMEOUT)?;
         may_stop(&status, member.id)?;
@@ -208,7 +209,7 @@ impl Upgrade<'_> {
         }
     }
 
-    /// Upgrades one member, and returns whether its release changed.
+    /// Upgrades one cluster member, and returns whether its release changed.
     fn member(&self, member: &Member, is_first: bool) -> Result<bool, Fault> {
         let (remote, file) = (self.reach(member), &self.wanted.file);
         let is_package = self.name.ends_with(".deb");
@@ -271,8 +272,8 @@ impl Upgrade<'_> {
     }
 }
 
-/// Refuses to upgrade a system that is on trial. Older releases lack this check, and would
-/// overwrite their only good system.
+/// Refuses to upgrade an appliance whose new system image has not yet been confirmed as working.
+/// Older releases lack this check, and would overwrite their only good image.
 fn refuse_trial(status: &Value) -> Result<(), Fault> {
     let mut systems = status["systems"].as_array().into_iter().flatten();
     if systems.any(|system| system["state"] == "trial") {

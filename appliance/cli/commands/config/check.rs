@@ -9,7 +9,8 @@ use serde_json::json;
 use std::fmt::{Display, Write};
 use std::path::Path;
 
-/// The number of faults, and of warnings, that are printed as text. `--json` has the others.
+/// The maximum number of errors, and of warnings, that `config check` prints as text. `--json` has
+/// the rest.
 const FINDINGS_SHOWN: usize = 100;
 
 /// Reports a configuration file's errors and warnings, and the checks that could not be run on this

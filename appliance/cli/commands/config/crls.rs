@@ -1,4 +1,5 @@
-//! The warnings about a configuration change that takes back revocations.
+//! Warnings about a configuration change that removes a CRL or installs an older one, which undoes
+//! certificate revocations.
 
 use crate::cli::answer::Fault;
 use crate::cli::render::escape;

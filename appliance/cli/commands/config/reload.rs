@@ -11,8 +11,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-/// Makes the member reread its configuration file and its certificates, and fails if the member
-/// refuses either.
+/// Makes the cluster member reread its configuration file and its certificates, and fails if the
+/// member refuses either.
 pub(super) fn run(socket: &Path) -> Outcome {
     let socket = &unit_socket(socket).unwrap_or_else(|| socket.to_owned());
     // A member that cannot show its configuration can still be reloaded.

@@ -11,18 +11,20 @@ use std::sync::Arc;
 
 /// The number of ordinary events that wait for one hook. The oldest event is skipped to make room.
 pub(super) const WAITING_MAX: usize = 4_096;
-/// The first and the longest pause before a failed ownership event is repeated.
+/// The first and the longest delay before a hook script that failed to handle a change of role is
+/// run again.
 const RETRY_MS: (u64, u64) = (1_000, 10_000);
 
-/// One of the two lanes of a hook. Each lane runs one call at a time.
+/// One of the two event queues of a hook script: for changes of the node's role, or for all other
+/// events. Each runs one invocation at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
     Ownership,
     Ordinary,
 }
 
-/// Returns whether an event says that this member is the owner, or `None` if the event is not about
-/// its role.
+/// Returns whether an event says that this member is the owner (active node), or `None` if the
+/// event is not about its role.
 pub(super) fn ownership(event: &Event) -> Option<bool> {
     match event.event.as_str() {
         "ownership_taken" => Some(true),
@@ -32,7 +34,8 @@ pub(super) fn ownership(event: &Event) -> Option<bool> {
     }
 }
 
-/// The ownership event that a hook has not yet handled successfully.
+/// A change of the node's role (active or standby) that a hook script has not yet handled
+/// successfully.
 #[derive(Debug)]
 struct Pending {
     event: Arc<Event>,
@@ -59,12 +62,13 @@ impl Pending {
     }
 }
 
-/// The state of the ownership lane.
+/// Whether a hook script is running for a change of the node's role, and whether that role still
+/// holds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Call {
     #[default]
     Idle,
-    /// The hook runs for the pending event.
+    /// The hook script is running for the node's current role.
     Current,
     /// The hook runs for a role that has ended or is in doubt. Its result does not count.
     Outdated,
@@ -107,7 +111,8 @@ impl Queue {
         self.waiting.push_back(event);
     }
 
-    /// Handles a daemon that does not answer: another member may be the owner by now.
+    /// Marks a hook invocation that acts for the active node as outdated, because the daemon does
+    /// not answer and another node may be active by now.
     pub(super) fn doubt_ownership(&mut self) {
         if self.pending.as_ref().is_some_and(|pending| ownership(&pending.event) == Some(true)) {
             self.outdate_call();
@@ -127,13 +132,14 @@ impl Queue {
         }
     }
 
-    /// Returns whether the running ownership call has to be killed.
+    /// Returns whether the hook script is running for a role that has ended, and so has to be
+    /// killed.
     pub(super) fn is_call_outdated(&self) -> bool {
         self.call == Call::Outdated
     }
 
-    /// Returns the next call to start. A hook acts as the owner only if the daemon has just
-    /// confirmed the role.
+    /// Returns the next event for which to run the hook script. A hook acts for the active node
+    /// only if the daemon has just confirmed that role.
     pub(super) fn next(&mut self, now: Nanos, is_confirmed: bool) -> Option<(Lane, Arc<Event>)> {
         if let Some(pending) = &self.pending {
             let may_act = is_confirmed || ownership(&pending.event) == Some(false);
@@ -154,7 +160,8 @@ impl Queue {
         Some((Lane::Ordinary, event))
     }
 
-    /// Records the end of a call.
+    /// Records that a hook script has exited, and schedules a retry if it failed to handle a change
+    /// of role.
     pub(super) fn finish(&mut self, now: Nanos, lane: Lane, failure: Option<String>) {
         if lane == Lane::Ordinary {
             self.runs_ordinary = false;

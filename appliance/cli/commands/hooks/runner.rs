@@ -1,4 +1,4 @@
-//! Starts and kills the processes of hooks, as their queues decide.
+//! Starts and kills the processes of hook scripts, as each script's event queue decides.
 
 use super::queue::{Lane, Queue, ownership};
 use super::{log, programs, start, watch};
@@ -18,39 +18,41 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// The number of messages that wait for the runner. Senders block when there are more.
+/// The capacity of the hook runner's message channel. Senders block when it is full.
 const INBOX_LEN: usize = 64;
-/// Time limits and repetitions are checked at least this often.
+/// The longest interval between two checks of the hook scripts' timeouts and retries.
 const TICK: Duration = Duration::from_millis(200);
-/// A hook may start as the owner only within this time after the daemon's last answer.
+/// The maximum age of the daemon's last answer at which a hook script may start to act for the
+/// active node.
 const CONFIRMED_MS: u64 = 200;
-/// A hook that runs as the owner is killed when the daemon has not answered for this long.
+/// The time without an answer from the daemon after which a hook script that acts for the active
+/// node is killed.
 const SILENCE_MS: u64 = 1_000;
-/// A hook that has to end gets this long after SIGTERM to release its locks, and is then killed.
+/// The time that a hook script gets after SIGTERM to release its locks, before it is killed.
 const GRACE_MS: u64 = 200;
-/// The directory is read, and skipped events are logged, this often.
+/// The interval at which the hook directory is reread and skipped events are logged.
 const REVIEW_MS: u64 = 1_000;
 
-/// An input of the runner.
+/// A message to the thread that starts and kills hook scripts.
 #[derive(Debug)]
 pub(super) enum Message {
-    /// The daemon answered, and these are all of its new events.
+    /// The daemon answered a poll of its event log with these new events.
     Events(Vec<Event>),
     /// The connection to the daemon ended.
     Disconnected,
     /// The process of a hook has exited and can be reaped.
     Exited(PathBuf, Lane),
-    /// The runner has to kill all hooks and return.
+    /// The hook runner must kill all running hook scripts and return.
     Stop,
 }
 
-/// The process of one call.
+/// The process of a hook script that is handling one event.
 #[derive(Debug)]
 struct Running {
     child: Child,
     event: Arc<Event>,
     deadline: Nanos,
-    /// The reason for which it was killed.
+    /// The reason why the hook's process was killed, if it was.
     killed: Option<String>,
 }
 
@@ -106,7 +108,8 @@ struct Hook {
     is_removed: bool,
 }
 
-/// The hooks of one directory.
+/// The runner that starts and kills the hook scripts of one directory as the daemon's events
+/// arrive.
 #[derive(Debug)]
 pub(super) struct Runner {
     socket: PathBuf,
@@ -202,7 +205,7 @@ impl Runner {
         hook.queue.finish(clock::now(), lane, failure);
     }
 
-    /// Kills the calls that are outdated or late, and starts those that are due.
+    /// Kills the hook scripts that are outdated or have timed out, and starts those that are due.
     fn advance(&mut self, now: Nanos) {
         if self.next_review <= now {
             self.next_review = now.plus_ms(REVIEW_MS);

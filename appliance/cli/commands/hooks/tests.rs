@@ -31,7 +31,7 @@ fn next(queue: &mut Queue, now: Nanos) -> Option<String> {
 }
 
 #[test]
-fn ownership_goes_before_a_backlog_and_does_not_wait_for_a_running_call() {
+fn hook_gets_a_role_change_before_queued_events_and_without_waiting() {
     let mut queue = queue_of(&["leader_changed", "owner_failed"]);
     assert_eq!(next(&mut queue, NOW).unwrap(), "leader_changed");
     queue.push(Arc::new(event("ownership_taken")));
@@ -45,7 +45,7 @@ fn ownership_goes_before_a_backlog_and_does_not_wait_for_a_running_call() {
 }
 
 #[test]
-fn an_ownership_that_has_ended_is_skipped_or_killed() {
+fn hook_for_a_role_that_has_ended_is_skipped_or_killed() {
     let mut queue = queue_of(&["ownership_taken", "ownership_lost"]);
     assert_eq!(next(&mut queue, NOW).unwrap(), "ownership_lost");
     assert_eq!(queue.take_skipped(), 1);
@@ -78,7 +78,7 @@ fn a_failed_ownership_hook_is_repeated_until_it_succeeds_or_the_role_changes() {
 }
 
 #[test]
-fn no_hook_acts_as_the_owner_while_the_daemon_is_silent() {
+fn no_hook_acts_for_the_active_node_while_the_daemon_does_not_answer() {
     let mut queue = queue_of(&["ownership_taken"]);
     assert!(queue.next(NOW, false).is_none());
     next(&mut queue, NOW).unwrap();
@@ -95,7 +95,7 @@ fn no_hook_acts_as_the_owner_while_the_daemon_is_silent() {
 }
 
 #[test]
-fn a_new_connection_to_the_daemon_does_not_end_an_unfinished_change_of_role() {
+fn reconnecting_to_the_daemon_does_not_cancel_an_unfinished_role_change_hook() {
     let state = |role: &str, epoch| {
         Arc::new(Event { fields: [("role".into(), role.into())].into(), epoch, ..event("state") })
     };
@@ -121,7 +121,7 @@ fn a_new_connection_to_the_daemon_does_not_end_an_unfinished_change_of_role() {
 }
 
 #[test]
-fn a_full_queue_skips_its_oldest_events_and_counts_them() {
+fn full_hook_queue_skips_its_oldest_events_and_counts_them() {
     let mut queue = queue_of(&["first", "second"]);
     (1..WAITING_MAX).for_each(|_| queue.push(Arc::new(event("later"))));
     assert_eq!((queue.take_skipped(), queue.take_skipped()), (1, 0));
@@ -129,7 +129,7 @@ fn a_full_queue_skips_its_oldest_events_and_counts_them() {
 }
 
 #[test]
-fn a_lost_ownership_event_is_replaced_by_the_state() {
+fn hooks_get_the_current_role_if_a_role_change_event_was_lost() {
     let state =
         |role: &str| Event { fields: [("role".into(), role.into())].into(), ..event("state") };
     let numbered = |name, number| Event { number, ..event(name) };
@@ -160,7 +160,8 @@ fn backup_copies_and_hidden_files_are_not_hooks() {
     assert_eq!(programs(folder.path()).unwrap(), [folder.path().join("x.sh")]);
 }
 
-/// A runner with real hooks, and a mock daemon whose role follows the events that a test gives it.
+/// A test fixture: a hook runner with real hook scripts, and a mock daemon whose role follows the
+/// events that the test injects.
 struct Rig {
     folder: tempfile::TempDir,
     events: Arc<Mutex<Vec<Event>>>,
@@ -170,7 +171,8 @@ struct Rig {
 }
 
 impl Rig {
-    /// Starts the runner. The hooks run in a directory that has the named pipe `pipe`.
+    /// Starts the hook runner under test. The hook scripts run in a directory that has the named
+    /// pipe `pipe`.
     fn start(hooks: &[(&str, &str)], limit_s: u64) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let (path, socket) = (folder.path(), folder.path().join("socket"));
@@ -200,8 +202,8 @@ impl Rig {
         }
     }
 
-    /// Returns the lines of the next writer of the pipe. The channel closes when all of its
-    /// processes have closed it.
+    /// Returns a channel with the lines that the next hook script writes to the named pipe. The
+    /// channel closes when all of that hook's processes have closed the pipe.
     fn read_pipe(&self) -> Receiver<String> {
         let (path, (send, lines)) = (self.folder.path().join("pipe"), unbounded());
         thread::spawn(move || {
@@ -290,7 +292,7 @@ fn a_hook_that_fails_on_a_standby_is_reported_and_repeated_unless_it_exits_with_
 }
 
 #[test]
-fn a_hook_that_exits_with_1_is_repeated_only_as_the_owner() {
+fn hook_that_exits_with_1_is_retried_only_on_the_active_node() {
     let old = r#"[ "$HOLDFAST_EVENT" = target_up ] && echo >pipe"#;
     let rig = Rig::start(&[("old", old)], 3_600);
     // An ordinary event waits for the first call for `state`, so that call has failed by now.

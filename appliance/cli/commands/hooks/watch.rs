@@ -19,9 +19,11 @@ use std::time::{Duration, Instant};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause between two attempts to reach a daemon that does not answer.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
-/// The role is checked, and failing hooks are reported again, this often.
+/// The interval at which the hook runner checks the node's role and reports failing hooks to the
+/// daemon again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The number of events in one batch: twice as many as the daemon keeps.
+/// The maximum number of events that are passed to the hook runner at once: twice as many as the
+/// daemon keeps.
 const BATCH_MAX: usize = 16_384;
 
 /// Follows the daemon, across its restarts, until the runner has stopped.
@@ -39,8 +41,8 @@ pub(super) fn run(socket: &Path, runner: &Sender<Message>, problems: &Mutex<Vec<
     }
 }
 
-/// Follows one connection. `logged` is the last fault in the log, and is cleared once the daemon
-/// answers.
+/// Polls the daemon's events over one connection, and passes them to the hook runner. `logged` is
+/// the last error in the log, and is cleared once the daemon answers.
 fn follow(
     socket: &Path,
     runner: &Sender<Message>,
@@ -87,7 +89,8 @@ fn follow(
     }
 }
 
-/// The position in the daemon's events, and the role that they have named so far.
+/// The hook runner's position in the daemon's event log, and the node's role according to the
+/// events so far.
 #[derive(Debug, Default)]
 pub(super) struct EventPosition {
     number: u64,

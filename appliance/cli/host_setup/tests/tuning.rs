@@ -3,8 +3,8 @@
 use super::*;
 use crate::config::Dpdk;
 
-/// Returns a server with two nodes and both NICs on node 1. Each node has two L3 caches with four
-/// cores each, and the hyperthreads of a core are 16 apart.
+/// Returns a mock server with two NUMA nodes and both NICs on node 1. Each node has two L3 caches
+/// with four cores each, and the hyperthreads of a core are 16 apart.
 fn server() -> Machine {
     let machine = Machine::new();
     let put =
@@ -32,7 +32,7 @@ fn server() -> Machine {
     machine
 }
 
-/// Sets the number of hugepages on each node, all of which are free.
+/// Sets the number of hugepages on each NUMA node of a mock machine. All of the pages are free.
 fn set_pages(machine: &Machine, [first, second]: [u32; 2]) {
     for (node, pages) in [(Some(0), first), (Some(1), second), (None, first + second)] {
         let directory = topology::hugepages_directory(node).join("hugepages-2048kB");
@@ -52,7 +52,7 @@ fn two_workers(change: impl FnOnce(&mut Dpdk)) -> Config {
     config
 }
 
-/// Returns the problems that concern the data plane.
+/// Returns the `holdfast doctor` findings that report a problem with the data plane.
 fn problems(machine: &Machine, config: &Config) -> Vec<Finding> {
     let mut findings = examine(Path::new("h.toml"), config, machine.0.path(), 0);
     findings.retain(|it| {

@@ -25,8 +25,8 @@ pub(super) struct Family {
     pub(super) kind: Type,
     pub(super) unit: Option<&'static Unit>,
     pub(super) labels: &'static [&'static str],
-    /// The description. It is written unescaped, so it must not contain quotes, backslashes or line
-    /// breaks.
+    /// The metric's help text. It is written unescaped, so it must not contain quotes, backslashes
+    /// or line breaks.
     pub(super) help: &'static str,
     pub(super) series: fn(&Sample) -> Series,
 }
@@ -52,7 +52,7 @@ impl Family {
 const SECONDS: &Unit = &Unit::Seconds;
 const BYTES: &Unit = &Unit::Bytes;
 
-/// The only family that is exported while the daemon does not respond.
+/// The `holdfast_up` metric, which is the only one exported while the daemon does not respond.
 pub(super) const UP: Family = gauge(
     "up",
     "1 if holdfastd responds to the exporter, otherwise 0. While it is 0, all other metrics \
@@ -60,7 +60,7 @@ pub(super) const UP: Family = gauge(
     |_| flag(true),
 );
 
-/// Every family, in the order of the output.
+/// Every Prometheus metric family, in the order of the output.
 pub(super) const FAMILIES: &[Family] = &[
     UP,
     gauge(
@@ -336,7 +336,7 @@ fn by_member(sample: &Sample, value: fn(&MemberInfo) -> Option<f64>) -> Series {
     members.filter_map(|it| Some((vec![it.member.to_string()], value(it)?))).collect()
 }
 
-/// Returns the connections on the owner, and nothing on other members.
+/// Returns the IKE connections and their counters on the active node, and nothing on other nodes.
 fn connections(sample: &Sample) -> impl Iterator<Item = (&String, &Connection)> {
     sample.connections.iter().filter(move |_| sample.is_owner())
 }

@@ -1,4 +1,4 @@
-//! Generates `docs/metrics.md`.
+//! Generates the metrics reference `docs/metrics.md`, and tests that it matches a scrape.
 
 use super::families::{FAMILIES, Family, Type, is_of_port};
 use crate::common::reference_pages::{cell, check};
@@ -7,7 +7,8 @@ use crate::common::stats::{Counter, Kind};
 use holdfast_api::{ClusterStatus, DropReason, MemberInfo, Refusal, Role, Target};
 use holdfast_datapath::Metric;
 
-/// Returns the name of a family's series, as it is written in a query.
+/// Returns the full Prometheus name of a metric family, with prefix and suffixes, as it is written
+/// in a query.
 fn series_name(family: &Family) -> String {
     let unit = family.unit.map(|unit| format!("_{}", unit.as_str())).unwrap_or_default();
     let total = if family.kind == Type::Counter { "_total" } else { "" };

@@ -29,7 +29,7 @@ pub(super) struct Vpp {
     direction: Direction,
 }
 
-/// A line of `show runtime`.
+/// The statistics of one VPP graph node, parsed from a line of `show runtime`.
 struct Node {
     name: String,
     packets: u64,

@@ -1,5 +1,5 @@
-//! Claims 2 and 3: failover to a further distributor (member), and the information transmitted
-//! before a failure.
+//! End-to-end tests of a second failover to a third node (claim 2), and of the replication of SA
+//! records before a failure (claim 3).
 
 use super::{
     REESTABLISH, c1, expect_complete_download, expect_one_record_for_each_sa, names, plan,
@@ -74,7 +74,8 @@ fn claim_02_third_member_reestablishes_tunnels_after_a_second_failover() {
     assert_eq!(owners, [d1, first.to, d3, third.to], "one owner after the other");
 }
 
-/// An nftables match for 20% of packets, used to drop part of a member's management traffic.
+/// An nftables match for 20% of packets, used to drop part of a cluster member's management
+/// traffic.
 const LOSS: &str = "numgen random mod 100 < 20";
 
 #[test]
@@ -171,7 +172,7 @@ fn assert_client_without_certificate_is_refused(setup: &TestSetup, owner: u8) {
     });
 }
 
-/// Returns the size of the largest frame from one member to another in a time range.
+/// Returns the size of the largest frame from one cluster member to another in a time range.
 fn largest_frame(
     links: &FinishedLinkCaptures,
     (from, to): (u8, u8),

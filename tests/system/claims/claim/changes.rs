@@ -11,17 +11,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Returns the number of changes to make, which is 1000 in the long test run.
+/// Returns the number of configuration changes that the test makes, which is 1000 in the long test
+/// run.
 fn changes() -> u32 {
     if std::env::var_os("HOLDFAST_LONG").is_some() { 1_000 } else { 200 }
 }
 
 /// The number of other connections that are changed repeatedly.
 const OTHERS: u32 = 100;
-/// The member that cannot use a target with GUE delivery, because it does not listen for agents.
+/// The member that cannot use a target (backend server) with GUE delivery, because it does not
+/// listen for agents.
 const REFUSING: u8 = 3;
 
-/// Returns the command for change `number`. Every tenth is a change that one member refuses.
+/// Returns the CLI command for configuration change `number`. Every tenth is a change that one
+/// cluster node refuses.
 fn change(number: u32, key: &Path) -> Vec<String> {
     if number % 10 == 9 {
         let words = ["target", "add", "odd", "192.0.2.200", "--set", "delivery=marked"];
@@ -57,8 +60,8 @@ fn make(setup: &TestSetup, member: u8, number: u32, key: &Path) {
     done.inspect_err(|_| setup.print_logs()).expect("in time");
 }
 
-/// Kills the owner while another thread makes the changes that start at `first`. Returns the killed
-/// member.
+/// Kills the owner (active node) while another thread makes the changes that start at `first`.
+/// Returns the killed member.
 fn kill_the_owner_meanwhile(setup: &mut TestSetup, asked: u8, first: u32, key: &Path) -> u8 {
     let (owner, socket) = (setup.owner().0, setup.cluster.socket(asked));
     let created = AtomicU32::new(0);
@@ -86,7 +89,7 @@ fn shown(setup: &TestSetup, member: u8) -> Option<Value> {
     setup.cluster.run_cli(member, &["config", "show"]).ok()
 }
 
-/// Returns whether every member uses the current revision and all have the same settings.
+/// Returns whether every cluster member uses the current revision and all have the same settings.
 fn agree(setup: &TestSetup) -> bool {
     let all: Vec<Value> = (1..=3).filter_map(|member| shown(setup, member)).collect();
     let same = |field: &str| all.iter().all(|it| it[field] == all[0][field]);
@@ -112,13 +115,13 @@ fn key(setup: &TestSetup) -> PathBuf {
     file
 }
 
-/// Returns a member that is neither the owner nor `REFUSING`.
+/// Returns a standby node other than the node that refuses some configuration changes.
 fn standby(setup: &mut TestSetup) -> u8 {
     let owner = setup.owner().0;
     [1, 2].into_iter().find(|member| *member != owner).expect("two members")
 }
 
-/// Builds a test setup with three members, one of which does not listen for target agents.
+/// Builds a test setup with three cluster members, one of which does not listen for target agents.
 fn setup() -> TestSetup {
     let plan = TestPlan {
         size: Size { members: 3, targets: 2 },

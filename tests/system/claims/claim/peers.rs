@@ -1,4 +1,4 @@
-//! Claim 9: the communications are IPsec, with unmodified peers.
+//! End-to-end test that the traffic is standard IPsec, with unmodified peers (claim 9).
 
 use super::{c1, expect_complete_download, plan};
 use crate::common::{TestPlan, TestSetup, assert_wire_invariants};

@@ -1,4 +1,5 @@
-//! Claims 1, 20 and 22: provide, detect, restart, route, process.
+//! End-to-end tests that a standby detects the active node's failure, re-establishes the tunnels
+//! from replicated records, and carries their traffic (claims 1, 20 and 22).
 
 use super::{
     c1, expect_complete_download, expect_one_record_for_each_sa, expect_progress, names, plan,

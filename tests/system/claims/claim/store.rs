@@ -1,4 +1,5 @@
-//! Claims 4, 6, 7 and 10: reading, clearing and writing the common storage (the replicated store).
+//! End-to-end tests of reading, clearing and writing the SA records in the replicated store (claims
+//! 4, 6, 7 and 10).
 
 use super::{c1, expect_complete_download, expect_one_record_for_each_sa, names, plan};
 use crate::common::{
@@ -23,7 +24,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The witness, which only holds a copy of the store.
+/// The ID of the witness, a cluster node that only votes and holds a copy of the replicated store.
 const STORE: u8 = 3;
 
 #[test]
@@ -98,7 +99,7 @@ fn assert_lost_replica_only_degrades_status(setup: &mut TestSetup, owner: u8) {
     assert_eq!(setup.ike_sas(1), sas, "the same IKE SA throughout");
 }
 
-/// Returns the data directory of a member.
+/// Returns the data directory of a cluster member.
 fn data(setup: &TestSetup, member: u8) -> PathBuf {
     setup.testbed.dir(&format!("m{member}")).join("data")
 }

@@ -1,5 +1,5 @@
-//! Claim 5 (the backup obtains the information, establishes the SAs and notifies the targets) and
-//! claim 8 (traffic that was distributed to the backup becomes local).
+//! End-to-end tests that a standby takes over the SAs and notifies the backend servers (claim 5),
+//! and that flows to a backend on the new active node's host are then delivered locally (claim 8).
 
 use super::{c1, expect_complete_download, plan};
 use crate::common::{Takeover, TestPlan, TestSetup, assert_wire_invariants, pinned_to};
@@ -79,7 +79,7 @@ fn claim_05_new_owner_establishes_sas_and_notifies_the_targets() {
     assert_wire_invariants(&links.outside().expect("captures"));
 }
 
-/// Returns a target's entry in a member's `target list`.
+/// Returns a backend server's entry in a member's `target list`.
 fn target_entry(setup: &TestSetup, member: u8, target: usize) -> Value {
     let list = setup.cluster.run_cli(member, &["target", "list"]).expect("a list");
     list["targets"][target - 1].clone()
@@ -110,7 +110,7 @@ fn marked_packets_and_notices_come_from_the_backup(
     }
 }
 
-/// The member whose host is also a target.
+/// The member whose host is also a target (backend server).
 const SERVING: u8 = 2;
 /// A capture filter for marked (GUE-encapsulated) packets.
 const MARKED: &str = "udp dst port 6080";

@@ -1,4 +1,4 @@
-//! Runs commands on a member over SSH, each with a timeout.
+//! Runs commands on a cluster member over SSH, each with a timeout.
 
 use crate::cli::answer::{Exit, Fault};
 use rustix::process::{Pid, Signal, kill_process};
@@ -13,7 +13,7 @@ pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit for copying a file, installing it, or restarting a daemon.
 pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
-/// A member that is reached by SSH.
+/// A cluster member that is reached by SSH.
 pub(super) struct Remote<'a> {
     pub(super) ssh: &'a str,
     pub(super) login: String,

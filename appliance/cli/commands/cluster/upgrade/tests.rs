@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 #[test]
-fn the_owner_is_upgraded_last() {
+fn rolling_upgrade_upgrades_the_active_node_last() {
     let mut cluster = samples::cluster();
     for (number, member) in (1..).zip(&mut cluster.members) {
         member.address = format!("10.99.0.{number}:7000");
@@ -18,7 +18,7 @@ fn the_owner_is_upgraded_last() {
 }
 
 #[test]
-fn an_installation_is_undecided_until_it_is_kept_or_rolled_back() {
+fn image_upgrade_has_no_result_until_the_image_is_kept_or_rolled_back() {
     let status = |state: &str| json!({ "systems": [{ "version": 1, "state": "kept" }, { "version": 2, "state": state }] });
     assert_eq!(outcome(&status("untried"), 2), None);
     assert_eq!(outcome(&status("trial"), 2), None);
@@ -27,8 +27,8 @@ fn an_installation_is_undecided_until_it_is_kept_or_rolled_back() {
     assert_eq!(outcome(&status("kept"), 3), None);
 }
 
-/// A mock of SSH that logs each command. The files beside the script determine how the members
-/// behave.
+/// A mock of SSH that logs each command. The files beside the script determine how the cluster
+/// members behave.
 const SSH: &str = r#"#!/bin/sh
 cd "$(dirname "$0")" || exit 9
 host=${1#*@}; echo "$host $2" >>log
@@ -49,9 +49,9 @@ case $2 in
 esac
 "#;
 
-/// Upgrades the mock members and returns the install and switchover commands that ran. Installation
-/// fails on the host `broken`. Member 1 is listed as the owner, but the host `owner` reports that
-/// role at its turn, and its switchover exits with the code `handover`.
+/// Runs a rolling upgrade on mock cluster nodes and returns the install and switchover commands
+/// that ran. Installation fails on the host `broken`. Node 1 is listed as the active node, but the
+/// host `owner` reports that role at its turn, and its switchover exits with the code `handover`.
 fn upgraded(broken: &str, owner: &str, handover: &str) -> (Result<Answer, Fault>, Vec<String>) {
     let files = [("broken", broken), ("owner", owner), ("handover", handover)];
     let (result, log) = upgraded_with("holdfast_1.deb", &files);
@@ -59,8 +59,8 @@ fn upgraded(broken: &str, owner: &str, handover: &str) -> (Result<Answer, Fault>
     (result, told.map(|line| line.split(' ').take(3).collect::<Vec<_>>().join(" ")).collect())
 }
 
-/// Returns the mocks' directory. Member 3 is down once the log matches the pattern in the file
-/// `fails-after`.
+/// Creates the directory with the files that control the mock cluster nodes. Node 3 is down once
+/// the SSH command log matches the pattern in the file `fails-after`.
 fn mock_members(files: &[(&str, &str)]) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
@@ -89,7 +89,8 @@ fn mock_members(files: &[(&str, &str)]) -> tempfile::TempDir {
     folder
 }
 
-/// Upgrades the mock members with a file of this name, and also returns their log.
+/// Runs a rolling upgrade on the mock cluster nodes with a release file called `name`, and also
+/// returns the log of SSH commands.
 fn upgraded_with(name: &str, files: &[(&str, &str)]) -> (Result<Answer, Fault>, String) {
     let folder = mock_members(files);
     let path = |name: &str| folder.path().join(name);
@@ -135,7 +136,7 @@ fn an_upgrade_checks_the_release_and_restarts_the_other_services() {
 }
 
 #[test]
-fn a_masked_guardian_does_not_fail_the_restart() {
+fn upgrade_restart_succeeds_if_the_crash_monitor_unit_is_masked() {
     // Like the systemctl of Debian 12, this one fails for every request that names a masked unit.
     let systemctl = r#"#!/bin/sh
 case "$*" in
@@ -155,14 +156,14 @@ esac
 }
 
 #[test]
-fn an_appliance_on_trial_is_not_upgraded() {
+fn upgrade_refuses_an_appliance_whose_last_image_is_not_yet_confirmed() {
     let (result, log) = upgraded_with("holdfast.system", &[]);
     assert!(result.unwrap_err().message.contains("still on trial"));
     assert!(!log.contains("system upgrade"), "{log}");
 }
 
 #[test]
-fn a_remote_command_has_a_deadline() {
+fn ssh_command_of_an_upgrade_fails_after_its_timeout() {
     let folder = mock_members(&[]);
     let ssh = folder.path().join("ssh").display().to_string();
     let fault =
@@ -180,7 +181,7 @@ fn members_are_upgraded_one_after_the_other() {
 }
 
 #[test]
-fn a_change_of_owner_does_not_abort_the_upgrade() {
+fn rolling_upgrade_continues_if_the_active_node_changes() {
     // The owner changes after the upgrade order was chosen, and again between the status query and
     // the switchover.
     let (result, told) = upgraded("nobody", "10.99.0.3", "4");
