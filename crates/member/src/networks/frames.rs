@@ -68,9 +68,7 @@ fn over_ipv4(
     let udp = udp::View::parse(packet.payload()).ok()?;
     let is_valid = udp.checksum_is_valid(source, destination);
     let local = Some(destination.into()).filter(|own| addresses.is_additional(*own));
-    ike(&udp, local, source.into(), esp_port)
-        .filter(|_| is_valid)
-        .map(|datagram| Punted::Ike(datagram, station))
+    Some(Punted::Ike(ike(&udp, local, source.into(), esp_port).filter(|_| is_valid)?, station))
 }
 
 fn over_ipv6(
@@ -93,9 +91,7 @@ fn over_ipv6(
     let udp = udp::View::parse(packet.payload()).ok()?;
     let is_valid = udp.checksum_is_valid_v6(source, destination);
     let local = Some(destination.into()).filter(|own| addresses.is_additional(*own));
-    ike(&udp, local, source.into(), esp_port)
-        .filter(|_| is_valid)
-        .map(|datagram| Punted::Ike(datagram, station))
+    Some(Punted::Ike(ike(&udp, local, source.into(), esp_port).filter(|_| is_valid)?, station))
 }
 
 fn ike(
@@ -138,7 +134,7 @@ pub(crate) fn of_ike(
     fragments.map(|packet| frame::ethernet_frame(station, own, &packet)).collect()
 }
 
-/// Splits a packet into IP fragments of at most `most` bytes.
+/// Splits a packet into IP fragments of at most `max_len` bytes.
 fn fragment_packet(packet: &[u8], max_len: usize) -> Result<Vec<Vec<u8>>, WireError> {
     // A message ends in its checksum or other near-random bytes, which make a good fragment ID.
     let name = packet.last_chunk().map_or(0, |end| u32::from_be_bytes(*end));

@@ -33,9 +33,10 @@ pub(crate) enum Interest {
 }
 
 /// The rate at which this member queries its neighbours.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum QueryRate {
     /// No queries, because the owner reports the neighbours.
+    #[default]
     Never,
     /// Infrequent queries, by a standby that gets no usable reports from the owner.
     Rarely,
@@ -91,7 +92,7 @@ impl Entry {
 }
 
 /// The neighbours in one network.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Neighbours {
     entries: BTreeMap<IpAddr, Entry>,
     /// The scheduled queries, ordered by time.
@@ -104,17 +105,6 @@ pub(crate) struct Neighbours {
 }
 
 impl Neighbours {
-    pub(crate) fn new() -> Self {
-        Self {
-            entries: BTreeMap::new(),
-            due: BTreeSet::new(),
-            held: 0,
-            next_round: Nanos::ZERO,
-            query_rate: QueryRate::Never,
-            last_reported: None,
-        }
-    }
-
     /// Sets the query rate. When queries start, unresolved and doubtful addresses are queried
     /// immediately.
     pub(crate) fn set_query_rate(&mut self, now: Nanos, query_rate: QueryRate) {
@@ -301,18 +291,13 @@ impl Neighbours {
 
     /// Returns whether every target and next hop has been resolved or found unresponsive.
     pub(crate) fn is_resolved(&self) -> bool {
-        let needed = self.entries.values().filter(|entry| entry.interest > Interest::Wanted);
-        needed
-            .into_iter()
-            .all(|entry| entry.mac.is_some() || entry.unanswered >= limits::UNANSWERED_MAX)
+        let mut needed = self.entries.values().filter(|entry| entry.interest > Interest::Wanted);
+        needed.all(|entry| entry.mac.is_some() || entry.unanswered >= limits::UNANSWERED_MAX)
     }
 
     /// Returns all known MAC addresses.
     pub(crate) fn known(&self) -> BTreeMap<IpAddr, MacAddr> {
-        self.entries
-            .iter()
-            .filter_map(|(address, entry)| entry.mac.map(|mac| (*address, mac)))
-            .collect()
+        self.entries.iter().filter_map(|(address, entry)| Some((*address, entry.mac?))).collect()
     }
 
     /// Queues `frame` until `address` is resolved. Returns false if the queue is full.
@@ -478,8 +463,8 @@ mod tests {
     const OWN: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 
     /// Returns an owner's neighbour cache.
-    fn query_rate() -> Neighbours {
-        let mut neighbours = Neighbours::new();
+    fn owner_cache() -> Neighbours {
+        let mut neighbours = Neighbours::default();
         neighbours.set_query_rate(Nanos::ZERO, QueryRate::Often);
         neighbours
     }
@@ -496,7 +481,7 @@ mod tests {
 
     #[test]
     fn target_is_queried_at_once_and_down_after_three_unanswered_queries() {
-        let mut neighbours = query_rate();
+        let mut neighbours = owner_cache();
         neighbours.want(Nanos::ZERO, TARGET, Interest::Target);
         assert_eq!(neighbours.due_queries(Nanos::ZERO), (vec![TARGET], vec![]));
         assert!(!neighbours.is_up(TARGET));
@@ -538,7 +523,7 @@ mod tests {
     /// Returns a table in which [`PEER`] is a gateway at [`MAC`], and [`OTHER`] announces that
     /// address after a second.
     fn contested_gateway(query_rate: QueryRate) -> Neighbours {
-        let mut neighbours = Neighbours::new();
+        let mut neighbours = Neighbours::default();
         neighbours.set_query_rate(Nanos::ZERO, query_rate);
         neighbours.want(Nanos::ZERO, PEER, Interest::NextHop);
         neighbours.heard(Nanos::ZERO, PEER, MAC, Evidence::OwnerReport, false);
@@ -570,7 +555,7 @@ mod tests {
     #[test]
     fn a_host_that_comes_back_with_a_new_mac_address_takes_its_traffic_from_a_proxy() {
         let new = MacAddr([2, 0, 0, 0, 0, 98]);
-        let mut neighbours = query_rate();
+        let mut neighbours = owner_cache();
         neighbours.want(Nanos::ZERO, PEER, Interest::NextHop);
         neighbours.heard(Nanos::ZERO, PEER, MAC, Evidence::Reply, false);
         answer(&mut neighbours, &[MAC, OTHER], 20_000);
@@ -596,7 +581,7 @@ mod tests {
 
     #[test]
     fn frames_waiting_for_a_mac_address_are_limited_in_time_and_number() {
-        let mut neighbours = query_rate();
+        let mut neighbours = owner_cache();
         assert!(neighbours.hold(Nanos::ZERO, PEER, vec![0; 60]));
         assert!(neighbours.hold(Nanos::from_ms(400), PEER, vec![1; 60]));
         neighbours.heard(Nanos::from_ms(600), PEER, MAC, Evidence::Reply, false);
@@ -612,7 +597,7 @@ mod tests {
 
     #[test]
     fn unanswered_neighbour_resolution_stops_and_restarts_on_demand() {
-        let mut neighbours = query_rate();
+        let mut neighbours = owner_cache();
         neighbours.want(Nanos::ZERO, PEER, Interest::Wanted);
         let (asked, _) = ask_all(&mut neighbours, Nanos::from_secs(60));
         assert_eq!(asked.len(), limits::UNANSWERED_MAX as usize);
@@ -622,7 +607,7 @@ mod tests {
 
     #[test]
     fn mac_address_learned_from_a_datagram_is_verified_and_corrected() {
-        let mut neighbours = query_rate();
+        let mut neighbours = owner_cache();
         let now = Nanos::from_secs(1);
         let [peer, attacker, own] = [[10, 0, 0, 9], [0, 0, 0, 6], [0, 0, 0, 7]];
         let peer = peer.into();
@@ -637,7 +622,7 @@ mod tests {
 
     #[test]
     fn unneeded_neighbours_are_cached_only_if_they_contact_us_and_are_evicted_first() {
-        let mut neighbours = query_rate();
+        let mut neighbours = owner_cache();
         assert_eq!(
             neighbours.heard(Nanos::ZERO, PEER, MAC, Evidence::Reply, false),
             Heard::Ignored
@@ -654,7 +639,7 @@ mod tests {
 
     #[test]
     fn neighbour_queries_are_rate_limited() {
-        let mut neighbours = query_rate();
+        let mut neighbours = owner_cache();
         for n in 0..100 {
             let address = Ipv4Addr::from_bits(0x0a00_0000 + n).into();
             neighbours.want(Nanos::ZERO, address, Interest::NextHop);
@@ -666,7 +651,8 @@ mod tests {
 
     #[test]
     fn standby_sends_no_neighbour_queries_and_learns_from_the_owner() {
-        let (now, mut owner, mut standby) = (Nanos::from_secs(9), query_rate(), Neighbours::new());
+        let (now, mut owner, mut standby) =
+            (Nanos::from_secs(9), owner_cache(), Neighbours::default());
         for neighbours in [&mut owner, &mut standby] {
             neighbours.want(now, TARGET, Interest::Target);
             neighbours.want(now, PEER, Interest::NextHop);
@@ -689,7 +675,7 @@ mod tests {
 
     #[test]
     fn next_hops_are_reported_to_standbys_page_by_page() {
-        let mut neighbours = query_rate();
+        let mut neighbours = owner_cache();
         let all = limits::NEXT_HOPS_PER_MESSAGE * 2 + 5;
         for n in 0..all as u32 {
             let address = Ipv4Addr::from_bits(0x0a00_0000 + n).into();

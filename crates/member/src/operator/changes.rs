@@ -30,12 +30,8 @@ impl Operations {
         let change = changes.swap_remove(at);
         if refused {
             let message = format!("the cluster refused the change \"{}\"", change.text);
-            out.refuse(
-                change.operator,
-                FailureKind::Failed,
-                &message,
-                "see this member's log for the reason",
-            );
+            let next_action = "see this member's log for the reason";
+            out.refuse(change.operator, FailureKind::Failed, &message, next_action);
         } else {
             let done = Done { operation: id.index, text: change.text };
             out.reply(change.operator, OperatorReply::Done(done));
@@ -50,12 +46,8 @@ impl Operations {
         for change in std::mem::take(&mut self.changes) {
             let message =
                 format!("the leader changed before the change \"{}\" was committed", change.text);
-            out.refuse(
-                change.operator,
-                FailureKind::Failed,
-                &message,
-                "check whether the change took effect; if not, run the command again on the new owner",
-            );
+            let next_action = "check whether the change took effect; if not, run the command again on the new owner";
+            out.refuse(change.operator, FailureKind::Failed, &message, next_action);
         }
     }
 

@@ -101,41 +101,21 @@ impl Adoption {
         // applied.
         let mut put = BTreeSet::new();
         for change in changes {
+            let record = record_of(change);
             match change {
-                StateChange::PutIkeSa { spi, .. } => {
-                    put.insert(RecordName::Ike(*spi));
-                }
-                StateChange::PutChildSa { parameters, .. } => {
-                    put.insert(RecordName::Child(parameters.inbound_spi));
-                }
-                StateChange::RedirectChildSa { inbound_spi, .. } => {
-                    put.insert(RecordName::Child(*inbound_spi));
+                StateChange::PutIkeSa { .. }
+                | StateChange::PutChildSa { .. }
+                | StateChange::RedirectChildSa { .. } => {
+                    put.insert(record);
                 }
                 StateChange::ReserveNumbers { .. } => {}
-                StateChange::DeleteIkeSa { spi, expected_owner } => {
-                    *expected_owner =
-                        Some(self.expected_owner(RecordName::Ike(*spi), &put, owner, state));
-                }
-                StateChange::DeleteChildSa { inbound_spi, expected_owner } => {
-                    *expected_owner = Some(self.expected_owner(
-                        RecordName::Child(*inbound_spi),
-                        &put,
-                        owner,
-                        state,
-                    ));
+                StateChange::DeleteIkeSa { expected_owner, .. }
+                | StateChange::DeleteChildSa { expected_owner, .. } => {
+                    let pending = self.pending_owner(record, owner, state);
+                    *expected_owner = Some(if put.contains(&record) { owner } else { pending });
                 }
             }
         }
-    }
-
-    fn expected_owner(
-        &self,
-        record: RecordName,
-        put: &BTreeSet<RecordName>,
-        owner: Owner,
-        state: &State,
-    ) -> Owner {
-        if put.contains(&record) { owner } else { self.pending_owner(record, owner, state) }
     }
 
     /// Notes that a proposed entry of this owner changes `records`.
@@ -241,8 +221,9 @@ impl Sas {
             && let Some((record, reason)) = self.adoption.failed.pop_front()
         {
             *left -= 1;
-            let under = self.adoption.pending_owner(record, owner, cx.replica.state());
-            if !self.propose(cx, now, record, &mark_failed(owner, record, under, &reason)) {
+            let expected_owner = self.adoption.pending_owner(record, owner, cx.replica.state());
+            if !self.propose(cx, now, record, &mark_failed(owner, record, expected_owner, &reason))
+            {
                 self.adoption.failed.push_front((record, reason));
                 return;
             }
@@ -278,10 +259,12 @@ impl Sas {
                 continue;
             };
             *left -= 1;
-            let under = self.adoption.pending_owner(record, owner, state);
+            let expected_owner = self.adoption.pending_owner(record, owner, state);
             let command = match hold.kind {
-                HoldKind::Pending => mark_failed(owner, record, under, &hold.reason),
-                HoldKind::Failed => Command::Ike { owner, changes: vec![deletion(record, under)] },
+                HoldKind::Pending => mark_failed(owner, record, expected_owner, &hold.reason),
+                HoldKind::Failed => {
+                    Command::Ike { owner, changes: vec![deletion(record, expected_owner)] }
+                }
             };
             if !self.propose(cx, now, record, &command) {
                 self.adoption.expire_at(record, now.plus_ms(limits::PROPOSE_RETRY_MS));
@@ -292,30 +275,30 @@ impl Sas {
     /// Emits an event, once, when no record of an earlier ownership remains.
     fn note_store_current(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
         let state = cx.replica.state();
-        if self.adoption.begun.is_none() || !self.loading.is_done() || state.inherited() > 0 {
-            return;
-        }
-        let records = state.records();
-        if let Some(begun) = self.adoption.begun.take() {
-            let after_ms = now.ms_since(begun);
+        if let Some(begun) = self.adoption.begun
+            && self.loading.is_done()
+            && state.inherited() == 0
+        {
+            self.adoption.begun = None;
+            let (records, after_ms) = (state.records(), now.ms_since(begun));
             cx.out.event(MemberEvent::StoreCurrent { owner, records, after_ms });
         }
     }
 }
 
-/// Returns the command that puts a record of the ownership `under` on hold as failed.
-fn mark_failed(owner: Owner, record: RecordName, under: Owner, reason: &str) -> Command {
+/// Returns the command that puts a record of the ownership `expected_owner` on hold as failed.
+fn mark_failed(owner: Owner, record: RecordName, expected_owner: Owner, reason: &str) -> Command {
     let hold = Some(Hold::new(HoldKind::Failed, reason, limits::HOLD_FAILED_MS));
-    Command::Hold { owner, record, expected_owner: under, hold }
+    Command::Hold { owner, record, expected_owner, hold }
 }
 
-/// Returns the change that deletes a record of the ownership `under`.
-fn deletion(record: RecordName, under: Owner) -> StateChange {
-    let under = Some(under);
+/// Returns the change that deletes a record of the ownership `expected_owner`.
+fn deletion(record: RecordName, expected_owner: Owner) -> StateChange {
+    let expected_owner = Some(expected_owner);
     match record {
-        RecordName::Ike(spi) => StateChange::DeleteIkeSa { spi, expected_owner: under },
+        RecordName::Ike(spi) => StateChange::DeleteIkeSa { spi, expected_owner },
         RecordName::Child(inbound_spi) => {
-            StateChange::DeleteChildSa { inbound_spi, expected_owner: under }
+            StateChange::DeleteChildSa { inbound_spi, expected_owner }
         }
     }
 }

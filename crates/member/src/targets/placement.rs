@@ -223,12 +223,7 @@ impl Targets {
             elsewhere: Vec::new(),
             short_lived: Vec::new(),
             left_out: 0,
-            unseen: inherited
-                .map(Placement::exceptions)
-                .unwrap_or_default()
-                .iter()
-                .copied()
-                .collect(),
+            unseen: inherited.iter().flat_map(|it| it.exceptions()).copied().collect(),
         });
         self.query_worker(cx, now, 0, 0);
     }
@@ -236,17 +231,13 @@ impl Targets {
     fn query_worker(&mut self, cx: &mut Context, now: Nanos, worker: u32, place: u32) {
         let Some(scan) = &mut self.placements.scan else { return };
         (scan.worker, scan.until) = (worker, now.plus_ms(limits::WORKER_QUERY_TIMEOUT_MS));
-        let query = scan.query;
-        cx.out.command(worker, WorkerCommand::list_flows(query, place));
+        cx.out.command(worker, WorkerCommand::list_flows(scan.query, place));
     }
 
     /// Returns whether the scan in progress waits for this worker's answer to this query. An answer
     /// may also belong to a scan that was abandoned.
     pub(crate) fn awaits_flows(&self, worker: u32, query: u64) -> bool {
-        self.placements
-            .scan
-            .as_ref()
-            .is_some_and(|scan| (scan.worker, scan.query) == (worker, query))
+        self.placements.scan.as_ref().is_some_and(|it| (it.worker, it.query) == (worker, query))
     }
 
     /// Handles the part of a worker's flow table that the scan [waits for](Self::awaits_flows).
@@ -289,8 +280,7 @@ impl Targets {
         now: Nanos,
     ) {
         let placements = &mut self.placements;
-        let Some(mut scan) = placements.scan.take().filter(|_| cx.ownership.owner().is_some())
-        else {
+        let Some(mut scan) = placements.scan.take().filter(|_| cx.is_owner()) else {
             return;
         };
         for (flow, target) in std::mem::take(&mut scan.unseen) {
