@@ -6,6 +6,7 @@ mod listing;
 mod sa_changes;
 mod scale;
 mod settings;
+mod targets;
 
 use crate::testing::{COMMON, child, disk_of, disk_with_children};
 use crate::{Addresses, Input, Member, MemberConfig, Output, SuccessionPolicy, Traffic, limits};

@@ -147,7 +147,7 @@ impl Operations {
         text: String,
     ) -> Result<(), Failure> {
         let has_room = self.changes.len() < limits::OPERATOR_PENDING_MAX;
-        let Some(id) = cx.replica.propose(now, command).ok().filter(|_| has_room) else {
+        let Some(Ok(id)) = has_room.then(|| cx.replica.propose(now, command)) else {
             return Err(Failure::temporary("the cluster cannot accept a change right now"));
         };
         self.await_change(now, operator, id, text);
