@@ -101,7 +101,7 @@ pub struct SharedConfig {
     pub credentials: Vec<Arc<Credential>>,
     /// The IKE connections.
     pub connections: Vec<Connection>,
-    /// The result of [`crate::connection_digests`], if the shell has computed it. Otherwise the
+    /// The result of [`crate::connection_digests`], if the I/O shell has computed it. Otherwise the
     /// member does, which takes too long for its thread when there are many connections.
     pub connection_digests: Option<BTreeMap<String, u64>>,
     /// The local users and their password hashes.

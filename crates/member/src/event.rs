@@ -19,11 +19,11 @@ pub(crate) const FAILING_OPEN: &str = "every reachable, undrained target fails i
 /// The reason why flows must leave a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VacateCause {
-    /// Its host has not answered for the grace period.
+    /// The target's host has not answered ARP or neighbour discovery for the grace period.
     Silent,
-    /// Its service has been down for the grace period. TCP connections stay.
+    /// The target's service has been down for the grace period. TCP connections stay on the target.
     Unhealthy,
-    /// The deadline of its drain has passed.
+    /// The deadline that the operator set for draining the target has passed.
     Deadline,
 }
 
@@ -50,7 +50,7 @@ pub enum MemberEvent {
     OwnershipLost {
         /// The ownership that ended.
         owner: Owner,
-        /// The reason.
+        /// The reason for the logged event, as shown to the operator.
         cause: LossCause,
     },
     /// Another member became the owner of the common address.
@@ -81,7 +81,7 @@ pub enum MemberEvent {
     LeaseRegained,
     /// A Child SA pair was established.
     SaEstablished {
-        /// Our SPI.
+        /// The gateway's inbound SPI of the Child SA.
         spi: Spi,
         /// The IKE SA it belongs to.
         ike: IkeSpi,
@@ -92,12 +92,12 @@ pub enum MemberEvent {
     },
     /// A Child SA pair was removed.
     SaRemoved {
-        /// Our SPI.
+        /// The gateway's inbound SPI of the Child SA.
         spi: Spi,
     },
     /// A Child SA pair is being rekeyed after a failover.
     SaRenewing {
-        /// Our SPI.
+        /// The gateway's inbound SPI of the Child SA.
         spi: Spi,
         /// Whether the peer has sent sequence numbers that the previous owner may already have
         /// accepted.
@@ -105,9 +105,9 @@ pub enum MemberEvent {
     },
     /// A peer is asked to advance its ESP sequence numbers after a failover (RFC 6311).
     IkeSynchronising {
-        /// The IKE SA.
+        /// The SPI of the IKE SA that is being synchronized.
         ike: IkeSpi,
-        /// The amount by which to advance.
+        /// The amount by which the peer is asked to advance its ESP sequence numbers.
         delta: u64,
     },
     /// An IKE SA is being re-established after a failover.
@@ -126,7 +126,7 @@ pub enum MemberEvent {
     IkeNotReestablished {
         /// The old IKE SA.
         ike: IkeSpi,
-        /// The reason.
+        /// The reason for the logged event, as shown to the operator.
         reason: String,
     },
     /// A connection accepts several variants of its pre-shared key, and a peer authenticated with
@@ -134,18 +134,18 @@ pub enum MemberEvent {
     KeyRead {
         /// The configured connection.
         connection: String,
-        /// A description of the variant.
+        /// A description of the pre-shared key variant that the peer used.
         reading: &'static str,
     },
     /// A Child SA pair has exhausted its sequence numbers and must be rekeyed now.
     SequenceEnd {
-        /// Our SPI.
+        /// The gateway's inbound SPI of the Child SA.
         spi: Spi,
     },
     /// A Child SA pair reached its volume limit before it was rekeyed. It carries no more traffic,
     /// and is closed if the peer refuses to rekey it.
     VolumeSpent {
-        /// Our SPI.
+        /// The gateway's inbound SPI of the Child SA.
         spi: Spi,
     },
     /// A target answers ARP.
@@ -172,7 +172,7 @@ pub enum MemberEvent {
         name: String,
         /// Whether the target gets new flows.
         open: bool,
-        /// Its weight in quarters of the configured one.
+        /// The target's effective load-balancing weight, in quarters of its configured weight.
         quarters: u32,
     },
     /// A target acknowledged the owner.
@@ -201,7 +201,7 @@ pub enum MemberEvent {
         target: TargetId,
         /// The target's configured name.
         name: String,
-        /// Whether it drains now.
+        /// Whether the target is now draining, that is, gets no new flows.
         draining: bool,
     },
     /// Flows must leave a target.
@@ -213,12 +213,12 @@ pub enum MemberEvent {
     },
     /// New flows began or ceased to go to targets that fail their health checks.
     FailOpen {
-        /// Whether they do now.
+        /// Whether new flows now go to targets that fail their health checks.
         active: bool,
     },
     /// A worker's flow table lost an established TCP connection. Reported once a minute at most.
     FlowTableFull {
-        /// The worker.
+        /// The index of the worker thread whose flow table is full.
         worker: u32,
     },
     /// Two hosts answer for the address of a target or a next hop.
@@ -226,7 +226,7 @@ pub enum MemberEvent {
     /// Another host claims a floating address that this member owns, or one of this member's own
     /// addresses.
     AddressClaimed {
-        /// The network.
+        /// The network, outside or inside, that the address is on.
         side: Side,
         /// The claimed address.
         address: IpAddr,
@@ -235,7 +235,7 @@ pub enum MemberEvent {
     },
     /// This member has detected a local fault, or such a fault has cleared.
     HealthChanged {
-        /// The fault.
+        /// The health fault that appeared or cleared on this cluster member.
         fault: Fault,
         /// Whether the fault is present now.
         present: bool,
@@ -249,14 +249,14 @@ pub enum MemberEvent {
     HandoverStarted {
         /// The chosen successor.
         to: MemberId,
-        /// The reason.
+        /// The reason for the logged event, as shown to the operator.
         cause: HandoverCause,
     },
     /// A switchover failed.
     HandoverFailed {
         /// The chosen successor.
         to: MemberId,
-        /// The reason.
+        /// The reason for the logged event, as shown to the operator.
         reason: String,
     },
     /// The current owner adopted SA records of an earlier owner.
@@ -268,16 +268,16 @@ pub enum MemberEvent {
     },
     /// The current owner has adopted every SA record, so a successor will find no older records.
     StoreCurrent {
-        /// This ownership.
+        /// The member, boot and epoch of the owner that adopted the SA records.
         owner: Owner,
-        /// How many records there are.
+        /// The number of replicated SA records.
         records: usize,
         /// The time since the failover.
         after_ms: u64,
     },
     /// An SA is inactive and its record is kept for a limited time, or the SA is active again.
     RecordHeld {
-        /// The record.
+        /// The name of the replicated IKE SA or Child SA record.
         record: RecordName,
         /// The reason and duration of the hold; `None` if the SA is active again.
         hold: Option<Hold>,
@@ -301,7 +301,7 @@ pub enum MemberEvent {
     CommandRefused(Refusal),
     /// A peer sends ESP with an unknown SPI, and was notified through its IKE SA.
     SpiDisowned {
-        /// The SPI.
+        /// The unknown SPI in the peer's ESP packets.
         spi: Spi,
         /// The source address of the packets.
         peer: IpAddr,
@@ -327,7 +327,7 @@ pub enum MemberEvent {
     PeerRefused(Box<RefusedPeerReply>),
     /// Two peers at different addresses use the same identity.
     IdentityInTwoPlaces {
-        /// The identity.
+        /// The IKE identity that both peers use.
         identity: String,
         /// The connection both use.
         connection: String,
@@ -348,16 +348,16 @@ pub enum MemberEvent {
     },
     /// A message from another member was rejected.
     MemberMessageRefused {
-        /// The sender.
+        /// The cluster member that sent the message.
         from: MemberId,
-        /// The reason.
+        /// The reason for the logged event, as shown to the operator.
         reason: String,
     },
     /// No other member could take over immediately.
     NoSuccessor {
         /// The common address.
         address: Ipv4Addr,
-        /// The obstacle for each member.
+        /// The reason why each standby cannot take over, as text.
         missing: String,
     },
     /// At least one other member could take over again.
@@ -370,7 +370,7 @@ pub enum MemberEvent {
     /// More flows deviate from the load-balancing table than can be replicated to the standbys. The
     /// excess flows would change targets in a failover.
     PlacementsLeftOut {
-        /// The number of flows left out.
+        /// The number of flows whose targets are not replicated to the standbys.
         connections: u64,
     },
     /// Members, their addresses, or who votes changed.
@@ -394,7 +394,7 @@ pub enum MemberEvent {
     },
     /// This member switched to another revision of the shared configuration.
     SettingsUsed {
-        /// The revision.
+        /// The revision number of the cluster-wide configuration.
         generation: u64,
     },
     /// This member cannot use the shared configuration, and is not eligible as a successor until it
@@ -402,32 +402,32 @@ pub enum MemberEvent {
     SettingsUnusable {
         /// The revision in force.
         generation: u64,
-        /// The reason.
+        /// The reason for the logged event, as shown to the operator.
         problem: String,
     },
     /// A connection that the gateway initiated is established.
     Dialled {
-        /// The connection.
+        /// The name of the configured IKE connection.
         connection: String,
-        /// Its IKE SA.
+        /// The SPI of the connection's IKE SA.
         ike: IkeSpi,
     },
     /// A connection could not be initiated. Reported only when the reason changes.
     NotDialled {
-        /// The connection.
+        /// The name of the configured IKE connection.
         connection: String,
         /// The peer address that was tried.
         address: IpAddr,
-        /// The reason.
+        /// The reason for the logged event, as shown to the operator.
         reason: String,
     },
     /// The peer refused one of a connection's several Child SAs.
     ChildNotOpened {
-        /// The connection.
+        /// The name of the configured IKE connection.
         connection: String,
         /// The traffic selectors, local side first.
         pair: String,
-        /// The reason.
+        /// The reason for the logged event, as shown to the operator.
         reason: String,
     },
     /// An operator asked to close or rekey SAs, and every required exchange has been started or
@@ -439,12 +439,12 @@ pub enum MemberEvent {
         ike_sas: usize,
         /// The number of Child SA pairs.
         child_sas: usize,
-        /// Exchanges that did not begin before the ownership moved.
+        /// The number of requested IKE exchanges that had not begun when another member took over.
         left: usize,
     },
     /// The members' local files were not adopted as the shared configuration.
     SettingsRefused {
-        /// The reason.
+        /// The reason for the logged event, as shown to the operator.
         reason: String,
     },
 }
@@ -454,7 +454,7 @@ pub enum MemberEvent {
 pub enum LossCause {
     /// This member is no longer the Raft leader.
     Leadership,
-    /// The state was replaced by another owner's.
+    /// Another member took over, and its replicated state replaced this member's.
     Superseded,
 }
 
@@ -494,9 +494,10 @@ pub enum HandoverCause {
     Takeback,
     /// This member's disk failed.
     StorageFailed,
-    /// This member's results show a fault that another member does not have.
+    /// This member's health checks show a fault that another cluster member does not have.
     Unhealthy(Fault),
-    /// Nothing on this network has ever answered this member, and another member is answered there.
+    /// This member's health probes have never been answered on this network, while another member's
+    /// are.
     Unverified(Side),
 }
 

@@ -60,7 +60,7 @@ impl Exchanges {
         self.outbox.clear();
     }
 
-    /// Returns the number of pending steps.
+    /// Returns the number of IKE results that wait to be committed or sent.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn steps(&self) -> usize {
         self.outbox.len()

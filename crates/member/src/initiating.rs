@@ -30,7 +30,7 @@ pub struct DialReply {
     pub connection: String,
     /// The configured trigger for initiating.
     pub start: Start,
-    /// The current state.
+    /// Whether the connection is down, being initiated or established.
     pub state: DialState,
     /// The peer address of the current or next attempt.
     pub address: Option<IpAddr>,
@@ -82,7 +82,7 @@ impl Initiator {
         self.due = now;
     }
 
-    /// Returns the time of the next review.
+    /// Returns the time at which pending work is next checked, or `None` if there is none.
     pub(crate) fn due(&self) -> Option<Nanos> {
         (!self.connections.is_empty()).then_some(self.due)
     }

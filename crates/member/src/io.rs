@@ -21,7 +21,7 @@ pub enum Input {
     MemberMessage {
         /// The sender, as authenticated by the transport.
         from: MemberId,
-        /// The message.
+        /// The encoded message between two cluster members.
         bytes: Vec<u8>,
     },
     /// The transport to a member broke.
@@ -36,9 +36,9 @@ pub enum Input {
     },
     /// The transfer of a snapshot on [`Lane::Snapshot`] completed or failed.
     SnapshotDelivered {
-        /// The recipient.
+        /// The cluster member that the message is addressed to.
         to: MemberId,
-        /// Whether it arrived whole.
+        /// Whether the whole Raft snapshot reached the other member.
         delivered: bool,
     },
     /// The write batch of this number and all before it are on stable storage.
@@ -56,17 +56,17 @@ pub enum Input {
     WorkerStalled {
         /// The worker's index.
         worker: u32,
-        /// True when it stopped.
+        /// Whether the worker thread has stopped polling, as opposed to having resumed.
         stalled: bool,
     },
     /// A port lost or regained its link.
     PortState {
-        /// The port's side.
+        /// The network, outside or inside, that the port is on.
         side: Side,
-        /// Whether it has a link.
+        /// Whether the port has a link.
         up: bool,
     },
-    /// The state of a resource that only the shell can see has changed.
+    /// The state of a resource that only the I/O shell can see has changed.
     Resources(Resources),
     /// The workers have just fallen behind with the frames of a port: too many arrived, or a worker
     /// had no CPU.
@@ -79,7 +79,7 @@ pub enum Input {
     /// A periodic report of the packets that the workers have decrypted and encrypted since they
     /// started.
     Traffic {
-        /// The total over all workers.
+        /// The number of packets that all workers have decrypted and encrypted.
         packets: u64,
     },
     /// A target's agent sent a message, connected or disconnected.
@@ -89,26 +89,26 @@ pub enum Input {
         /// The event.
         event: TargetEvent,
     },
-    /// The result of [`Output::ReadSettings`].
+    /// The daemon has parsed the cluster-wide configuration that [`Output::ReadSettings`] gave it.
     SettingsRead {
-        /// The purpose given in the request.
+        /// The reason why the member asked the daemon to parse this configuration.
         purpose: ReadingPurpose,
         /// The parsed configuration, or the reason why this member cannot use it.
         outcome: Result<Box<SharedConfig>, String>,
     },
-    /// The result of [`Output::AskServer`].
+    /// A RADIUS server answered the request in [`Output::AskServer`], or timed out.
     ServerAnswered {
         /// The IKE SA being authenticated.
         ike: holdfast_ike::IkeSpi,
         /// The server's answer, or the absence of an answer.
         answer: Answer,
     },
-    /// The result of [`Output::RunJob`].
+    /// Another thread has finished the public-key operation in [`Output::RunJob`].
     JobDone(holdfast_ike::JobResult),
     /// An operator request. It is answered, possibly later, by exactly one [`Output::Operator`]
     /// with the same ID.
     Operator {
-        /// The request ID, chosen by the shell.
+        /// The request ID, chosen by the I/O shell.
         id: u64,
         /// The request.
         request: OperatorRequest,
@@ -118,24 +118,24 @@ pub enum Input {
 /// An action that the I/O shell must perform. Outputs of the same kind must be performed in order.
 #[derive(Debug)]
 pub enum Output {
-    /// Send to another member; may be lost, must not be changed.
+    /// Send a message to another cluster member. The message may be lost, but must not be changed.
     SendMember {
-        /// The recipient.
+        /// The cluster member that the message is addressed to.
         to: MemberId,
         /// The connection to use, so that a snapshot does not delay heartbeats.
         lane: Lane,
-        /// The message.
+        /// The encoded message between two cluster members.
         bytes: MessageBytes,
     },
     /// Write and sync the batch, then report [`Input::Persisted`] with its number. A snapshot in
     /// the batch may still need to be encoded or read; see [`holdfast_replica::SnapshotData`].
     Persist(WriteBatch),
-    /// Send a command to one worker. If the worker's ring is full, the shell queues this command
-    /// and those after it.
+    /// Send a command to one worker. If the worker's ring is full, the I/O shell queues this
+    /// command and those after it.
     Worker {
         /// The worker's index, always less than the configured number of workers.
         worker: u32,
-        /// The command.
+        /// The command for the worker thread.
         command: WorkerCommand,
     },
     /// Tell a target who owns the common address, when it is connected. May be lost.
@@ -145,23 +145,23 @@ pub enum Output {
         /// The owner announcement. It contains a key meant only for this target.
         notice: Box<OwnerAnnouncement>,
     },
-    /// Publish to all workers.
+    /// Publish a new generation of the forwarding tables to all worker threads.
     PublishTables(Arc<Tables>),
     /// Set the end of the lease that the workers see; [`Nanos::ZERO`] for no lease. Must be
     /// performed immediately.
     Lease(Nanos),
     /// The reply to the operator request `id`.
     Operator {
-        /// The request ID, chosen by the shell.
+        /// The request ID, chosen by the I/O shell.
         id: u64,
-        /// The answer.
+        /// The reply to the operator's command.
         reply: OperatorReply,
     },
-    /// Connect to these members and to no others.
+    /// Keep replication connections to these cluster members and to no others.
     Others {
         /// Every other member with its address, as the operator wrote it.
         others: BTreeMap<MemberId, String>,
-        /// Members that were removed: refuse them by name.
+        /// The members that were removed from the cluster, whose connections must be refused.
         retired: BTreeSet<MemberId>,
     },
     /// Parse the shared configuration outside the time-critical thread, then answer with
@@ -192,7 +192,7 @@ pub enum Output {
     Event(MemberEvent),
     /// Exit the process, because the member cannot continue. A standby takes over.
     Halt {
-        /// The reason.
+        /// The reason for the logged event, as shown to the operator.
         reason: String,
     },
 }

@@ -22,7 +22,7 @@
 //!   worker: Ambiguous -> Renewals -> Ike      |
 //!   operator ---> target set, handover -------'
 //!   other members <--health, offers---> Handover, succession --> worker: stop, relay, buffer
-//!   targets: acknowledgements, reports --> Notices --> weights; repeated owner announcements
+//!   targets: acknowledgements, reports --> Announcements --> weights; repeated owner announcements
 //! ```
 //!
 //! # States

@@ -67,7 +67,7 @@ pub const VERIFY_RETRY_MS: u64 = 50;
 /// gateway.
 pub const CONFLICT_MS: u64 = 3 * NEXT_HOP_CHECK_MS;
 
-/// Address conflicts that `status` lists.
+/// The maximum number of IP address conflicts that `holdfast status` lists.
 pub const CONFLICTS_SHOWN: usize = 8;
 
 /// The minimum interval between requests for an unresolved address.
@@ -114,7 +114,8 @@ pub const PENDING_READY_SMALL: usize = 3;
 /// adds little delay.
 pub const GRANT_BATCH_MS: u64 = 2;
 
-/// A request is urgent if the SA's numbers last for less than this time.
+/// A request for more ESP sequence numbers is urgent if the SA's remaining numbers last for less
+/// than this time.
 pub const GRANT_URGENT_MS: u64 = 5;
 
 /// The least time between a grant entry and an urgent one. It bounds the entries that peers can
@@ -124,14 +125,15 @@ pub const GRANT_URGENT_PAUSE_US: u64 = 250;
 /// Up to this many grant requests a second, each SA gets the smallest step that its rate allows.
 pub const GRANTS_PER_S_RELAXED: u64 = 100_000;
 
-/// The smallest step doubles with each so many further requests a second...
+/// The number of further grant requests per second, above [`GRANTS_PER_S_RELAXED`], for which the
+/// smallest grant of ESP sequence numbers doubles.
 pub const GRANTS_PER_S_PER_DOUBLING: u64 = 10_000;
 
-/// ...up to this many times.
+/// The maximum number of times that the smallest grant of ESP sequence numbers doubles under load.
 pub const GRANT_DOUBLINGS_MAX: u64 = 6;
 
-/// A step that was doubled is at most the SA's traffic of this time, because it lengthens the
-/// ambiguous zone.
+/// The longest time of an SA's traffic that a doubled grant of sequence numbers may cover. Larger
+/// grants lengthen the range that a new owner must reject as possible replays.
 pub const GRANT_STRETCH_MS_MAX: u64 = 2_000;
 
 /// The time over which the grant requests a second are averaged.
@@ -144,10 +146,12 @@ pub const GRANT_RATE_VALID_MS: u64 = 200;
 /// Before a switchover, the rate of a busy SA is averaged over one to two times this period.
 pub const GRANT_AVERAGE_MS: u64 = 100;
 
-/// A horizon moves further by the traffic of the time that commits take beyond this one.
+/// The normal duration of a Raft commit. If commits take longer, an SA's inbound sequence number
+/// limit (horizon) is raised further, by the traffic of the extra time.
 pub const GRANT_COMMIT_ORDINARY_MS: u64 = 4;
 
-/// The steps of a horizon grow with the commit time up to this one. Slower commits cost the lease.
+/// The longest Raft commit time that increases of an SA's inbound sequence number limit (horizon)
+/// are sized for. Slower commits cost the lease.
 pub const GRANT_COMMIT_COVERED_MS_MAX: u64 = 50;
 
 /// The time after which an unanswered grant request is assumed lost and repeated.
@@ -165,7 +169,7 @@ pub const RENEWALS_OUTSTANDING_MAX: usize = 64;
 /// heartbeat.
 pub const RENEWALS_PER_ROUND_MAX: usize = 8;
 
-/// Time between two rounds of renewals.
+/// The interval between batches of SA rekeys after a failover.
 pub const RENEWAL_ROUND_MS: u64 = 2;
 
 /// The number of concurrent renewals from which only urgent ones are started, so that unresponsive
@@ -299,7 +303,8 @@ pub const HANDOVER_DRAIN_MS: u64 = 500;
 /// lasts until the successor's first grant. One millisecond is added for every
 /// [`HANDOVER_CHILDREN_PER_MS`] Child SAs to settle and load.
 pub const HANDOVER_AHEAD_MS: u64 = 100;
-/// See [`HANDOVER_AHEAD_MS`].
+/// The number of Child SAs that are assumed to add one millisecond to a switchover; see
+/// [`HANDOVER_AHEAD_MS`].
 pub const HANDOVER_CHILDREN_PER_MS: usize = 100;
 
 /// The timeout for the successor's answer to a handover offer.
@@ -331,7 +336,8 @@ pub const STATUS_MESSAGE_STALE_MS: u64 = 1_100;
 /// The minimum interval at which this member sends its list entries to a member whose lists differ.
 pub const ENTRIES_PAUSE_MS: u64 = 5_000;
 
-/// The number of lists kept for another member: its current ones and those it may have next.
+/// The number of connection and target digest lists kept for comparing another member's
+/// configuration: its current lists and those that it may have next.
 pub const LISTS_KEPT: usize = 4;
 
 /// The maximum number of differing entries shown for one list of another member.
@@ -409,10 +415,12 @@ pub const SETTINGS_TIMEOUT_MS: u64 = 10_000;
 /// checking on each message about it.
 pub const SETTINGS_CHECK_MS: u64 = 50;
 
-/// Steps of [`SWEEP_STEPS`] that decoding one record counts as in a plan.
+/// The cost of decoding one SA record while previewing a configuration change, in the work units of
+/// [`SWEEP_STEPS`].
 pub const DECODING_STEPS: usize = 1;
 
-/// Plans that may be in preparation at once. Each holds a copy of the configuration.
+/// The maximum number of concurrent previews of configuration changes. Each holds a copy of the
+/// configuration.
 pub const PLANS_MAX: usize = 32;
 
 /// The maximum number of parts in a request that another member forwards: enough for the largest
@@ -508,8 +516,8 @@ pub const LATE_PACKETS_MS: u64 = 2_000;
 /// them are unauthenticated.
 pub const UNKNOWN_SPI_PAUSE_MS: u64 = 10_000;
 
-/// The maximum number of peers notified within [`UNKNOWN_SPI_PAUSE_MS`]. Each costs one commit and one
-/// exchange.
+/// The maximum number of peers notified within [`UNKNOWN_SPI_PAUSE_MS`]. Each costs one commit and
+/// one exchange.
 pub const UNKNOWN_SPI_PEERS_MAX: usize = 256;
 
 /// The longest time for which a new owner ignores handshakes until all members have reported their
@@ -530,15 +538,16 @@ pub const INITIATE_CHECK_MS: u64 = 1_000;
 /// The number of connections initiated per round, and the pause between rounds. Each costs a key
 /// exchange of a fraction of a millisecond, so heartbeats are not delayed.
 pub const INITIATIONS_PER_ROUND: usize = 4;
-/// See [`INITIATIONS_PER_ROUND`].
+/// The pause between batches of IKE connections that the gateway initiates; see
+/// [`INITIATIONS_PER_ROUND`].
 pub const INITIATE_PAUSE_MS: u64 = 10;
 
 /// The longest delay before initiating again after the first failure. It doubles with each further
 /// failure.
 pub const INITIATE_RETRY_MS: u64 = 1_000;
 
-/// The cap on the backoff of [`INITIATE_RETRY_MS`], so that a peer that comes back has its tunnel within a
-/// minute.
+/// The cap on the backoff of [`INITIATE_RETRY_MS`], so that a peer that comes back has its tunnel
+/// within a minute.
 pub const INITIATE_RETRY_MS_MAX: u64 = 60_000;
 
 /// A connection that ends sooner than this is assumed to have a persistent fault.
@@ -552,8 +561,8 @@ pub const DUPLICATE_IKE_SA_MS: u64 = 5_000;
 /// IKE SAs are kept.
 pub const DUPLICATE_ROUNDS_MAX: u32 = 2;
 
-/// The time without duplicate IKE SAs after which these rounds are forgotten. Some peers wait
-/// minutes to initiate again.
+/// The time without duplicate IKE SAs after which the count of closed duplicates is reset. Some
+/// peers wait minutes to initiate again.
 pub const DUPLICATE_MEMORY_MS: u64 = 600_000;
 
 /// The longest time for which an operator waits for the result of starting a connection. The
@@ -576,7 +585,8 @@ pub const HEALTH_PROBE_FAST_MS: u64 = 38;
 /// loss is measured.
 pub const HEALTH_PROBES_KEPT: usize = 60;
 
-/// A path is in doubt while its most recent probes, this many, include both lost and answered ones.
+/// The number of recent health probes that decide whether a path is in doubt, which it is while
+/// they include both lost and answered probes.
 pub const HEALTH_PROBES_IN_DOUBT: usize = 16;
 
 /// The number of consecutive lost probes after which a port is silent. With fewer, a short outage
@@ -608,7 +618,8 @@ pub const HEALTH_LOSS_EVIDENCE: usize = 7;
 /// The share of lost probes from which a port is lossy.
 pub const HEALTH_LOSS_PERCENT: usize = 10;
 
-/// Repeated gaps, summed over all paths, that distinguish steady loss from one outage.
+/// The number of repeated gaps in health probe replies, summed over all paths, that distinguishes
+/// steady packet loss from one outage.
 pub const HEALTH_LOSS_GAPS: usize = 5;
 
 /// The number of hosts on each network among which a member looks for one that answers its probes.
@@ -640,7 +651,8 @@ pub const HEALTH_STUCK_REVIEWS: u32 = 7;
 /// new evidence.
 pub const HEALTH_HOLD_REVIEWS: u32 = 20;
 
-/// Time without a lease between two reviews that counts as a gap.
+/// The time without the ownership lease, between two periodic health reviews, that counts as a gap
+/// in the lease.
 pub const HEALTH_LAPSE_MS: u64 = 25;
 
 /// Expiries of the lease between two reviews that count as a gap, however short they are. A lossy
@@ -681,8 +693,8 @@ pub const STAY_DEGRADED_MS: u64 = 3_600_000;
 /// `status` reports a member that was lost this many times within [`LOSSES_REMEMBERED_MS`].
 pub const LOSSES_REPEATED: usize = 3;
 
-/// The time for which the loss of a member is remembered.
+/// The time for which a cluster member's crash or disconnection is remembered.
 pub const LOSSES_REMEMBERED_MS: u64 = 300_000;
 
-/// The maximum number of losses that are counted for each member.
+/// The maximum number of crashes and disconnections that are counted for each cluster member.
 pub const LOSSES_KEPT: usize = 100;

@@ -64,9 +64,9 @@ pub enum OperatorReply {
     Done(Done),
     /// The request was refused, or it failed.
     Refused(Failure),
-    /// Any other response that the member builds alone.
+    /// An API response that is complete, so that the daemon passes it to the operator unchanged.
     Response(ResponseKind),
-    /// The overall status.
+    /// The reply to `holdfast status`.
     Status(Box<StatusReply>),
     /// The status of the replication and the members.
     ClusterStatus(Box<ClusterStatusReply>),

@@ -32,7 +32,7 @@ enum OwnershipState {
     },
     /// This member is the owner. It may send while its lease is valid.
     Owning {
-        /// The ownership.
+        /// The member, boot and epoch under which this member owns the cluster's addresses.
         owner: Owner,
         /// Whether the lease was found to have expired.
         lapsed: bool,

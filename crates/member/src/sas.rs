@@ -80,12 +80,13 @@ pub(crate) struct Sas {
 pub(crate) struct Received {
     /// The highest authenticated sequence number.
     pub(crate) right_edge: u64,
-    /// The horizon that the worker knows.
+    /// The highest inbound sequence number (horizon) that the worker may currently accept.
     pub(crate) horizon: u64,
-    /// The number of packets above that horizon that the worker holds.
+    /// The number of packets that the worker holds because their sequence numbers exceed its
+    /// committed limit.
     pub(crate) waiting: u32,
     pub(crate) rate_pps: u64,
-    /// The bytes accepted so far.
+    /// The number of bytes that the inbound SA has accepted so far.
     pub(crate) bytes: u64,
 }
 

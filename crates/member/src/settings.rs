@@ -46,7 +46,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub enum ReadingPurpose {
     /// An operator wants a preview of a change.
     Plan {
-        /// The request ID, chosen by the shell.
+        /// The request ID, chosen by the I/O shell.
         operator: u64,
     },
     /// The configuration is the proposal with this number.
@@ -72,7 +72,8 @@ enum Requester {
     Operator(u64, String),
     /// Another member, on behalf of its operator, with that member's request number.
     Member(MemberId, u64),
-    /// Nobody, as when the cluster imports the members' local files.
+    /// No operator waits for the configuration change, as when the cluster imports the members'
+    /// local files.
     Nobody,
 }
 
@@ -107,7 +108,7 @@ impl Requester {
     }
 }
 
-/// A change that this owner is carrying out.
+/// A change of the cluster-wide configuration that this member, as the owner, is carrying out.
 #[derive(Debug)]
 struct Change {
     requester: Requester,
@@ -120,9 +121,9 @@ struct Change {
 #[derive(Debug, Default)]
 pub(crate) struct Keeper {
     started: Nanos,
-    /// The active revision and the proposal number that the shell was last asked to parse.
+    /// The active revision and the proposal number that the I/O shell was last asked to parse.
     asked: (u64, u64),
-    /// The revision that is used here.
+    /// The revision of the cluster-wide configuration that this member uses.
     used: u64,
     /// The reason why this member cannot use the active revision.
     unusable: Option<String>,
@@ -192,7 +193,7 @@ impl Keeper {
         self.used
     }
 
-    /// Returns the time of the next review.
+    /// Returns the time at which pending work is next checked, or `None` if there is none.
     pub(crate) fn due(&self) -> Option<Nanos> {
         let waits = self.proposal.is_some() || self.trial.is_some() || self.change.is_some();
         let own = waits.then_some(self.due);
@@ -201,7 +202,8 @@ impl Keeper {
 }
 
 impl Member {
-    /// Asks the shell to parse new configurations and, on the owner, advances changes in progress.
+    /// Asks the I/O shell to parse new configurations and, on the owner, advances changes in
+    /// progress.
     pub(crate) fn advance_settings(&mut self, now: Nanos) {
         self.settings.expire_forwarded(&mut self.cx, now);
         if self.cx.config.is_witness() {
@@ -235,7 +237,7 @@ impl Member {
         }
     }
 
-    /// Handles a configuration that the shell has parsed.
+    /// Handles a configuration that the I/O shell has parsed.
     pub(crate) fn on_settings_read(
         &mut self,
         now: Nanos,
@@ -268,7 +270,7 @@ impl Member {
 }
 
 impl Keeper {
-    /// Asks the shell to parse the active revision and the proposal, if they are new.
+    /// Asks the I/O shell to parse the active revision and the proposal, if they are new.
     fn read_settings(&mut self, cx: &mut Context) {
         let settings = std::sync::Arc::clone(cx.replica.state().settings());
         let generation = settings.generation();

@@ -29,7 +29,7 @@ pub struct RssLimits {
 
 /// The calls of a NIC's driver that steering needs.
 pub trait SteeredNic {
-    /// A refusal by the driver.
+    /// The error with which the NIC driver rejects an RSS setting.
     type Error;
 
     /// Returns the RSS capabilities.
@@ -52,7 +52,7 @@ pub trait SteeredNic {
     fn match_spi(&mut self, queues: u16, ipv6: bool, in_udp: bool, udp_port: Option<u16>) -> bool;
 }
 
-/// The outcome of [`steer`].
+/// The kinds of ESP that a NIC delivers to the right worker after [`steer`] has programmed it.
 #[derive(Debug)]
 pub struct Steering<E> {
     /// The kinds of ESP that flow rules steer by SPI.

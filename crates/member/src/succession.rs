@@ -71,7 +71,7 @@ pub(crate) struct Succession {
     /// The earliest time at which an owner that still serves may hand over, to a preferred member
     /// or for a partial fault.
     next_optional_handover: Nanos,
-    /// Handovers that have failed since the last one succeeded.
+    /// The number of switchovers that have failed since the last successful switchover.
     failed_handovers: u32,
     /// The workers' latest packet count, and the time at which it last changed.
     traffic_seen: u64,

@@ -81,7 +81,7 @@ pub fn path_mtus(member: &Member) -> BTreeMap<IpAddr, u16> {
     member.networks.paths.mtus()
 }
 
-/// Returns a disk with `sas` unreadable IKE SA records, each with one Child SA.
+/// Returns a member's stored state with `sas` unreadable IKE SA records, each with one Child SA.
 #[must_use]
 pub fn disk_with(sas: u32) -> Recovered {
     disk_of(sas, 0..sas)

@@ -17,17 +17,17 @@ const PROGRESS_MS: u64 = 1_000;
 /// The range of seeds to run, and the options for running them.
 #[derive(Debug, Clone, Copy)]
 pub struct Campaign {
-    /// The first seed.
+    /// The first simulation seed of the range to run.
     pub first: u64,
-    /// The number of seeds.
+    /// The number of simulation seeds to run.
     pub seeds: u64,
-    /// The number of threads.
+    /// The number of threads that run simulation seeds in parallel.
     pub jobs: usize,
     /// A bug to inject on purpose.
     pub mutation: Option<Mutation>,
 }
 
-/// The results of a campaign.
+/// The combined results of running many simulation seeds.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
     /// The number of seeds run.

@@ -24,13 +24,15 @@ const WEIGHTS: usize = 90;
 /// An operator's configuration change. No such change revokes a peer's access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// The weight of a target.
+    /// A configuration change that sets the weight of a target.
     Weight,
-    /// The weight of a target, on trial for one second and never confirmed.
+    /// A configuration change that sets the weight of a target, on trial for one second and never
+    /// confirmed.
     Trial,
-    /// A wider network for the peers' clients, of this prefix length.
+    /// A configuration change that widens the network for the peers' clients, of this prefix
+    /// length.
     Network(u8),
-    /// A setting that this member cannot use.
+    /// A configuration change that the given member rejects.
     Unusable(MemberId),
 }
 

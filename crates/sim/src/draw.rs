@@ -6,8 +6,8 @@ use holdfast_cluster::MemberId;
 use holdfast_packet::Side;
 use holdfast_packet::testing::Prng;
 
-/// The number of faults in a plan is large enough for faults to overlap and small enough to reduce
-/// by hand.
+/// The minimum number of random faults in a simulation run. The range is large enough for faults to
+/// overlap and small enough to reduce by hand.
 const FAULTS_MIN: u64 = 2;
 const FAULTS_MAX: u64 = 12;
 

@@ -18,7 +18,7 @@ pub use partial::PartialFailure;
 /// The timeout for any step of a drill.
 const TIMEOUT_MS: u64 = 3_000;
 
-/// A scenario with its parameters.
+/// A scripted failure scenario for the simulator, with its parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Drill {
     /// A port, link or disk has a lasting partial failure.
@@ -45,7 +45,7 @@ pub enum Drill {
 }
 
 impl Drill {
-    /// Returns the drill of a seed, if it has one.
+    /// Returns the scripted failure scenario (drill) that a simulation seed runs, if any.
     pub(crate) fn of_seed(seed: u64) -> Option<Self> {
         let mut random = Prng::new(seed ^ 0x6472_696c_6c73_2121);
         Some(match random.below(20) {

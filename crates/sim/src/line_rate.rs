@@ -77,7 +77,7 @@ pub enum OneTunnel {
 }
 
 impl OneTunnel {
-    /// All scenarios.
+    /// All line-rate scenarios with a single tunnel.
     pub const ALL: [Self; 8] = [
         Self::FromIdle,
         Self::RekeyByPeer,
@@ -154,7 +154,7 @@ pub struct ManySas {
     pub sas: u32,
     /// The workers of each member.
     pub workers: u32,
-    /// The packets that one frame stands for.
+    /// The number of real packets that one simulated frame represents.
     pub frame_packets: u16,
     /// The time in which the SAs start, one after another.
     pub ramp_ms: u64,

@@ -151,7 +151,7 @@ pub enum Difference {
 }
 
 impl Difference {
-    /// All differences.
+    /// All the ways in which the simulator makes one member's configuration file differ.
     pub(crate) const ALL: [Self; 6] =
         [Self::Connection, Self::Key, Self::Weight, Self::Target, Self::Timing, Self::Address];
 }
@@ -165,7 +165,7 @@ pub struct Fault {
     pub at_us: u64,
     /// The duration, which instantaneous actions ignore.
     pub lasts_us: u64,
-    /// The action to apply.
+    /// The fault or operator action to inject into the simulation.
     pub action: Action,
 }
 
@@ -182,7 +182,7 @@ impl fmt::Display for Fault {
 pub struct Plan {
     /// The seed that generated the plan.
     pub seed: u64,
-    /// The cluster.
+    /// The parameters of the simulated cluster.
     pub setup: Setup,
     /// Microseconds between two requests of each peer.
     pub interval_us: u64,

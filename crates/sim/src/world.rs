@@ -1,9 +1,9 @@
 //! A simulated cluster in virtual time: members, workers, disks, networks, peers and targets.
 //!
 //! The simulator and the tests in `tests/cluster` are built on this module. It runs the same
-//! [`Member`](holdfast_member::Member) and [`Worker`](holdfast_datapath::Worker) as the daemon and simulates
-//! everything around them. Faults are injected through the methods of [`World`]. The simulation is
-//! not fast, and it does not model the timing of any real network.
+//! [`Member`](holdfast_member::Member) and [`Worker`](holdfast_datapath::Worker) as the daemon and
+//! simulates everything around them. Faults are injected through the methods of [`World`]. The
+//! simulation is not fast, and it does not model the timing of any real network.
 //!
 //! ```text
 //!                          management network (delay, loss, partitions)

@@ -142,7 +142,8 @@ assert_detected_as! {
     detects_persisted_early_as_lost_config_change: PersistedEarly, 193 => "was said to be";
 }
 
-/// A halt requires a disk that has lost synced data and a leader that knows about the data.
+/// Checks that the simulator reports a member that halts. A halt requires a disk that has lost
+/// synced data and a leader that knows about the data.
 #[test]
 fn halt_after_a_disk_rollback_is_reported_as_a_violation() {
     let mut world = World::new(Setup::default()).expect("a world");

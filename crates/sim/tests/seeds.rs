@@ -13,7 +13,7 @@ use holdfast_sim::{Campaign, Plan, campaign, run};
 const SEEDS: u64 = 100;
 
 #[test]
-fn a_fixed_set_of_seeds_is_clean() {
+fn fixed_simulation_seeds_violate_no_invariant() {
     let seeds = if std::env::var_os("HOLDFAST_LONG").is_some() { 3 * SEEDS } else { SEEDS };
     let report = campaign(Campaign { first: 1, seeds, jobs: 1, mutation: None }, |_, _| {});
     println!("{} steps, {} takeovers", report.steps, report.takeovers);
@@ -32,15 +32,16 @@ fn ike_frame_does_not_loop_between_controller_and_worker() {
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
-/// A port lost 28 % of its frames, and the few probes to hosts were all answered by chance.
+/// Regression test for detecting a lossy port: a port lost 28 % of its frames, and the few probes
+/// to hosts were all answered by chance.
 #[test]
 fn lossy_port_is_detected_even_if_host_probes_succeed() {
     let outcome = run(&Plan::new(7_000_576).keep(&[]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
-/// All five members lost 26 % of their incoming frames, and one of them had a few replies in a row
-/// by chance.
+/// Regression test against a needless failover: all five members lost 26 % of their incoming
+/// frames, and one of them had a few replies in a row by chance.
 #[test]
 fn ownership_does_not_move_when_all_members_lose_frames() {
     let outcome = run(&Plan::new(9_500_116).keep(&[]));
@@ -55,18 +56,18 @@ fn a_member_with_a_slow_link_does_not_block_elections() {
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
-/// A successor completed a new IKE SA, assumed that its request had carried INITIAL_CONTACT, and
-/// dropped the old one.
+/// Regression test for deleting a replaced IKE SA at the peer: a new owner completed a new IKE SA,
+/// assumed that its request had carried INITIAL_CONTACT, and dropped the old one.
 #[test]
 fn a_replaced_ike_sa_is_deleted_at_the_peer_unless_initial_contact_was_sent() {
     let outcome = run(&Plan::new(41_001_531).keep(&[0, 1, 2, 5, 6, 7, 10, 11]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
-/// The run ended before a restarted member had heard of the new history, which had the same length
-/// as its own.
+/// Regression test for the simulator's final state comparison: the run ended before a restarted
+/// member had heard of the new history, which had the same length as its own.
 #[test]
-fn states_are_compared_after_a_restarted_member_has_left_a_lost_history() {
+fn simulator_compares_member_states_only_after_recovery_from_a_disk_rollback() {
     let outcome = run(&Plan::new(43_001_257).keep(&[13, 14, 15, 16, 17]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
@@ -109,7 +110,7 @@ fn abandoned_ike_sa_is_closed_if_the_peer_creates_it_late() {
 /// third had the lost entries. The snapshot that the third member requested ended before its
 /// acknowledged index, and it wrongly concluded that its own disk had lost data.
 #[test]
-fn only_member_with_rolled_back_entries_follows_the_majority() {
+fn sole_holder_of_log_entries_lost_in_a_rollback_adopts_the_majoritys_log() {
     let outcome = run(&Plan::new(9_301_676).keep(&[0, 1, 3]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
@@ -126,7 +127,7 @@ fn two_runs_of_a_seed_are_the_same() {
 }
 
 #[test]
-fn a_plan_can_be_replayed_in_part() {
+fn simulation_can_be_replayed_with_a_subset_of_its_faults() {
     let plan = Plan::new(7);
     let numbers = plan.numbers();
     assert_eq!(plan.keep(&numbers).faults, plan.faults);

@@ -23,11 +23,11 @@ use std::collections::VecDeque;
 
 #[derive(Debug)]
 enum Stage {
-    /// Not yet proposed.
+    /// The IKE step's state changes are not yet proposed to the Raft log.
     Waiting(Vec<StateChange>),
-    /// In the log, but not yet applied.
+    /// The IKE step's state changes are in the Raft log, but not yet applied.
     Proposed(ProposalId),
-    /// Ready to send.
+    /// The IKE step waits for no commit, so its datagrams may be sent.
     Free,
 }
 
@@ -45,7 +45,8 @@ pub(crate) struct Outbox {
     /// The source that caused each step. Steps that no datagram caused directly count as
     /// [`Source::UNVERIFIED`].
     sources: FairTable<u64>,
-    /// Emptied after every input.
+    /// The IKE_SA_INIT responses to send without waiting for a commit. The list is emptied after
+    /// every input.
     init_responses: Vec<Datagram>,
     /// Whether a step was refused. IKE and the records then disagree until IKE is reloaded.
     stale: bool,
@@ -59,7 +60,7 @@ impl Default for Outbox {
 }
 
 impl Outbox {
-    /// Returns the number of pending steps.
+    /// Returns the number of IKE results that wait to be committed or sent.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn len(&self) -> usize {
         self.steps.len()
@@ -82,7 +83,7 @@ impl Outbox {
         std::mem::take(&mut self.init_responses)
     }
 
-    /// Returns whether no steps are pending.
+    /// Returns whether no IKE result waits to be committed or sent.
     pub(crate) fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
@@ -195,7 +196,7 @@ impl Outbox {
         datagrams
     }
 
-    /// Returns whether steps can be proposed now.
+    /// Returns whether IKE state changes are waiting and can be proposed to the Raft log now.
     pub(crate) fn has_waiting(&self) -> bool {
         self.steps.iter().any(|step| matches!(step.stage, Stage::Waiting(_))) && self.may_propose()
     }
@@ -206,7 +207,7 @@ impl Outbox {
     }
 }
 
-/// Returns the capacity of the outbox in steps.
+/// Returns the maximum number of IKE results that may wait to be committed or sent.
 pub(crate) fn capacity() -> usize {
     small(limits::PENDING_READY_MAX, limits::PENDING_READY_SMALL)
 }

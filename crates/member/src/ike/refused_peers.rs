@@ -22,9 +22,9 @@ pub struct RefusedPeerReply {
     /// The connection for which the peer was refused, or the connections whose keys did not match;
     /// empty if no connection was selected.
     pub connection: String,
-    /// The name of the reason.
+    /// The name of the reason why the IKE peer was refused.
     pub reason: &'static str,
-    /// The peer's offer.
+    /// The proposals or traffic selectors that the refused peer offered, as text.
     pub offered: String,
     /// The offers that the gateway would accept.
     pub accepted: String,
@@ -106,10 +106,10 @@ const AFTER_LOGIN: [Refusal; 6] = [
     Refusal::PoolExhausted,
 ];
 
-/// The key of a row: address, identity and reason.
+/// The key in the table of refused peers: the peer's address, its identity and the reason.
 type Key = (IpAddr, String, &'static str);
 
-/// The last peers that were refused.
+/// A bounded table of the IKE peers that the gateway refused most recently.
 #[derive(Debug, Default)]
 pub(crate) struct RefusedPeers {
     rows: BTreeMap<Key, RefusedPeerReply>,
@@ -167,7 +167,7 @@ impl RefusedPeers {
         }
     }
 
-    /// Returns all rows, most recent first.
+    /// Returns the refused IKE peers, most recent first.
     pub(crate) fn list(&self) -> Vec<RefusedPeerReply> {
         let mut rows: Vec<_> = self.rows.values().cloned().collect();
         rows.sort_by_key(|row| Reverse(row.last));
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn floods_displace_their_own_rows_and_unfinished_handshakes_are_not_logged() {
+    fn flood_of_refused_peers_evicts_only_its_own_entries_and_half_open_sas_are_not_logged() {
         let (mut peers, now) = (RefusedPeers::default(), Nanos::from_secs(100));
         peers.add(Nanos::ZERO, refused(0, Some("a client to help")));
         peers.add(Nanos::ZERO, RefusedPeer { reason: Refusal::NoProposal, ..refused(1, None) });

@@ -2,15 +2,16 @@
 //! initiated at once.
 //!
 //! ```text
-//!   two IKE SAs --> check the liveness of both --> after 5 s, close one --> the peer initiates again: one round
-//!                                              '-> after two rounds, keep both and report a problem
+//!   two IKE SAs --> check the liveness of both --> after 5 s, close one
+//!     --> the peer initiates again: one round
+//!     --> after two rounds, keep both and report a problem
 //! ```
 
 use crate::limits;
 use holdfast_ike::{DuplicateSas, IkeSpi};
 use holdfast_packet::Nanos;
 
-/// The next thing to do about two IKE SAs.
+/// The next action for resolving duplicate IKE SAs with one peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     CheckLiveness([IkeSpi; 2]),
@@ -21,7 +22,7 @@ pub(super) enum Action {
 /// counts again.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Duplicates {
-    /// The present pair, and when it was first seen.
+    /// The current pair of duplicate IKE SAs, and the time at which it was first seen.
     seen: Option<(DuplicateSas, Nanos)>,
     /// The number of IKE SAs that there were when a working one was last closed, until there are as
     /// many again.
@@ -34,8 +35,8 @@ pub(super) struct Duplicates {
 }
 
 impl Duplicates {
-    /// Takes the present pair, if there is one. `has_answered` returns whether an IKE SA was heard
-    /// after a given time.
+    /// Returns the next action for the current pair of duplicate IKE SAs, if there is a pair.
+    /// `has_answered` returns whether an IKE SA was heard after a given time.
     pub(super) fn review(
         &mut self,
         now: Nanos,
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_that_follow_our_own_initiation_are_always_reduced() {
+    fn duplicate_ike_sas_after_our_own_initiation_are_always_closed() {
         let mut duplicates = Duplicates::default();
         for at_s in [30, 60, 90, 120] {
             duplicates.note_initiation();
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pile_of_ike_sas_is_reduced_to_one_unless_the_peer_refills_it() {
+    fn duplicate_ike_sas_are_reduced_to_one_unless_the_peer_recreates_them() {
         let mut duplicates = Duplicates::default();
         assert!((2..=6).rev().all(|count| closes(
             &mut duplicates,

@@ -24,7 +24,7 @@ pub(crate) enum Evidence {
     Reply,
     /// A request or an announcement, which only a host that has the address sends.
     Claim,
-    /// The owner's report to a standby.
+    /// The active member's neighbour cache, as reported to a standby.
     OwnerReport,
 }
 
@@ -40,9 +40,10 @@ impl Evidence {
 enum Stage {
     /// The MAC address in use has not answered since the rival appeared.
     Unanswered,
-    /// The MAC address in use has answered since.
+    /// The MAC address in use has answered since a second MAC address appeared for the neighbour.
     Answered,
-    /// The rival was heard again after that.
+    /// The second MAC address was heard again after the one in use answered, so both hosts are
+    /// alive.
     Conflict,
 }
 
@@ -60,7 +61,7 @@ struct Displaced {
     mac: MacAddr,
     /// This MAC address gets the traffic back if it answers before this time.
     until: Nanos,
-    /// Whether it was in conflict with the MAC address that replaced it.
+    /// Whether the displaced MAC address was in conflict with the MAC address that replaced it.
     was_in_conflict: bool,
 }
 
@@ -144,7 +145,7 @@ impl ConflictState {
         (was == Some(Stage::Answered), probes)
     }
 
-    /// Records that `new` takes the place of `old`.
+    /// Records that a neighbour's traffic now goes to the MAC address `new` instead of `old`.
     pub(super) fn replace(&mut self, now: Nanos, old: MacAddr, new: MacAddr) {
         let rival = self.rival(now).filter(|rival| rival.mac == new);
         let was_in_conflict = rival.is_some_and(|rival| rival.stage == Stage::Conflict);
@@ -170,11 +171,11 @@ impl ConflictState {
 pub struct AddressConflict {
     /// The neighbour as the operator knows it, such as `target web1`.
     pub neighbour: String,
-    /// Its IP address.
+    /// The IP address that two hosts answer for.
     pub address: IpAddr,
     /// The MAC address that gets the traffic.
     pub used: MacAddr,
-    /// The other MAC address.
+    /// The second MAC address that answers for the IP address, and gets no traffic.
     pub other: MacAddr,
     /// Whether the other MAC address had the traffic until it stopped answering.
     pub is_other_silent: bool,

@@ -22,7 +22,7 @@ pub(crate) enum Punted {
     Ike(Datagram, MacAddr),
     /// An ICMP "fragmentation needed" or "packet too big" message.
     TooNarrow(PacketTooBig),
-    /// Any other frame.
+    /// A frame from a worker that is malformed or of no interest to the control plane.
     Other,
 }
 

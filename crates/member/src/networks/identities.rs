@@ -65,8 +65,8 @@ fn digest(identity: &Identity, seed: u64) -> u32 {
 mod tests {
     use super::*;
 
-    /// If the digest changed, a successor running another release would send flows to different
-    /// targets.
+    /// Checks that the digest of a peer's identity is stable and ignores case. If the digest
+    /// changed, a successor running another release would send flows to different targets.
     #[test]
     fn identity_digest_is_stable_and_case_insensitive() {
         let of = |name: &str| digest(&Identity::Email(name.to_owned()), 7);

@@ -47,7 +47,7 @@ pub(crate) enum QueryRate {
 /// The effect of a received address mapping on the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Heard {
-    /// Nothing changed.
+    /// The neighbour's MAC address was already known, so the cache is unchanged.
     Known,
     /// The MAC address is new or has changed.
     Changed,
@@ -544,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_keeps_its_traffic_whichever_host_answers_first() {
+    fn gateway_keeps_its_mac_address_in_an_arp_conflict_whichever_host_answers_first() {
         for hosts in [[MAC, OTHER], [OTHER, MAC]] {
             let mut neighbours = contested_gateway(QueryRate::Often);
             assert_eq!(answer(&mut neighbours, &hosts, 20_000), 4, "one question in five seconds");
@@ -568,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_believes_the_owner_and_verifies_an_announcement_when_it_takes_over() {
+    fn standby_uses_the_owners_mac_addresses_and_verifies_a_gratuitous_arp_on_failover() {
         for (hosts, used) in [(&[OTHER, MAC][..], MAC), (&[OTHER], OTHER)] {
             let mut standby = contested_gateway(QueryRate::Never);
             standby.heard(Nanos::from_ms(1_500), PEER, MAC, Evidence::OwnerReport, false);

@@ -38,7 +38,7 @@ struct HeldBack {
 /// A sweep that moves the policies of connections whose metric has changed.
 #[derive(Debug)]
 struct Reordering {
-    /// The names of those connections.
+    /// The names of the connections whose routing metric has changed.
     connections: BTreeSet<String>,
     /// The first Child SA that the sweep has not visited.
     next: Bound<Spi>,
@@ -49,7 +49,7 @@ struct Reordering {
 #[derive(Debug)]
 pub(crate) struct TablesKeeper {
     policies: Spd<SaRef>,
-    /// The highest [age](age_of) among the policies.
+    /// The [creation rank](age_of) of the newest Child SA that has a security policy.
     newest: u64,
     /// Child SAs created by a peer's rekey. Traffic stays on the old SA until the peer is known to
     /// have the new SA. The list is short, because the peer's next message clears an entry.
@@ -401,7 +401,7 @@ impl TablesKeeper {
         self.dirty |= self.ike_spis.set(spi.0, exists) && exists;
     }
 
-    /// Marks the tables as changed.
+    /// Marks the workers' forwarding tables as changed, so that they are published again.
     pub(crate) fn mark_changed(&mut self) {
         self.dirty = true;
     }
@@ -547,7 +547,7 @@ impl TablesKeeper {
         self.unreviewed.is_empty()
     }
 
-    /// Returns when the next slice is to be reviewed or reordered.
+    /// Returns when the next batch of security policies is due to be rebuilt or reordered.
     pub(crate) fn reload_due(&self) -> Option<Nanos> {
         (!self.is_complete() || self.reordering.is_some()).then_some(self.review_due)
     }
@@ -567,7 +567,8 @@ impl TablesKeeper {
         self.dirty = dirty || self.is_complete();
     }
 
-    /// Finishes the review at once, because the policies are needed now.
+    /// Rebuilds all remaining security policies from the replicated records at once, because they
+    /// are needed now.
     pub(crate) fn reload_rest(&mut self, state: &State, mask: u32) {
         self.review(usize::MAX, state, mask);
     }

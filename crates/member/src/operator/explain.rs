@@ -89,13 +89,13 @@ struct Findings {
     ports_known: bool,
     /// The packet length from the request; 0 if unspecified.
     length: usize,
-    /// The worker that has its SA.
+    /// The index of the worker thread that has the flow's SA.
     worker: u32,
     /// The worker's handling of the flow.
     explanation: Explanation,
     /// The SA that the flow's policy selects.
     child: Option<ChildSa>,
-    /// The target of its next packet.
+    /// The load-balancing target that the flow's next packet goes to.
     target: Option<TargetReply>,
     /// Whether the target is on this member's own host, so that the flow never uses the inside
     /// network.

@@ -48,12 +48,12 @@ impl From<FlowQuery> for FlowListRequest {
     }
 }
 
-/// A page the workers are filling.
+/// A page of `holdfast flow list` that is being collected from the workers.
 #[derive(Debug)]
 pub(super) struct FlowPage {
     /// The operator's request ID, which also identifies the queries to the workers.
     operator: u64,
-    /// The remainder of the query. Its worker has been asked.
+    /// The cursor for the rest of the flow list. The worker that it names has been queried.
     rest: FlowQuery,
     reply: FlowList,
     /// The number of flows beyond the limit.

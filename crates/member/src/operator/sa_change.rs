@@ -25,7 +25,7 @@ struct SaSelection {
     child_spi: Option<Spi>,
     /// The peer's address, with or without its port, or its identity.
     peer: Option<String>,
-    /// The connection.
+    /// The name of the configured IKE connection.
     connection: Option<String>,
 }
 

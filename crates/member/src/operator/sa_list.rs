@@ -86,7 +86,7 @@ pub(super) fn limit(wanted: u64) -> usize {
 pub(super) struct PendingCounters {
     /// The operator's request ID, which also identifies the queries to the workers.
     operator: u64,
-    /// The number of outstanding answers.
+    /// The number of counter queries that the workers have not answered yet.
     missing: usize,
     page: SaList,
     pub(super) until: Nanos,

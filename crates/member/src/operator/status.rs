@@ -28,17 +28,17 @@ use std::net::{IpAddr, Ipv4Addr};
 /// The overall status, as seen by one member.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StatusReply {
-    /// The member that answers.
+    /// The ID of the cluster member that produced this status.
     pub member: MemberId,
     /// The member's role.
     pub role: Role,
-    /// The end of its lease; `None` without one.
+    /// The end of the member's ownership lease; `None` if it has no lease.
     pub lease_until: Option<Nanos>,
     /// The primary common address.
     pub common: Ipv4Addr,
     /// The other common addresses.
     pub further_commons: Vec<IpAddr>,
-    /// The address targets reply to.
+    /// The cluster's floating address on the inside network, to which targets send replies.
     pub inside: Ipv4Addr,
     /// Whether the outside port has a link.
     pub outside_up: bool,
@@ -48,15 +48,15 @@ pub struct StatusReply {
     pub problems: Vec<Problem>,
     /// The replication status.
     pub cluster: ClusterStatusReply,
-    /// How many IKE SAs there are.
+    /// The number of IKE SAs in the cluster.
     pub ike_sas: usize,
     /// The Child SAs, at most [`crate::limits::STATUS_CHILDREN_MAX`] of them.
     pub child_sas: Vec<ChildSa>,
-    /// How many Child SAs there are.
+    /// The number of Child SAs in the cluster.
     pub child_sas_total: usize,
     /// The number of Child SAs that a successor could adopt.
     pub child_sas_ready: usize,
-    /// The targets.
+    /// The status of each load-balancing target (backend).
     pub targets: Vec<TargetReply>,
 }
 
@@ -65,23 +65,23 @@ pub struct StatusReply {
 pub struct ClusterStatusReply {
     /// The policy for choosing the owner among eligible members.
     pub succession: SuccessionPolicy,
-    /// The member that answers.
+    /// The ID of the cluster member that produced this status.
     pub member: MemberId,
-    /// Its boot counter.
+    /// The boot counter of the member that produced this status.
     pub incarnation: Incarnation,
-    /// The Raft term it is in.
+    /// The member's current Raft term.
     pub term: u64,
-    /// The leader in that term, if known.
+    /// The leader of the current Raft term, if known.
     pub leader: Option<MemberId>,
-    /// The last entry known to be committed.
+    /// The index of the last Raft log entry known to be committed.
     pub commit_index: u64,
-    /// The last entry applied here.
+    /// The index of the last Raft log entry that this member has applied.
     pub applied_index: u64,
     /// The owner of the common address according to the replicated state.
     pub owner: Option<Owner>,
     /// The time at which this member learned of the current owner.
     pub owner_since: Option<Nanos>,
-    /// All members.
+    /// The status of every cluster member.
     pub members: Vec<MemberReply>,
     /// The number of other members that could take over immediately; known only on the leader.
     pub successors_ready: Option<usize>,
@@ -104,9 +104,9 @@ pub struct ClusterStatusReply {
 /// A member's Raft voting status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VotingStatus {
-    /// It votes.
+    /// The member votes in Raft elections and commits.
     Voter,
-    /// It receives the log and does not vote yet.
+    /// The member receives the Raft log, but does not vote yet.
     Learner,
     /// The member still votes, but is being removed.
     Leaving,
@@ -119,11 +119,12 @@ pub struct MemberReply {
     pub id: MemberId,
     /// Whether this is the answering member.
     pub this: bool,
-    /// Whether it leads.
+    /// Whether the member is the Raft leader.
     pub leader: bool,
     /// Whether the member was heard from recently.
     pub reachable: bool,
-    /// The last entry it is known to have; only the leader knows.
+    /// The index of the last Raft log entry that the member is known to have. Only the leader knows
+    /// it.
     pub matched_index: Option<u64>,
     /// Whether the member is a witness, which votes but never becomes the owner.
     pub witness: bool,
@@ -137,7 +138,8 @@ pub struct MemberReply {
     pub unready_sas: u64,
     /// The member's software release and supported feature level, once reported.
     pub version: Option<(String, u32)>,
-    /// The usual round trip to it, in nanoseconds; `None` while it does not answer.
+    /// The median round-trip time to the member, in nanoseconds; `None` while the member does not
+    /// answer.
     pub round_trip_ns: Option<u64>,
 }
 
@@ -145,7 +147,7 @@ pub struct MemberReply {
 pub(super) struct TakeoverReadiness {
     /// Whether a successor could adopt the SA.
     pub(super) ready: bool,
-    /// The explanation.
+    /// The text that tells the operator why the SA is or is not ready for a failover.
     pub(super) reason: String,
 }
 

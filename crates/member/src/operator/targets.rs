@@ -10,25 +10,25 @@ use holdfast_cluster::{Command, MemberId, TargetId, level};
 use holdfast_packet::{MacAddr, Nanos};
 use std::net::IpAddr;
 
-/// One target.
+/// The status of one load-balancing target (backend), for `holdfast target list`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TargetReply {
     /// The target's ID.
     pub id: TargetId,
-    /// Its configured name.
+    /// The target's configured name.
     pub name: String,
-    /// Its address on the inside network.
+    /// The target's address on the inside network.
     pub address: IpAddr,
-    /// Its configured weight.
+    /// The target's configured load-balancing weight.
     pub weight: u32,
     /// Whether the operator is draining the target.
     pub draining: bool,
-    /// Seconds until the deadline of its drain, if the drain has one; 0 once the deadline has
+    /// The seconds until the target's drain deadline, if the drain has one; 0 once the deadline has
     /// passed.
     pub drain_deadline_s: Option<u64>,
     /// The target's MAC address, if resolved.
     pub mac: Option<MacAddr>,
-    /// Whether it answers ARP.
+    /// Whether the target answers ARP or neighbour discovery.
     pub up: bool,
     /// The packet delivery method.
     pub delivery: Delivery,
@@ -36,7 +36,8 @@ pub struct TargetReply {
     pub member: Option<MemberId>,
     /// The state of the owner announcement to the target.
     pub notice: NoticeState,
-    /// Whether it should have acknowledged by now.
+    /// Whether the target has failed to acknowledge the announcement of the cluster's owner in
+    /// time.
     pub overdue: bool,
     /// The number of this member's owner announcements that the target refused.
     pub refused: u64,

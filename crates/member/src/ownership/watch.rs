@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stopped_worker_is_found_within_a_lease() {
+    fn watchdog_detects_a_stopped_worker_within_one_lease() {
         assert_eq!(found_after_ms(Timing::DEFAULT, stopped), Some(25));
         assert_eq!(found_after_ms(Timing::FAST, stopped), Some(14));
         assert_eq!(found_after_ms(Timing::RELAXED, stopped), Some(180));

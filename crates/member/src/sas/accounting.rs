@@ -25,7 +25,7 @@ use std::net::IpAddr;
 /// of operator queries count up from 1.
 const QUERY_TAG: u64 = 1 << 62;
 
-/// The sessions of this ownership.
+/// The RADIUS accounting state of the user sessions since this member became the owner.
 #[derive(Debug, Default)]
 pub(crate) struct Accounts {
     /// The traffic of each session's deleted Child SAs.

@@ -4,7 +4,7 @@
 //!   TakeOwnership applied: every record is inherited
 //!      | SA loaded into its worker or into IKE
 //!      v
-//!   [established] --CarryOn, one batch in the log at a time--> adopted by this ownership
+//!   [established] --AdoptRecords, one batch at a time--> adopted by this ownership
 //!                 \-Hold(failed), if the record is unreadable--> kept, deleted on expiry
 //! ```
 //!
@@ -31,9 +31,9 @@ pub(crate) struct Adoption {
     established: VecDeque<RecordName>,
     /// Records that cannot be adopted and are waiting to be put on hold, with the reason.
     failed: VecDeque<(RecordName, String)>,
-    /// The batch in the log.
+    /// The uncommitted log entry that adopts a batch of the previous owner's SA records.
     batch: Option<ProposalId>,
-    /// The earliest time for the next entries.
+    /// The earliest time for proposing the next log entries that adopt SA records.
     next: Nanos,
     /// Records changed by this owner's entries that are proposed but not yet applied.
     touched: BTreeMap<RecordName, u64>,
@@ -41,7 +41,7 @@ pub(crate) struct Adoption {
     /// The expiry times of the records on hold.
     expiry: BTreeSet<(Nanos, RecordName)>,
     expiry_of: BTreeMap<RecordName, Nanos>,
-    /// The start of this ownership, until it has adopted all records.
+    /// The time at which this member took over; `None` once it has adopted all SA records.
     begun: Option<Nanos>,
 }
 

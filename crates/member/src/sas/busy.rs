@@ -27,7 +27,8 @@ impl Report {
 #[derive(Debug, Clone, Copy)]
 struct History {
     latest: Report,
-    /// The times and right edges of two earlier reports, the older one first.
+    /// The time and the highest inbound sequence number of two earlier traffic reports, the older
+    /// report first.
     marks: [(Nanos, u64); 2],
 }
 
@@ -101,19 +102,19 @@ mod tests {
     }
 
     #[test]
-    fn a_steady_flow_is_extrapolated_even_if_it_is_young() {
+    fn sequence_number_forecast_extrapolates_a_steady_flow_even_if_it_just_began() {
         assert_eq!(forecast(steady(0..=1_000), u64::MAX), Some(8_800));
         assert_eq!(forecast(steady(975..=1_000), u64::MAX), Some(8_800));
     }
 
     #[test]
-    fn a_burst_or_a_flow_that_has_ended_is_not_extrapolated() {
+    fn sequence_number_forecast_ignores_bursts_and_ended_flows() {
         assert_eq!(forecast([(900, 64), (901, 164)], u64::MAX), Some(363));
         assert_eq!(forecast(steady(0..=800), u64::MAX), None);
     }
 
     #[test]
-    fn a_forecast_stays_within_the_lifetime() {
+    fn sequence_number_forecast_stays_within_the_sa_lifetime() {
         assert_eq!(forecast(steady(0..=1_000), 8_100), Some(8_100));
     }
 }

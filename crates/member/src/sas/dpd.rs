@@ -18,7 +18,8 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
-/// The ID of these queries to the workers. The IDs of operator queries count up from the bottom.
+/// The ID of the counter queries that dead peer detection sends to the workers. The IDs of operator
+/// queries count up from the bottom.
 pub(crate) const QUERY_ID: u64 = u64::MAX;
 
 /// The number of packets that each SA had accepted when its worker last reported, and the time of

@@ -15,7 +15,7 @@ use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// A request that waits for the next batch.
+/// A request for more ESP sequence numbers that waits to be proposed in the next batch.
 #[derive(Debug, Clone, Copy)]
 struct QueuedRequest {
     item: GrantItem,
@@ -23,11 +23,12 @@ struct QueuedRequest {
     horizon: Option<u64>,
 }
 
-/// The latest request of an SA that is in the log.
+/// An SA's latest request for sequence numbers that is proposed but not yet committed.
 #[derive(Debug, Clone, Copy)]
 struct ProposedRequest {
     at: Nanos,
-    /// See [`Wanted::horizon`].
+    /// The inbound sequence number limit (horizon) that the request leads to, if a worker asked for
+    /// one.
     horizon: Option<u64>,
 }
 
@@ -85,7 +86,7 @@ impl Grants {
         self.pending(now, spi, Direction::Inbound)?.horizon
     }
 
-    /// Lets the next batch leave without the usual pause.
+    /// Lets the next batch of sequence number requests be proposed without the usual pause.
     pub(crate) fn hurry(&mut self) {
         if !self.wanted.is_empty() {
             self.flush_at = self.flush_at.min(self.urgent_at);
@@ -127,12 +128,12 @@ impl Grants {
         self.wanted.len() + self.asked.len() + self.skipping.len()
     }
 
-    /// Returns when the next batch is due.
+    /// Returns when the next batch of sequence number requests is due to be proposed.
     pub(crate) fn due(&self) -> Option<Nanos> {
         (!self.wanted.is_empty()).then_some(self.flush_at)
     }
 
-    /// Returns the batch to propose now, which may be empty.
+    /// Returns the sequence number requests to propose to the Raft log now, which may be none.
     pub(crate) fn batch(&mut self, now: Nanos) -> Vec<GrantItem> {
         if self.wanted.is_empty() || now < self.flush_at {
             return Vec::new();
@@ -140,7 +141,7 @@ impl Grants {
         self.wanted.values().take(GRANTS_MAX).map(|wanted| wanted.item).collect()
     }
 
-    /// Notes that `batch` was proposed.
+    /// Notes that a batch of sequence number requests was proposed to the Raft log.
     pub(crate) fn proposed(&mut self, now: Nanos, batch: &[GrantItem]) {
         for item in batch {
             let key = (item.spi, item.direction);
@@ -174,8 +175,9 @@ impl Grants {
         (self.commit_us / 1_000).saturating_sub(limits::GRANT_COMMIT_ORDINARY_MS)
     }
 
-    /// Returns the time of traffic that a step needs so that no packet waits for the next one. A
-    /// steady SA requests it one step less one commit before its horizon.
+    /// Returns the milliseconds of traffic that a grant of inbound sequence numbers must cover so
+    /// that no packet waits for the next grant. A steady SA requests that grant one step less one
+    /// commit before it reaches its limit.
     pub(crate) fn step_for_commits_ms(&self) -> u64 {
         let commit_ms = (self.commit_us / 1_000).min(limits::GRANT_COMMIT_COVERED_MS_MAX);
         2 * (commit_ms + limits::GRANT_BATCH_MS) + commit_ms / 2
@@ -248,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn an_urgent_request_skips_the_batching_pause_but_not_a_busy_log() {
+    fn urgent_sequence_number_request_skips_batching_but_waits_for_a_busy_log() {
         let mut grants = Grants::default();
         let now = Nanos::from_ms(10);
         grants.proposed(now, &[]);
@@ -261,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_outlasts_two_commits_up_to_a_limit() {
+    fn sequence_number_grant_lasts_longer_than_two_commits_up_to_a_limit() {
         let after_commits_of = |ms: u64| {
             let mut grants = Grants::default();
             for now in (0..60).map(Nanos::from_secs) {

@@ -22,19 +22,19 @@ pub(crate) struct Loading {
     busy: VecDeque<Spi>,
     /// All Child SAs, including those in `busy`.
     children: VecDeque<Spi>,
-    /// The entries of `children` that were loaded early.
+    /// The Child SAs that were loaded out of turn and are still in the `children` queue.
     loaded: BTreeSet<Spi>,
-    /// The IKE SAs of `busy`.
+    /// The IKE SAs of the Child SAs with recent traffic, which are loaded first after a failover.
     busy_ike_sas: VecDeque<IkeSpi>,
     /// All IKE SAs, including those in `busy_ike_sas`.
     ike_sas: VecDeque<IkeSpi>,
-    /// The entries of `ike_sas` that were loaded early.
+    /// The IKE SAs that were loaded out of turn and are still in the `ike_sas` queue.
     loaded_ike_sas: BTreeSet<IkeSpi>,
     slices: Slices,
 }
 
-/// Half of the controller's time is left for messages, and for the workers where they share its
-/// core.
+/// The pause between batches of SAs that are loaded after a failover. It leaves half of the control
+/// thread's time for messages, and for the workers where they share its core.
 const PAUSE: Pause = Pause { times: 1, least_ms: 0, most_ms: limits::LOAD_PAUSE_MS_MAX };
 
 impl Loading {
@@ -78,12 +78,12 @@ impl Loading {
         }
     }
 
-    /// Returns when the next slice is due, if any remains.
+    /// Returns when the next batch of SAs is due to be loaded, if any SAs remain.
     pub(crate) fn due(&self) -> Option<Nanos> {
         (!self.is_done()).then_some(self.slices.due())
     }
 
-    /// Returns whether to load a slice now.
+    /// Returns whether to load the next batch of SAs now.
     pub(crate) fn begin_slice(&mut self, now: Nanos) -> bool {
         let more = !self.is_done();
         self.slices.begin(now, PAUSE, more)
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn at_most_half_of_the_time_goes_to_loading_whatever_else_arrives() {
+    fn loading_sas_after_failover_takes_at_most_half_of_the_control_threads_time() {
         let children = (256..100_000).map(spi).collect();
         let mut loading = Loading { children, ..Loading::default() };
         let (mut now, mut slices_us, mut messages_us) = (Nanos::from_secs(10), 0, 0);

@@ -82,7 +82,7 @@ pub(crate) struct Inherited {
     pub(crate) known_to_peer: bool,
 }
 
-/// A renewal to begin.
+/// A rekey, synchronization or re-establishment of an SA that is due after a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Renewal {
     pub(crate) subject: Subject,
@@ -108,7 +108,7 @@ struct Plan {
     urgent_again: Nanos,
 }
 
-/// The renewals of one ownership.
+/// The schedule for rekeying, synchronizing or re-establishing the SAs that this member took over.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Renewals {
     children: BTreeMap<Spi, Child>,

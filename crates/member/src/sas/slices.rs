@@ -12,14 +12,14 @@ pub(crate) struct Pause {
     /// The pause as a multiple of the slice's duration. With 1, the work takes at most half of the
     /// controller's time.
     pub(crate) times: u64,
-    /// The shortest pause.
+    /// The shortest pause between two batches of background work.
     pub(crate) least_ms: u64,
     /// The longest pause, so that a controller that was descheduled does not lose the same time
     /// again.
     pub(crate) most_ms: u64,
 }
 
-/// The schedule of the next slice.
+/// The schedule of a long background task that runs in batches (slices) with pauses between them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Slices {
     /// The start of the last slice, until its duration is known.
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pause_is_proportional_to_the_slice_duration_within_bounds() {
+    fn pause_between_background_batches_is_proportional_to_their_duration_within_bounds() {
         let pause = Pause { times: 4, least_ms: 2, most_ms: 10 };
         let mut slices = Slices::default();
         let mut now = Nanos::from_secs(1);

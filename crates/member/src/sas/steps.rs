@@ -1,4 +1,4 @@
-//! The sizes of grants.
+//! Decides how many ESP sequence numbers are granted to an SA in one log entry.
 //!
 //! # How far the horizon lies ahead
 //!
@@ -75,7 +75,8 @@ impl Demand {
 pub(crate) struct Step {
     /// The rate that the worker measured.
     pub(crate) rate_pps: u64,
-    /// See [`Demand::doublings`].
+    /// The number of times that the smallest grant is doubled because of load; see
+    /// [`Demand::doublings`].
     pub(crate) doublings: u64,
     /// The cluster's feature level.
     pub(crate) level: u32,
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_follow_the_rate_within_the_bounds_of_the_level() {
+    fn sequence_number_grants_scale_with_the_packet_rate_within_feature_level_limits() {
         assert_eq!(step(10, ACCESS_RULES).outbound(false), 1_024);
         assert_eq!(step(20_000, ACCESS_RULES).outbound(false), 20_000);
         assert_eq!(step(10_000_000, ACCESS_RULES).outbound(false), 65_536);
@@ -154,20 +155,20 @@ mod tests {
     }
 
     #[test]
-    fn a_horizon_follows_a_peer_that_counted_on_during_an_outage() {
+    fn inbound_sequence_limit_catches_up_with_a_peer_that_kept_sending_in_an_outage() {
         assert_eq!(horizon_packets(500, 100, 128), 500);
         assert_eq!(horizon_packets(500, 5_128, 128), 5_500);
     }
 
     #[test]
-    fn a_planned_horizon_is_topped_up_to_one_step_ahead_and_no_further() {
+    fn uncommitted_inbound_sequence_limit_is_raised_to_at_most_one_grant_ahead() {
         assert_eq!(top_up_packets(500, 1_000, 1_250), 0);
         assert_eq!(top_up_packets(500, 1_000, 1_200), 300);
         assert_eq!(top_up_packets(500, 1_000, 400), 1_100);
     }
 
     #[test]
-    fn steps_grow_only_while_the_controller_gets_too_many_requests() {
+    fn sequence_number_grants_grow_only_while_too_many_are_requested() {
         let after_a_second_of = |per_s: u64| {
             let mut demand = Demand::default();
             (1..=500).for_each(|turn| demand.add(Nanos::from_ms(2 * turn), per_s / 500));
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_doubled_step_is_at_most_two_seconds_of_traffic() {
+    fn enlarged_sequence_number_grant_covers_at_most_two_seconds_of_traffic() {
         let doubled = |rate_pps| Step { rate_pps, doublings: 6, level: LARGE_GRANTS }.inbound(25);
         assert_eq!([10, 1_000, 10_000, 1_000_000].map(doubled), [64, 2_000, 4_096, 25_000]);
     }

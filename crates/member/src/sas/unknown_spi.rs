@@ -2,7 +2,7 @@
 //!
 //! A peer can have a Child SA that the cluster does not have, because the Delete was lost in a
 //! failover or the operator forced a quorum. All its packets are dropped until it notices. The
-//! owner therefore notifies the peer through its IKE SA (`disown` in the `ike` crate), which is
+//! owner therefore notifies the peer through its IKE SA (`Ike::notify_unknown_spi`), which is
 //! protected and acknowledged.
 //!
 //! ```text
@@ -36,7 +36,7 @@ use std::net::IpAddr;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct UnknownSpis {
     gone: BTreeMap<Spi, Nanos>,
-    /// The keys of `gone`, oldest first.
+    /// The SPIs of recently deleted Child SAs, oldest first.
     order: VecDeque<Spi>,
     notified: BTreeMap<IkeSpi, Nanos>,
 }

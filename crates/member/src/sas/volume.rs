@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   0 ------------------ 80% to 90% ------------------ lifetime
-//!          Fresh             |          Worn              |  Spent: no more traffic
+//!          Valid             |       SoftExpired          |  HardExpired: no more traffic
 //!                            '- rekey; traffic continues
 //! ```
 //!
@@ -73,7 +73,7 @@ pub(crate) enum LifetimeState {
 }
 
 impl Usage {
-    /// The state of a new SA.
+    /// The traffic volume of a new SA, which has carried nothing.
     pub(crate) const NOTHING: Self = Self { packets: 0, bytes: 0, packet_bytes: PACKET_BYTES };
 
     /// Combines the `bytes` counted between sequence numbers `first` and `last` with the
@@ -143,7 +143,8 @@ fn is_past_soft_limit(life: u64, carried: u64, spi: Spi) -> bool {
     life > 0 && carried >= life.saturating_sub(tenth).saturating_sub(earlier)
 }
 
-/// The volumes of the SAs of one ownership.
+/// The byte counts that SAs had when this member took over, and the SAs that have reached their
+/// volume limit.
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
     /// The bytes received and sent under earlier owners, if they were counted.
@@ -227,8 +228,8 @@ pub(crate) fn grant_item(
     (packets > 0).then_some(GrantItem { spi, direction, packets, bytes })
 }
 
-/// Returns [`LifetimeState::SoftExpired`] if an SA without ESN has been granted so many outbound numbers that it
-/// must be rekeyed.
+/// Returns [`LifetimeState::SoftExpired`] if an SA without ESN has been granted so many outbound
+/// numbers that it must be rekeyed.
 pub(crate) fn sequence_number_state(granted: u64, esn: bool) -> LifetimeState {
     if !esn && granted >= REKEY_SEQUENCE {
         LifetimeState::SoftExpired
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lifetime_bounds_the_outbound_reserve() {
+    fn volume_lifetime_limits_the_reserved_outbound_sequence_numbers() {
         let reserve = |packets, bytes| VolumeLifetime { packets, bytes }.reserve(1 << 20);
         assert_eq!(reserve(0, 0), 1 << 20);
         assert_eq!(reserve(1 << 32, 100 << 30), 1 << 20);
@@ -301,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn one_grant_follows_a_jump_and_admits_one_part_of_the_waiting_packets() {
+    fn grant_after_a_sequence_number_jump_admits_only_a_fraction_of_the_volume_lifetime() {
         let life = VolumeLifetime { packets: 0, bytes: 100_000_000 };
         let grant = |waiting| life.grant(&packets(0).with_ahead(50_000, waiting), 0, 65_536);
         assert_eq!(grant(10), 49_990 + 3_333);

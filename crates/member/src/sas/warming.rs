@@ -98,7 +98,7 @@ impl Warming {
         self.prepared.len()
     }
 
-    /// Returns when the next slice is due.
+    /// Returns when a standby is due to prepare the next batch of SAs for a failover.
     pub(crate) fn due(&self) -> Option<Nanos> {
         (!self.is_done()).then_some(self.slices.due())
     }

@@ -28,10 +28,10 @@ pub(super) struct Sweep {
     due: Option<Nanos>,
 }
 
-/// One pass over all IKE SAs.
+/// One pass over all IKE SAs in search of those that the configuration forbids.
 #[derive(Debug, Default)]
 struct Pass {
-    /// The last IKE SA that was looked at.
+    /// The last IKE SA that was checked against the configuration. The next batch starts after it.
     after: Option<IkeSpi>,
     /// The index of the connections in use, which the first slice builds.
     index: Option<Index>,

@@ -20,7 +20,7 @@ use holdfast_ike::{AccessPolicy, Verdict};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The plans in preparation.
+/// The previews of configuration changes (plans) that are being computed.
 #[derive(Debug, Default)]
 pub(super) struct Plans {
     /// Plans whose configuration the daemon is parsing, by operator, each with whether users stay
@@ -42,7 +42,7 @@ struct Count {
     policy: AccessPolicy,
     index: Index,
     withdrawn: Withdrawn,
-    /// The last IKE SA that was looked at.
+    /// The last IKE SA that was checked against the configuration. The next batch starts after it.
     after: Option<IkeSpi>,
 }
 

@@ -46,9 +46,10 @@ impl Withdrawn {
 #[derive(Debug)]
 pub(super) struct Index {
     places: BTreeMap<String, usize>,
-    /// The steps it takes to find out whether an SA goes on under a renamed connection.
+    /// The cost, in work units, of finding out whether an SA continues under a renamed connection.
     rename_steps: usize,
-    /// The steps it takes to compare an identity with all patterns.
+    /// The cost, in work units, of comparing a peer's identity with the identity patterns of all
+    /// connections.
     pattern_steps: usize,
 }
 
@@ -74,7 +75,7 @@ impl Index {
     }
 }
 
-/// The steps that are left in one slice.
+/// The units of work that remain in one batch of checking SAs against a configuration.
 #[derive(Debug)]
 pub(super) struct Budget(usize);
 

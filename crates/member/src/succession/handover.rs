@@ -68,7 +68,8 @@ pub(crate) enum Abort {
     Resume(String),
     /// This term's sequence numbers may be settled, so this member takes ownership in a new term.
     Reclaim(String),
-    /// The workers and the leadership stay as they are.
+    /// The switchover fails without any recovery: the workers and the Raft leadership stay as they
+    /// are.
     Fail(String),
 }
 

@@ -38,8 +38,8 @@ use reach::Reach;
 use report::HealthReport;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The state of the resources that only the I/O shell can observe. The shell reports all of them
-/// whenever one changes.
+/// The state of the resources that only the I/O shell can observe. The I/O shell reports all of
+/// them whenever one changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Resources {
     /// For outside and inside, whether a NIC queue passes no frames.
@@ -61,14 +61,14 @@ struct Leading {
     followers: BTreeMap<MemberId, Lag>,
     /// The time up to which the lease has been accounted for.
     accounted_until: Option<Nanos>,
-    /// Time without a lease since the last review.
+    /// The time that this leader has spent without its lease since the last health review.
     lapsed_ns: u64,
     /// How often the lease ran out since the last review.
     expiries: u32,
     /// The lease was valid when it was last accounted for.
     had_lease: bool,
-    /// Rises with each review in which the lease had gaps, and falls with each one in which it had
-    /// none.
+    /// A score of lease instability. It rises with each health review in which the lease had gaps,
+    /// and falls with each review in which it had none.
     lapses: u32,
 }
 
@@ -377,8 +377,8 @@ impl Succession {
         self.health.update_faults(&mut cx.out, &self.others, now);
     }
 
-    /// Records the shell's resource report. A change is sent to the other members at once, because
-    /// the owner waits only briefly for their reports.
+    /// Records the I/O shell's resource report. A change is sent to the other members at once,
+    /// because the owner waits only briefly for their reports.
     pub(crate) fn on_resources(&mut self, cx: &mut Context, now: Nanos, resources: Resources) {
         if resources.idle_disk_stalled && !self.health.resources.idle_disk_stalled {
             // An entry shows whether the other members' disks do better. Only a leader can propose

@@ -1,7 +1,7 @@
 //! Measures the round-trip times between members, and checks whether they allow an ownership lease.
 //!
 //! ```text
-//!   bulletin(sent) --------->
+//!   status(sent) ----------->
 //!                  <--------- echo(sent)      round trip = now - sent
 //! ```
 //!
@@ -19,7 +19,7 @@ use holdfast_cluster::MemberId;
 use holdfast_packet::Nanos;
 use std::collections::VecDeque;
 
-/// The round trips to one member.
+/// The recent round-trip times to another cluster member.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RoundTrips {
     newest_ns: VecDeque<u64>,

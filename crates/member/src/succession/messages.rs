@@ -1,5 +1,5 @@
-//! Messages between members outside the replication protocol, such as status messages (bulletins)
-//! and switchover offers.
+//! Messages between members outside the replication protocol, such as status messages and
+//! switchover offers.
 //!
 //! These messages are neither agreed on nor stored: each describes the moment at which it was sent,
 //! and old ones are ignored. They share the transport with the replica's messages, mostly in the
@@ -13,8 +13,8 @@
 //!                              | settings part | leaving }
 //! ```
 //!
-//! The message types after `answer` are sent only to members whose bulletins carry a timestamp,
-//! which shows that their release knows those types.
+//! The message types after `answer` are sent only to members whose status messages carry a
+//! timestamp, which shows that their release knows those types.
 
 use crate::settings::Verdict;
 use crate::succession::config_digests::{Digests, Entries};
@@ -53,17 +53,17 @@ pub(crate) enum MemberMessage {
         /// The ID of the switchover.
         number: u64,
     },
-    /// The answer to an offer.
+    /// A standby's acceptance or refusal of the owner's request to take over.
     Answer {
         /// The ID of the switchover.
         number: u64,
         /// The reason for declining; `None` if the sender is ready and is buffering frames.
         refusal: Option<String>,
     },
-    /// The immediate reply to a bulletin, which lets the bulletin's sender measure the round-trip
-    /// time.
+    /// The immediate reply to a status message, which lets the status message's sender measure the
+    /// round-trip time.
     Echo {
-        /// The bulletin's timestamp, on the clock of the bulletin's sender.
+        /// The status message's timestamp, on the clock of the status message's sender.
         sent: Nanos,
         /// The digest of each section of the replying member's configuration.
         digests: Digests,
@@ -115,7 +115,7 @@ pub(crate) enum MemberMessage {
 /// One entry of the owner's neighbour cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Neighbour {
-    /// The network.
+    /// The network, outside or inside, that the address is on.
     pub(crate) side: Side,
     /// The IP address.
     pub(crate) address: IpAddr,
@@ -123,10 +123,10 @@ pub(crate) struct Neighbour {
     pub(crate) mac: Option<MacAddr>,
 }
 
-/// The extended fields of a bulletin, which earlier releases neither send nor read.
+/// The extended fields of a status message, which earlier releases neither send nor read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct StatusExtension {
-    /// The bulletin's creation time, on the sender's clock.
+    /// The status message's creation time, on the sender's clock.
     pub(crate) sent: Option<Nanos>,
     /// The usual round trip from the sender to each other member, in nanoseconds.
     pub(crate) round_trips_ns: BTreeMap<MemberId, u64>,

@@ -26,7 +26,7 @@ impl LatestStatus {
     }
 }
 
-/// The other members, as they describe themselves.
+/// The latest status and health that the other cluster members have reported.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct OtherMembers {
     known: BTreeMap<MemberId, LatestStatus>,
@@ -43,7 +43,7 @@ pub(crate) struct OtherMembers {
     faults_began: BTreeMap<(MemberId, Fault), Nanos>,
     /// The number of Child SAs that each member has yet to prepare.
     unready_sas: BTreeMap<MemberId, u64>,
-    /// The members whose bulletins ask for an echo.
+    /// The members whose status messages ask for an echo.
     echoing: BTreeSet<MemberId>,
 }
 
@@ -87,7 +87,7 @@ impl OtherMembers {
         self.faults_began.get(&(member, fault)).copied()
     }
 
-    /// Returns whether `bulletin` is the first from this member since it started.
+    /// Returns whether `status message` is the first from this member since it started.
     pub(crate) fn is_new(&self, member: MemberId, bulletin: &StatusMessage) -> bool {
         let known = self.known.get(&member).map(|latest| latest.bulletin.incarnation);
         known != Some(bulletin.incarnation)
@@ -103,7 +103,7 @@ impl OtherMembers {
         self.known.get(&member).filter(|latest| !latest.is_silent(now))?.fit_since
     }
 
-    /// Records a member's echo of a bulletin that was sent at `sent`.
+    /// Records a member's echo of a status message that was sent at `sent`.
     pub(crate) fn echoed(&mut self, now: Nanos, from: MemberId, sent: Nanos) {
         self.round_trips.entry(from).or_default().add(now, sent);
     }

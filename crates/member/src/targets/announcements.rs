@@ -26,7 +26,7 @@ use holdfast_packet::{MacAddr, Nanos, Side};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// The owner's announcement to a target. The shell sends it over a mutually authenticated,
+/// The owner's announcement to a target. The I/O shell sends it over a mutually authenticated,
 /// encrypted connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnerAnnouncement {
@@ -36,7 +36,7 @@ pub struct OwnerAnnouncement {
     pub common: Ipv4Addr,
     /// All service addresses.
     pub services: Vec<IpAddr>,
-    /// The address targets reply through.
+    /// The cluster's floating address on the inside network, through which targets send replies.
     pub inside: Ipv4Addr,
     /// The current MAC address of the inside address.
     pub inside_mac: MacAddr,
@@ -45,7 +45,7 @@ pub struct OwnerAnnouncement {
     pub key: Option<MarkKey>,
 }
 
-/// An event from a target, authenticated by the shell.
+/// An event from a target, authenticated by the I/O shell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TargetEvent {
     /// The target's agent connected and needs to learn the current owner.
@@ -54,12 +54,12 @@ pub enum TargetEvent {
     Left,
     /// The target accepted the owner of this epoch.
     Acknowledged {
-        /// The epoch of the notice.
+        /// The ownership epoch in the announcement that the target answered.
         epoch: Epoch,
     },
     /// The target refused the announcement because it knows of a newer owner.
     Refused {
-        /// The epoch of the notice.
+        /// The ownership epoch in the announcement that the target answered.
         epoch: Epoch,
         /// The newer epoch that the target knows.
         known: Epoch,
@@ -76,7 +76,7 @@ pub enum TargetEvent {
 /// A target's own health report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TargetReport {
-    /// Whether all of its services accept connections.
+    /// Whether all services on the target accept connections.
     pub healthy: bool,
     /// The load in percent; 100 is fully loaded.
     pub load_percent: u32,
@@ -141,25 +141,25 @@ struct Entry {
     report: Option<(Nanos, TargetReport)>,
     /// The result of this member's health check, if there is one.
     serves: Option<bool>,
-    /// The standing last passed to the tables.
+    /// The target's eligibility and weight as last passed to the workers' tables.
     standing: Standing,
 }
 
 /// A target's eligibility and weight for new flows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Standing {
-    /// Whether it passes its health check, and `holdfast-target` does not say that its service is
-    /// down.
+    /// Whether the target passes its health check, and `holdfast-target` does not say that its
+    /// service is down.
     pub(crate) healthy: bool,
-    /// Whether it can take this owner's packets, which a target with marked delivery must
-    /// acknowledge.
+    /// Whether the target can accept this owner's packets. A target that gets GUE-encapsulated
+    /// packets must first acknowledge the owner.
     pub(crate) follows: bool,
-    /// Its weight in quarters of the configured one.
+    /// The target's effective load-balancing weight, in quarters of its configured weight.
     pub(crate) quarters: u32,
 }
 
 impl Standing {
-    /// The standing of a target that sends no reports.
+    /// The eligibility and weight of a target that sends no reports: healthy, at its full weight.
     const PLAIN: Self = Self { healthy: true, follows: true, quarters: QUARTERS };
 
     /// Returns whether the target may get new connections.
@@ -171,7 +171,7 @@ impl Standing {
 /// A target's full weight, in quarters.
 pub(crate) const QUARTERS: u32 = 4;
 
-/// A change of standing found by [`Announcements::review`].
+/// A change of a target's eligibility or weight for new flows, found by [`Announcements::review`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Change {
     pub(crate) target: TargetId,
@@ -324,7 +324,7 @@ impl Announcements {
         changes
     }
 
-    /// Returns a target's standing as of the last review.
+    /// Returns a target's eligibility and weight for new flows, as last computed.
     pub(crate) fn standing(&self, target: TargetId) -> Standing {
         self.entries.get(&target).map_or(Standing::PLAIN, |entry| entry.standing)
     }

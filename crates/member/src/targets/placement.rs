@@ -7,7 +7,7 @@
 //! ```text
 //!   owner      the table changes ---> scans its workers' flow tables, in batches
 //!                                          |
-//!              bulletin: ID of the list <--'  (list = deviating flows + table weights)
+//!              status: ID of the list <----'  (list = deviating flows + table weights)
 //!   standby        '---> new ID? fetches the list part by part ---> Placement
 //!                                                                       |
 //!              takes over: publishes the list to its workers <----------'
@@ -78,7 +78,7 @@ struct Scan {
 #[derive(Debug)]
 struct Fetch {
     number: u64,
-    /// The part that was asked for last.
+    /// The index of the part of the flow placement list that was last requested.
     part: u32,
     asked: Nanos,
     weights: Vec<(u64, u32)>,

@@ -24,11 +24,11 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Condition<'a> {
     pub(crate) target: &'a TargetConfig,
-    /// Whether its host answers.
+    /// Whether the target's host answers ARP or neighbour discovery.
     pub(crate) is_up: bool,
     pub(crate) standing: Standing,
     pub(crate) draining: bool,
-    /// Seconds until the deadline of its drain; 0 once the deadline has passed.
+    /// The seconds until the target's drain deadline; 0 once the deadline has passed.
     pub(crate) deadline_in_s: Option<u64>,
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct Retention {
     grace: BTreeMap<TargetId, Grace>,
     /// The targets that flows must leave.
     vacated: BTreeMap<TargetId, VacateCause>,
-    /// Counts the changes of `vacated`.
+    /// A counter that increases whenever the set of targets that flows must leave changes.
     version: u64,
     /// Whether any target served at the last review.
     any_served: bool,

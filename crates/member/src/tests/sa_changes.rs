@@ -30,8 +30,8 @@ fn negotiated() -> (SecretBytes, ChildSaParameters) {
     (state, child)
 }
 
-/// Returns a disk with `sas` copies of the negotiated IKE SA under different SPIs, each with its
-/// own Child SA.
+/// Returns a member's stored state with `sas` copies of the negotiated IKE SA under different SPIs,
+/// each with its own Child SA.
 fn disk(sas: u32) -> Recovered {
     let (record, child) = negotiated();
     let name = [child.inbound_spi, child.outbound_spi].map(|spi| spi.get().to_be_bytes()).concat();

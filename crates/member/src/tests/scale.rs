@@ -16,12 +16,12 @@ use std::collections::VecDeque;
 
 const SAS: u32 = 1_000;
 
-/// Returns a disk with `SAS` IKE SAs, each with one Child SA.
+/// Returns a member's stored state with `SAS` IKE SAs, each with one Child SA.
 fn full_disk() -> Recovered {
     disk_with(SAS)
 }
 
-/// Returns a disk with `sas` Child SAs spread over `ike_sas` IKE SAs.
+/// Returns a member's stored state with `sas` Child SAs spread over `ike_sas` IKE SAs.
 fn disk(ike_sas: u32, sas: u32) -> Recovered {
     disk_of(ike_sas, 0..sas)
 }
@@ -145,7 +145,7 @@ fn installed(commands: &[WorkerCommand]) -> Vec<Spi> {
 }
 
 #[test]
-fn workers_stay_in_fill_mode_until_the_last_sa_is_installed() {
+fn workers_hold_frames_for_unknown_sas_until_a_failover_has_installed_every_sa() {
     let mut now = Nanos::from_secs(1);
     let mut member = new_owner(&mut now);
     let (mut filled, mut served, mut all) = (0, 0, 0);
@@ -343,7 +343,8 @@ fn serve(member: &mut Member, now: Nanos, log: &mut LogSize, asked: &mut BTreeSe
     }
 }
 
-/// Checks counts, not times: no retained state may grow with the amount of work done.
+/// Checks, by counts and not by times, that the log and queues of 100,000 SAs stay bounded: no
+/// retained state may grow with the amount of work done.
 #[test]
 fn log_and_queues_of_a_hundred_thousand_sas_under_load_stay_within_their_bounds() {
     const MANY: u32 = 100_000;
@@ -515,7 +516,7 @@ fn record_adoption_pauses_so_that_grants_are_committed_promptly() {
 }
 
 #[test]
-fn a_changed_metric_reorders_the_policies_in_slices() {
+fn changed_connection_metric_reorders_security_policies_in_batches() {
     // Each client has a newer SA of the connection "backup", which carries its traffic while the
     // metrics are equal.
     let backup = |number| ChildSaParameters {

@@ -6,7 +6,7 @@ use crate::{OperatorReply, ReadingPurpose, SharedConfig};
 use holdfast_api::ResponseKind;
 
 #[test]
-fn plans_count_many_sas_in_slices_and_are_limited_in_number() {
+fn config_previews_count_affected_sas_in_batches_and_are_limited_in_number() {
     const SLICES: usize = 3;
     let mut member = member_of(0..(SLICES * SWEEP_STEPS) as u32);
     let mut now = Nanos::from_secs(1);

@@ -12,7 +12,7 @@ const CONTROLLER_PERCENT_MAX: u64 = 50;
 /// The longest outage under load, in percent of an idle cluster's.
 const OUTAGE_PERCENT_MAX: u64 = 150;
 
-/// The counters of a world at one moment. Traffic is counted in frames.
+/// The counters of a simulated cluster at one moment. Traffic is counted in frames.
 #[derive(Debug)]
 pub(super) struct Tally {
     at: Nanos,
@@ -63,7 +63,7 @@ pub struct Row {
     pub packets: u64,
     /// The packets that workers dropped.
     pub dropped: u64,
-    /// The mean number of horizons and ranges per second.
+    /// The mean number of sequence number grants per second, inbound and outbound.
     pub grants_per_s: u64,
     /// The mean load of the owner's controller.
     pub controller_percent: u64,

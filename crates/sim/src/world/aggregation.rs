@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn adjacent_ranges_stay_adjacent_and_a_stop_resumes_at_the_same_frame() {
+    fn packet_to_frame_conversion_keeps_sequence_ranges_adjacent_and_resumes_exactly() {
         let aggregation = Aggregation { packets: 16 };
         for middle in 1..100 {
             let before = aggregation.frames(&SequenceRange::new(1, middle));

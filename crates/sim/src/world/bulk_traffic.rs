@@ -10,7 +10,7 @@ use holdfast_cluster::{MemberId, StateChange, UnknownFields};
 use holdfast_member::testing;
 use holdfast_packet::{MacAddr, Side};
 
-/// The time between two deliveries of a crowd's frames.
+/// The interval at which the bulk traffic generator delivers its frames.
 const TICK_US: u64 = 200;
 
 /// The SAs in one log entry, and the time between two entries.
@@ -64,7 +64,7 @@ impl World {
             interval_ns.map(|interval_ns| Schedule { start, ramp_ns, interval_ns, turns: 0 });
     }
 
-    /// Returns the crowd's frame counters.
+    /// Returns the frame counters of the simulator's bulk traffic generator.
     #[must_use]
     pub fn crowd_counts(&self) -> CrowdCounts {
         self.crowd.as_ref().map(|crowd| crowd.counts).unwrap_or_default()

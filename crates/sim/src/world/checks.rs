@@ -17,7 +17,7 @@ const VIOLATIONS_MAX: usize = 16;
 pub enum Violation {
     /// Two members hold a lease at the same time.
     TwoLeases {
-        /// The time of the violation.
+        /// The simulation time at which the invariant was violated.
         at: Nanos,
         /// The members that hold a lease.
         members: Vec<MemberId>,
@@ -25,7 +25,7 @@ pub enum Violation {
     /// A term has two leaders, or the same leader again after a restart. This means that a vote was
     /// lost.
     TwoLeaders {
-        /// The time of the violation.
+        /// The simulation time at which the invariant was violated.
         at: Nanos,
         /// The Raft term.
         term: u64,
@@ -34,14 +34,14 @@ pub enum Violation {
     },
     /// A member sent from the common or inside address without a lease.
     SpokeWithoutLease {
-        /// The time of the violation.
+        /// The simulation time at which the invariant was violated.
         at: Nanos,
         /// The sending member.
         member: MemberId,
     },
     /// A sequence number, and so a nonce, was used twice under one SPI.
     NumberTwice {
-        /// The time of the violation.
+        /// The simulation time at which the invariant was violated.
         at: Nanos,
         /// The member that reused the number.
         member: MemberId,
@@ -54,7 +54,7 @@ pub enum Violation {
     /// original was sent before it was committed, so the next owner did not know it. This violates
     /// invariant 3 ("commit before send").
     RepeatedDifferently {
-        /// The time of the violation.
+        /// The simulation time at which the invariant was violated.
         at: Nanos,
         /// The member that sent the second version.
         member: MemberId,
@@ -63,7 +63,7 @@ pub enum Violation {
     },
     /// Two IKE messages have the same IV under one key.
     IvTwice {
-        /// The time of the violation.
+        /// The simulation time at which the invariant was violated.
         at: Nanos,
         /// The member that sent the second message.
         member: MemberId,
@@ -72,7 +72,7 @@ pub enum Violation {
     },
     /// A peer's packet was forwarded to the targets twice.
     DeliveredTwice {
-        /// The time of the violation.
+        /// The simulation time at which the invariant was violated.
         at: Nanos,
         /// The member that forwarded the duplicate.
         member: MemberId,
@@ -83,14 +83,14 @@ pub enum Violation {
     },
     /// A member sent cleartext, or a protocol other than ESP, IKE and ARP, on the outside network.
     ClearOutside {
-        /// The time of the violation.
+        /// The simulation time at which the invariant was violated.
         at: Nanos,
         /// The sending member.
         member: MemberId,
     },
     /// A packet came out of a tunnel whose selectors do not allow it.
     ForeignPacket {
-        /// The time of the violation.
+        /// The simulation time at which the invariant was violated.
         at: Nanos,
         /// The member that forwarded the packet.
         member: MemberId,
@@ -99,16 +99,16 @@ pub enum Violation {
     },
     /// The owner does not know a Child SA that the cluster has confirmed to the peer.
     ForgottenSa {
-        /// The time of the violation.
+        /// The simulation time at which the invariant was violated.
         at: Nanos,
-        /// The owner.
+        /// The active member that does not know the Child SA.
         member: MemberId,
         /// The cluster's inbound SPI.
         spi: Spi,
     },
     /// A member's queue exceeds its limit.
     QueueTooLong {
-        /// The time of the violation.
+        /// The simulation time at which the invariant was violated.
         at: Nanos,
         /// The member that has the queue.
         member: MemberId,
@@ -414,7 +414,7 @@ enum Kind {
         spi: u32,
         iv: u64,
     },
-    /// Protected IKE.
+    /// An encrypted IKE message that a simulated member sent.
     Ike {
         key: IkeKey,
         message: Vec<u8>,

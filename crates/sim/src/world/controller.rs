@@ -7,9 +7,10 @@ use holdfast_packet::Nanos;
 /// The work of a controller since it was booted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ControllerWork {
-    /// The horizons and ranges that it passed to its workers.
+    /// The number of sequence number grants, inbound and outbound, that the control thread passed
+    /// to its workers.
     pub grants: u64,
-    /// The virtual CPU time that it was charged.
+    /// The simulated CPU time that the control thread has used.
     pub busy_ns: u64,
 }
 

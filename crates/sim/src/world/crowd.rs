@@ -16,11 +16,12 @@ use holdfast_ipsec::{
 use holdfast_packet::{MacAddr, Nanos, Side, ethernet, ipv4};
 use std::net::Ipv4Addr;
 
-/// The salt of every key of a crowd, by which [`CrowdCipher`] recognizes its packets.
+/// The salt of every ESP key of the bulk traffic generator, by which [`CrowdCipher`] recognizes its
+/// packets.
 const SALT: [u8; 4] = *b"many";
 
-/// The start of the payload of a crowd's packets. The number of the SA and that of the frame
-/// follow.
+/// The start of the payload of the bulk traffic generator's packets. The number of the SA and that
+/// of the frame follow.
 const MARKER: &[u8; 12] = b"of the crowd";
 
 /// The SPI of the first SA, in both directions. It is a multiple of every number of workers.
@@ -42,7 +43,7 @@ const CLEAR_PAYLOAD: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN + UDP_HEADE
 const ESP_PAYLOAD: usize = CLEAR_PAYLOAD + ipv4::HEADER_LEN + ESP_HEADER_LEN;
 const ESP_IV: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN + 8;
 
-/// The source of the crowd's frames on both networks.
+/// The source MAC address of the bulk traffic generator's frames on both networks.
 const SOURCE_MAC: MacAddr = MacAddr([2, 0, 0, 0, 3, 1]);
 
 /// The portable cipher, except that the packets of a crowd stay in clear and count as authentic.
@@ -70,7 +71,7 @@ impl AeadBurst for CrowdCipher {
     }
 }
 
-/// The frame counters of a crowd.
+/// The frame counters of the simulator's bulk traffic generator.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CrowdCounts {
     /// The frames that were sent in each direction.
@@ -87,19 +88,20 @@ struct Tunnel {
     last_iv: u64,
 }
 
-/// The traffic of a crowd. The SAs take turns, so each sends one frame in each direction per
-/// `interval_ns`.
+/// The sending schedule of the bulk traffic generator. The SAs take turns, so each sends one frame
+/// in each direction per `interval_ns`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Schedule {
     pub(super) start: Nanos,
     /// The SAs start one after another during this time, each at its full rate.
     pub(super) ramp_ns: u64,
     pub(super) interval_ns: u64,
-    /// The turns that have passed.
+    /// The number of times that the bulk traffic generator has given an SA its turn to send.
     pub(super) turns: u64,
 }
 
-/// The SAs of a crowd and what became of their frames.
+/// A bulk traffic generator for very many simulated Child SAs, which tracks the delivery of their
+/// frames.
 #[derive(Debug)]
 pub(super) struct Crowd {
     common: Ipv4Addr,
@@ -269,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crowd_notices_a_repeated_nonce_a_repeated_delivery_and_a_missing_lease() {
+    fn bulk_traffic_checker_detects_nonce_reuse_duplicate_delivery_and_a_missing_lease() {
         let mut crowd = Crowd::new(2, Ipv4Addr::LOCALHOST, vec![Ipv4Addr::LOCALHOST]);
         let mut send = |side, has_lease| {
             let mut frame = Vec::new();

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn each_boot_has_its_own_incarnation() {
+    fn simulated_disk_gives_each_boot_a_new_boot_counter() {
         let mut disk = Disk::default();
         assert!(disk.boot() < disk.boot());
     }

@@ -18,7 +18,7 @@ pub(crate) struct TargetAddresses {
     pub(crate) gateway: Ipv4Addr,
 }
 
-/// A host behind the common address.
+/// A simulated load-balancing target (backend) that answers ARP and echoes UDP.
 #[derive(Debug, Clone)]
 pub struct Target {
     mac: MacAddr,

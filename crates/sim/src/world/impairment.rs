@@ -23,7 +23,7 @@ pub enum Directions {
     Sending,
     /// Only the frames that the member receives.
     Receiving,
-    /// Both directions.
+    /// The port or link damages both sent and received frames.
     Both,
 }
 

@@ -13,11 +13,11 @@ const PASSWORD: &str = "wonderland";
 /// pre-shared key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Login {
-    /// The pre-shared key.
+    /// The simulated peer authenticates with the pre-shared key.
     #[default]
     Key,
-    /// A certificate. There is only one client certificate, so only one peer per simulation can use
-    /// this method.
+    /// The simulated peer authenticates with a certificate. There is only one client certificate,
+    /// so only one peer per simulation can use this method.
     Certificate,
     /// A user name and password (EAP-MSCHAPv2).
     Password,

@@ -27,7 +27,7 @@ pub struct Weather {
     pub jitter_us: u64,
 }
 
-/// The outcome for one packet.
+/// The decision whether a simulated network drops, duplicates, corrupts or delays one packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PacketOutcome {
     Lost,

@@ -12,35 +12,35 @@ const ESP_UDP_PORT: u16 = 4500;
 /// The flow rules on the low bits of an SPI that a driver accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SpiRules {
-    /// No rules.
+    /// The NIC driver rejects all flow rules that match an SPI.
     Refused,
-    /// Rules for plain ESP.
+    /// The NIC driver accepts SPI flow rules only for ESP without UDP encapsulation.
     PlainOnly,
-    /// All rules that do not name a UDP port.
+    /// The NIC driver accepts all SPI flow rules that do not name a UDP port.
     WithoutUdpPort,
-    /// All rules.
+    /// The NIC driver accepts all flow rules that match an SPI.
     Accepted,
 }
 
 /// A driver's reaction to a new RSS key of the right size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyUpdate {
-    /// The NIC uses the key.
+    /// The NIC uses the new RSS key.
     Applied,
-    /// The driver returns an error.
+    /// The NIC driver rejects a new RSS key with an error.
     Refused,
     /// The driver reports success, and the NIC keeps its own key.
     Ignored,
 }
 
-/// The limits of a driver.
+/// The RSS and flow rule capabilities of a simulated NIC driver.
 #[derive(Debug, Clone, Copy)]
 pub struct Driver {
-    /// The name in DPDK.
+    /// The name of the NIC driver in DPDK.
     pub name: &'static str,
     /// The RSS capabilities that the driver reports and enforces.
     pub rss: RssLimits,
-    /// The reaction to a new key.
+    /// The NIC driver's reaction to a new RSS key.
     pub key_update: KeyUpdate,
     /// The flow rules that the driver accepts.
     pub spi_rules: SpiRules,

@@ -89,7 +89,7 @@ impl WorkerSlot {
 #[derive(Debug, Default)]
 pub(crate) struct NodeOutputs {
     pub(crate) messages: Vec<(MemberId, Lane, Vec<u8>)>,
-    /// Numbers of batches to be synced.
+    /// The numbers of the log write batches that the simulated disk must sync.
     pub(crate) writes: Vec<u64>,
     /// The frames sent, each with whether the node held a lease at the time. The lease may be
     /// withdrawn later in the same instant.
@@ -364,7 +364,7 @@ impl Node {
         due.into_iter().chain(read).min().map(|at| at.max(busy_until))
     }
 
-    /// Returns the work of its controller since the last boot.
+    /// Returns the work that the node's control thread has done since the last boot.
     #[must_use]
     pub fn controller_work(&self) -> ControllerWork {
         self.controller.work

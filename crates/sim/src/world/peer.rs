@@ -417,8 +417,8 @@ impl Peer {
         self.ignores_requests = ignores;
     }
 
-    /// Makes the peer reconnect after `reconnect_timeout_ms` without a reply. `None` restores the default
-    /// behavior.
+    /// Makes the peer reconnect after `reconnect_timeout_ms` without a reply. `None` restores the
+    /// default behavior.
     pub fn set_reconnect_timeout(&mut self, patience_ms: Option<u64>) {
         self.reconnect_timeout_ms = patience_ms;
     }

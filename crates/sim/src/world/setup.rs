@@ -36,7 +36,7 @@ pub const SERVICE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 8);
 pub const HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 53);
 /// The gateway of the inside network.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
-/// A host behind [`GATEWAY`].
+/// The address of a simulated host behind the inside network's router, [`GATEWAY`].
 pub const BEYOND: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 99);
 
 /// The maximum number of peers, limited by the free addresses on the outside network.

@@ -84,8 +84,8 @@ fn choice_of_preferred_or_backup_tunnel_survives_failover() {
     assert_invariants(&mut world);
 }
 
-/// If all peers are silent, the fault is probably local, and deleting tunnels that may soon work
-/// again gains nothing.
+/// Checks that redundant tunnels are kept while all their peers are silent. In that case the fault
+/// is probably local, and deleting tunnels that may soon work again gains nothing.
 #[test]
 fn redundant_tunnels_are_kept_if_all_their_peers_are_silent() {
     let mut world = two_ways(3);

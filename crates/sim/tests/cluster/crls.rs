@@ -28,7 +28,7 @@ fn use_ca(config: &mut MemberConfig, ca: &str) {
     }
 }
 
-/// Returns a world whose standby has just restarted with an edited configuration.
+/// Returns a simulation whose standby has just restarted with an edited configuration.
 fn restarted_with(edit: fn(&mut MemberConfig)) -> World {
     let mut world = connected(Setup::default());
     world.kill(STANDBY);

@@ -280,7 +280,7 @@ fn an_overloaded_owner_is_not_blamed_for_the_probes_that_it_loses() {
 }
 
 #[test]
-fn loss_that_follows_the_ownership_does_not_move_it_back_and_forth() {
+fn packet_loss_on_whichever_member_is_active_causes_no_failover_flapping() {
     let mut world = settled();
     let (start, lossy) =
         (world.now(), Impairment { damage: Damage::Loss(150), ..Impairment::DEAD });
@@ -331,7 +331,7 @@ fn an_owner_whose_replication_link_is_too_slow_for_a_lease_is_replaced() {
 }
 
 #[test]
-fn an_owner_whose_heartbeats_pass_and_whose_entries_do_not_is_replaced() {
+fn owner_is_replaced_if_its_link_passes_heartbeats_but_drops_log_entries() {
     let mut world = settled();
     let narrow = Impairment { damage: Damage::LargerThan(400), directions: Directions::Sending };
     world.impair(ONE, Network::Management, Some(narrow));

@@ -88,7 +88,7 @@ fn with_slow_disks_a_tunnel_that_starts_from_idle_loses_no_packet() {
 }
 
 #[test]
-fn an_outbound_reserve_does_not_delay_the_reports_that_lifetimes_rely_on() {
+fn reserved_outbound_sequence_numbers_do_not_delay_volume_lifetime_checks() {
     let mut world = idle_tunnel(Setup::default(), 500);
     send(&mut world, Some(MODERATE_US), 60);
     let state = world.node(owner(&world)).unwrap().member().state();
@@ -134,8 +134,8 @@ fn a_switchover_under_load_loses_no_packet() {
     });
 }
 
-/// A horizon that lies further ahead would leave a larger ambiguous zone, and so prolong the
-/// outage.
+/// Checks that the outage after a crash under load stays short. A higher inbound sequence number
+/// limit would make the new owner reject more packets as possible replays.
 #[test]
 fn the_outage_after_a_crash_under_load_stays_short() {
     let outage_ms = |sync_us, after_ms| {

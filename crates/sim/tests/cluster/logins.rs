@@ -51,8 +51,8 @@ fn a_login_that_is_interrupted_at_any_message_succeeds_within_ten_seconds() {
     }
 }
 
-/// The login state is replicated from the first IKE_AUTH response onward, so the peer need not
-/// start again.
+/// Checks that an EAP login survives a failover. The login state is replicated from the first
+/// IKE_AUTH response onward, so the peer need not start again.
 #[test]
 fn eap_login_survives_failover_with_only_a_retransmission() {
     let all = messages(Login::Password);

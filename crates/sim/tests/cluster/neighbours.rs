@@ -74,7 +74,7 @@ fn conflicts(world: &mut World) -> Vec<String> {
     all.filter(|what| what.starts_with("address conflict")).collect()
 }
 
-/// Returns a world with little traffic, in which seconds pass quickly.
+/// Returns a simulation with little traffic, in which seconds pass quickly.
 fn quiet() -> World {
     let mut world = connected(Setup::default());
     let now = world.now();

@@ -51,8 +51,8 @@ fn icmpv6_packet_too_big_sets_the_path_mtu() {
     assert_eq!(testing::path_mtus(member).get(&parameters.remote), Some(&1_300));
 }
 
-/// The cluster does not negotiate a kind of SA until every member is known to be able to read its
-/// record.
+/// Checks the fallback from transport mode to tunnel mode. The cluster does not negotiate a kind of
+/// SA until every member is known to be able to read its record.
 #[test]
 fn transport_mode_falls_back_to_tunnel_mode_until_every_member_was_seen() {
     let mut world = world(Setup { transport: true, ..Setup::default() });

@@ -46,7 +46,8 @@ fn worker_encrypts_with_its_own_sa_before_and_after_failover() {
     }
 }
 
-/// The policy lookup finds one of several SAs, but the peer may use another SA.
+/// Checks that `holdfast explain` asks the worker that tracks the flow. The policy lookup finds one
+/// of several SAs, but the peer may use another SA.
 #[test]
 fn explain_is_answered_by_the_worker_that_tracks_the_flow() {
     for seed in seeds(4) {

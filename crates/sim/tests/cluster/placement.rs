@@ -129,8 +129,8 @@ fn failover_moves_no_flow_after_the_set_of_targets_changed() {
     assert_invariants(&mut world);
 }
 
-/// The successor sends ARP requests for the targets as soon as it owns, and they reply one after
-/// another.
+/// Checks that a failover moves no flow to another target. The successor sends ARP requests for the
+/// targets as soon as it owns, and they reply one after another.
 #[test]
 fn failover_moves_no_flow_if_the_successor_had_lost_contact_with_the_targets() {
     let mut world = calling(Setup::default());

@@ -56,8 +56,8 @@ fn sync_policy_rekeys_if_the_peer_lacks_replay_counter_sync() {
     }
 }
 
-/// The peer's DH group requirement appears only at the first rekey, and three owners in a row must
-/// rekey.
+/// Checks rekeying after repeated failovers. The peer's DH group requirement appears only at the
+/// first rekey, and three owners in a row must rekey.
 #[test]
 fn each_new_owner_rekeys_a_peer_that_requires_another_dh_group() {
     let mut world = connected(Setup { members: 5, ..Setup::default() });

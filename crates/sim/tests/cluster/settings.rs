@@ -248,7 +248,7 @@ fn a_rekey_of_the_ike_sa_does_not_save_a_user_who_is_being_cut_off() {
 }
 
 #[test]
-fn an_ike_sa_keeps_the_revision_of_its_login_through_a_rekey() {
+fn rekeyed_ike_sa_keeps_the_config_revision_under_which_its_user_logged_in() {
     let mut world = configured(Setup { users: true, ..Setup::default() });
     let at = owner(&world);
     let logins = |world: &World| {
@@ -362,7 +362,7 @@ fn unconfirmed_config_change_is_rolled_back_even_after_failover() {
 }
 
 #[test]
-fn a_change_during_a_trial_says_whether_it_extends_or_confirms_the_trial() {
+fn config_change_reports_whether_it_extends_or_confirms_an_unconfirmed_change() {
     for (level_max, second, weight_after) in [
         (level::LEVEL, "extends the trial of revision 2", 1),
         (level::SAFE_OPERATIONS - 1, "confirms revision 2", 7),
@@ -390,7 +390,7 @@ fn a_change_during_a_trial_says_whether_it_extends_or_confirms_the_trial() {
 }
 
 #[test]
-fn a_change_whose_middle_part_exceeds_the_limit_is_refused_whole() {
+fn multipart_config_change_over_the_size_limit_is_refused_as_a_whole() {
     let mut world = configured(Setup::default());
     let at = owner(&world);
     let large = "x".repeat(500_000);

@@ -149,7 +149,7 @@ fn sas_are_placed_by_hash_only_where_no_flow_rule_applies() {
 }
 
 #[test]
-fn traffic_flows_when_a_driver_ignores_the_key() {
+fn traffic_flows_when_a_nic_driver_ignores_the_rss_key() {
     let mut world = connected(setup(Driver { key_update: KeyUpdate::Ignored, ..I40E }));
     assert!(esp_handoffs(&mut world) > 0);
     assert_invariants(&mut world);

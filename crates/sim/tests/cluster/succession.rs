@@ -138,7 +138,7 @@ fn owner_after_return(takeback: Takeback, idle: bool, ms: u64) -> MemberId {
 }
 
 #[test]
-fn takeback_never_leaves_a_returned_member_as_standby() {
+fn recovered_member_stays_standby_if_failback_is_disabled() {
     assert_eq!(owner_after_return(Takeback::Never, true, 30_000), MemberId(2));
 }
 
@@ -186,7 +186,7 @@ fn a_flapping_port_moves_the_address_once() {
 }
 
 #[test]
-fn takeback_loses_no_packet() {
+fn failback_to_the_preferred_member_loses_no_packet() {
     let mut world = settled(policy(Takeback::Now));
     world.set_port(MemberId(1), Side::Outside, false);
     world.run_for_ms(500);

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 #[derive(Debug, Clone, Default)]
 pub(super) struct Queue {
     urgent: VecDeque<Subject>,
-    /// The entries of `urgent` that have not been cancelled.
+    /// The SAs in the urgent renewal queue whose renewals have not been cancelled.
     hurried: BTreeSet<Subject>,
     planned: BTreeSet<(Nanos, Subject)>,
     planned_at: BTreeMap<Subject, Nanos>,

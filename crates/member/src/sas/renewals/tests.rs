@@ -26,7 +26,7 @@ fn takeover(count: u32, policy: TakeoverPolicy) -> Renewals {
 }
 
 #[test]
-fn an_ambiguous_sa_is_renewed_first_and_only_once() {
+fn sa_with_possible_replays_after_failover_is_rekeyed_first_and_only_once() {
     let mut renewals = takeover(3, TakeoverPolicy::Renew);
     renewals.ambiguous(spi(1), 10);
     renewals.ambiguous(spi(1), 11);
@@ -52,7 +52,7 @@ fn strict_policy_reports_ambiguous_sas_without_renewing_them() {
 }
 
 #[test]
-fn an_sa_that_passes_the_ambiguous_zone_is_not_renewed() {
+fn sa_is_not_rekeyed_after_failover_once_its_sequence_numbers_cannot_be_replays() {
     let active = inherited(2, TakeoverPolicy::Renew).map(|sa| Inherited { active: true, ..sa });
     let mut renewals = took_over(Nanos::ZERO, active, 7);
     renewals.passed_ambiguous_zone(spi(0));
@@ -82,9 +82,10 @@ fn a_failed_renewal_backs_off_and_is_finally_reported_as_failed() {
     assert_eq!(renewals.counts(), RenewalCounts { failed: 1, ..RenewalCounts::default() });
 }
 
-/// A peer that is busy with its own exchange refuses for half a second and keeps sending meanwhile.
+/// Checks that rekey attempts are not used up by a peer that is busy with its own exchange, refuses
+/// for half a second and keeps sending meanwhile.
 #[test]
-fn packets_of_a_peer_that_refuses_do_not_use_up_its_attempts() {
+fn traffic_from_a_peer_that_refuses_a_rekey_does_not_exhaust_the_rekey_attempts() {
     let mut renewals = takeover(1, TakeoverPolicy::Renew);
     let mut moments = Vec::new();
     for ms in 0..60_000 {

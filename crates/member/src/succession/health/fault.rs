@@ -123,7 +123,7 @@ impl fmt::Display for Fault {
 pub struct Faults(pub(crate) u32);
 
 impl Faults {
-    /// The empty set.
+    /// The set of health faults that contains no fault.
     pub const NONE: Self = Self(0);
 
     /// Returns whether there is no fault.

@@ -11,13 +11,14 @@ use crate::limits;
 pub(super) struct Lag {
     /// The item that is being timed, unless nothing was issued since the last one finished.
     watched: Option<u64>,
-    /// The newest item at the last review.
+    /// The number of the newest disk write or log entry at the last health review.
     issued: u64,
-    /// Reviews that have found the watched item unfinished.
+    /// The number of health reviews that have found the timed write or log entry unfinished.
     waited: u32,
-    /// Such reviews since an item last finished promptly.
+    /// The number of health reviews that found a write or log entry unfinished, since one last
+    /// finished promptly.
     waited_in_all: u32,
-    /// Progress towards being healthy again.
+    /// A score that grows while a slow disk or log keeps up, until it counts as healthy again.
     credit: u32,
 }
 
@@ -55,7 +56,7 @@ impl Lag {
         self.waited >= limits::HEALTH_STUCK_REVIEWS
     }
 
-    /// Returns whether nothing has had to wait lately.
+    /// Returns whether all recent disk writes or log entries finished within one health review.
     pub(super) const fn is_prompt(&self) -> bool {
         self.waited_in_all == 0
     }
@@ -76,13 +77,13 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_queue_that_keeps_up_is_not_slow() {
+    fn busy_write_queue_that_keeps_up_is_not_reported_as_slow() {
         assert!(!verdicts(1, 1).contains(&true));
         assert!(!verdicts(0, 5).contains(&true));
     }
 
     #[test]
-    fn a_slow_queue_stays_slow_between_its_items() {
+    fn slow_write_queue_is_still_reported_as_slow_between_writes() {
         for issued_every in [1, 14] {
             let verdicts = verdicts(8, issued_every);
             let first = verdicts.iter().position(|slow| *slow).expect("the lag is detected");
@@ -91,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_recovers_after_prompt_work_or_a_long_idle_time() {
+    fn slow_write_queue_counts_as_healthy_after_prompt_writes_or_long_idleness() {
         for (step, reviews) in [(1, 3), (0, limits::HEALTH_HOLD_REVIEWS)] {
             let mut lag = Lag::default();
             (0..=limits::HEALTH_STUCK_REVIEWS).for_each(|_| lag.review(1, 0));

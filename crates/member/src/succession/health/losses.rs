@@ -18,7 +18,8 @@ enum Presence {
     Gone,
 }
 
-/// The presence of the other members, and the recent losses of all.
+/// Tracks which cluster members are connected, and how often each has recently crashed or
+/// disconnected.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Losses {
     presence: BTreeMap<MemberId, Presence>,

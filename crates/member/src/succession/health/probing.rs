@@ -20,12 +20,13 @@ pub(super) struct Schedule {
     last_round: Nanos,
     number: u32,
     is_fast: bool,
-    /// The host that was asked last on each side.
+    /// The host that got the last health probe on the outside and on the inside network.
     hosts: [Option<IpAddr>; 2],
 }
 
 impl Schedule {
-    /// The seed makes the numbers of this process differ from those of the one before it.
+    /// Creates the schedule of health probes. The seed makes the probe numbers differ from those of
+    /// the previous process.
     pub(super) const fn new(timing: Timing, seed: u64) -> Self {
         Self {
             fast_ms: limits::HEALTH_PROBE_FAST_MS + timing.promise_ns() / 2_000_000,
@@ -103,7 +104,8 @@ impl Health {
         self.probe_host(cx, networks, now, side, &hosts);
     }
 
-    /// Asks one host: the same one as long as it answers, otherwise the next.
+    /// Sends a health probe to one host. The same host is probed as long as it answers, and
+    /// otherwise the next host in the list.
     fn probe_host(
         &mut self,
         cx: &mut Context,
@@ -196,5 +198,5 @@ impl OtherMembers {
     }
 }
 
-/// Marks the number of a full-size probe.
+/// The bit in a health probe's number that marks the probe as a full-size frame.
 const LARGE: u32 = 1 << 31;

@@ -15,15 +15,16 @@ use std::collections::BTreeMap;
 /// The destination and size of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Path {
-    /// To another member, in a minimum-size frame.
+    /// A health probe to another cluster member, in a minimum-size frame.
     Small(MemberId),
-    /// To another member, in a frame of the port's MTU.
+    /// A health probe to another cluster member, in a frame of the port's MTU.
     Large(MemberId),
-    /// To a gateway, peer or target, whichever answers.
+    /// A health probe to a gateway, peer or target, whichever answers.
     Hosts,
 }
 
-/// A group of paths that can fail together.
+/// A group of health probe paths that can fail together: all paths, those to hosts, or those with
+/// full-size frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     All,
@@ -171,7 +172,7 @@ impl Reach {
         !self.is_verified() && self.tracks.values().any(lost)
     }
 
-    /// Returns the members that have answered.
+    /// Returns the cluster members that have answered this port's health probes.
     pub(super) fn answered_by(&self) -> impl Iterator<Item = MemberId> {
         self.tracks.iter().filter_map(|(path, track)| match path {
             Path::Small(member) => track.answered().map(|_| *member),

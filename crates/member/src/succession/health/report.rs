@@ -108,7 +108,8 @@ pub(crate) struct HealthWire {
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct StreakWire {
-    /// The scopes of the outside port come first, then those of the inside port.
+    /// The index of the group of probe paths. The groups of the outside port come first, then those
+    /// of the inside port.
     #[prost(uint32, tag = "1")]
     place: u32,
     #[prost(uint64, tag = "2")]
@@ -131,7 +132,8 @@ struct LostWire {
 struct WorkedWire {
     #[prost(uint64, tag = "1")]
     member: u64,
-    /// In the order of [`StreakWire::place`].
+    /// Whether each group of the member's probe paths was ever answered, in the order of
+    /// [`StreakWire::place`].
     #[prost(bool, repeated, tag = "2")]
     scopes: Vec<bool>,
 }

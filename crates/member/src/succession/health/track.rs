@@ -21,15 +21,15 @@ struct Probe {
 /// Probes that were answered one after the other, up to the newest probe with an outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Streak {
-    /// The send time of the first probe.
+    /// The send time of the first health probe in an unbroken series of answered probes.
     pub(crate) since: Nanos,
-    /// The send time of the last probe.
+    /// The send time of the last health probe in an unbroken series of answered probes.
     pub(crate) latest: Nanos,
-    /// The number of probes.
+    /// The number of health probes that were answered in a row.
     pub(crate) count: u32,
 }
 
-/// The outcomes of some probes.
+/// The numbers of answered and lost health probes on one path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Tally {
     pub(super) answered: usize,
@@ -46,9 +46,9 @@ pub(super) struct Track {
     streak: Option<Streak>,
     /// The send time of the newest answered probe.
     answered: Option<Nanos>,
-    /// The other end says that the path worked before this process started.
+    /// Whether another member reports that this probe path worked before this process started.
     worked_before: bool,
-    /// The other end exists and claims to be able to answer.
+    /// Whether the destination of the health probes exists and claims to be able to answer.
     is_active: bool,
 }
 
@@ -70,7 +70,8 @@ impl Track {
         self.worked_before = true;
     }
 
-    /// Returns whether silence on this path means anything.
+    /// Returns whether health probes on this path should be answered, because the path is active
+    /// and has worked before.
     pub(super) const fn should_answer(&self) -> bool {
         self.is_active && (self.answered.is_some() || self.worked_before)
     }

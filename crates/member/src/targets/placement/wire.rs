@@ -4,19 +4,20 @@ use crate::limits;
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6};
 use std::net::IpAddr;
 
-/// A standby's request for a part of the owner's list.
+/// A standby's request for a part of the owner's list of flows whose targets differ from the Maglev
+/// table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ListRequest {
-    /// The list's ID.
+    /// The ID of the owner's list of flows whose targets differ from the Maglev table.
     pub(crate) number: u64,
     /// The index of the part, from 0.
     pub(crate) part: u32,
 }
 
-/// A part of the owner's list.
+/// One message of the owner's list of flows whose targets differ from the Maglev table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Part {
-    /// The list's ID.
+    /// The ID of the owner's list of flows whose targets differ from the Maglev table.
     pub(crate) number: u64,
     /// The index of the part, from 0.
     pub(crate) part: u32,
