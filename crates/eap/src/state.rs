@@ -59,15 +59,11 @@ impl Authenticator {
     pub fn save(&self) -> SecretBytes {
         let mut out = Vec::with_capacity(CAPACITY);
         let offer = OFFERS.iter().position(|known| *known == (self.offer, self.other));
-        // `or` is never called with a combination that is missing from `OFFERS`.
+        // `with_fallback` is never called with a combination that is missing from `OFFERS`.
         let offer = offer.and_then(|number| u8::try_from(number).ok()).unwrap_or(u8::MAX);
         let is_routed = self.routing != Routing::ByMethod;
-        out.extend([
-            if is_routed { VERSION_2 } else { VERSION },
-            offer,
-            self.identifier,
-            self.rounds,
-        ]);
+        let version = if is_routed { VERSION_2 } else { VERSION };
+        out.extend([version, offer, self.identifier, self.rounds]);
         if is_routed {
             let failure = (0..).zip(SERVER_FAILURES).find(|(_, it)| *it == self.server_failure);
             out.push(u8::from(self.routing == Routing::ServerFirst));

@@ -7,6 +7,7 @@ use holdfast_crypto::SecretBytes;
 use crate::mschapv2::{PasswordHash, challenge_hash};
 use crate::packet::{self, Packet};
 use crate::tls::START;
+use crate::{EapError, Received, TlsFragments};
 
 /// The client side of an EAP conversation. It panics on every request that RFC 3748, RFC 2759 or
 /// RFC 5216 does not allow.
@@ -163,5 +164,29 @@ impl Peer {
         let len = u16::try_from(5 + value.len() + self.name.len()).unwrap_or(u16::MAX);
         let [high, low] = len.to_be_bytes();
         [&[2, id, high, low, 49][..], &value, self.name.as_bytes()].concat()
+    }
+}
+
+impl TlsFragments {
+    /// Processes an EAP-TLS request as the peer, in the same way as [`Self::receive`] processes a response.
+    ///
+    /// # Errors
+    /// [`EapError::Malformed`]
+    pub fn receive_request(&mut self, request: &[u8]) -> Result<Received, EapError> {
+        let mut turned = request.to_vec();
+        if let Some(code) = turned.first_mut() {
+            *code = packet::RESPONSE;
+        }
+        self.receive(&turned)
+    }
+
+    /// Returns the peer's response to an EAP-TLS request.
+    #[must_use]
+    pub fn response(&mut self, request: &[u8]) -> Vec<u8> {
+        let mut turned = self.request(request);
+        if let ([code, identifier, ..], Some(asked)) = (turned.as_mut_slice(), request.get(1)) {
+            (*code, *identifier) = (packet::RESPONSE, *asked);
+        }
+        turned
     }
 }

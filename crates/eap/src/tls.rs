@@ -111,31 +111,6 @@ impl TlsFragments {
     }
 }
 
-#[cfg(any(test, feature = "testing"))]
-impl TlsFragments {
-    /// Processes an EAP-TLS request as the peer, in the same way as `hear` processes a response.
-    ///
-    /// # Errors
-    /// [`EapError::Malformed`]
-    pub fn receive_request(&mut self, request: &[u8]) -> Result<Received, EapError> {
-        let mut turned = request.to_vec();
-        if let Some(code) = turned.first_mut() {
-            *code = packet::RESPONSE;
-        }
-        self.receive(&turned)
-    }
-
-    /// Returns the peer's response to an EAP-TLS request.
-    #[must_use]
-    pub fn response(&mut self, request: &[u8]) -> Vec<u8> {
-        let mut turned = self.request(request);
-        if let ([code, identifier, ..], Some(asked)) = (turned.as_mut_slice(), request.get(1)) {
-            (*code, *identifier) = (packet::RESPONSE, *asked);
-        }
-        turned
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

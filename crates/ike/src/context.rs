@@ -20,7 +20,8 @@ use crate::{IkeCounters, IkeSpi, Outcome};
 
 pub(crate) use settings::Settings;
 
-/// The context of a handshake. It gives no access to any other IKE SA.
+/// The time, settings, random generator and output buffer for one step of an IKE handshake. It does
+/// not include other IKE SAs; a handler that needs them takes the SA table as a further argument.
 pub(crate) struct Context<'a> {
     pub(crate) now: Nanos,
     pub(crate) settings: &'a Settings,
@@ -37,22 +38,16 @@ pub(crate) struct SaContext<'a> {
     pub(crate) out: &'a mut Outbox,
     /// The table, from which the IKE SA of the exchange has been taken out.
     pub(crate) sas: &'a mut SaTable,
-    pub(crate) handshake_spis: HandshakeSpis<'a>,
-}
-
-/// The local SPIs of the handshakes in progress, which a new IKE SA must not use.
-pub(crate) struct HandshakeSpis<'a>(&'a HalfOpenTable, &'a Initiator);
-
-impl<'a> HandshakeSpis<'a> {
-    pub(crate) const fn new(half_open: &'a HalfOpenTable, initiator: &'a Initiator) -> Self {
-        Self(half_open, initiator)
-    }
+    /// The half-open IKE SAs of the responder, whose local SPIs a new IKE SA must not use.
+    pub(crate) half_open: &'a HalfOpenTable,
+    /// The IKE SAs that we are initiating, whose local SPIs a new IKE SA must not use.
+    pub(crate) initiator: &'a Initiator,
 }
 
 impl SaContext<'_> {
     /// Returns a random IKE SPI that is not zero and not in use.
     pub(crate) fn draw_ike_spi(&mut self) -> IkeSpi {
-        let HandshakeSpis(half_open, initiator) = self.handshake_spis;
+        let Self { half_open, initiator, .. } = *self;
         loop {
             let spi = IkeSpi(self.random.next_u64());
             let is_handshake = half_open.contains(spi) || initiator.by_spi.contains_key(&spi);
@@ -64,7 +59,7 @@ impl SaContext<'_> {
 
     /// Returns the allocator for the inbound SPIs of Child SAs.
     pub(crate) const fn child_spis(&mut self) -> SpiAllocator<'_> {
-        SpiAllocator::new(self.settings, self.random, self.sas)
+        SpiAllocator { settings: self.settings, random: self.random, sas: self.sas }
     }
 }
 

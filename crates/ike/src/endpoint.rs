@@ -35,7 +35,7 @@ use rand_core::SeedableRng;
 use crate::codec::{
     Chain, ExchangeType, HEADER_LEN, Header, Malformed, Notify, NotifyType, PayloadType, Payloads,
 };
-use crate::context::{HandshakeSpis, Outbox, SaContext, Settings};
+use crate::context::{Outbox, SaContext, Settings};
 use crate::diagnostics::refused::Remark;
 use crate::exchanges::init::plain_message;
 use crate::exchanges::initiate::Initiator;
@@ -43,8 +43,7 @@ use crate::exchanges::initiate_jobs::InitResults;
 use crate::exchanges::message::Message;
 use crate::exchanges::responder::Responder;
 use crate::failover::counter_sync::SyncSupport;
-use crate::persist::record;
-use crate::persist::record::RecordFormat;
+use crate::persist::record::{self, RecordFormat};
 use crate::policy::config::IkeConfig;
 use crate::sa::half_open::HalfOpenTable;
 use crate::sa::{Fate, IkeSa, Path, SaTable};
@@ -148,7 +147,7 @@ impl Ike {
         self.sas.expire_closed(now);
         while let Some(mut sa) = self.sas.take_due(now) {
             let fate = sa.handle_timeout(&mut self.sa_context(now));
-            self.sas.settle(&self.settings, &mut self.out, now, sa, fate);
+            self.sa_context(now).settle(sa, fate);
             self.flush(now);
         }
     }
@@ -245,7 +244,7 @@ impl Ike {
                 self.out.counters.count(Refusal::RequestRateLimit);
                 Fate::Keep
             };
-            return self.sas.settle(&self.settings, &mut self.out, now, sa, fate);
+            return self.sa_context(now).settle(sa, fate);
         }
         if let Some(mut sa) = self.sas.closed.remove(&own) {
             if sa.fits(&header) && !header.response {
@@ -302,6 +301,9 @@ impl Ike {
 
     /// Collects the changes and datagrams of the current input into one [`Ready`].
     pub(crate) fn flush(&mut self, now: Nanos) {
+        // These updates to initiations were queued because exchanges cannot change the initiator.
+        // Until they are applied, an initiation may still name an IKE SA that was rekeyed or needs
+        // no replacement, so code must not read an initiation between queuing and this flush.
         for (old, new) in take(&mut self.out.step.rekeyed) {
             self.initiator.retarget_replacement(&mut self.out, old, new);
         }
@@ -311,14 +313,10 @@ impl Ike {
         let step = take(&mut self.out.step);
         // Redirects come first, so that another IKE SA inherits the Child SAs with their new
         // addresses.
-        let redirected = step.redirected.into_iter();
-        let mut changes: Vec<_> = redirected
-            .map(|(inbound_spi, (remote, encapsulation))| Change::RedirectChildSa {
-                inbound_spi,
-                remote,
-                encapsulation,
-            })
-            .collect();
+        let mut changes = Vec::new();
+        for (inbound_spi, (remote, encapsulation)) in step.redirected {
+            changes.push(Change::RedirectChildSa { inbound_spi, remote, encapsulation });
+        }
         for spi in step.dirty {
             if let Some(sa) = self.sas.by_spi.get(&spi) {
                 // Older formats cannot express that the peer's Message ID is unknown, so keep the
@@ -364,8 +362,7 @@ impl Ike {
     /// Returns the context for an exchange on an IKE SA that was taken out of the table.
     pub(crate) const fn sa_context(&mut self, now: Nanos) -> SaContext<'_> {
         let Self { settings, random, out, sas, responder, initiator, .. } = self;
-        let handshake_spis = HandshakeSpis::new(&responder.half_open, initiator);
-        SaContext { now, settings, random, out, sas, handshake_spis }
+        SaContext { now, settings, random, out, sas, half_open: &responder.half_open, initiator }
     }
 
     /// Lets `change` work on an IKE SA outside the table, and emits the result as one step.

@@ -20,7 +20,8 @@
 //!  IKE_SA_INIT ─> HalfOpen ─ IKE_AUTH + Authenticated ─> IkeSa ─ rekey ─> IkeSa ─ delete ─> (closed)
 //!                 exported during an EAP login           exported on every change
 //!
-//!  Ike::dial, reestablish ─> IKE_SA_INIT ─> Initiation ─ IKE_AUTH + Authenticated ─> IkeSa
+//!  Ike::initiate_connection,
+//!  Ike::reestablish ───────> IKE_SA_INIT ─> Initiation ─ IKE_AUTH + Authenticated ─> IkeSa
 //!                                           exported before IKE_AUTH is sent         (deletes the SA
 //!                                                                                    it replaces)
 //! ```
@@ -44,7 +45,7 @@
 //!
 //! // A real seed must come from a secure random source.
 //! let mut ike = Ike::new(config, [7; 32]);
-//! ike.dial(Nanos::ZERO, "branch", peer.into())?;
+//! ike.initiate_connection(Nanos::ZERO, "branch", peer.into())?;
 //!
 //! // Commit `ready.changes` first, and then send `ready.datagrams`.
 //! let ready = ike.poll_ready().expect("the request is ready");
@@ -108,9 +109,6 @@ pub use failover::counter_sync::SyncSupport;
 pub use overload::fairness::{FairQueue, FairTable, Source};
 pub use overload::job::{Job, JobResult};
 pub use persist::eap_login::{identity_of, user_of};
-pub use persist::mutation::Mutation;
-#[cfg(any(test, feature = "testing"))]
-pub use persist::mutation::set_mutation;
 pub use persist::record::RecordFormat;
 pub use policy::access::{
     AccessPolicy, Reassignment, Verdict, changed_by_level, shadowed_connections,
@@ -124,3 +122,5 @@ pub use policy::credentials::{LocalAuth, RemoteAuth};
 pub use policy::identity::Pattern;
 pub use ready::{Change, Datagram, Outcome, Ready};
 pub use sa::accounting::{SessionChange, SessionEvent};
+#[cfg(any(test, feature = "testing"))]
+pub use testing::mutation::{Mutation, set_mutation};

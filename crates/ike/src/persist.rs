@@ -3,5 +3,4 @@
 pub(crate) mod eap_login;
 pub(crate) mod extensions;
 pub(crate) mod initiation;
-pub(crate) mod mutation;
 pub(crate) mod record;

@@ -26,7 +26,6 @@ use crate::exchanges::rekey_ike::IkeRekey;
 use crate::failover::counter_sync::{MessageIdSync, SyncSupport};
 use crate::failover::stale_records::Recovery;
 use crate::policy::algorithm::IkeSuite;
-use crate::policy::config::{Connection, Identity};
 use crate::policy::subnet_pairs::AdditionalChild;
 use crate::ready::KEEPALIVE;
 use crate::sa::accounting::AccountingSession;
@@ -158,7 +157,6 @@ impl Child {
         parameters: ChildSaParameters,
         group: Option<Group>,
         additional: Option<Kem>,
-        (rekey_at, expire_at): (Option<Nanos>, Option<Nanos>),
     ) -> Self {
         Self {
             parameters,
@@ -169,8 +167,8 @@ impl Child {
             group_retries: 0,
             unknown_to_peer: false,
             life_ends_at: None,
-            rekey_at,
-            expire_at,
+            rekey_at: None,
+            expire_at: None,
         }
     }
 }
@@ -439,12 +437,6 @@ impl IkeSa {
     /// Returns whether a Message ID synchronization awaits its response.
     pub(crate) fn synchronising(&self) -> bool {
         matches!(self.pending(), Some(Pending::Synchronise { .. }))
-    }
-
-    /// Returns whether this IKE SA has the given peer identity and connection.
-    pub(crate) fn belongs_to(&self, identity: &Identity, connection: &Connection) -> bool {
-        self.authenticated.identity() == identity
-            && self.authenticated.connection() == connection.name
     }
 
     /// Returns whether the limits allow another Child SA.

@@ -7,6 +7,7 @@
 pub mod certificates;
 mod client;
 mod forge;
+pub(crate) mod mutation;
 mod pair;
 
 pub use client::{AbortMethod, Client, ClientConfig, RekeyRefusal};

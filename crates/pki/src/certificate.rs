@@ -79,10 +79,9 @@ impl Certificate {
                     is_for_servers = Some(usage.server_auth)
                 }
                 ParsedExtension::AuthorityInfoAccess(access) => {
-                    points_to_issuer = access
-                        .accessdescs
-                        .iter()
-                        .any(|it| it.access_method.as_bytes() == CA_ISSUERS);
+                    let mut methods =
+                        access.accessdescs.iter().map(|it| it.access_method.as_bytes());
+                    points_to_issuer = methods.any(|method| method == CA_ISSUERS);
                 }
                 _ => {}
             }

@@ -3,7 +3,7 @@
 use crate::certificate::Certificate;
 use crate::distinguished_name::text_of;
 use crate::key::{Kind, kind_of};
-use crate::signature::{can_sign, sign, sign_for_tls, tls_schemes_of};
+use crate::signature::{Scheme, tls_schemes_of};
 use crate::{AuthData, CaStore, Hashes, Name, PkiError, trust};
 use openssl::pkey::{Id, PKey, Private};
 use rustls_pki_types::PrivateKeyDer;
@@ -137,7 +137,7 @@ impl Credential {
     /// verify.
     #[must_use]
     pub fn can_sign_for(&self, hashes: Hashes) -> bool {
-        can_sign(self.kind, hashes)
+        Scheme::of(self.kind, hashes).is_some()
     }
 
     /// Signs the bytes that an AUTH payload covers, for a peer that announced `hashes`.
@@ -145,12 +145,11 @@ impl Credential {
     /// # Errors
     /// [`PkiError::Method`] if the peer supports no signature scheme for this key.
     pub fn sign(&self, hashes: Hashes, bytes: &[u8]) -> Result<AuthData, PkiError> {
-        sign(&self.key, self.kind, hashes, bytes)
+        let scheme = Scheme::of(self.kind, hashes).ok_or(PkiError::Method)?;
+        let signature = scheme.sign(&self.key, bytes).map_err(|_| PkiError::Unsupported)?;
+        Ok(scheme.payload(signature))
     }
-}
 
-/// Signing for EAP-TLS.
-impl Credential {
     /// Returns the TLS signature schemes for this key (RFC 8446 section 4.2.3), most preferred
     /// first.
     #[must_use]
@@ -163,7 +162,10 @@ impl Credential {
     /// # Errors
     /// [`PkiError::Method`] if `scheme` is not one of [`Self::tls_schemes`].
     pub fn sign_for_tls(&self, scheme: u16, bytes: &[u8]) -> Result<Vec<u8>, PkiError> {
-        sign_for_tls(&self.key, self.kind, scheme, bytes)
+        if !self.tls_schemes().contains(&scheme) {
+            return Err(PkiError::Method);
+        }
+        Scheme::of_tls(scheme).sign(&self.key, bytes).map_err(|_| PkiError::Unsupported)
     }
 }
 

@@ -37,26 +37,18 @@ pub struct AuthData {
     pub data: Vec<u8>,
 }
 
+/// A hash algorithm for signatures, with its number in SIGNATURE_HASH_ALGORITHMS (RFC 7427 section
+/// 7) as the discriminant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hash {
-    Sha1,
-    Sha256,
-    Sha384,
-    Sha512,
+    Sha1 = 1,
+    Sha256 = 2,
+    Sha384 = 3,
+    Sha512 = 4,
 }
 
 impl Hash {
     const SHA2: [Self; 3] = [Self::Sha256, Self::Sha384, Self::Sha512];
-
-    /// Returns the hash's number in SIGNATURE_HASH_ALGORITHMS (RFC 7427 section 7).
-    const fn number(self) -> u16 {
-        match self {
-            Self::Sha1 => 1,
-            Self::Sha256 => 2,
-            Self::Sha384 => 3,
-            Self::Sha512 => 4,
-        }
-    }
 
     fn algorithm(self) -> MessageDigest {
         match self {
@@ -70,12 +62,7 @@ impl Hash {
     /// Returns the last byte of a SHA-2 hash's OID. The OIDs of the signature algorithms are
     /// numbered in the same order.
     const fn arc(self) -> u8 {
-        match self {
-            Self::Sha1 => 0,
-            Self::Sha256 => 1,
-            Self::Sha384 => 2,
-            Self::Sha512 => 3,
-        }
+        self as u8 - 1
     }
 
     /// Returns the hash's DER AlgorithmIdentifier.
@@ -123,13 +110,13 @@ impl Hashes {
 
     /// Returns the first hash in `wanted` that is in this set.
     fn first(self, wanted: &[Hash]) -> Option<Hash> {
-        wanted.iter().copied().find(|hash| self.has(hash.number()))
+        wanted.iter().copied().find(|hash| self.has(*hash as u16))
     }
 }
 
 /// A signature scheme.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Scheme {
+pub(crate) enum Scheme {
     Pkcs1(Hash),
     Pss(Hash),
     /// ECDSA with r and s encoded in DER.
@@ -176,11 +163,7 @@ impl Scheme {
     }
 
     /// Selects the scheme for a key type and a peer that announced `hashes`.
-    fn of(kind: Kind, hashes: Hashes) -> Option<Self> {
-        let by_strength = |own: Hash| {
-            let others = Hash::SHA2.into_iter().filter(move |hash| *hash != own);
-            [own].into_iter().chain(others).collect::<Vec<_>>()
-        };
+    pub(crate) fn of(kind: Kind, hashes: Hashes) -> Option<Self> {
         Some(match kind {
             Kind::Rsa => hashes.first(&Hash::SHA2).map_or(Self::Pkcs1(Hash::Sha1), Self::Pkcs1),
             Kind::Ecdsa(curve) => {
@@ -189,7 +172,7 @@ impl Scheme {
                     Curve::P384 => Hash::Sha384,
                     Curve::P521 => Hash::Sha512,
                 };
-                let announced = hashes.first(&by_strength(own));
+                let announced = hashes.first(&[own]).or(hashes.first(&Hash::SHA2));
                 announced.map_or(Self::EcdsaFixed(curve, own), Self::Ecdsa)
             }
             Kind::Ed25519 => hashes.has(IDENTITY).then_some(Self::Ed25519)?,
@@ -197,7 +180,7 @@ impl Scheme {
     }
 
     /// Builds the AUTH payload for a signature made with this scheme.
-    fn payload(self, signature: Vec<u8>) -> AuthData {
+    pub(crate) fn payload(self, signature: Vec<u8>) -> AuthData {
         let method = match self {
             Self::Pkcs1(Hash::Sha1) => METHOD_RSA,
             Self::EcdsaFixed(Curve::P256, _) => METHOD_ECDSA_256,
@@ -211,6 +194,53 @@ impl Scheme {
         });
         data.extend(signature);
         AuthData { method, data }
+    }
+
+    /// Returns the signature scheme that has this TLS SignatureScheme number, which must be one of
+    /// [`tls_schemes_of`].
+    pub(crate) const fn of_tls(number: u16) -> Self {
+        match number {
+            0x0401 => Self::Pkcs1(Hash::Sha256),
+            0x0501 => Self::Pkcs1(Hash::Sha384),
+            0x0601 => Self::Pkcs1(Hash::Sha512),
+            0x0804 => Self::Pss(Hash::Sha256),
+            0x0805 => Self::Pss(Hash::Sha384),
+            0x0806 => Self::Pss(Hash::Sha512),
+            0x0403 => Self::Ecdsa(Hash::Sha256),
+            0x0503 => Self::Ecdsa(Hash::Sha384),
+            0x0603 => Self::Ecdsa(Hash::Sha512),
+            _ => Self::Ed25519,
+        }
+    }
+
+    /// Signs `bytes` with a private key, using this signature scheme.
+    pub(crate) fn sign(self, key: &PKeyRef<Private>, bytes: &[u8]) -> Result<Vec<u8>, ErrorStack> {
+        match self {
+            Self::Pss(hash) => {
+                let mut signer = Signer::new(hash.algorithm(), key)?;
+                signer.set_rsa_padding(Padding::PKCS1_PSS)?;
+                signer.set_rsa_pss_saltlen(RsaPssSaltlen::DIGEST_LENGTH)?;
+                signer.set_rsa_mgf1_md(hash.algorithm())?;
+                signer.sign_oneshot_to_vec(bytes)
+            }
+            Self::Pkcs1(hash) => {
+                // Build the DigestInfo manually, because the system's crypto policy may forbid OpenSSL
+                // to sign with SHA-1.
+                let rsa = key.rsa()?;
+                let mut signature = vec![0; key.size()];
+                let info = digest_info(hash, bytes)?;
+                let len = rsa.private_encrypt(&info, &mut signature, Padding::PKCS1)?;
+                signature.truncate(len);
+                Ok(signature)
+            }
+            Self::Ecdsa(hash) => EcdsaSig::sign(&digest(hash, bytes)?, &*key.ec_key()?)?.to_der(),
+            Self::EcdsaFixed(curve, hash) => {
+                let signature = EcdsaSig::sign(&digest(hash, bytes)?, &*key.ec_key()?)?;
+                let half = |number: &openssl::bn::BigNumRef| number.to_vec_padded(curve.half_len());
+                Ok([half(signature.r())?, half(signature.s())?].concat())
+            }
+            Self::Ed25519 => Signer::new_without_digest(key)?.sign_oneshot_to_vec(bytes),
+        }
     }
 }
 
@@ -247,77 +277,6 @@ pub(crate) const fn tls_schemes_of(kind: Kind) -> &'static [u16] {
         Kind::Ecdsa(Curve::P384) => &[0x0503],
         Kind::Ecdsa(Curve::P521) => &[0x0603],
         Kind::Ed25519 => &[0x0807],
-    }
-}
-
-/// Signs `bytes` with the TLS signature scheme `number`.
-pub(crate) fn sign_for_tls(
-    key: &PKeyRef<Private>,
-    kind: Kind,
-    number: u16,
-    bytes: &[u8],
-) -> Result<Vec<u8>, PkiError> {
-    let scheme = match number {
-        0x0401 => Scheme::Pkcs1(Hash::Sha256),
-        0x0501 => Scheme::Pkcs1(Hash::Sha384),
-        0x0601 => Scheme::Pkcs1(Hash::Sha512),
-        0x0804 => Scheme::Pss(Hash::Sha256),
-        0x0805 => Scheme::Pss(Hash::Sha384),
-        0x0806 => Scheme::Pss(Hash::Sha512),
-        0x0403 => Scheme::Ecdsa(Hash::Sha256),
-        0x0503 => Scheme::Ecdsa(Hash::Sha384),
-        0x0603 => Scheme::Ecdsa(Hash::Sha512),
-        _ => Scheme::Ed25519,
-    };
-    if !tls_schemes_of(kind).contains(&number) {
-        return Err(PkiError::Method);
-    }
-    signature(key, scheme, bytes).map_err(|_| PkiError::Unsupported)
-}
-
-/// Returns whether a key of this type can sign for a peer that announced `hashes`.
-pub(crate) fn can_sign(kind: Kind, hashes: Hashes) -> bool {
-    Scheme::of(kind, hashes).is_some()
-}
-
-/// Signs for a peer that announced these hashes.
-pub(crate) fn sign(
-    key: &PKeyRef<Private>,
-    kind: Kind,
-    hashes: Hashes,
-    bytes: &[u8],
-) -> Result<AuthData, PkiError> {
-    let scheme = Scheme::of(kind, hashes).ok_or(PkiError::Method)?;
-    let signature = signature(key, scheme, bytes).map_err(|_| PkiError::Unsupported)?;
-    Ok(scheme.payload(signature))
-}
-
-fn signature(key: &PKeyRef<Private>, scheme: Scheme, bytes: &[u8]) -> Result<Vec<u8>, ErrorStack> {
-    match scheme {
-        Scheme::Pss(hash) => {
-            let mut signer = Signer::new(hash.algorithm(), key)?;
-            signer.set_rsa_padding(Padding::PKCS1_PSS)?;
-            signer.set_rsa_pss_saltlen(RsaPssSaltlen::DIGEST_LENGTH)?;
-            signer.set_rsa_mgf1_md(hash.algorithm())?;
-            signer.sign_oneshot_to_vec(bytes)
-        }
-        Scheme::Pkcs1(hash) => {
-            // Build the DigestInfo manually, because the system's crypto policy may forbid OpenSSL
-            // to sign with SHA-1.
-            let rsa = key.rsa()?;
-            let mut signature = vec![0; key.size()];
-            let info = digest_info(hash, bytes)?;
-            let len = rsa.private_encrypt(&info, &mut signature, Padding::PKCS1)?;
-            signature.truncate(len);
-            Ok(signature)
-        }
-        Scheme::Ecdsa(hash) => EcdsaSig::sign(&digest(hash, bytes)?, &*key.ec_key()?)?.to_der(),
-        Scheme::EcdsaFixed(curve, hash) => {
-            let signature = EcdsaSig::sign(&digest(hash, bytes)?, &*key.ec_key()?)?;
-            let half = |number: &openssl::bn::BigNumRef| number.to_vec_padded(curve.half_len());
-            Ok([half(signature.r())?, half(signature.s())?].concat())
-        }
-        Scheme::Ed25519 => Signer::new_without_digest(key)?.sign_oneshot_to_vec(bytes),
     }
 }
 

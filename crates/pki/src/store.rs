@@ -12,7 +12,6 @@ use crate::distinguished_name::text_of;
 use crate::record::{IssuerHint, KeyHash, LINKS_MAX, Link};
 use crate::trust::read_certificates;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The number of unconfigured intermediate CAs whose CRLs are remembered.
@@ -69,37 +68,20 @@ impl CaEntry {
 
 /// A problem with the revocation of a configured CA's certificates. All variants but the last hold
 /// the CA's name.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum CrlProblem {
     /// A CRL with this issuer name is not signed by any configured CA.
+    #[error("the revocation list (CRL) of \"{0}\" is not signed by any configured CA")]
     Unbound(String),
     /// The CA needs a CRL and has none, so its peers are refused.
+    #[error("the CA \"{0}\" has no revocation list (CRL), so its peers are refused")]
     Missing(String),
     /// The CA, or one above it, has been revoked, so its peers are refused.
+    #[error("the CA \"{0}\" is revoked, so its peers are refused")]
     Revoked(String),
     /// A CRL among the CA certificates cannot be applied, for this reason.
+    #[error("a CRL in certificate_file, among the CA certificates, is ignored: {0}")]
     Unusable(String),
-}
-
-impl fmt::Display for CrlProblem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unbound(ca) => write!(
-                f,
-                "the revocation list (CRL) of \"{ca}\" is not signed by any configured CA"
-            ),
-            Self::Missing(ca) => {
-                write!(f, "the CA \"{ca}\" has no revocation list (CRL), so its peers are refused")
-            }
-            Self::Revoked(ca) => write!(f, "the CA \"{ca}\" is revoked, so its peers are refused"),
-            Self::Unusable(reason) => {
-                write!(
-                    f,
-                    "a CRL in certificate_file, among the CA certificates, is ignored: {reason}"
-                )
-            }
-        }
-    }
 }
 
 impl CrlProblem {

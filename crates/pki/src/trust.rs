@@ -285,12 +285,8 @@ impl Trust {
         self.store.entries.iter().enumerate().map(|(at, entry)| {
             let certificates = entry.certificates.iter().map(|it| it.der.as_slice());
             let crls = entry.crls.iter().chain(&entry.embedded_crls).map(|it| it.digest.as_bytes());
-            (
-                self.entries.contains(&at),
-                entry.requires_crl,
-                entry.crls.len(),
-                certificates.chain(crls).collect(),
-            )
+            let all = certificates.chain(crls).collect();
+            (self.entries.contains(&at), entry.requires_crl, entry.crls.len(), all)
         })
     }
 }

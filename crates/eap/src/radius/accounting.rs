@@ -57,15 +57,15 @@ pub enum Status {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// The user closed the session.
-    UserRequest,
+    UserRequest = 1,
     /// The user stopped responding.
-    LostCarrier,
+    LostCarrier = 2,
     /// The idle timeout expired.
-    IdleTimeout,
+    IdleTimeout = 4,
     /// The session timeout expired.
-    SessionTimeout,
+    SessionTimeout = 5,
     /// An operator closed the session.
-    AdminReset,
+    AdminReset = 6,
 }
 
 /// The traffic counters of a user's session.
@@ -118,16 +118,7 @@ impl Accounting {
         builder.number(ACCT_OUTPUT_PACKETS, packets(packets_out));
         builder.number(ACCT_SESSION_TIME, time_s);
         if let Status::Stop(_, cause) = self.status {
-            builder.number(
-                ACCT_TERMINATE_CAUSE,
-                match cause {
-                    Cause::UserRequest => 1,
-                    Cause::LostCarrier => 2,
-                    Cause::IdleTimeout => 4,
-                    Cause::SessionTimeout => 5,
-                    Cause::AdminReset => 6,
-                },
-            );
+            builder.number(ACCT_TERMINATE_CAUSE, cause as u32);
         }
     }
 }

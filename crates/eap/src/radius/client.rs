@@ -346,11 +346,10 @@ impl Client {
             Subject::Accounting(_) => open.payload.get(4..).and_then(|rest| rest.first_chunk()),
         };
         let Some(authenticator) = authenticator else { return };
-        let has_valid_message_authenticator = packet
-            .has_valid_response_authenticator(authenticator, &server.secret)
+        let is_authentic = packet.has_valid_response_authenticator(authenticator, &server.secret)
             && (packet.code == ACCOUNTING_RESPONSE
                 || packet.has_valid_message_authenticator(authenticator, &server.secret));
-        if !has_valid_message_authenticator {
+        if !is_authentic {
             self.counters.forged += 1;
             self.open.entry(slot).and_modify(|open| open.has_invalid_answer = true);
             return;

@@ -211,7 +211,19 @@ impl<'a> Packet<'a> {
         secret: &SecretBytes,
     ) -> Option<SecretBytes> {
         let (salt, hidden) = self.microsoft(kind)?.split_at_checked(2)?;
-        decrypt(salt, hidden, request, secret)
+        if hidden.is_empty() || !hidden.len().is_multiple_of(16) {
+            return None;
+        }
+        let mut open = Vec::with_capacity(hidden.len());
+        let mut before = [&request[..], salt].concat();
+        for block in hidden.chunks(16) {
+            let pad = Md5::new().chain_update(secret.as_bytes()).chain_update(&before).finalize();
+            open.extend(block.iter().zip(pad).map(|(byte, pad)| byte ^ pad));
+            before = block.to_vec();
+        }
+        let open = SecretBytes::new(open);
+        let (len, key) = open.as_bytes().split_first()?;
+        key.get(..usize::from(*len)).map(SecretBytes::from)
     }
 
     /// Returns the first Microsoft vendor-specific attribute of type `kind`.
@@ -230,25 +242,4 @@ fn attribute<'a>(reader: &mut Reader<'a>) -> Result<(u8, &'a [u8]), EapError> {
     let (kind, len) = (reader.u8()?, reader.u8()?);
     let len = len.checked_sub(2).ok_or(EapError::Malformed)?;
     Ok((kind, reader.take(len.into())?))
-}
-
-fn decrypt(
-    salt: &[u8],
-    hidden: &[u8],
-    request: &[u8; 16],
-    secret: &SecretBytes,
-) -> Option<SecretBytes> {
-    if hidden.is_empty() || !hidden.len().is_multiple_of(16) {
-        return None;
-    }
-    let mut open = Vec::with_capacity(hidden.len());
-    let mut before = [&request[..], salt].concat();
-    for block in hidden.chunks(16) {
-        let pad = Md5::new().chain_update(secret.as_bytes()).chain_update(&before).finalize();
-        open.extend(block.iter().zip(pad).map(|(byte, pad)| byte ^ pad));
-        before = block.to_vec();
-    }
-    let open = SecretBytes::new(open);
-    let (len, key) = open.as_bytes().split_first()?;
-    key.get(..usize::from(*len)).map(SecretBytes::from)
 }

@@ -43,17 +43,6 @@ fn width_of(range: &AddressRange) -> Width {
 }
 
 impl AddressClaims {
-    fn put(&mut self, spi: Spi, ranges: Vec<AddressRange>) {
-        for range in ranges {
-            if range.span() == 0 {
-                self.hosts.insert((range.first(), Some(spi)));
-            } else {
-                let of_width = self.networks.entry(width_of(&range)).or_default();
-                of_width.entry(range.ends().0).or_default().insert(spi);
-            }
-        }
-    }
-
     /// Removes the entries of a Child SA with these selectors.
     pub(crate) fn remove(&mut self, spi: Spi, selectors: &Selectors) {
         for range in selectors.remote.iter().map(|selector| &selector.addresses) {
@@ -127,7 +116,14 @@ struct Holder {
 impl SaTable {
     /// Adds the addresses that a new Child SA claims to the index.
     pub(crate) fn add_claims(&mut self, spi: Spi, connection: &Connection, selectors: &Selectors) {
-        self.claims.put(spi, claims(connection, &selectors.remote));
+        for range in claims(connection, &selectors.remote) {
+            if range.span() == 0 {
+                self.claims.hosts.insert((range.first(), Some(spi)));
+            } else {
+                let of_width = self.claims.networks.entry(width_of(&range)).or_default();
+                of_width.entry(range.ends().0).or_default().insert(spi);
+            }
+        }
     }
 
     /// Adds the addresses that all Child SAs of an IKE SA claim to the index.
@@ -289,12 +285,11 @@ impl IkeSa {
     /// Returns the remote selectors that the peer requests, narrowed to what the connection allows.
     pub(crate) fn wanted_selectors(
         &self,
-        settings: &Settings,
-        sas: &SaTable,
+        cx: &SaContext<'_>,
         connection: &Connection,
         contents: &Payloads<'_>,
     ) -> Vec<TrafficSelector> {
-        match self.agree_transport(settings, sas, connection, contents) {
+        match self.agree_transport(cx.settings, cx.sas, connection, contents) {
             Ok(Some((_, selectors))) => selectors.remote,
             _ => narrowed(connection, contents).map_or(Vec::new(), |selectors| selectors.remote),
         }

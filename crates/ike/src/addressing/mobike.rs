@@ -12,12 +12,10 @@
 
 use std::net::SocketAddr;
 
-use holdfast_packet::Nanos;
-
 use crate::Datagram;
 use crate::addressing::nat::{Nat, address_bytes, nat_hash};
 use crate::codec::{Chain, Notify, NotifyType, Payloads};
-use crate::context::{Outbox, Settings};
+use crate::context::{SaContext, Settings};
 use crate::sa::{IkeSa, Path, Task};
 
 /// The valid lengths, in bytes, of the COOKIE2 data that we echo (section 4.2.5).
@@ -46,24 +44,22 @@ impl IkeSa {
     /// the response payloads.
     pub(crate) fn update_addresses(
         &mut self,
-        settings: &Settings,
-        out: &mut Outbox,
-        now: Nanos,
+        cx: &mut SaContext<'_>,
         datagram: &Datagram,
         contents: &Payloads<'_>,
         chain: &mut Chain,
     ) {
-        let own = settings.config.local_end(Path::of(datagram));
-        if settings.has_forbidden_nat(datagram, contents) {
+        let own = cx.settings.config.local_end(Path::of(datagram));
+        if cx.settings.has_forbidden_nat(datagram, contents) {
             chain.notify(&Notify::new(NotifyType::UNEXPECTED_NAT_DETECTED, &[]));
         } else {
             let detects = contents.notify(NotifyType::NAT_DETECTION_SOURCE_IP).is_some();
             if contents.notify(NotifyType::UPDATE_SA_ADDRESSES).is_some() {
                 let nat = Nat::detect(contents, self.spi_i(), self.spi_r(), own, datagram.remote);
                 self.nat = if detects { nat } else { self.nat };
-                self.relocate(settings, out, now, Path::of(datagram));
+                self.relocate(cx, Path::of(datagram));
                 self.tasks.insert(Task::Liveness);
-                self.retransmit_now(now);
+                self.retransmit_now(cx.now);
             }
             if detects {
                 let hash =

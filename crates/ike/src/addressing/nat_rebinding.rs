@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use holdfast_ipsec::{Encapsulation, Spi};
 use holdfast_packet::Nanos;
 
-use crate::context::{Outbox, Settings};
+use crate::context::SaContext;
 use crate::persist::record::RecordFormat;
 use crate::sa::{ChildPhase, IkeSa, Path, Phase, Task};
 
@@ -59,26 +59,15 @@ impl IkeSa {
     /// Moves the IKE SA and its Child SAs to the path of an authenticated, non-replayed message.
     /// Does nothing if the gateway is behind a NAT, or if the peer uses MOBIKE and so announces
     /// address changes itself (RFC 4555 section 3.8).
-    pub(crate) fn follow_peer(
-        &mut self,
-        settings: &Settings,
-        out: &mut Outbox,
-        now: Nanos,
-        path: Path,
-    ) {
+    pub(crate) fn follow_peer(&mut self, cx: &mut SaContext<'_>, path: Path) {
         if !self.nat.local && !self.mobike && self.path != path {
-            self.relocate(settings, out, now, path);
+            self.relocate(cx, path);
         }
     }
 
     /// Moves the IKE SA and its Child SAs to `path`.
-    pub(crate) fn relocate(
-        &mut self,
-        settings: &Settings,
-        out: &mut Outbox,
-        now: Nanos,
-        path: Path,
-    ) {
+    pub(crate) fn relocate(&mut self, cx: &mut SaContext<'_>, path: Path) {
+        let SaContext { settings, now, .. } = *cx;
         if self.previous_path.as_deref().is_none_or(|(_, from)| *from != path) {
             self.previous_path = Some(Box::new((now, self.path)));
         }
@@ -98,7 +87,7 @@ impl IkeSa {
                 && (same_host || !parameters.mode.is_transport())
             {
                 (parameters.remote, parameters.encapsulation) = (remote, encapsulation);
-                out.step.redirected.insert(*spi, (remote, encapsulation));
+                cx.out.step.redirected.insert(*spi, (remote, encapsulation));
             } else if child.phase == ChildPhase::Installed {
                 self.tasks.insert(Task::RekeyChild(*spi));
             }

@@ -78,8 +78,7 @@ impl IkeSa {
         replaced: Option<Spi>,
     ) -> Option<u32> {
         let mut in_use = self.children.iter().filter(|(_, it)| it.phase == ChildPhase::Installed);
-        settings
-            .rss_hash(self.path, self.nat)
-            .filter(|_| in_use.all(|(spi, _)| Some(*spi) == replaced))
+        let hash = settings.rss_hash(self.path, self.nat);
+        hash.filter(|_| in_use.all(|(spi, _)| Some(*spi) == replaced))
     }
 }

@@ -17,20 +17,12 @@ const HASH_BITS: u32 = 31;
 
 /// An allocator of inbound SPIs that no Child SA uses or has reserved.
 pub(crate) struct SpiAllocator<'a> {
-    settings: &'a Settings,
-    random: &'a mut ChaCha20Rng,
-    sas: &'a SaTable,
+    pub(crate) settings: &'a Settings,
+    pub(crate) random: &'a mut ChaCha20Rng,
+    pub(crate) sas: &'a SaTable,
 }
 
-impl<'a> SpiAllocator<'a> {
-    pub(crate) const fn new(
-        settings: &'a Settings,
-        random: &'a mut ChaCha20Rng,
-        sas: &'a SaTable,
-    ) -> Self {
-        Self { settings, random, sas }
-    }
-
+impl SpiAllocator<'_> {
     /// Allocates the inbound SPI of a negotiated Child SA, so that the SPI maps to the right
     /// worker.
     pub(crate) fn for_agreed(

@@ -19,7 +19,7 @@ use holdfast_ipsec::{AddressRange, Mode, Selectors, TrafficSelector, narrow};
 use crate::codec::{Chain, Malformed, Notify, NotifyType, Payloads};
 use crate::context::Settings;
 use crate::exchanges::child_negotiation::proposed;
-use crate::exchanges::rekey_child::{accepted_selectors, within};
+use crate::exchanges::rekey_child::accepted_selectors;
 use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::policy::config::Connection;
 use crate::sa::{IkeSa, Path, SaTable};
@@ -91,28 +91,18 @@ impl IkeSa {
         contents: &Payloads<'_>,
         asked: &[TrafficSelector],
     ) -> Result<ModeAndSelectors, Malformed> {
-        let coverage = self.chosen_coverage(settings, connection, contents)?;
+        let coverage = if asks_for_transport(contents) {
+            let (ts_i, ts_r) = contents.selectors()?;
+            let sides = self.sides(settings, &proposed(ts_i)?, &proposed(ts_r)?);
+            let is_allowed = |(_, selectors): &ModeAndSelectors| connection.covers(selectors);
+            sides.filter(is_allowed).ok_or(Malformed::Value)?
+        } else {
+            (Mode::Tunnel, accepted_selectors(connection, contents)?)
+        };
         // A response with wider or different selectors must not claim another peer's addresses.
         let remote = &coverage.1.remote;
         let left = sas.available_selectors(settings, self, connection, remote.clone(), asked);
         if left == *remote { Ok(coverage) } else { Err(Malformed::Value) }
-    }
-
-    fn chosen_coverage(
-        &self,
-        settings: &Settings,
-        connection: &Connection,
-        contents: &Payloads<'_>,
-    ) -> Result<ModeAndSelectors, Malformed> {
-        if !asks_for_transport(contents) {
-            return Ok((Mode::Tunnel, accepted_selectors(connection, contents)?));
-        }
-        let (ts_i, ts_r) = contents.selectors()?;
-        let sides = self.sides(settings, &proposed(ts_i)?, &proposed(ts_r)?);
-        let (mode, told) = sides.ok_or(Malformed::Value)?;
-        let allowed = within(&told.local, &connection.local_ts)
-            && within(&told.remote, &connection.remote_ts);
-        if allowed { Ok((mode, told)) } else { Err(Malformed::Value) }
     }
 
     /// Returns the selectors of both sides with the observed addresses, or `None` if a side cannot

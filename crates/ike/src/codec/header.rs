@@ -96,6 +96,11 @@ pub(crate) struct Header {
 }
 
 impl Header {
+    /// Returns the IKE header of a request from the original initiator of an IKE SA.
+    pub(crate) const fn request(spi_i: u64, spi_r: u64, exchange: ExchangeType, id: u32) -> Self {
+        Self { spi_i, spi_r, exchange, from_initiator: true, response: false, message_id: id }
+    }
+
     /// Returns the SPI that the receiver of this message chose for the IKE SA.
     pub(crate) const fn own_spi(&self) -> IkeSpi {
         IkeSpi(if self.from_initiator { self.spi_r } else { self.spi_i })
@@ -134,13 +139,8 @@ impl Header {
 
     /// Serializes the header for a message with a total of `length` bytes.
     pub(crate) fn emit(&self, next_payload: u8, length: usize) -> Vec<u8> {
-        let mut flags = 0;
-        if self.from_initiator {
-            flags |= FLAG_INITIATOR;
-        }
-        if self.response {
-            flags |= FLAG_RESPONSE;
-        }
+        let initiator = if self.from_initiator { FLAG_INITIATOR } else { 0 };
+        let flags = initiator | if self.response { FLAG_RESPONSE } else { 0 };
         let mut writer = Writer::new();
         writer.u64(self.spi_i).u64(self.spi_r).u8(next_payload).u8(VERSION);
         writer.u8(self.exchange.to_wire()).u8(flags).u32(self.message_id);

@@ -105,7 +105,8 @@ pub(crate) struct Payloads<'a> {
     cp: Option<&'a [u8]>,
     /// The DER-encoded X.509 certificates, in message order. Other encodings are skipped.
     pub(crate) certificates: Vec<&'a [u8]>,
-    eap: Option<&'a [u8]>,
+    /// The EAP packet in the message's EAP payload (RFC 7296 section 3.16), if there is one.
+    pub(crate) eap: Option<&'a [u8]>,
     /// Whether the message has a CERTREQ payload, which requests certificate authentication
     /// (section 3.7).
     pub(crate) asks_for_certificate: bool,
@@ -160,47 +161,29 @@ impl<'a> Payloads<'a> {
     }
 
     fn sort(&mut self, kind: PayloadType, critical: bool, body: &'a [u8]) -> Result<(), Malformed> {
-        let place = match kind {
-            PayloadType::SA => &mut self.sa,
-            PayloadType::KE => &mut self.ke,
-            PayloadType::ID_I => &mut self.id_i,
-            PayloadType::ID_R => &mut self.id_r,
-            PayloadType::AUTH => &mut self.auth,
-            PayloadType::NONCE => &mut self.nonce,
-            PayloadType::TS_I => &mut self.ts_i,
-            PayloadType::TS_R => &mut self.ts_r,
-            PayloadType::CP => &mut self.cp,
-            PayloadType::EAP => &mut self.eap,
-            PayloadType::NOTIFY => {
-                self.notifies.push(Notify::parse(body)?);
-                return Ok(());
-            }
-            PayloadType::DELETE => {
-                self.deletes.push(Delete::parse(body)?);
-                return Ok(());
-            }
-            PayloadType::CERT => {
-                if let Some((&ENCODING_X509, certificate)) = body.split_first() {
-                    self.certificates.push(certificate);
-                }
-                return Ok(());
-            }
-            PayloadType::CERTREQ => {
-                self.asks_for_certificate = true;
-                return Ok(());
-            }
-            PayloadType::VENDOR_ID => return Ok(()),
-            unknown => {
-                if critical {
-                    self.unknown_critical.get_or_insert(unknown);
-                }
-                return Ok(());
-            }
-        };
-        match place.replace(body) {
+        let once = |place: &mut Option<&'a [u8]>| match place.replace(body) {
             None => Ok(()),
             Some(_) => Err(Malformed::Duplicate(kind.0)),
+        };
+        match kind {
+            PayloadType::SA => once(&mut self.sa)?,
+            PayloadType::KE => once(&mut self.ke)?,
+            PayloadType::ID_I => once(&mut self.id_i)?,
+            PayloadType::ID_R => once(&mut self.id_r)?,
+            PayloadType::AUTH => once(&mut self.auth)?,
+            PayloadType::NONCE => once(&mut self.nonce)?,
+            PayloadType::TS_I => once(&mut self.ts_i)?,
+            PayloadType::TS_R => once(&mut self.ts_r)?,
+            PayloadType::CP => once(&mut self.cp)?,
+            PayloadType::EAP => once(&mut self.eap)?,
+            PayloadType::NOTIFY => self.notifies.push(Notify::parse(body)?),
+            PayloadType::DELETE => self.deletes.push(Delete::parse(body)?),
+            PayloadType::CERT => self.certificates.extend(body.strip_prefix(&[ENCODING_X509])),
+            PayloadType::CERTREQ => self.asks_for_certificate = true,
+            PayloadType::VENDOR_ID => {}
+            _ => self.unknown_critical = self.unknown_critical.or(critical.then_some(kind)),
         }
+        Ok(())
     }
 
     /// Parses the proposals of the SA payload.
@@ -241,11 +224,6 @@ impl<'a> Payloads<'a> {
     /// Returns the CFG_REQUEST of the Configuration payload, if there is one.
     pub(crate) fn configuration(&self) -> Result<Option<ConfigurationRequest>, Malformed> {
         self.cp.map_or(Ok(None), ConfigurationRequest::parse)
-    }
-
-    /// Returns the EAP packet (section 3.16), if there is one.
-    pub(crate) const fn eap(&self) -> Option<&'a [u8]> {
-        self.eap
     }
 
     /// Returns the bodies of TSi and TSr.
@@ -312,7 +290,12 @@ impl Chain {
 
     /// Creates a chain with one notification.
     pub(crate) fn of(notify: &Notify<'_>) -> Self {
-        Self(vec![(PayloadType::NOTIFY, notify.emit())])
+        Self::single(PayloadType::NOTIFY, notify.emit())
+    }
+
+    /// Creates a list of IKE payloads that has one payload.
+    pub(crate) fn single(kind: PayloadType, body: Vec<u8>) -> Self {
+        Self(vec![(kind, body)])
     }
 
     /// Appends a Key Exchange payload. `group` is the transform ID of the key exchange method.

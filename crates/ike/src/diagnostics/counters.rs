@@ -60,9 +60,9 @@ holdfast_packet::counter_enum! {
 }
 
 /// The event counts since the [`crate::Ike`] was created.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct IkeCounters {
-    refusals: [u64; Refusal::ALL.len()],
+    refusals: RefusalCounts,
     /// IKE SAs established by IKE_AUTH, whichever side initiated.
     pub established: u64,
     /// IKE SAs that we initiated.
@@ -81,20 +81,13 @@ pub struct IkeCounters {
     pub retransmissions: u64,
 }
 
-/// All counters start at zero.
-impl Default for IkeCounters {
+/// The number of refused IKE messages for each reason, indexed by [`Refusal`].
+#[derive(Clone, Debug)]
+struct RefusalCounts([u64; Refusal::ALL.len()]);
+
+impl Default for RefusalCounts {
     fn default() -> Self {
-        Self {
-            refusals: [0; Refusal::ALL.len()],
-            established: 0,
-            begun: 0,
-            synchronised: 0,
-            child_rekeys: 0,
-            ike_rekeys: 0,
-            disowned: 0,
-            repeated_responses: 0,
-            retransmissions: 0,
-        }
+        Self([0; Refusal::ALL.len()])
     }
 }
 
@@ -102,7 +95,7 @@ impl IkeCounters {
     /// Returns how often `reason` occurred.
     #[must_use]
     pub fn refused(&self, reason: Refusal) -> u64 {
-        self.refusals.get(reason as usize).copied().unwrap_or_default()
+        self.refusals.0.get(reason as usize).copied().unwrap_or_default()
     }
 
     /// Returns every reason with its count.
@@ -111,7 +104,7 @@ impl IkeCounters {
     }
 
     pub(crate) fn count(&mut self, reason: Refusal) {
-        if let Some(count) = self.refusals.get_mut(reason as usize) {
+        if let Some(count) = self.refusals.0.get_mut(reason as usize) {
             *count = count.saturating_add(1);
         }
     }

@@ -348,11 +348,7 @@ fn format_transform(transform: &Transform) -> String {
 /// Truncates `text` to [`TEXT_LEN_MAX`] bytes, and appends an ellipsis if anything was cut off.
 pub(crate) fn shortened(mut text: String) -> String {
     if text.len() > TEXT_LEN_MAX {
-        let mut end = TEXT_LEN_MAX;
-        while !text.is_char_boundary(end) {
-            end -= 1;
-        }
-        text.truncate(end);
+        text.truncate(text.floor_char_boundary(TEXT_LEN_MAX));
         text.push_str(" ...");
     }
     text

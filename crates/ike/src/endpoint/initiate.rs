@@ -9,17 +9,18 @@ use holdfast_packet::udp::PORT_IKE;
 use crate::codec::{ExchangeType, NotifyType, Payloads};
 use crate::exchanges::auth::{Authenticated, FAILED, SignedOctets, Stop};
 use crate::exchanges::initiate::{
-    Auth, INITIATION_ATTEMPTS, InitiateParams, Initiation, Stage, after_nat_detection,
+    Auth, INITIATION_ATTEMPTS, InitiateParams, Initiation, Initiator, Stage, after_nat_detection,
 };
 use crate::exchanges::initiate_auth::AUTH_ID;
 use crate::exchanges::initiate_jobs::{AuthResponse, InitResults, Response};
 use crate::exchanges::message::Message;
+use crate::exchanges::responder::Responder;
 use crate::failover::counter_sync::SyncSupport;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::PeerProof;
 use crate::policy::subnet_pairs;
 use crate::sa::encryption::DirectionKeys;
-use crate::sa::{IkeSa, Phase};
+use crate::sa::{IkeSa, Phase, SaTable};
 use crate::{Datagram, Ike, IkeError, IkeSpi, Refusal};
 
 /// The maximum number of concurrent initiations. The caller's pacing stays far below it.
@@ -131,13 +132,10 @@ impl Ike {
         }
         let old = dial.replaces.and_then(|old| self.sas.by_spi.get(&old));
         let first = connection.ike_proposals.iter().find(|proposal| proposal.can_initiate());
-        if first.is_none() {
-            return Err(IkeError::CannotBegin(
-                "all ike_proposals of the connection require ML-KEM, which is only supported when the peer initiates; add a proposal without ML-KEM",
-            ));
-        }
-        let first = first.and_then(|proposal| proposal.groups.first()).copied();
-        let group = old.map(|sa| sa.suite.group).or(first);
+        let first = first.ok_or(IkeError::CannotBegin(
+"all ike_proposals of the connection require ML-KEM, which is only supported when the peer initiates; add a proposal without ML-KEM",
+))?;
+        let group = old.map(|sa| sa.suite.group).or(first.groups.first().copied());
         let group = group.ok_or(IkeError::CannotBegin(
             "the connection has no IKE proposal with a key exchange group",
         ))?;
@@ -162,7 +160,11 @@ impl Ike {
             return self.out.counters.count(Refusal::UnexpectedResponse);
         };
         let lacks_credential = self.settings.lacks_credential(now, &begun.params.connection, outer);
-        let is_first = self.is_first_contact(begun.params.peer.ip());
+        // The scan is deferred until the IKE_AUTH request is built, so that a forged response
+        // cannot trigger it cheaply.
+        let peer = begun.params.peer.ip();
+        let is_first =
+            |sas: &SaTable| is_first_contact(sas, &self.responder, &self.initiator, peer);
         let cx = &mut context!(self, now);
         if let Stage::Init(init) = &mut begun.stage
             && begun.waiting.is_none()
@@ -197,16 +199,6 @@ impl Ike {
             self.out.counters.count(Refusal::UnexpectedResponse);
         }
         self.initiator.insert(spi, begun);
-    }
-
-    /// Returns whether this is the only IKE SA with the peer, as INITIAL_CONTACT asserts (section
-    /// 2.4). It is not while the old IKE SA is usable, which gets an explicit Delete instead.
-    fn is_first_contact(&self, peer: IpAddr) -> bool {
-        let elsewhere = |begun: &Initiation| !begun.given_up && begun.params.peer.ip() == peer;
-        let there = |sa: &IkeSa| !sa.recovery.is_lost() && !sa.is_unanswered();
-        !self.sas.at(peer).any(there)
-            && !self.responder.half_open.is_opened_from(peer)
-            && !self.initiator.by_spi.values().any(elsewhere)
     }
 
     /// Handles the expired timers of the IKE SAs that we are initiating.
@@ -340,7 +332,7 @@ impl Ike {
         sa.sync = SyncSupport::announced(contents).and(connection.sync_support());
         self.out.counters.established += 1;
         self.out.report_psk_interpretation(&connection, key);
-        sa.start_timers(&self.settings, &mut self.random, now);
+        sa.start_timers(&mut self.sa_context(now));
         let asked = &begun.params.selectors.remote;
         // The peer keeps its current pool addresses.
         let lease = connection.leased_among(asked);
@@ -350,8 +342,7 @@ impl Ike {
         {
             Ok((parameters, suite)) => {
                 sa.install_child(&mut self.sa_context(now), &connection, parameters, suite, None);
-                let peer = sa.authenticated.identity();
-                self.sas.forget_unanswered(&self.settings, &mut self.out, now, &connection, peer);
+                self.sa_context(now).forget_unanswered(&connection, sa.authenticated.identity());
                 if let Some(old) = begun.params.replaces {
                     auth.delete_replaced(&mut self.sa_context(now), old);
                 }
@@ -392,7 +383,22 @@ impl Ike {
     }
 }
 
-/// Adds the selectors of `more` that `all` does not contain yet.
+/// Returns whether a new IKE SA is the only one with the peer, as INITIAL_CONTACT asserts (RFC 7296
+/// section 2.4). That is not so while the old IKE SA is usable, which gets a Delete instead.
+fn is_first_contact(
+    sas: &SaTable,
+    responder: &Responder,
+    initiator: &Initiator,
+    peer: IpAddr,
+) -> bool {
+    let elsewhere = |begun: &Initiation| !begun.given_up && begun.params.peer.ip() == peer;
+    let there = |sa: &IkeSa| !sa.recovery.is_lost() && !sa.is_unanswered();
+    !sas.at(peer).any(there)
+        && !responder.half_open.is_opened_from(peer)
+        && !initiator.by_spi.values().any(elsewhere)
+}
+
+/// Adds the traffic selectors of `more` that `all` does not contain yet.
 fn join(all: &mut Vec<TrafficSelector>, more: &[TrafficSelector]) {
     for selector in more {
         if !all.contains(selector) {

@@ -165,7 +165,7 @@ impl Ike {
             Some((*one, *other))
         })?;
         // Both ends see the same Child SAs and the same SPIs.
-        let rank = |sa: &IkeSa| (sa.children.is_empty(), sa.spis());
+        let rank = |sa: &IkeSa| (sa.children.is_empty(), sa.spi_i(), sa.spi_r());
         let (keep, close) = if rank(one) < rank(other) { (one, other) } else { (other, one) };
         let count = all.iter().filter(|sa| sa.has_same_peer(keep)).count();
         Some(DuplicateSas { keep: keep.local_spi, close: close.local_spi, count })

@@ -120,7 +120,7 @@ impl Ike {
             Ok(Leased::Given(addresses, _)) => connection.for_lease(addresses),
             _ => connection,
         };
-        let wanted = sa.wanted_selectors(&self.settings, &self.sas, &connection, contents);
+        let wanted = sa.wanted_selectors(&self.sa_context(now), &connection, contents);
         let waits = matches!(lease, Ok(Leased::Waits))
             || sa.waits_for_holders(&mut self.sa_context(now), &connection, &wanted, &mut since);
         if waits && let Some(half_open) = self.responder.half_open.get_mut(spi) {
@@ -139,15 +139,13 @@ impl Ike {
         }
         self.out.counters.established += 1;
         self.out.report_psk_interpretation(&connection, key);
-        sa.start_timers(&self.settings, &mut self.random, now);
-        if is_unconfirmed {
-            sa.liveness.await_confirmation();
-        }
+        sa.start_timers(&mut self.sa_context(now));
+        sa.liveness.is_unconfirmed = is_unconfirmed;
         let nonces = Nonces { i: &nonce_i, r: &nonce_r };
         if sa.grant_lease(&mut self.sas, lease, &mut chain) {
             sa.first_child(&mut self.sa_context(now), &connection, contents, nonces, &mut chain);
         }
-        sa.begin_session(&self.settings, &mut self.out, now, &mut chain);
+        sa.begin_session(&mut self.sa_context(now), &mut chain);
         self.responder.half_open.answer(now, spi, Vec::new());
         sa.respond(&mut self.sa_context(now), message, &chain);
         self.sas.keep(&mut self.out, sa);

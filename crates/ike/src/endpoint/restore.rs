@@ -4,8 +4,7 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
 use crate::exchanges::initiate::{LATE_MS, Stage};
-use crate::persist::record;
-use crate::persist::record::Record;
+use crate::persist::record::{self, Record};
 use crate::sa::Task;
 use crate::{Ike, IkeError, IkeSpi};
 

@@ -51,7 +51,7 @@ impl Ike {
         let Some(path) = sa.rebound_path(now, inbound, remote) else { return false };
         self.update(now, sa.local_spi, |sa, cx| {
             sa.note_alive(cx.settings, now);
-            sa.relocate(cx.settings, cx.out, now, path);
+            sa.relocate(cx, path);
             sa.retransmit_now(now);
             sa.start_next(cx);
             cx.out.step.dirty.insert(sa.local_spi);

@@ -164,10 +164,8 @@ impl Outbox {
         {
             return;
         }
-        self.outcomes.push_back(Outcome::PskInterpretationUsed {
-            connection: connection.name.clone(),
-            reading,
-        });
+        let connection = connection.name.clone();
+        self.outcomes.push_back(Outcome::PskInterpretationUsed { connection, reading });
     }
 }
 
@@ -220,16 +218,13 @@ impl IkeSa {
     pub(crate) fn close_replaced(mut self: Box<Self>, cx: &mut SaContext<'_>, new: Path) {
         self.remove_children(cx.out, cx.sas);
         cx.sas.end_lease(&mut self);
+        // Applied in `Ike::flush`. Code must not read an initiation before that flush.
         cx.out.step.needs_no_replacement.push(self.local_spi);
         // The user has reconnected, and was no longer heard on this IKE SA.
         self.ends_because(Cause::LostCarrier);
         self.start_closing();
         self.start_next(cx);
-        if self.path == new {
-            cx.sas.discard(cx.settings, cx.out, cx.now, self)
-        } else {
-            cx.sas.keep(cx.out, self)
-        }
+        if self.path == new { cx.discard(self) } else { cx.sas.keep(cx.out, self) }
     }
 }
 
@@ -279,18 +274,9 @@ impl HalfOpen {
         Ok(chain)
     }
 
-    /// Returns only the IDr payload, for EAP-only authentication.
-    pub(crate) fn own_id_payload(
-        &self,
-        config: &IkeConfig,
-        connection: &Connection,
-        contents: &Payloads<'_>,
-        unix_s: u64,
-    ) -> Result<Chain, Stop> {
-        self.own_name(config, connection, contents, unix_s).map(|(_, chain)| chain)
-    }
-
-    fn own_name(
+    /// Chooses the gateway's identity and credential for an IKE_AUTH response, and returns them
+    /// with the IDr payload. EAP-only authentication (RFC 5998) sends nothing more.
+    pub(crate) fn own_name(
         &self,
         config: &IkeConfig,
         connection: &Connection,

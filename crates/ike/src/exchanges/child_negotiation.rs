@@ -1,7 +1,7 @@
 //! The code shared by all exchanges that create a Child SA: choosing its algorithms and traffic
 //! selectors, and building its parameters (RFC 7296 sections 2.7, 2.9 and 2.17).
 
-use holdfast_crypto::{CryptoError, PrivateKey, SecretBytes};
+use holdfast_crypto::{CryptoError, Group, PrivateKey, SecretBytes};
 use holdfast_ipsec::{ChildSaParameters, Mode, SaKey, Selectors, Spi, TrafficSelector, narrow};
 use holdfast_packet::Nanos;
 use rand_chacha::ChaCha20Rng;
@@ -138,31 +138,15 @@ impl IkeSa {
         ke: Option<Option<KeyExchange<'_>>>,
         old: Option<Spi>,
     ) -> Result<NegotiatedChild, ChildRefusal> {
-        let no_proposal = ChildRefusal::new(NotifyType::NO_PROPOSAL_CHOSEN, Refusal::NoProposal);
         let offers = contents.proposals()?;
         let ke_group = ke.map(|ke| ke.map_or(0, |ke| ke.group));
         let groups = connection.fallback_pfs_groups(self.suite.group);
         let request = ChildRequest { esn: connection.esn, ke_group, groups: &groups };
         let chosen = choose_child(&connection.esp_proposals, &offers, request);
-        let (suite, number, outbound_spi) = chosen.ok_or(no_proposal.clone())?;
-        let outbound_spi = Spi::new(outbound_spi).map_err(|_| no_proposal)?;
-        let exchange = match suite.group {
-            None => None,
-            Some(group) => {
-                let matching = ke.flatten().filter(|ke| ke.group == group.transform_id());
-                let Some(ke) = matching else {
-                    let wanted = group.transform_id().to_be_bytes().to_vec();
-                    let kind = NotifyType::INVALID_KE_PAYLOAD;
-                    return Err(ChildRefusal::Notify(kind, Refusal::InvalidKe, wanted));
-                };
-                let private = PrivateKey::generate(group, cx.random);
-                let Ok(shared) = private.agree(ke.public) else {
-                    cx.out.counters.count(Refusal::PublicValue);
-                    return Err(ChildRefusal::Syntax);
-                };
-                Some((private.public_bytes(), shared))
-            }
-        };
+        let (suite, number, outbound_spi) = chosen.ok_or(NO_PROPOSAL)?;
+        let outbound_spi = Spi::new(outbound_spi).map_err(|_| NO_PROPOSAL)?;
+        let exchange =
+            suite.group.map(|group| exchange_keys(cx, group, ke.flatten())).transpose()?;
         let coverage = self.agree_coverage(cx, connection, contents, old)?;
         let per_worker = PerWorker::asked(connection, contents);
         let answer = accept_with(suite.proposal(number, Vec::new()), &offers, suite.additional);
@@ -292,13 +276,13 @@ impl IkeSa {
         if self.is_cut_off() {
             return;
         }
-        let moments = lifetime(cx.random, cx.now, connection.child_lifetime_s);
+        let (rekey_at, expire_at) = lifetime(cx.random, cx.now, connection.child_lifetime_s);
         let spi = parameters.inbound_spi;
         cx.out.step.installed.push((self.local_spi, parameters.clone(), replaces));
         cx.sas.child_owners.insert(spi, self.local_spi);
         cx.sas.add_claims(spi, connection, &parameters.selectors);
-        let child = Child::new(parameters, suite.group, suite.additional, moments);
-        let child = Child { replaces, ..child };
+        let child = Child::new(parameters, suite.group, suite.additional);
+        let child = Child { replaces, rekey_at, expire_at, ..child };
         self.children.insert(spi, Box::new(child));
         self.rekey_failures = RekeyFailures::default();
     }
@@ -328,7 +312,34 @@ impl IkeSa {
     }
 }
 
-/// Narrows the proposed selectors to what the connection allows.
+/// The NO_PROPOSAL_CHOSEN error for a request for a Child SA or for an IKE SA rekey.
+pub(crate) const NO_PROPOSAL: ChildRefusal =
+    ChildRefusal::new(NotifyType::NO_PROPOSAL_CHOSEN, Refusal::NoProposal);
+
+/// Performs the responder's Diffie-Hellman exchange in CREATE_CHILD_SA, and returns our public
+/// value and the shared secret. Fails with INVALID_KE_PAYLOAD unless the peer's KE uses `group`.
+pub(crate) fn exchange_keys(
+    cx: &mut SaContext<'_>,
+    group: Group,
+    ke: Option<KeyExchange<'_>>,
+) -> Result<(Vec<u8>, SecretBytes), ChildRefusal> {
+    let Some(ke) = ke.filter(|ke| ke.group == group.transform_id()) else {
+        let wanted = group.transform_id().to_be_bytes().to_vec();
+        return Err(ChildRefusal::Notify(
+            NotifyType::INVALID_KE_PAYLOAD,
+            Refusal::InvalidKe,
+            wanted,
+        ));
+    };
+    let private = PrivateKey::generate(group, cx.random);
+    let Ok(shared) = private.agree(ke.public) else {
+        cx.out.counters.count(Refusal::PublicValue);
+        return Err(ChildRefusal::Syntax);
+    };
+    Ok((private.public_bytes(), shared))
+}
+
+/// Narrows the traffic selectors that a peer proposes to what the connection allows.
 pub(crate) fn narrowed(
     connection: &Connection,
     contents: &Payloads<'_>,

@@ -7,7 +7,7 @@ use holdfast_packet::Nanos;
 use crate::Refusal;
 use crate::codec::{Chain, Notify, NotifyType, Payloads, Protocol};
 use crate::context::{Outbox, SaContext};
-use crate::exchanges::child_negotiation::ChildRefusal;
+use crate::exchanges::child_negotiation::{ChildRefusal, NO_PROPOSAL};
 use crate::exchanges::init::draw_nonce;
 use crate::exchanges::message::Message;
 use crate::policy::config::Connection;
@@ -83,9 +83,7 @@ impl IkeSa {
             let no_more = ChildRefusal::new(NotifyType::NO_ADDITIONAL_SAS, Refusal::SaLimit);
             return Err(if of_processor { MAX_QUEUE } else { no_more });
         }
-        let connection = cx.settings.connection_of(self).ok_or_else(|| {
-            ChildRefusal::new(NotifyType::NO_PROPOSAL_CHOSEN, Refusal::NoProposal)
-        })?;
+        let connection = cx.settings.connection_of(self).ok_or(NO_PROPOSAL)?;
         if rekeyed.is_some_and(|old| self.is_completing(old)) {
             return Err(TEMPORARY_FAILURE);
         }
@@ -122,7 +120,7 @@ impl IkeSa {
     ) -> bool {
         let id = self.window.expected_request();
         let mut since = self.address_conflict.filter(|(of, _)| *of == id).map(|(_, since)| since);
-        let wanted = self.wanted_selectors(cx.settings, cx.sas, connection, contents);
+        let wanted = self.wanted_selectors(cx, connection, contents);
         let waits = self.waits_for_holders(cx, connection, &wanted, &mut since);
         self.address_conflict = since.map(|since| (id, since));
         waits

@@ -56,9 +56,7 @@ pub(crate) const SYNTAX: Refused = (NotifyType::INVALID_SYNTAX, Refusal::Invalid
 /// Returns an unspent budget for writing the records of logins: 1000 writes a second, and always
 /// two logins' worth for each source. The further logins of a source that has spent its share are
 /// served, but not replicated.
-pub(crate) const fn login_writes() -> FairRate {
-    FairRate::new(1_000, 10)
-}
+pub(crate) const LOGIN_WRITES: FairRate = FairRate::new(1_000, 10);
 
 /// The state of the EAP login of one half-open IKE SA.
 #[derive(Debug)]
@@ -127,12 +125,9 @@ impl EapLogin {
     /// Returns our final AUTH payload, keyed with the MSK. The chain is empty until EAP has
     /// succeeded.
     pub(crate) fn last_proof(&self, half_open: &HalfOpen) -> Chain {
-        let mut chain = Chain::new();
-        if let Stage::Succeeded(success) = &self.stage {
-            let signed = half_open.signed_by_us(&self.id_r);
-            chain.push(PayloadType::AUTH, auth_body(&signed.mac(&success.msk)));
-        }
-        chain
+        let Some(success) = self.success() else { return Chain::new() };
+        let signed = half_open.signed_by_us(&self.id_r);
+        Chain::single(PayloadType::AUTH, auth_body(&signed.mac(&success.msk)))
     }
 }
 
@@ -184,7 +179,7 @@ impl Responder {
         // This is made first, because it must carry the identifier of the response whatever the
         // password is.
         let unchecked = talk.fail(Failure::Guesses);
-        let mut reply = talk.handle(contents.eap().ok_or(SYNTAX)?, known, random);
+        let mut reply = talk.handle(contents.eap.ok_or(SYNTAX)?, known, random);
         if talk.wrong_passwords() > wrong || talk.is_proven() && !was_proven {
             let delay_ms =
                 self.guesses.record_attempt(cx.now, verified, talk.claimed(), talk.is_proven());
@@ -225,7 +220,7 @@ impl Responder {
             && contents.notify(NotifyType::EAP_ONLY_AUTHENTICATION).is_some()
             && !contents.asks_for_certificate;
         let mut chain = if is_eap_only {
-            half_open.own_id_payload(config, connection, contents, unix_s)?
+            half_open.own_name(config, connection, contents, unix_s)?.1
         } else {
             half_open.own_auth_payloads(config, connection, contents, unix_s)?
         };
@@ -285,6 +280,7 @@ impl Responder {
         reply: Reply,
     ) {
         let spi = IkeSpi(header.spi_r);
+        let eap_chain = |packet| Chain::single(PayloadType::EAP, packet);
         match reply {
             Reply::Request { packet, wait_ms } => {
                 self.answer_round(cx, path, header, &eap_chain(packet), wait_ms);
@@ -418,10 +414,4 @@ impl Identity {
             other => other.to_string(),
         }
     }
-}
-
-fn eap_chain(packet: Vec<u8>) -> Chain {
-    let mut chain = Chain::new();
-    chain.push(PayloadType::EAP, packet);
-    chain
 }

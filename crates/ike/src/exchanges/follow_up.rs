@@ -11,7 +11,7 @@
 //!
 //! Two such rekeys never collide: while ours is in progress, the peer's is refused temporarily.
 
-use holdfast_crypto::{KemKey, SecretBytes};
+use holdfast_crypto::{Kem, KemKey, SecretBytes};
 use holdfast_packet::Nanos;
 use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
@@ -24,10 +24,9 @@ use crate::exchanges::child_negotiation::ChildRefusal;
 use crate::exchanges::create_child::TEMPORARY_FAILURE;
 use crate::exchanges::follow_up_child::PendingChildSa;
 use crate::exchanges::message::Message;
-use crate::exchanges::rekey_ike::{IkeRekey, NewSpis, accepted_spi};
+use crate::exchanges::rekey_ike::{IkeRekey, accepted_rekey};
 use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::policy::algorithm::IkeSuite;
-use crate::sa::keys::Nonces;
 use crate::sa::{Fate, IkeSa, Pending, Phase, Task};
 use crate::{IkeSpi, Refusal};
 
@@ -127,45 +126,18 @@ impl IkeSa {
             let notify = Notify::new(NotifyType::TEMPORARY_FAILURE, &[]);
             return self.respond_notify(cx, message, &notify);
         }
-        let Ok((mut new, public)) = self.complete_for_peer(cx, &halfway, message.payloads) else {
+        let Some((chain, secret)) = encapsulate(cx.random, halfway.suite.additional, message)
+        else {
             return self.refuse_syntax(cx, message);
         };
-        let mut chain = Chain::new();
-        chain.push(PayloadType::KE, public);
+        let Ok(mut new) = self.successor(cx, &halfway, false, secret.as_bytes()) else {
+            return self.refuse_syntax(cx, message);
+        };
         self.respond(cx, message, &chain);
         cx.out.counters.ike_rekeys += 1;
         self.hand_over_to(cx, &mut new);
         cx.sas.keep(cx.out, new);
         Fate::Keep
-    }
-
-    fn complete_for_peer(
-        &self,
-        cx: &mut SaContext<'_>,
-        halfway: &PendingIkeSa,
-        contents: &Payloads<'_>,
-    ) -> Result<(Self, Vec<u8>), Malformed> {
-        let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
-        let kem = halfway.suite.additional.filter(|kem| kem.transform_id() == ke.group);
-        let kem = kem.ok_or(Malformed::Value)?;
-        let made = kem.encapsulate(ke.public, cx.random);
-        let (ciphertext, secret) = made.map_err(|_| Malformed::PublicValue)?;
-        let new = self.rekeyed_sa(cx, halfway, false, &secret)?;
-        let ke = KeyExchange { group: kem.transform_id(), public: &ciphertext };
-        Ok((new, ke.emit()))
-    }
-
-    fn rekeyed_sa(
-        &self,
-        cx: &mut SaContext<'_>,
-        halfway: &PendingIkeSa,
-        ours: bool,
-        additional: &SecretBytes,
-    ) -> Result<Self, Malformed> {
-        let spis = NewSpis { local: halfway.local, remote: halfway.remote, ours };
-        let nonces = Nonces { i: &halfway.nonce_i, r: &halfway.nonce_r };
-        self.successor(cx, halfway.suite, spis, nonces, &halfway.shared, additional.as_bytes())
-            .map_err(|_| Malformed::Value)
     }
 
     /// Handles the CREATE_CHILD_SA response to our rekey, and starts the additional key exchange.
@@ -203,7 +175,7 @@ impl IkeSa {
         let ke = contents.key_exchange().ok().flatten();
         let ke = ke.filter(|ke| Some(ke.group) == expected && contents.error().is_none());
         let secret = ke.and_then(|ke| key.decapsulate(ke.public).ok());
-        let new = secret.and_then(|secret| self.rekeyed_sa(cx, halfway, true, &secret).ok());
+        let new = secret.and_then(|it| self.successor(cx, halfway, true, it.as_bytes()).ok());
         let Some(mut new) = new else { return self.ike_rekey_failed(cx, contents, None) };
         cx.out.counters.ike_rekeys += 1;
         self.hand_over_to(cx, &mut new);
@@ -213,6 +185,20 @@ impl IkeSa {
     }
 }
 
+/// Performs the responder's side of the key exchange in an IKE_FOLLOWUP_KE request. Returns the
+/// response payloads and the shared secret, or `None` unless the request has a valid key for `kem`.
+pub(crate) fn encapsulate(
+    random: &mut ChaCha20Rng,
+    kem: Option<Kem>,
+    request: Message<'_>,
+) -> Option<(Chain, SecretBytes)> {
+    let ke = request.payloads.key_exchange().ok()??;
+    let kem = kem.filter(|kem| kem.transform_id() == ke.group)?;
+    let (ciphertext, secret) = kem.encapsulate(ke.public, random).ok()?;
+    let ke = KeyExchange { public: &ciphertext, ..ke };
+    Some((Chain::single(PayloadType::KE, ke.emit()), secret))
+}
+
 /// Validates the response to our CREATE_CHILD_SA request. Returns the negotiated IKE SA, and the
 /// ADDITIONAL_KEY_EXCHANGE data to echo in the next request.
 fn halfway<'a>(
@@ -220,14 +206,7 @@ fn halfway<'a>(
     contents: &'a Payloads<'_>,
 ) -> Result<(PendingIkeSa, &'a [u8]), Malformed> {
     let IkeRekey { spi: local, nonce: nonce_i, suite, private, .. } = asked;
-    if contents.error().is_some() {
-        return Err(Malformed::Value);
-    }
-    let remote = accepted_spi(&suite, &contents.proposals()?)?;
-    let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
-    if ke.group != suite.group.transform_id() {
-        return Err(Malformed::Value);
-    }
+    let (remote, ke) = accepted_rekey(&suite, contents)?;
     let link = contents.notify(NotifyType::ADDITIONAL_KEY_EXCHANGE).ok_or(Malformed::Value)?;
     let shared = private.agree(ke.public).map_err(|_| Malformed::PublicValue)?;
     let nonce_r = contents.nonce()?.to_vec();
@@ -256,11 +235,4 @@ impl RecordReader<'_> {
         let halfway = PendingIkeSa { local, remote, suite, nonce_i, nonce_r, shared };
         Ok(Pending::FollowUp(Box::new(FollowUp { halfway, key })))
     }
-}
-
-/// Returns whether an IKE SA waits for the IKE_FOLLOWUP_KE response of its own rekey. Tests use
-/// this to stop at that point.
-#[cfg(test)]
-pub(crate) fn is_under_way(sa: &IkeSa) -> bool {
-    matches!(sa.pending(), Some(Pending::FollowUp(_)))
 }

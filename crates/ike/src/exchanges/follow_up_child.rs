@@ -22,16 +22,16 @@ use crate::addressing::transport_mode::{asks_for_transport, use_transport};
 use crate::codec::{
     Chain, ExchangeType, Malformed, Notify, NotifyType, PayloadType, Payloads, Proposal,
 };
-use crate::context::{SaContext, Settings};
+use crate::context::SaContext;
 use crate::exchanges::child_negotiation::{ChildRefusal, NegotiatedChild};
 use crate::exchanges::create_child::{mark_replaced, note_rekey};
-use crate::exchanges::follow_up::{AWAITED_MS, PendingSa};
+use crate::exchanges::follow_up::{AWAITED_MS, PendingSa, encapsulate};
 use crate::exchanges::message::Message;
 use crate::exchanges::rekey_child::{ChildRekey, accepted_spi};
 use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::policy::config::Connection;
 use crate::sa::keys::Nonces;
-use crate::sa::{ChildPhase, Collision, Fate, IkeSa, Pending, SaTable};
+use crate::sa::{ChildPhase, Collision, Fate, IkeSa, Pending};
 
 /// A Child SA that the peer's CREATE_CHILD_SA negotiated and that still needs its additional key
 /// exchange.
@@ -105,7 +105,7 @@ impl IkeSa {
         message: Message<'_>,
         half: PendingChildSa,
     ) -> Fate {
-        let may_complete = |known: &_| self.may_complete(cx.settings, cx.sas, known, &half);
+        let may_complete = |known: &_| self.may_complete(cx, known, &half);
         let Some(connection) = cx.settings.connection_of(self).filter(may_complete) else {
             cx.out.counters.count(Refusal::TemporaryFailure);
             let notify = Notify::new(NotifyType::TEMPORARY_FAILURE, &[]);
@@ -113,22 +113,13 @@ impl IkeSa {
         };
         let PendingChildSa { inbound, agreed, nonce_i, nonce_r } = half;
         let replaces = agreed.replaces;
-        let made = agreed.suite.additional.ok_or(Malformed::Value).and_then(|kem| {
-            let ke =
-                message.payloads.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
-            let ke = (ke.group == kem.transform_id()).then_some(ke).ok_or(Malformed::Value)?;
-            let made = kem.encapsulate(ke.public, cx.random);
-            made.map_err(|_| Malformed::PublicValue).map(|made| (kem, made))
-        });
-        let Ok((kem, (ciphertext, secret))) = made else {
+        let Some((chain, secret)) = encapsulate(cx.random, agreed.suite.additional, message) else {
             return self.refuse_syntax(cx, message);
         };
         let nonces = Nonces { i: &nonce_i, r: &nonce_r };
         let Ok(keys) = agreed.keys(self, nonces, secret.as_bytes()) else {
             return self.refuse_syntax(cx, message);
         };
-        let mut chain = Chain::new();
-        chain.key_exchange(kem.transform_id(), &ciphertext);
         self.respond(cx, message, &chain);
         self.install_agreed(cx, &connection, agreed, inbound, keys);
         if let Some(old) = replaces {
@@ -141,24 +132,18 @@ impl IkeSa {
 
     /// Returns whether the negotiated Child SA can still be created. For example, another peer may
     /// have taken its addresses in the meantime.
-    fn may_complete(
-        &self,
-        settings: &Settings,
-        sas: &SaTable,
-        connection: &Connection,
-        half: &PendingChildSa,
-    ) -> bool {
+    fn may_complete(&self, cx: &SaContext<'_>, known: &Connection, half: &PendingChildSa) -> bool {
         let old = half.agreed.replaces.map(|old| self.children.get(&old));
         let has_place = match &old {
             None => self.has_room(),
             Some(old) => old.is_some_and(|old| old.phase != ChildPhase::Closing),
         };
-        let known = old.flatten().map_or(&[][..], |old| &old.parameters.selectors.remote);
+        let held = old.flatten().map_or(&[][..], |old| &old.parameters.selectors.remote);
         let remote = &half.agreed.coverage.1.remote;
         has_place
             && !self.rekeying_ike()
-            && !sas.child_owners.contains_key(&half.inbound)
-            && sas.available_selectors(settings, self, connection, remote.clone(), known) == *remote
+            && !cx.sas.child_owners.contains_key(&half.inbound)
+            && cx.sas.available_selectors(cx.settings, self, known, remote.clone(), held) == *remote
     }
 
     /// Handles the response to our CREATE_CHILD_SA request, and starts the additional key exchange.
@@ -254,11 +239,4 @@ impl RecordReader<'_> {
         let key = KemKey::from_bytes(self.bytes()?).map_err(|_| Malformed::Value)?;
         Ok(Pending::FollowUpChild(Box::new(ChildFollowUp { asked, answer, key })))
     }
-}
-
-/// Returns whether an IKE SA waits for the IKE_FOLLOWUP_KE response of a Child SA. Tests use this
-/// to stop at that point.
-#[cfg(test)]
-pub(crate) fn is_child_under_way(sa: &IkeSa) -> bool {
-    matches!(sa.pending(), Some(Pending::FollowUpChild(_)))
 }

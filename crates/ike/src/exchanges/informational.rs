@@ -37,7 +37,7 @@ impl IkeSa {
         if !answered.is_empty() {
             chain.push(PayloadType::DELETE, Delete::Esp(answered).emit());
         }
-        self.update_addresses(cx.settings, cx.out, cx.now, datagram, contents, &mut chain);
+        self.update_addresses(cx, datagram, contents, &mut chain);
         self.respond(cx, message, &chain);
         Fate::Keep
     }

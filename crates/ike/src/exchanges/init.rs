@@ -15,9 +15,9 @@ use crate::codec::{
     Chain, HEADER_LEN, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads,
     Proposal,
 };
-use crate::context::{Context, Outbox, Settings};
+use crate::context::{Context, Outbox};
 use crate::diagnostics::failed_login::Ending;
-use crate::exchanges::intermediate::{Intermediate, accept, without_additional};
+use crate::exchanges::intermediate::{Intermediate, accept};
 use crate::exchanges::message::Message;
 use crate::exchanges::responder::Responder;
 use crate::overload::fairness::Source;
@@ -49,7 +49,8 @@ impl<'a> InitRequest<'a> {
         let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
         let (mut proposals, nonce) = (contents.proposals()?, contents.nonce()?);
         if contents.notify(NotifyType::INTERMEDIATE_EXCHANGE_SUPPORTED).is_none() {
-            without_additional(&mut proposals);
+            // Additional key exchanges need IKE_INTERMEDIATE (RFC 9370 section 2.2.1).
+            proposals.retain(|offer| offer.transforms.iter().all(|it| !it.kind.is_additional()));
         }
         Ok(Self { contents, proposals, ke, nonce })
     }
@@ -66,11 +67,8 @@ impl Responder {
         header: &Header,
         first: PayloadType,
     ) -> Option<(PendingInit, Work)> {
-        if header.response || !header.from_initiator || header.spi_i == 0 {
-            cx.out.counters.count(Refusal::UnexpectedExchange);
-            return None;
-        }
-        if header.spi_r != 0 || header.message_id != 0 {
+        let is_request = !header.response && header.from_initiator && header.message_id == 0;
+        if !is_request || header.spi_i == 0 || header.spi_r != 0 {
             cx.out.counters.count(Refusal::UnexpectedExchange);
             return None;
         }
@@ -131,13 +129,8 @@ impl Responder {
 
     /// Makes room for a half-open IKE SA by evicting entries of sources that have more. Returns
     /// `false` if `source` has to wait.
-    fn make_room_for(
-        &mut self,
-        settings: &Settings,
-        out: &mut Outbox,
-        source: Source,
-        datagram: &Datagram,
-    ) -> bool {
+    fn make_room_for(&mut self, cx: &mut Context<'_>, source: Source, datagram: &Datagram) -> bool {
+        let (settings, out) = (cx.settings, &mut *cx.out);
         loop {
             match self.half_open.admission(source, datagram.payload.len()) {
                 Admission::Accept => return true,
@@ -180,7 +173,7 @@ impl Responder {
             cx.out.refuse_init(message, &notify);
             return None;
         }
-        if !self.make_room_for(cx.settings, cx.out, source, datagram) {
+        if !self.make_room_for(cx, source, datagram) {
             return None;
         }
         let private = PrivateKey::generate(suite.group, cx.random);
@@ -216,20 +209,20 @@ impl Responder {
         let hashes = request.contents.hashes();
         // Announce our hash algorithms only if the peer announced its own (RFC 7427 section 4).
         let taken = if hashes == Hashes::NONE { hashes } else { cx.settings.announcement.hashes };
-        let response = init_response(
-            &Header { spi_r: spi_r.0, ..header.reply() },
-            &accept(&suite, &request.proposals, number, Vec::new()),
-            &KeyExchange { group: suite.group.transform_id(), public: &public },
-            &nonce_r,
-            cx.settings.announcement.request.as_ref(),
-            &InitExtras {
-                local,
-                remote: datagram.remote,
-                fragmentation,
-                intermediate: suite.additional.is_some(),
-                hashes: taken,
-            },
-        );
+        let mut chain = Chain::new();
+        let proposal = accept(&suite, &request.proposals, number, Vec::new());
+        chain.push(PayloadType::SA, Proposal::emit_all(&[proposal]));
+        chain.key_exchange(suite.group.transform_id(), &public);
+        chain.push(PayloadType::NONCE, nonce_r.clone());
+        let reply = Header { spi_r: spi_r.0, ..header.reply() };
+        let (remote, intermediate) = (datagram.remote, suite.additional.is_some());
+        let extras = InitExtras { local, remote, fragmentation, intermediate, hashes: taken };
+        extras.append(&reply, &mut chain);
+        // CERTREQ follows the NAT detection payloads (section 2.23).
+        if let Some(authorities) = &cx.settings.announcement.request {
+            chain.push(PayloadType::CERTREQ, authorities.clone());
+        }
+        let response = plain_message(&reply, &chain);
         cx.out.send(Path::of(datagram), std::slice::from_ref(&response));
         let nat = Nat::detect(&request.contents, header.spi_i, 0, local, datagram.remote);
         self.half_open.insert(
@@ -285,26 +278,6 @@ pub(crate) struct InitExtras {
     pub(crate) intermediate: bool,
     /// The signature hash algorithms to announce.
     pub(crate) hashes: Hashes,
-}
-
-fn init_response(
-    header: &Header,
-    proposal: &Proposal,
-    ke: &KeyExchange<'_>,
-    nonce: &[u8],
-    authorities: Option<&Vec<u8>>,
-    extras: &InitExtras,
-) -> Vec<u8> {
-    let mut chain = Chain::new();
-    chain.push(PayloadType::SA, Proposal::emit_all(std::slice::from_ref(proposal)));
-    chain.push(PayloadType::KE, ke.emit());
-    chain.push(PayloadType::NONCE, nonce.to_vec());
-    extras.append(header, &mut chain);
-    // CERTREQ follows the NAT detection payloads (section 2.23).
-    if let Some(authorities) = authorities {
-        chain.push(PayloadType::CERTREQ, authorities.clone());
-    }
-    plain_message(header, &chain)
 }
 
 impl InitExtras {

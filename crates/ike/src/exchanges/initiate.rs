@@ -107,6 +107,13 @@ pub(crate) struct Initiation {
 }
 
 impl Initiation {
+    /// Creates an attempt to initiate an IKE SA with the connection's first pre-shared key. Its
+    /// request is next transmitted at `at`.
+    pub(crate) fn new(params: InitiateParams, path: Path, stage: Stage, at: Nanos) -> Self {
+        let (asked_for, key, attempt, given_up, waiting) = (None, 0, 0, false, None);
+        Self { params, asked_for, key, path, stage, attempt, at, given_up, waiting }
+    }
+
     /// Returns whether this is an active attempt to replace the IKE SA `old`.
     pub(crate) fn replaces(&self, old: IkeSpi) -> bool {
         !self.given_up && self.params.replaces == Some(old)
@@ -164,7 +171,7 @@ impl Initiation {
         sas: &mut SaTable,
         message: Message<'_>,
         results: &InitResults,
-        has_initial_contact: bool,
+        is_first_contact: impl FnOnce(&SaTable) -> bool,
     ) -> Option<Result<Auth, Box<Work>>> {
         let Message { datagram, header, payloads: contents } = message;
         let Stage::Init(init) = &self.stage else { return None };
@@ -210,7 +217,7 @@ impl Initiation {
         let nat = Nat::detect(contents, header.spi_i, header.spi_r, local, datagram.remote);
         let esp_path = after_nat_detection(self.path, nat, cx.settings.config.nat_traversal_port);
         let hash = cx.settings.rss_hash(esp_path, nat);
-        let mut spis = SpiAllocator::new(cx.settings, cx.random, sas);
+        let mut spis = SpiAllocator { settings: cx.settings, random: cx.random, sas };
         let inbound = match (spis.for_tunnel_group(&connection), hash) {
             (Some(spi), _) => spi,
             (None, Some(hash)) => spis.for_rss_hash(hash),
@@ -228,7 +235,7 @@ impl Initiation {
             fragmentation: contents.notify(NotifyType::FRAGMENTATION_SUPPORTED).is_some(),
             fragments: None,
             iv_counter: 0,
-            has_initial_contact,
+            has_initial_contact: is_first_contact(sas),
             messages: Vec::new(),
         };
         sas.child_owners.insert(auth.inbound, IkeSpi(header.spi_i));
@@ -270,14 +277,7 @@ impl Initiation {
         chain.push(PayloadType::SA, Proposal::emit_all(&connection.esp_offers(auth.inbound)));
         chain.push(PayloadType::TS_I, emit_selectors(&dial.selectors.local));
         chain.push(PayloadType::TS_R, emit_selectors(&dial.selectors.remote));
-        let header = Header {
-            spi_i: header.spi_i,
-            spi_r: header.spi_r,
-            exchange: ExchangeType::IkeAuth,
-            from_initiator: true,
-            response: false,
-            message_id: 1,
-        };
+        let header = Header::request(header.spi_i, header.spi_r, ExchangeType::IkeAuth, 1);
         let limit = auth.fragmentation.then_some(
             cx.settings.unfragmented_len(cx.settings.config.nat_traversal_port, dial.peer.ip()),
         );
@@ -398,10 +398,7 @@ impl Initiator {
         cx.out.counters.begun += 1;
         let at = cx.settings.first_retransmission(cx.now);
         let stage = Stage::Init(Box::new(init));
-        let (asked_for, attempt, given_up, waiting) = (None, 0, false, None);
-        let begun =
-            Initiation { params, asked_for, key, path, stage, attempt, at, given_up, waiting };
-        self.insert(spi, begun);
+        self.insert(spi, Initiation { key, ..Initiation::new(params, path, stage, at) });
     }
 }
 
@@ -415,14 +412,7 @@ impl Init {
         path: Path,
     ) {
         let Some(connection) = settings.connection(&dial.connection) else { return };
-        let header = Header {
-            spi_i: spi.0,
-            spi_r: 0,
-            exchange: ExchangeType::IkeSaInit,
-            from_initiator: true,
-            response: false,
-            message_id: 0,
-        };
+        let header = Header::request(spi.0, 0, ExchangeType::IkeSaInit, 0);
         let mut chain = Chain::new();
         // The cookie must be the first payload (section 2.6).
         if let Some(cookie) = &self.cookie {

@@ -85,14 +85,7 @@ impl Auth {
             return;
         }
         let chain = Chain::of(&Notify::new(NotifyType::AUTHENTICATION_FAILED, &[]));
-        let header = Header {
-            spi_i: spi.0,
-            spi_r: self.spi_r,
-            exchange: ExchangeType::Informational,
-            from_initiator: true,
-            response: false,
-            message_id: AUTH_ID + 1,
-        };
+        let header = Header::request(spi.0, self.spi_r, ExchangeType::Informational, AUTH_ID + 1);
         let mut sealed = self.iv_counter;
         let mut iv = IvSource { counter: &mut sealed, random };
         let keys = DirectionKeys::new(&self.suite, &self.keys, true);
@@ -112,7 +105,7 @@ impl Auth {
         if sa.recovery.is_lost() && self.has_initial_contact {
             // INITIAL_CONTACT has deleted it at the peer. Otherwise its Message ID is searched for,
             // so that a Delete can be sent.
-            return cx.sas.discard(cx.settings, cx.out, cx.now, sa);
+            return cx.discard(sa);
         }
         sa.start_closing();
         sa.start_next(cx);

@@ -112,11 +112,6 @@ impl IntAuth {
         1 + self.exchanges
     }
 
-    /// Restores the value that the previous owner had when IKE_AUTH started.
-    pub(crate) fn from_record(octets: &[u8]) -> Self {
-        Self { octets: octets.to_vec(), ..Self::default() }
-    }
-
     /// Returns the bytes to append to the data that AUTH covers.
     pub(crate) fn octets(&self) -> &[u8] {
         &self.octets
@@ -148,16 +143,8 @@ pub(crate) struct Intermediate {
 impl Intermediate {
     /// Restores the state of an exchange that the previous owner completed.
     pub(crate) fn from_record(octets: &[u8]) -> Self {
-        Self { covered: IntAuth::from_record(octets), ..Self::default() }
-    }
-}
-
-impl HalfOpen {
-    /// Returns the Message ID of IKE_AUTH, or `None` until all key exchanges are complete.
-    pub(crate) fn auth_id(&self) -> Option<u32> {
-        let is_complete =
-            self.suite.additional.is_none() || self.intermediate.covered.exchanges > 0;
-        is_complete.then_some(self.intermediate.covered.auth_id())
+        let covered = IntAuth { octets: octets.to_vec(), ..IntAuth::default() };
+        Self { covered, ..Self::default() }
     }
 }
 
@@ -225,6 +212,12 @@ impl Responder {
 }
 
 impl HalfOpen {
+    /// Returns the Message ID of IKE_AUTH, or `None` until all key exchanges are complete.
+    pub(crate) fn auth_id(&self) -> Option<u32> {
+        let covered = &self.intermediate.covered;
+        (self.suite.additional.is_none() || covered.exchanges > 0).then_some(covered.auth_id())
+    }
+
     /// Returns the mechanism and the public key in a request, if the mechanism is the negotiated
     /// one.
     fn offered_key(&self, first: PayloadType, content: &[u8]) -> Result<(Kem, Vec<u8>), Malformed> {
@@ -264,11 +257,4 @@ impl HalfOpen {
         self.intermediate.answer.clone_from(&answer);
         Ok(answer)
     }
-}
-
-/// Drops the offers with additional key exchanges, for a peer that has not announced support for
-/// IKE_INTERMEDIATE (RFC 9370 section 2.2.1).
-pub(crate) fn without_additional(offers: &mut Vec<Proposal>) {
-    let has_none = |offer: &Proposal| offer.transforms.iter().all(|it| !it.kind.is_additional());
-    offers.retain(has_none);
 }

@@ -50,12 +50,8 @@ impl Message<'_> {
         if repeated {
             return (place.number == 1).then_some((PayloadType::NONE, Vec::new()));
         }
-        let fragment = Fragment {
-            message_id: self.header.message_id,
-            place,
-            first: encrypted.first,
-            content: opened.content,
-        };
+        let (message_id, first) = (self.header.message_id, encrypted.first);
+        let fragment = Fragment { message_id, place, first, content: opened.content };
         let mut unboxed = slot.take().map(|slot| *slot);
         let accepted = Reassembly::accept(&mut unboxed, now, fragment);
         *slot = unboxed.map(Box::new);

@@ -35,16 +35,10 @@ const GROUP_RETRIES_MAX: u8 = 3;
 pub(crate) struct RekeyFailures {
     /// Whether a Child SA expired without a replacement. Cleared when another Child SA is
     /// installed.
-    has_child_expired: bool,
+    pub(crate) has_child_expired: bool,
     /// The first and the latest time in the current series of TEMPORARY_FAILURE responses to our
     /// rekeys.
     temporary: Option<(Nanos, Nanos)>,
-}
-
-impl RekeyFailures {
-    pub(crate) const fn note_expired_child(&mut self) {
-        self.has_child_expired = true;
-    }
 }
 
 /// Our request for a Child SA, which replaces the Child SA `old` if that exists.
@@ -89,15 +83,8 @@ impl IkeSa {
         }
     }
 
-    /// Closes an IKE SA whose Message IDs are nearly exhausted in either direction (RFC 7296
-    /// section 2.2).
-    pub(crate) fn close_if_message_ids_exhausted(&mut self) {
-        if self.window.is_exhausted() {
-            self.close();
-        }
-    }
-
-    fn close(&mut self) {
+    /// Starts deleting this IKE SA, unless it is already closing or has been rekeyed.
+    pub(crate) fn close(&mut self) {
         if self.phase == Phase::Established {
             self.start_closing();
         }
@@ -130,7 +117,7 @@ impl IkeSa {
         if !child.unknown_to_peer {
             chain.notify(&Notify::about_esp(NotifyType::REKEY_SA, &old.get().to_be_bytes()));
         }
-        self.extend_lifetime_during_rekey(cx.settings, cx.now, Some(old));
+        self.extend_lifetime_during_rekey(cx, Some(old));
         self.request_child(cx, old, suite, coverage, chain);
     }
 
@@ -179,10 +166,7 @@ impl IkeSa {
         }
         match asked.suite.additional {
             Some(kem) => self.follow_up_child(cx, asked, kem, contents),
-            None => {
-                let nothing = Ok(SecretBytes::from(&[][..]));
-                self.conclude_child_rekey(cx, asked, contents, nothing);
-            }
+            None => self.conclude_child_rekey(cx, asked, contents, Ok(SecretBytes::default())),
         }
     }
 
@@ -248,7 +232,7 @@ impl IkeSa {
             return;
         }
         if !self.children.contains_key(old) {
-            return self.opening_refused(cx.settings, cx.out, *suite, error);
+            return self.opening_refused(cx, *suite, error);
         }
         let tried = suite.group;
         match error.kind {
@@ -295,22 +279,19 @@ impl IkeSa {
                 let additional = self.additional_for(cx.settings, suite.cipher);
                 self.retry_with_group(cx, *old, tried, additional);
             }
-            NotifyType::NO_PROPOSAL_CHOSEN => {
+            _ => {
                 cx.out.counters.count(Refusal::BadResponse);
+                let is_mismatch = error.kind == NotifyType::NO_PROPOSAL_CHOSEN;
                 // The remembered key exchanges no longer work, so the next attempt starts from
                 // scratch.
-                if let Some(child) = self.children.get_mut(old) {
+                if is_mismatch && let Some(child) = self.children.get_mut(old) {
                     (child.group, child.additional) = (None, None);
                 }
                 if !self.leave_child_rekey_to_client(cx, *old) {
                     self.retry_child_rekey(cx.out, *old, cx.now.plus_ms(RETRY_REFUSED_MS));
-                    cx.out.outcomes.push_back(Outcome::NoCommonGroup(self.local_spi));
-                }
-            }
-            _ => {
-                cx.out.counters.count(Refusal::BadResponse);
-                if !self.leave_child_rekey_to_client(cx, *old) {
-                    self.retry_child_rekey(cx.out, *old, cx.now.plus_ms(RETRY_REFUSED_MS));
+                    cx.out
+                        .outcomes
+                        .extend(is_mismatch.then_some(Outcome::NoCommonGroup(self.local_spi)));
                 }
             }
         }
@@ -392,14 +373,9 @@ impl IkeSa {
         let keys =
             ChildKeys::derive(prf, d, suite.cipher, shared.as_ref(), additional.as_bytes(), nonces)
                 .map_err(|_| Malformed::Value)?;
-        let old = self.children.get(&asked.old).map(|old| &*old.parameters.selectors.remote);
-        let coverage = self.accepted_coverage(
-            cx.settings,
-            cx.sas,
-            connection,
-            contents,
-            old.unwrap_or_default(),
-        )?;
+        let old = self.children.get(&asked.old);
+        let held = old.map_or(&[][..], |old| &old.parameters.selectors.remote);
+        let coverage = self.accepted_coverage(cx.settings, cx.sas, connection, contents, held)?;
         let (spis, keys) = ([*inbound, outbound_spi], [keys.from_responder, keys.from_initiator]);
         let parameters =
             self.child_parameters(cx.settings, connection, spis, keys, suite.esn, coverage);
@@ -431,13 +407,8 @@ pub(crate) fn accepted_selectors(
     contents: &Payloads<'_>,
 ) -> Result<Selectors, Malformed> {
     let (ts_i, ts_r) = contents.selectors()?;
-    let side = |body, allowed: &[TrafficSelector]| {
-        let chosen = parse_selectors(body)?;
-        if within(&chosen, allowed) { Ok(chosen) } else { Err(Malformed::Value) }
-    };
-    let local = side(ts_i, &connection.local_ts)?;
-    let remote = side(ts_r, &connection.remote_ts)?;
-    Ok(Selectors { local, remote })
+    let selectors = Selectors { local: parse_selectors(ts_i)?, remote: parse_selectors(ts_r)? };
+    if connection.covers(&selectors) { Ok(selectors) } else { Err(Malformed::Value) }
 }
 
 /// Returns whether `chosen` is not empty and each of its selectors is covered by a selector in

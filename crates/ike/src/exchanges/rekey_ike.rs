@@ -1,10 +1,12 @@
 //! IKE SA rekeys, as initiator and as responder (RFC 7296 sections 1.3.2, 2.8.2 and 2.18).
 
-use holdfast_crypto::{CryptoError, PrivateKey, SecretBytes};
+use holdfast_crypto::PrivateKey;
 
-use crate::codec::{Chain, ExchangeType, Malformed, NotifyType, PayloadType, Payloads, Proposal};
+use crate::codec::{
+    Chain, ExchangeType, KeyExchange, Malformed, NotifyType, PayloadType, Payloads, Proposal,
+};
 use crate::context::SaContext;
-use crate::exchanges::child_negotiation::ChildRefusal;
+use crate::exchanges::child_negotiation::{ChildRefusal, NO_PROPOSAL, exchange_keys};
 use crate::exchanges::create_child::{REPLACED_MS, TEMPORARY_FAILURE};
 use crate::exchanges::follow_up::{PendingIkeSa, PendingSa};
 use crate::exchanges::init::draw_nonce;
@@ -26,13 +28,6 @@ pub(crate) struct IkeRekey {
     pub(crate) collision: Option<Collision<IkeSpi>>,
 }
 
-/// The SPIs of a new IKE SA, and whether we initiated it.
-pub(crate) struct NewSpis {
-    pub(crate) local: IkeSpi,
-    pub(crate) remote: u64,
-    pub(crate) ours: bool,
-}
-
 impl IkeSa {
     /// Answers the peer's rekey of an IKE SA.
     pub(crate) fn answer_ike_rekey(
@@ -42,49 +37,35 @@ impl IkeSa {
         offers: &[Proposal],
         chain: &mut Chain,
     ) -> Result<(), ChildRefusal> {
-        let no_proposal = ChildRefusal::new(NotifyType::NO_PROPOSAL_CHOSEN, Refusal::NoProposal);
         let nonce_i = contents.nonce()?;
         let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
         let is_busy = self.changing_children() || self.rekeying_in_two_steps();
         if self.phase != Phase::Established || is_busy {
             return Err(TEMPORARY_FAILURE);
         }
-        let connection = cx.settings.connection_of(self).ok_or(no_proposal.clone())?;
+        let connection = cx.settings.connection_of(self).ok_or(NO_PROPOSAL)?;
         let chosen = choose_ike(&connection.ike_proposals, offers, ke.group);
-        let (suite, number, spi) = chosen.ok_or(no_proposal.clone())?;
+        let (suite, number, spi) = chosen.ok_or(NO_PROPOSAL)?;
         let remote = spi.as_slice().try_into().map(u64::from_be_bytes).unwrap_or_default();
         if remote == 0 {
-            return Err(no_proposal);
+            return Err(NO_PROPOSAL);
         }
-        let group = suite.group.transform_id();
-        if group != ke.group {
-            let wanted = group.to_be_bytes().to_vec();
-            let kind = NotifyType::INVALID_KE_PAYLOAD;
-            return Err(ChildRefusal::Notify(kind, Refusal::InvalidKe, wanted));
-        }
-        let private = PrivateKey::generate(suite.group, cx.random);
-        let Ok(shared) = private.agree(ke.public) else {
-            cx.out.counters.count(Refusal::PublicValue);
-            return Err(ChildRefusal::Syntax);
-        };
+        let (public, shared) = exchange_keys(cx, suite.group, Some(ke))?;
         let nonce_r = draw_nonce(cx.random);
-        let nonces = Nonces { i: nonce_i, r: &nonce_r };
-        let spis = NewSpis { local: cx.draw_ike_spi(), remote, ours: false };
-        let local = spis.local;
+        let local = cx.draw_ike_spi();
         let proposal = accept(&suite, offers, number, local.0.to_be_bytes().to_vec());
         chain.push(PayloadType::SA, Proposal::emit_all(&[proposal]));
         chain.push(PayloadType::NONCE, nonce_r.clone());
-        chain.key_exchange(group, &private.public_bytes());
+        chain.key_exchange(ke.group, &public);
+        let lowest = Nonces { i: nonce_i, r: &nonce_r }.lowest().to_vec();
+        let agreed =
+            PendingIkeSa { local, remote, suite, nonce_i: nonce_i.into(), nonce_r, shared };
         if suite.additional.is_some() {
-            let nonce_i = nonce_i.to_vec();
-            let halfway = PendingIkeSa { local, remote, suite, nonce_i, nonce_r, shared };
-            return self.await_follow_up(cx.random, cx.now, PendingSa::Ike(halfway), chain);
+            return self.await_follow_up(cx.random, cx.now, PendingSa::Ike(agreed), chain);
         }
-        let mut new = self
-            .successor(cx, suite, spis, nonces, &shared, &[])
-            .map_err(|_| ChildRefusal::Syntax)?;
+        let mut new = self.successor(cx, &agreed, false, &[])?;
         cx.out.counters.ike_rekeys += 1;
-        let made = Collision { made: local, lowest: nonces.lowest().to_vec() };
+        let made = Collision { made: local, lowest };
         match self.pending_mut() {
             // Simultaneous rekey: the nonces will decide which IKE SA inherits the Child SAs.
             Some(Pending::RekeyIke(ours)) => ours.collision = Some(made),
@@ -110,7 +91,7 @@ impl IkeSa {
         chain.push(PayloadType::SA, Proposal::emit_all(&[proposal]));
         chain.push(PayloadType::NONCE, nonce.clone());
         chain.key_exchange(group, &private.public_bytes());
-        self.extend_lifetime_during_rekey(cx.settings, cx.now, None);
+        self.extend_lifetime_during_rekey(cx, None);
         let pending = Pending::RekeyIke(IkeRekey { spi, nonce, suite, private, collision: None });
         self.send_request(cx, ExchangeType::CreateChildSa, &chain, pending);
     }
@@ -167,21 +148,13 @@ impl IkeSa {
         asked: &IkeRekey,
         contents: &Payloads<'_>,
     ) -> Result<(Self, Vec<u8>), Malformed> {
-        let IkeRekey { spi, nonce, suite, private, .. } = asked;
-        if contents.error().is_some() {
-            return Err(Malformed::Value);
-        }
-        let remote = accepted_spi(suite, &contents.proposals()?)?;
-        let nonce_r = contents.nonce()?;
-        let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
-        if ke.group != suite.group.transform_id() {
-            return Err(Malformed::Value);
-        }
-        let shared = private.agree(ke.public).map_err(|_| Malformed::PublicValue)?;
-        let nonces = Nonces { i: nonce, r: nonce_r };
-        let spis = NewSpis { local: *spi, remote, ours: true };
-        let new = self.successor(cx, *suite, spis, nonces, &shared, &[]);
-        Ok((new.map_err(|_| Malformed::Value)?, nonces.lowest().to_vec()))
+        let (remote, ke) = accepted_rekey(&asked.suite, contents)?;
+        let (nonce_i, nonce_r) = (asked.nonce.clone(), contents.nonce()?.to_vec());
+        let shared = asked.private.agree(ke.public).map_err(|_| Malformed::PublicValue)?;
+        let lowest = Nonces { i: &nonce_i, r: &nonce_r }.lowest().to_vec();
+        let (local, suite) = (asked.spi, asked.suite);
+        let agreed = PendingIkeSa { local, remote, suite, nonce_i, nonce_r, shared };
+        Ok((self.successor(cx, &agreed, true, &[])?, lowest))
     }
 
     pub(crate) fn ike_rekey_failed(
@@ -203,7 +176,7 @@ impl IkeSa {
             self.note_temporary_failure(cx.now);
         } else {
             cx.out.counters.count(Refusal::BadResponse);
-            if self.leave_ike_rekey_to_client(cx.settings, cx.random, cx.now) {
+            if self.leave_ike_rekey_to_client(cx) {
                 return;
             }
         }
@@ -223,24 +196,26 @@ impl IkeSa {
         }
     }
 
-    /// Creates the IKE SA that replaces this one after a rekey. It has no Child SAs yet.
+    /// Creates the IKE SA that replaces this one after a rekey. It has no Child SAs yet. `ours`
+    /// means that we initiated the rekey, and `additional` is the secret of an additional key
+    /// exchange, or empty.
     pub(crate) fn successor(
         &self,
         cx: &mut SaContext<'_>,
-        suite: IkeSuite,
-        spis: NewSpis,
-        nonces: Nonces<'_>,
-        shared: &SecretBytes,
+        agreed: &PendingIkeSa,
+        ours: bool,
         additional: &[u8],
-    ) -> Result<Self, CryptoError> {
+    ) -> Result<Self, Malformed> {
+        let PendingIkeSa { local, remote, suite, ref shared, .. } = *agreed;
+        let nonces = Nonces { i: &agreed.nonce_i, r: &agreed.nonce_r };
         let seed = skeyseed_of_rekey(self.suite.prf, &self.keys.d, nonces, shared, additional);
-        let (spi_i, spi_r) =
-            if spis.ours { (spis.local.0, spis.remote) } else { (spis.remote, spis.local.0) };
-        let keys = IkeKeys::derive(&suite, &seed, nonces, spi_i, spi_r)?;
+        let (spi_i, spi_r) = if ours { (local.0, remote) } else { (remote, local.0) };
+        let keys =
+            IkeKeys::derive(&suite, &seed, nonces, spi_i, spi_r).map_err(|_| Malformed::Value)?;
         let seed = IkeSaParams {
-            local_spi: spis.local,
-            remote_spi: spis.remote,
-            original_initiator: spis.ours,
+            local_spi: local,
+            remote_spi: remote,
+            original_initiator: ours,
             path: self.path,
             nat: self.nat,
             fragmentation: self.fragmentation,
@@ -250,7 +225,7 @@ impl IkeSa {
         let mut new = Self::establish(self.authenticated.clone(), seed);
         (new.sync, new.mobike) = (self.sync, self.mobike);
         cx.sas.take_lease(&mut new, self.lease.clone());
-        new.start_timers(cx.settings, cx.random, cx.now);
+        new.start_timers(cx);
         Ok(new)
     }
 
@@ -272,6 +247,7 @@ impl IkeSa {
             matches!(task, Task::CloseChild(_) | Task::RekeyChild(_) | Task::OpenChild(_))
         };
         new.tasks.extend(std::mem::take(&mut self.tasks).into_iter().filter(of_children));
+        // Applied in `Ike::flush`. Code must not read an initiation before that flush.
         cx.out.step.rekeyed.push((self.local_spi, new.local_spi));
         new.account = self.account.take();
         self.phase = Phase::Replaced;
@@ -283,13 +259,20 @@ impl IkeSa {
     }
 }
 
-/// Returns the peer's SPI after checking that it accepted our proposal unchanged (RFC 7296 section
-/// 3.3.6).
-pub(crate) fn accepted_spi(suite: &IkeSuite, chosen: &[Proposal]) -> Result<u64, Malformed> {
-    let [chosen] = chosen else { return Err(Malformed::Value) };
+/// Checks that the response to our IKE SA rekey accepts our proposal unchanged (RFC 7296 section
+/// 3.3.6). Returns the peer's new SPI and its Key Exchange payload.
+pub(crate) fn accepted_rekey<'a>(
+    suite: &IkeSuite,
+    contents: &Payloads<'a>,
+) -> Result<(u64, KeyExchange<'a>), Malformed> {
+    let chosen = contents.proposals()?;
+    let ([chosen], None) = (chosen.as_slice(), contents.error()) else {
+        return Err(Malformed::Value);
+    };
     let unchanged = chosen.is_unchanged(&suite.proposal(1, chosen.spi.clone()));
-    match chosen.spi.as_slice().try_into().map(u64::from_be_bytes) {
-        Ok(spi) if unchanged && spi != 0 => Ok(spi),
+    let ke = contents.key_exchange()?.filter(|ke| ke.group == suite.group.transform_id());
+    match (chosen.spi.as_slice().try_into().map(u64::from_be_bytes), ke) {
+        (Ok(spi), Some(ke)) if unchanged && spi != 0 => Ok((spi, ke)),
         _ => Err(Malformed::Value),
     }
 }

@@ -30,7 +30,7 @@ impl Responder {
             half_open: HalfOpenTable::new(half_open_limit),
             withheld: BTreeSet::new(),
             guesses: LoginRateLimiter::default(),
-            login_writes: super::eap::login_writes(),
+            login_writes: super::eap::LOGIN_WRITES,
             cookies: CookieJar::new(random),
         }
     }

@@ -69,15 +69,14 @@ impl IkeSa {
         if cx.sas.child_owners.contains_key(&spi) {
             return;
         }
-        let mut chain = Chain::new();
-        match stray {
-            StaleSpi::Deleted(spi) => {
-                chain.push(PayloadType::DELETE, Delete::Esp(vec![spi.get()]).emit());
+        let chain = match stray {
+            StaleSpi::Deleted(_) => {
+                Chain::single(PayloadType::DELETE, Delete::Esp(vec![spi.get()]).emit())
             }
-            StaleSpi::Unknown(spi) => {
-                chain.notify(&Notify::new(NotifyType::INVALID_SPI, &spi.get().to_be_bytes()));
+            StaleSpi::Unknown(_) => {
+                Chain::of(&Notify::new(NotifyType::INVALID_SPI, &spi.get().to_be_bytes()))
             }
-        }
+        };
         cx.out.counters.disowned += 1;
         self.send_request(cx, INFORMATIONAL, &chain, Pending::Liveness);
     }

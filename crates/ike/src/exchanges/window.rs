@@ -4,7 +4,6 @@
 use holdfast_eap::radius::Cause;
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
-use rand_chacha::ChaCha20Rng;
 
 use crate::codec::{
     Chain, Delete, ExchangeType, Header, Notify, NotifyType, PayloadType, Payloads,
@@ -25,12 +24,6 @@ const LIVENESS_S: u32 = 30;
 const KEEPALIVE_S: u64 = 20;
 
 pub(crate) const INFORMATIONAL: ExchangeType = ExchangeType::Informational;
-
-fn delete_chain(delete: &Delete) -> Chain {
-    let mut chain = Chain::new();
-    chain.push(PayloadType::DELETE, delete.emit());
-    chain
-}
 
 impl Pending {
     /// Returns the exchange type of the request.
@@ -96,7 +89,7 @@ impl IkeSa {
             // and 9). The source of this request does show where the peer is reachable.
             cx.out.counters.count(Refusal::TemporaryFailure);
             if self.path != message.path() {
-                self.follow_peer(cx.settings, cx.out, cx.now, message.path());
+                self.follow_peer(cx, message.path());
                 self.repeat_sync_there(cx);
             }
             return None;
@@ -104,12 +97,12 @@ impl IkeSa {
         if self.recovery.is_lost() {
             // Respond only once we can send requests too. The peer either retransmits, or closes an
             // IKE SA that no longer works.
-            self.follow_peer(cx.settings, cx.out, cx.now, message.path());
+            self.follow_peer(cx, message.path());
             self.probe_soon(cx.out, cx.now);
             return None;
         }
         self.note_alive(cx.settings, cx.now);
-        self.follow_peer(cx.settings, cx.out, cx.now, message.path());
+        self.follow_peer(cx, message.path());
         self.answers_arrived(cx.now);
         if header.exchange == ExchangeType::CreateChildSa && self.is_unanswered() {
             // A peer that requests a rekey after ignoring ours many times is refusing ours, which
@@ -280,7 +273,7 @@ impl IkeSa {
             self.finish_probing(outstanding.message_id);
         }
         self.note_alive(cx.settings, cx.now);
-        self.follow_peer(cx.settings, cx.out, cx.now, message.path());
+        self.follow_peer(cx, message.path());
         cx.out.step.dirty.insert(self.local_spi);
         // A response with an unknown critical payload is treated like a malformed one (section
         // 2.5).
@@ -336,7 +329,10 @@ impl IkeSa {
 
     /// Sends the most urgent queued request, unless a request is outstanding.
     pub(crate) fn start_next(&mut self, cx: &mut SaContext<'_>) {
-        self.close_if_message_ids_exhausted();
+        // An IKE SA must be closed before its Message IDs wrap around (section 2.2).
+        if self.window.is_exhausted() {
+            self.close();
+        }
         while self.outstanding.is_none() {
             if self.recovery.is_lost() && !self.tasks.is_empty() {
                 return self.start_search(cx.out, cx.now);
@@ -348,7 +344,7 @@ impl IkeSa {
             match task {
                 Task::CloseIke => {
                     self.tasks.clear();
-                    let delete = delete_chain(&Delete::Ike);
+                    let delete = Chain::single(PayloadType::DELETE, Delete::Ike.emit());
                     self.send_request(cx, INFORMATIONAL, &delete, Pending::CloseIke);
                 }
                 Task::Synchronise(delta) => self.start_sync(cx, delta),
@@ -372,7 +368,7 @@ impl IkeSa {
             spis.push(spi);
         }
         let delete = Delete::Esp(spis.iter().map(|spi| spi.get()).collect());
-        let chain = delete_chain(&delete);
+        let chain = Chain::single(PayloadType::DELETE, delete.emit());
         self.send_request(cx, INFORMATIONAL, &chain, Pending::CloseChildren(spis));
     }
 
@@ -388,15 +384,10 @@ impl IkeSa {
     }
 
     /// Sets the rekey, expiry and DPD timers of a new IKE SA.
-    pub(crate) fn start_timers(
-        &mut self,
-        settings: &Settings,
-        random: &mut ChaCha20Rng,
-        now: Nanos,
-    ) {
-        let life_s = settings.connection_of(self).map_or(0, |connection| connection.ike_lifetime_s);
-        (self.rekey_at, self.expire_at) = lifetime(random, now, life_s);
-        self.note_alive(settings, now);
+    pub(crate) fn start_timers(&mut self, cx: &mut SaContext<'_>) {
+        let life_s = cx.settings.connection_of(self).map_or(0, |it| it.ike_lifetime_s);
+        (self.rekey_at, self.expire_at) = lifetime(cx.random, cx.now, life_s);
+        self.note_alive(cx.settings, cx.now);
     }
 
     /// Retransmits the outstanding request, or gives up on the peer.
@@ -435,19 +426,18 @@ impl IkeSa {
         let now = cx.now;
         let due = |at: &mut Option<Nanos>| at.take_if(|at| *at <= now).is_some();
         let is_due = self.outstanding.as_ref().is_some_and(|asked| asked.deadline <= cx.now);
-        if is_due && self.recovery.is_lost() {
-            if self.continue_probing(cx.settings, cx.out, cx.now).is_none() {
-                cx.out.counters.count(Refusal::PeerUnresponsive);
-                self.ends_because(Cause::LostCarrier);
-                return Fate::Discard;
-            }
-        } else if is_due && self.repeat_request(cx) == Fate::Discard {
+        let is_dead = is_due
+            && match self.recovery.is_lost() {
+                true => self.continue_probing(cx).is_none(),
+                false => self.repeat_request(cx) == Fate::Discard,
+            };
+        if is_dead {
             cx.out.counters.count(Refusal::PeerUnresponsive);
             self.ends_because(Cause::LostCarrier);
             return Fate::Discard;
         }
         if self.phase == Phase::Established {
-            self.session_timeout(cx.settings, cx.out, cx.now);
+            self.session_timeout(cx);
         }
         if due(&mut self.expire_at) {
             self.remove_children(cx.out, cx.sas);
@@ -472,9 +462,7 @@ impl IkeSa {
         let mut expired = Vec::new();
         for (spi, child) in &mut self.children {
             if due(&mut child.expire_at) {
-                if child.phase == ChildPhase::Installed {
-                    self.rekey_failures.note_expired_child();
-                }
+                self.rekey_failures.has_child_expired |= child.phase == ChildPhase::Installed;
                 expired.push(*spi);
             } else if due(&mut child.rekey_at) && child.phase == ChildPhase::Installed {
                 self.tasks.insert(Task::RekeyChild(*spi));

@@ -284,9 +284,7 @@ impl IkeSa {
                 sas.child_owners.remove(&under_way.asked.inbound);
                 self.tasks.insert(Task::RekeyChild(under_way.asked.old));
             }
-            Pending::RekeyIke(_) | Pending::FollowUp(_) => {
-                self.tasks.insert(Task::RekeyIke);
-            }
+            Pending::RekeyIke(_) | Pending::FollowUp(_) => drop(self.tasks.insert(Task::RekeyIke)),
             Pending::Synchronise { .. } | Pending::CounterSync | Pending::Search => {}
         }
     }

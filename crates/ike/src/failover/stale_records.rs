@@ -38,7 +38,7 @@ use rand_core::{Rng, SeedableRng};
 
 use crate::Outcome;
 use crate::codec::{Chain, ExchangeType};
-use crate::context::{Outbox, SaContext, Settings};
+use crate::context::{Outbox, SaContext};
 use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::sa::encryption::IvSource;
 use crate::sa::{IkeSa, Outstanding, Pending, SaTable};
@@ -59,7 +59,7 @@ pub(crate) enum MessageIdState {
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
     /// The confidence in the Message IDs, which may be stale after a restore.
-    footing: MessageIdState,
+    pub(crate) footing: MessageIdState,
     /// The number of Message IDs before the most likely ID at which the Message ID search starts.
     lead: u32,
     /// The last Message ID that any owner used in the search. Requests up to this ID may still be
@@ -73,10 +73,6 @@ impl Recovery {
     /// Creates the state of a restored IKE SA that has not been probed yet.
     pub(crate) fn new(footing: MessageIdState) -> Self {
         Self { footing, ..Self::default() }
-    }
-
-    pub(crate) const fn footing(&self) -> MessageIdState {
-        self.footing
     }
 
     /// Returns whether the Message ID must be found before a request can be sent.
@@ -185,27 +181,22 @@ impl IkeSa {
 
     /// Sends the next round of probes after a timeout: more Message IDs, or the same ones again
     /// after the last round. Returns `None` when it is time to give up.
-    pub(crate) fn continue_probing(
-        &mut self,
-        settings: &Settings,
-        out: &mut Outbox,
-        now: Nanos,
-    ) -> Option<()> {
+    pub(crate) fn continue_probing(&mut self, cx: &mut SaContext<'_>) -> Option<()> {
         let attempt = self.outstanding.as_ref()?.attempt.saturating_add(1);
         let rounds = u32::try_from(ROUNDS.len()).unwrap_or(u32::MAX);
         let wait_ms = match attempt.checked_sub(rounds) {
             None => ROUND_MS,
             // The path may be down, so follow the normal retransmission schedule.
-            Some(further) => settings.config.retransmit.wait_ms(further)?,
+            Some(further) => cx.settings.config.retransmit.wait_ms(further)?,
         };
         if attempt == rounds {
-            out.outcomes.push_back(Outcome::MessageIdsLost(self.local_spi));
+            cx.out.outcomes.push_back(Outcome::MessageIdsLost(self.local_spi));
         }
-        self.search_round(out, attempt);
+        self.search_round(cx.out, attempt);
         let message_id = last_of_round(self, attempt);
         if let Some(outstanding) = &mut self.outstanding {
             (outstanding.attempt, outstanding.message_id) = (attempt, message_id);
-            outstanding.deadline = now.plus_ms(wait_ms);
+            outstanding.deadline = cx.now.plus_ms(wait_ms);
         }
         Some(())
     }

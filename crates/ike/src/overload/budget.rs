@@ -22,9 +22,7 @@ const GUARANTEED_COST: u32 = 128;
 const IKE_REKEY_COST: u32 = 50;
 
 /// Returns an unspent budget for requests on established IKE SAs.
-pub(crate) const fn requests() -> FairRate {
-    FairRate::new(COST_PER_SECOND, GUARANTEED_COST)
-}
+pub(crate) const REQUESTS: FairRate = FairRate::new(COST_PER_SECOND, GUARANTEED_COST);
 
 impl IkeSa {
     /// Returns the source that is charged for this SA. All SAs of one identity share a site.

@@ -2,7 +2,6 @@
 //! a new owner must be able to retransmit it and to process the response.
 
 use holdfast_crypto::SecretBytes;
-use holdfast_ipsec::Selectors;
 use holdfast_packet::Nanos;
 
 use crate::IkeSpi;
@@ -40,15 +39,7 @@ impl RecordWriter {
         self.bytes(dial.connection.as_bytes());
         self.writer.u16(dial.local_port);
         self.endpoint(dial.peer);
-        match &dial.identity {
-            None => {
-                self.writer.u8(0);
-            }
-            Some(identity) => {
-                self.writer.u8(1);
-                self.bytes(&identity.emit());
-            }
-        }
+        self.optional(dial.identity.as_ref(), |out, identity| out.bytes(&identity.emit()));
         self.selectors(&dial.selectors.local);
         self.selectors(&dial.selectors.remote);
         // No IKE SA has the SPI 0.
@@ -80,18 +71,7 @@ impl RecordReader<'_> {
         let path = Path { local, local_port, remote };
         params.local = local;
         // The key index is not recorded, so all keys are tried if the peer refuses this request.
-        let (attempt, at, given_up) = (0, self.now, false);
-        Ok(Initiation {
-            params,
-            asked_for: None,
-            key: 0,
-            path,
-            stage,
-            attempt,
-            at,
-            given_up,
-            waiting: None,
-        })
+        Ok(Initiation::new(params, path, stage, self.now))
     }
 
     fn dial(&mut self) -> Read<InitiateParams> {
@@ -99,8 +79,7 @@ impl RecordReader<'_> {
         let local_port = self.cursor.u16()?;
         let peer = self.endpoint()?;
         let identity = if self.flag()? { Some(Identity::parse(self.bytes()?)?) } else { None };
-        let selectors =
-            Selectors { local: self.list(Self::selector)?, remote: self.list(Self::selector)? };
+        let selectors = self.selectors()?;
         let replaces = Some(IkeSpi(self.cursor.u64()?)).filter(|old| old.0 != 0);
         Ok(InitiateParams {
             connection,

@@ -24,7 +24,6 @@ use crate::exchanges::rekey_child::ChildRekey;
 use crate::exchanges::rekey_ike::IkeRekey;
 use crate::failover::counter_sync::{MessageIdSync, SyncSupport};
 use crate::failover::stale_records::{MessageIdState, Recovery};
-use crate::persist::mutation::falsify;
 use crate::policy::algorithm::{ChildSuite, IkeEncryption, IkeSuite};
 use crate::policy::config::Identity;
 use crate::sa::half_open::HalfOpen;
@@ -142,11 +141,8 @@ pub(crate) fn decode(now: Nanos, spi: IkeSpi, bytes: &[u8]) -> Result<Record, &'
         Err(_) => return Err("empty"),
     };
     let mut input = RecordReader { now, cursor };
-    let mut record = input.record(spi, version).map_err(|_| "damaged")?;
+    let record = input.record(spi, version).map_err(|_| "damaged")?;
     input.cursor.finish().map_err(|_| "damaged")?;
-    if let Record::Sa(sa) = &mut record {
-        falsify(sa);
-    }
     Ok(record)
 }
 
@@ -159,6 +155,14 @@ pub(crate) enum Record {
     Initiation(Box<Initiation>),
     /// A half-open IKE SA whose peer is authenticating with EAP.
     EapLogin(Box<HalfOpen>),
+}
+
+impl Record {
+    fn of_sa(sa: IkeSa) -> Self {
+        #[cfg(any(test, feature = "testing"))]
+        let sa = crate::testing::mutation::falsify(sa);
+        Self::Sa(Box::new(sa))
+    }
 }
 
 pub(crate) const KIND_SA: u8 = 0;
@@ -192,6 +196,14 @@ impl RecordWriter {
         self.writer.u32(u32::try_from(messages.len()).unwrap_or(u32::MAX));
         for message in messages {
             self.bytes(message);
+        }
+    }
+
+    /// Writes an optional field of a record: a presence flag, and then the value if there is one.
+    pub(crate) fn optional<T>(&mut self, value: Option<T>, write: impl FnOnce(&mut Self, T)) {
+        self.writer.u8(value.is_some().into());
+        if let Some(value) = value {
+            write(self, value);
         }
     }
 
@@ -231,23 +243,14 @@ impl RecordWriter {
             IkeEncryption::Cbc128 => 3,
             IkeEncryption::Cbc256 => 4,
         });
-        self.writer.u8(match suite.integrity {
-            None => 0,
-            Some(IntegrityAlgorithm::HmacSha256_128) => 1,
-            Some(IntegrityAlgorithm::HmacSha384_192) => 2,
-            Some(IntegrityAlgorithm::HmacSha512_256) => 3,
-            Some(IntegrityAlgorithm::HmacSha1_96) => 4,
-        });
+        self.writer.u8(suite.integrity.map_or(0, integrity_number));
         self.writer.u8(match suite.prf {
             PrfAlgorithm::HmacSha256 => 1,
             PrfAlgorithm::HmacSha384 => 2,
             PrfAlgorithm::HmacSha512 => 3,
             PrfAlgorithm::HmacSha1 => 4,
         });
-        // The high byte holds the additional key exchange, because all group IDs fit into the low
-        // byte.
-        let additional = suite.additional.map_or(0, Kem::transform_id);
-        self.writer.u16(suite.group.transform_id() | additional << 8);
+        self.exchanges(Some(suite.group), suite.additional);
     }
 
     pub(crate) fn keys(&mut self, keys: &IkeKeys) {
@@ -256,8 +259,8 @@ impl RecordWriter {
         }
     }
 
-    /// Writes the group in the low byte and the additional key exchange in the high byte, as in
-    /// [`suite`](Self::suite).
+    /// Writes the transform IDs of an SA's key exchanges as two bytes: the Diffie-Hellman group in
+    /// the low byte, into which all group IDs fit, and the additional key exchange in the high byte.
     fn exchanges(&mut self, group: Option<Group>, additional: Option<Kem>) {
         let additional = additional.map_or(0, Kem::transform_id);
         self.writer.u16(group.map_or(0, Group::transform_id) | additional << 8);
@@ -379,15 +382,10 @@ impl RecordWriter {
     }
 
     fn collision(&mut self, collision: Option<(u64, &Vec<u8>)>) {
-        match collision {
-            None => {
-                self.writer.u8(0);
-            }
-            Some((made, lowest)) => {
-                self.writer.u8(1).u64(made);
-                self.bytes(lowest);
-            }
-        }
+        self.optional(collision, |out, (made, lowest)| {
+            out.writer.u64(made);
+            out.bytes(lowest);
+        });
     }
 }
 
@@ -410,13 +408,17 @@ const fn cipher_number(algorithm: AeadAlgorithm) -> u8 {
                 BlockMode::Ctr192 => 0x50,
                 BlockMode::Ctr256 => 0x60,
             };
-            mode + match integrity {
-                IntegrityAlgorithm::HmacSha256_128 => 1,
-                IntegrityAlgorithm::HmacSha384_192 => 2,
-                IntegrityAlgorithm::HmacSha512_256 => 3,
-                IntegrityAlgorithm::HmacSha1_96 => 4,
-            }
+            mode + integrity_number(integrity)
         }
+    }
+}
+
+const fn integrity_number(integrity: IntegrityAlgorithm) -> u8 {
+    match integrity {
+        IntegrityAlgorithm::HmacSha256_128 => 1,
+        IntegrityAlgorithm::HmacSha384_192 => 2,
+        IntegrityAlgorithm::HmacSha512_256 => 3,
+        IntegrityAlgorithm::HmacSha1_96 => 4,
     }
 }
 
@@ -478,7 +480,7 @@ impl<'a> RecordReader<'a> {
 
     fn record(&mut self, spi: IkeSpi, version: u16) -> Read<Record> {
         if version == VERSION_1 {
-            return Ok(Record::Sa(Box::new(self.sa(spi)?)));
+            return Ok(Record::of_sa(self.sa(spi)?));
         }
         match self.cursor.u8()? {
             KIND_SA => {
@@ -497,7 +499,7 @@ impl<'a> RecordReader<'a> {
                 if version >= VERSION_7 {
                     self.extras(&mut sa)?;
                 }
-                Ok(Record::Sa(Box::new(sa)))
+                Ok(Record::of_sa(sa))
             }
             KIND_INITIATION => Ok(Record::Initiation(Box::new(self.begun()?))),
             KIND_EAP => Ok(Record::EapLogin(Box::new(self.rounds(spi)?))),
@@ -519,22 +521,15 @@ impl<'a> RecordReader<'a> {
     fn sa(&mut self, local_spi: IkeSpi) -> Read<IkeSa> {
         let ((remote_spi, original_initiator), identity) = self.peer()?;
         let authenticated = Authenticated::from_committed_record(identity, self.text()?);
-        let local_port = self.cursor.u16()?;
-        let remote = self.endpoint()?;
-        let path = Path { local: None, local_port, remote };
-        let nat = Nat { local: self.flag()?, remote: self.flag()? };
-        let fragmentation = self.flag()?;
-        let suite = self.suite()?;
-        let keys = self.keys()?;
         let seed = IkeSaParams {
             local_spi,
             remote_spi,
             original_initiator,
-            path,
-            nat,
-            fragmentation,
-            suite,
-            keys,
+            path: Path { local: None, local_port: self.cursor.u16()?, remote: self.endpoint()? },
+            nat: Nat { local: self.flag()?, remote: self.flag()? },
+            fragmentation: self.flag()?,
+            suite: self.suite()?,
+            keys: self.keys()?,
         };
         let mut sa = IkeSa::establish(authenticated, seed);
         sa.iv_counter = self.cursor.u64()?;
@@ -578,10 +573,14 @@ impl<'a> RecordReader<'a> {
             4 => PrfAlgorithm::HmacSha1,
             _ => return Err(Malformed::Value),
         };
-        let numbers = self.cursor.u16()?;
-        let group = Group::from_transform_id(numbers & 0xff).ok_or(Malformed::Value)?;
-        let additional = additional_of(numbers)?;
-        Ok(IkeSuite { encryption, integrity, prf, group, additional })
+        let (group, additional) = self.exchanges()?;
+        Ok(IkeSuite {
+            encryption,
+            integrity,
+            prf,
+            group: group.ok_or(Malformed::Value)?,
+            additional,
+        })
     }
 
     pub(crate) fn keys(&mut self) -> Read<IkeKeys> {
@@ -603,7 +602,10 @@ impl<'a> RecordReader<'a> {
             0 => None,
             id => Some(Group::from_transform_id(id).ok_or(Malformed::Value)?),
         };
-        Ok((group, additional_of(numbers)?))
+        match numbers >> 8 {
+            0 => Ok((group, None)),
+            id => Ok((group, Some(Kem::from_transform_id(id).ok_or(Malformed::Value)?))),
+        }
     }
 
     fn private(&mut self, group: Group) -> Read<PrivateKey> {
@@ -625,29 +627,25 @@ impl<'a> RecordReader<'a> {
         let (inbound_spi, outbound_spi) = (self.spi()?, self.spi()?);
         let cipher = self.cipher()?;
         let mut key = || SaKey::new(cipher, self.bytes()?).map_err(|_| Malformed::Value);
-        let (inbound_key, outbound_key) = (key()?, key()?);
-        let (esn, window_packets) = (self.flag()?, self.cursor.u32()?);
-        let (local, remote) = (self.host()?, self.host()?);
-        let encapsulation = if self.flag()? {
-            let (local_port, remote_port) = (self.cursor.u16()?, self.cursor.u16()?);
-            Encapsulation::Udp { local_port, remote_port }
-        } else {
-            Encapsulation::Esp
-        };
-        let selectors =
-            Selectors { local: self.list(Self::selector)?, remote: self.list(Self::selector)? };
         let parameters = ChildSaParameters {
             inbound_spi,
             outbound_spi,
-            inbound_key,
-            outbound_key,
-            esn,
-            window_packets,
-            local,
-            remote,
-            encapsulation,
+            inbound_key: key()?,
+            outbound_key: key()?,
+            esn: self.flag()?,
+            window_packets: self.cursor.u32()?,
+            local: self.host()?,
+            remote: self.host()?,
+            encapsulation: if self.flag()? {
+                Encapsulation::Udp {
+                    local_port: self.cursor.u16()?,
+                    remote_port: self.cursor.u16()?,
+                }
+            } else {
+                Encapsulation::Esp
+            },
             mode: Mode::Tunnel,
-            selectors,
+            selectors: self.selectors()?,
             connection: self.text()?,
         };
         let (group, additional) = self.exchanges()?;
@@ -658,10 +656,14 @@ impl<'a> RecordReader<'a> {
             _ => return Err(Malformed::Value),
         };
         let (rekey_at, expire_at) = (self.deadline()?, self.deadline()?);
-        Ok(Child { phase, ..Child::new(parameters, group, additional, (rekey_at, expire_at)) })
+        Ok(Child { phase, rekey_at, expire_at, ..Child::new(parameters, group, additional) })
     }
 
-    pub(crate) fn selector(&mut self) -> Read<TrafficSelector> {
+    pub(crate) fn selectors(&mut self) -> Read<Selectors> {
+        Ok(Selectors { local: self.list(Self::selector)?, remote: self.list(Self::selector)? })
+    }
+
+    fn selector(&mut self) -> Read<TrafficSelector> {
         Ok(TrafficSelector {
             protocol: self.cursor.u8()?,
             ports: (self.cursor.u16()?, self.cursor.u16()?),
@@ -751,19 +753,11 @@ impl<'a> RecordReader<'a> {
     }
 }
 
-/// Extracts the additional key exchange from the high byte of a stored group number.
-fn additional_of(numbers: u16) -> Read<Option<Kem>> {
-    match numbers >> 8 {
-        0 => Ok(None),
-        id => Kem::from_transform_id(id).map(Some).ok_or(Malformed::Value),
-    }
-}
-
 /// Rebuilds the previous owner's queued tasks from the lifecycle states of the SAs.
 fn resume_tasks(sa: &mut IkeSa) {
     // A rekey without any Child SA means that the old SA expired during the rekey.
     if sa.pending().and_then(Pending::child_request).is_some() && sa.children.is_empty() {
-        sa.rekey_failures.note_expired_child();
+        sa.rekey_failures.has_child_expired = true;
     }
     let under_way = match sa.pending() {
         Some(Pending::CloseChildren(spis)) => spis.clone(),

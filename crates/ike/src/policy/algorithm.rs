@@ -116,16 +116,12 @@ pub struct IkeSuite {
 impl IkeSuite {
     /// Returns a proposal that offers or accepts exactly this suite.
     pub(crate) fn proposal(&self, number: u8, spi: Vec<u8>) -> Proposal {
-        let mut transforms = vec![
-            self.encryption.transform(),
-            Transform::new(TransformType::PRF, prf_id(self.prf), None),
-        ];
-        if let Some(integrity) = self.integrity {
-            transforms.push(Transform::new(TransformType::INTEG, integrity_id(integrity), None));
-        }
-        transforms.push(Transform::new(TransformType::DH, self.group.transform_id(), None));
-        let additional = self.additional.map(Kem::transform_id);
-        transforms.extend(additional.map(|id| Transform::new(TransformType::ADDKE1, id, None)));
+        let of = |kind, id| Transform::new(kind, id, None);
+        let mut transforms = vec![self.encryption.transform()];
+        transforms.push(of(TransformType::PRF, prf_id(self.prf)));
+        transforms.extend(self.integrity.map(|it| of(TransformType::INTEG, integrity_id(it))));
+        transforms.push(of(TransformType::DH, self.group.transform_id()));
+        transforms.extend(self.additional.map(|it| of(TransformType::ADDKE1, it.transform_id())));
         Proposal { number, protocol: Some(Protocol::Ike), spi, transforms }
     }
 
@@ -144,7 +140,7 @@ impl IkeSuite {
 
 /// The algorithms that may be combined into a suite for an IKE SA. Each list is in order of
 /// preference.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IkeProposal {
     /// Encryption algorithms. AEAD and non-AEAD algorithms cannot be mixed.
     pub encryption: Vec<IkeEncryption>,
@@ -162,17 +158,12 @@ impl IkeProposal {
     /// Returns the default proposals: AES-GCM first, then AES-CBC with HMAC-SHA2.
     #[must_use]
     pub fn defaults() -> Vec<Self> {
-        let prf =
-            vec![PrfAlgorithm::HmacSha256, PrfAlgorithm::HmacSha384, PrfAlgorithm::HmacSha512];
-        let groups = Group::STRONG.to_vec();
+        let gcm = [AeadAlgorithm::Aes256Gcm16, AeadAlgorithm::Aes128Gcm16];
         let gcm = Self {
-            encryption: vec![
-                IkeEncryption::Gcm(AeadAlgorithm::Aes256Gcm16),
-                IkeEncryption::Gcm(AeadAlgorithm::Aes128Gcm16),
-            ],
+            encryption: gcm.map(IkeEncryption::Gcm).into(),
             integrity: Vec::new(),
-            prf: prf.clone(),
-            groups: groups.clone(),
+            prf: vec![PrfAlgorithm::HmacSha256, PrfAlgorithm::HmacSha384, PrfAlgorithm::HmacSha512],
+            groups: Group::STRONG.to_vec(),
             additional: vec![Some(Kem::MlKem768), None],
         };
         let cbc = Self {
@@ -182,9 +173,7 @@ impl IkeProposal {
                 IntegrityAlgorithm::HmacSha384_192,
                 IntegrityAlgorithm::HmacSha512_256,
             ],
-            prf,
-            groups,
-            additional: vec![Some(Kem::MlKem768), None],
+            ..gcm.clone()
         };
         vec![gcm, cbc]
     }
@@ -327,14 +316,12 @@ impl ChildSuite {
 
     /// Returns a proposal that offers or accepts exactly this suite.
     pub(crate) fn proposal(&self, number: u8, spi: Vec<u8>) -> Proposal {
+        let of = |kind, id| Transform::new(kind, id, None);
         let mut transforms = vec![aead_transform(self.cipher)];
         transforms.extend(integrity_transform(self.cipher));
-        if let Some(group) = self.group {
-            transforms.push(Transform::new(TransformType::DH, group.transform_id(), None));
-        }
-        let additional = self.additional.map(Kem::transform_id);
-        transforms.extend(additional.map(|id| Transform::new(TransformType::ADDKE1, id, None)));
-        transforms.push(Transform::new(TransformType::ESN, self.esn.into(), None));
+        transforms.extend(self.group.map(|it| of(TransformType::DH, it.transform_id())));
+        transforms.extend(self.additional.map(|it| of(TransformType::ADDKE1, it.transform_id())));
+        transforms.push(of(TransformType::ESN, self.esn.into()));
         Proposal { number, protocol: Some(Protocol::Esp), spi, transforms }
     }
 
@@ -423,12 +410,7 @@ impl EspProposal {
 
     /// Returns the preferred additional key exchange if the proposal makes one mandatory.
     pub(crate) fn required_kem(&self) -> Option<Kem> {
-        self.additional
-            .iter()
-            .copied()
-            .next()
-            .flatten()
-            .filter(|_| !self.additional.contains(&None))
+        self.additional.first().copied().flatten().filter(|_| !self.additional.contains(&None))
     }
 
     /// Chooses the group for PFS. `Some(None)` means no key exchange, and `None` means no match.
@@ -465,9 +447,8 @@ fn choose_esn(offer: &Proposal, policy: EsnPolicy) -> Option<bool> {
     let plain = !offer.mentions(TransformType::ESN)
         || offer.of(TransformType::ESN).any(|transform| transform.id == 0);
     match policy {
-        EsnPolicy::Never => plain.then_some(false),
         EsnPolicy::Allow if extended => Some(true),
-        EsnPolicy::Allow => plain.then_some(false),
+        EsnPolicy::Never | EsnPolicy::Allow => plain.then_some(false),
         EsnPolicy::Require => extended.then_some(true),
     }
 }
@@ -504,10 +485,9 @@ enum Keyword {
 
 fn keyword(word: &str) -> Result<Keyword, ProposalError> {
     use {Keyword as K, PrfAlgorithm as P};
+    let gcm = |algorithm| K::Encryption(IkeEncryption::Gcm(algorithm));
     Ok(match word {
-        "aes128gcm16" | "aes128gcm128" => {
-            K::Encryption(IkeEncryption::Gcm(AeadAlgorithm::Aes128Gcm16))
-        }
+        "aes128gcm16" | "aes128gcm128" => gcm(AeadAlgorithm::Aes128Gcm16),
         "aes192gcm16" | "aes192gcm128" => K::Esp(AeadAlgorithm::Aes192Gcm16),
         "chacha20poly1305" => K::Esp(AeadAlgorithm::ChaCha20Poly1305),
         "aes128gmac" => K::Esp(AeadAlgorithm::Aes128Gmac),
@@ -517,9 +497,7 @@ fn keyword(word: &str) -> Result<Keyword, ProposalError> {
         "aes128ctr" => K::Mode(BlockMode::Ctr128),
         "aes192ctr" => K::Mode(BlockMode::Ctr192),
         "aes256ctr" => K::Mode(BlockMode::Ctr256),
-        "aes256gcm16" | "aes256gcm128" => {
-            K::Encryption(IkeEncryption::Gcm(AeadAlgorithm::Aes256Gcm16))
-        }
+        "aes256gcm16" | "aes256gcm128" => gcm(AeadAlgorithm::Aes256Gcm16),
         "aes128" => K::Encryption(IkeEncryption::Cbc128),
         "aes256" => K::Encryption(IkeEncryption::Cbc256),
         "sha256" => K::Integrity(IntegrityAlgorithm::HmacSha256_128, P::HmacSha256),
@@ -551,13 +529,7 @@ impl FromStr for IkeProposal {
     type Err = ProposalError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut proposal = Self {
-            encryption: vec![],
-            integrity: vec![],
-            prf: vec![],
-            groups: vec![],
-            additional: vec![],
-        };
+        let mut proposal = Self::default();
         let mut implied = Vec::new();
         for word in text.split('-') {
             match keyword(word)? {

@@ -6,12 +6,10 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use holdfast_packet::Nanos;
-
 use crate::IkeSpi;
-use crate::context::{Outbox, Settings};
+use crate::context::SaContext;
 use crate::policy::config::{Connection, Identity};
-use crate::sa::{IkeSa, Phase, SaTable};
+use crate::sa::{IkeSa, Phase};
 
 /// The number of retransmissions after which a peer counts as unresponsive, about 15 seconds by
 /// default. The peer may have restarted and lost the IKE SA.
@@ -69,23 +67,16 @@ pub struct DuplicateSas {
     pub count: usize,
 }
 
-impl SaTable {
+impl SaContext<'_> {
     /// Discards a peer's unresponsive IKE SAs after it has authenticated on a new IKE SA that we
     /// initiated. The peer has evidently lost them.
-    pub(crate) fn forget_unanswered(
-        &mut self,
-        settings: &Settings,
-        out: &mut Outbox,
-        now: Nanos,
-        connection: &Connection,
-        identity: &Identity,
-    ) {
+    pub(crate) fn forget_unanswered(&mut self, connection: &Connection, identity: &Identity) {
         let is_lost = |sa: &IkeSa| sa.phase == Phase::Established && sa.is_unanswered();
-        for spi in self.spis_of_peer(identity, connection) {
-            if self.by_spi.get(&spi).is_some_and(|sa| is_lost(sa))
-                && let Some(sa) = self.by_spi.remove(&spi)
+        for spi in self.sas.spis_of_peer(identity, connection) {
+            if self.sas.by_spi.get(&spi).is_some_and(|sa| is_lost(sa))
+                && let Some(sa) = self.sas.by_spi.remove(&spi)
             {
-                self.discard(settings, out, now, sa);
+                self.discard(sa);
             }
         }
     }
@@ -104,10 +95,6 @@ impl IkeSa {
     /// times.
     pub(crate) fn is_unanswered(&self) -> bool {
         self.outstanding.as_ref().is_some_and(|asked| asked.attempt >= UNANSWERED_MAX)
-    }
-
-    pub(crate) const fn spis(&self) -> (u64, u64) {
-        (self.spi_i(), self.spi_r())
     }
 
     /// Returns whether `other` has the same peer identity and address.

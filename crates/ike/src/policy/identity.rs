@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use holdfast_pki::DistinguishedName;
 
-use crate::codec::{Cursor, Malformed, Writer};
+use crate::codec::{Cursor, Malformed};
 
 /// An IKE identity (RFC 7296 section 3.5). Domain names and e-mail addresses are compared
 /// case-insensitively.
@@ -79,14 +79,10 @@ impl Identity {
         }
         let text = || std::str::from_utf8(data).map(str::to_owned);
         Ok(match kind {
-            1 => Self::Ipv4(Ipv4Addr::from(
-                <[u8; 4]>::try_from(data).map_err(|_| Malformed::Length)?,
-            )),
+            1 => Self::Ipv4(<[u8; 4]>::try_from(data).map_err(|_| Malformed::Length)?.into()),
             2 => text().map_or_else(|_| Self::Other(kind, data.to_vec()), Self::Fqdn),
             3 => text().map_or_else(|_| Self::Other(kind, data.to_vec()), Self::Email),
-            5 => Self::Ipv6(Ipv6Addr::from(
-                <[u8; 16]>::try_from(data).map_err(|_| Malformed::Length)?,
-            )),
+            5 => Self::Ipv6(<[u8; 16]>::try_from(data).map_err(|_| Malformed::Length)?.into()),
             9 => DistinguishedName::from_der(data)
                 .map_or_else(|| Self::Other(kind, data.to_vec()), Self::Distinguished),
             11 => Self::KeyId(data.to_vec()),
@@ -112,16 +108,9 @@ impl Identity {
 
     /// Returns the body of an Identification payload for this identity.
     pub(crate) fn emit(&self) -> Vec<u8> {
-        let (address, address_v6);
         let (kind, data): (u8, &[u8]) = match self {
-            Self::Ipv4(ip) => {
-                address = ip.octets();
-                (1, &address)
-            }
-            Self::Ipv6(ip) => {
-                address_v6 = ip.octets();
-                (5, &address_v6)
-            }
+            Self::Ipv4(address) => (1, &address.octets()),
+            Self::Ipv6(address) => (5, &address.octets()),
             Self::Fqdn(name) => (2, name.as_bytes()),
             Self::Email(name) => (3, name.as_bytes()),
             Self::KeyId(id) => (11, id),
@@ -129,9 +118,7 @@ impl Identity {
             Self::Other(kind, data) => (*kind, data),
             Self::Pattern(Pattern(written)) => return written.emit(),
         };
-        let mut writer = Writer::new();
-        writer.u8(kind).bytes(&[0; 3]).bytes(data);
-        writer.into_bytes()
+        [&[kind, 0, 0, 0], data].concat()
     }
 }
 

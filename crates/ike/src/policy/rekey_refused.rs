@@ -6,8 +6,6 @@
 //! apply, and are enforced outside this crate.
 
 use holdfast_ipsec::Spi;
-use holdfast_packet::Nanos;
-use rand_chacha::ChaCha20Rng;
 
 use crate::Outcome;
 use crate::codec::{Chain, Notify, NotifyType, Payloads};
@@ -29,16 +27,12 @@ impl IkeSa {
 
     /// Extends the lifetime of a client's Child SA or IKE SA, so that it does not expire before our
     /// rekey request is answered or times out.
-    pub(crate) fn extend_lifetime_during_rekey(
-        &mut self,
-        settings: &Settings,
-        now: Nanos,
-        child: Option<Spi>,
-    ) {
-        if !self.is_client(settings) {
+    pub(crate) fn extend_lifetime_during_rekey(&mut self, cx: &SaContext<'_>, child: Option<Spi>) {
+        if !self.is_client(cx.settings) {
             return;
         }
-        let end = now.plus_ms(settings.config.retransmit.total_timeout_ms().saturating_add(1));
+        let end =
+            cx.now.plus_ms(cx.settings.config.retransmit.total_timeout_ms().saturating_add(1));
         let expire_at = match child {
             Some(spi) => self.children.get_mut(&spi).and_then(|child| child.expire_at.as_mut()),
             None => self.expire_at.as_mut(),
@@ -66,17 +60,12 @@ impl IkeSa {
 
     /// Restarts the lifetime of an IKE SA whose rekey a client refused. Returns `false` and does
     /// nothing if the peer is not a client.
-    pub(crate) fn leave_ike_rekey_to_client(
-        &mut self,
-        settings: &Settings,
-        random: &mut ChaCha20Rng,
-        now: Nanos,
-    ) -> bool {
-        if !self.is_client(settings) {
+    pub(crate) fn leave_ike_rekey_to_client(&mut self, cx: &mut SaContext<'_>) -> bool {
+        if !self.is_client(cx.settings) {
             return false;
         }
-        let life_s = settings.connection_of(self).map_or(0, |connection| connection.ike_lifetime_s);
-        (self.rekey_at, self.expire_at) = lifetime(random, now, life_s);
+        let life_s = cx.settings.connection_of(self).map_or(0, |it| it.ike_lifetime_s);
+        (self.rekey_at, self.expire_at) = lifetime(cx.random, cx.now, life_s);
         true
     }
 

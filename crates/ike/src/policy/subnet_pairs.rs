@@ -10,7 +10,7 @@ use holdfast_crypto::Group;
 use holdfast_ipsec::Selectors;
 
 use crate::codec::{Chain, Notify, NotifyType};
-use crate::context::{Outbox, SaContext, Settings};
+use crate::context::SaContext;
 use crate::exchanges::rekey_child::{wanted_group, within};
 use crate::policy::algorithm::ChildSuite;
 use crate::policy::config::Connection;
@@ -43,9 +43,7 @@ impl Connection {
         let coverages = if self.per_subnet_pair { pairs().collect() } else { vec![all()] };
         coverages.into_iter().filter(Selectors::share_ip_version).take(CHILDREN_MAX).collect()
     }
-}
 
-impl Connection {
     /// Returns the traffic selectors of the first Child SA, if we initiate one Child SA per subnet
     /// pair.
     pub(crate) fn first_of_several(&self) -> Option<Selectors> {
@@ -91,13 +89,12 @@ impl IkeSa {
     /// help, and otherwise reports the failure.
     pub(crate) fn opening_refused(
         &mut self,
-        settings: &Settings,
-        out: &mut Outbox,
+        cx: &mut SaContext<'_>,
         tried: ChildSuite,
         error: &Notify<'_>,
     ) {
         let Some(opening) = self.additional_child.take() else { return };
-        let allowed = self.groups_for(settings, tried.cipher);
+        let allowed = self.groups_for(cx.settings, tried.cipher);
         let group = match error.kind {
             NotifyType::INVALID_KE_PAYLOAD => {
                 let wanted = error.data.try_into().map(u16::from_be_bytes).ok();
@@ -109,21 +106,18 @@ impl IkeSa {
         };
         let group = group.filter(|group| allowed.contains(group) && tried.group != Some(*group));
         if group.is_some() && opening.group_retries < GROUP_RETRIES_MAX {
-            self.additional_child = Some(AdditionalChild {
-                group,
-                group_retries: opening.group_retries + 1,
-                ..opening
-            });
+            let group_retries = opening.group_retries + 1;
+            self.additional_child = Some(AdditionalChild { group, group_retries, ..opening });
             self.tasks.insert(Task::OpenChild(opening.number));
             return;
         }
         let reason = refusal_of(error.kind);
-        out.counters.count(reason);
-        let coverages = settings.connection_of(self).map(|connection| connection.child_selectors());
+        cx.out.counters.count(reason);
+        let coverages = cx.settings.connection_of(self).map(|it| it.child_selectors());
         let coverage = coverages.and_then(|all| all.into_iter().nth(opening.number.into()));
         if let Some(selectors) = coverage {
             let connection = self.authenticated.connection().to_owned();
-            out.outcomes.push_back(Outcome::ChildRefused { connection, selectors, reason });
+            cx.out.outcomes.push_back(Outcome::ChildRefused { connection, selectors, reason });
         }
     }
 }

@@ -18,7 +18,7 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
 use crate::codec::{Chain, Notify, NotifyType};
-use crate::context::{Outbox, Settings};
+use crate::context::{Outbox, SaContext, Settings};
 use crate::sa::{IkeSa, Phase};
 use crate::{IkeSpi, Outcome};
 
@@ -177,34 +177,22 @@ impl IkeSa {
         })
     }
 
-    fn emit_session_event(
-        &self,
-        settings: &Settings,
-        out: &mut Outbox,
-        now: Nanos,
-        change: SessionChange,
-    ) {
-        let news = self.session_event(settings.unix_s(now), change);
-        out.outcomes.extend(news.map(|news| Outcome::Session(Box::new(news))));
+    fn emit_session_event(&self, cx: &mut SaContext<'_>, change: SessionChange) {
+        let news = self.session_event(cx.settings.unix_s(cx.now), change);
+        cx.out.outcomes.extend(news.map(|news| Outcome::Session(Box::new(news))));
     }
 
     /// Starts the accounting session after a login, and sends the client its authentication
     /// lifetime (RFC 4478).
-    pub(crate) fn begin_session(
-        &mut self,
-        settings: &Settings,
-        out: &mut Outbox,
-        now: Nanos,
-        chain: &mut Chain,
-    ) {
-        let unix_s = settings.unix_s(now);
+    pub(crate) fn begin_session(&mut self, cx: &mut SaContext<'_>, chain: &mut Chain) {
+        let (now, unix_s) = (cx.now, cx.settings.unix_s(cx.now));
         let Some(account) = &mut self.account else { return };
         account.begin(now, unix_s, u64::from(account.interim_s).saturating_mul(1_000));
         if let Some(end) = account.ends_at {
             let seconds = u32::try_from(end.ms_since(now) / 1_000).unwrap_or(u32::MAX);
             chain.notify(&Notify::new(NotifyType::AUTH_LIFETIME, &seconds.to_be_bytes()));
         }
-        self.emit_session_event(settings, out, now, SessionChange::Started);
+        self.emit_session_event(cx, SessionChange::Started);
     }
 
     /// Resumes a session that was restored from a record. `random` staggers the interim updates of
@@ -218,12 +206,12 @@ impl IkeSa {
     }
 
     /// Ends the session of an IKE SA that was removed without a replacement.
-    pub(crate) fn end_session(&mut self, settings: &Settings, out: &mut Outbox, now: Nanos) {
+    pub(crate) fn end_session(&mut self, cx: &mut SaContext<'_>) {
         let Some(account) = &self.account else { return };
         let by_us =
             if self.phase == Phase::Closing { Cause::AdminReset } else { Cause::UserRequest };
         let cause = account.cause.unwrap_or(by_us);
-        self.emit_session_event(settings, out, now, SessionChange::Ended(cause));
+        self.emit_session_event(cx, SessionChange::Ended(cause));
         self.account = None;
     }
 
@@ -236,7 +224,8 @@ impl IkeSa {
     }
 
     /// Handles a session's timers: requests a poll, or expires the IKE SA at the session timeout.
-    pub(crate) fn session_timeout(&mut self, settings: &Settings, out: &mut Outbox, now: Nanos) {
+    pub(crate) fn session_timeout(&mut self, cx: &mut SaContext<'_>) {
+        let now = cx.now;
         let Some(account) = &mut self.account else { return };
         if account.ends_at.take_if(|at| *at <= now).is_some() {
             account.cause = Some(Cause::SessionTimeout);
@@ -251,7 +240,7 @@ impl IkeSa {
             account.interim_at = Some(now.plus_secs(account.interim_s.into()));
         }
         account.schedule_poll(now);
-        self.emit_session_event(settings, out, now, SessionChange::PollDue { is_interim });
+        self.emit_session_event(cx, SessionChange::PollDue { is_interim });
     }
 
     /// Takes the total traffic of the session, and expires the IKE SA if the session is idle.

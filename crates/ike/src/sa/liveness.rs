@@ -51,7 +51,7 @@ pub(crate) struct Liveness {
     /// Whether this member answered the peer's only IKE_AUTH request and has had no sign of life
     /// since. Not part of the record: a new owner cannot know which ESP packets the previous owner
     /// accepted.
-    is_unconfirmed: bool,
+    pub(crate) is_unconfirmed: bool,
     /// The latest probe on behalf of another peer that needs its address. Not part of the record.
     probe: Option<Probe>,
 }
@@ -91,15 +91,6 @@ impl Liveness {
     pub(crate) fn take_due(&mut self, now: Nanos) -> [bool; 2] {
         [&mut self.traffic_check_at, &mut self.check_at]
             .map(|at| at.take_if(|at| *at <= now).is_some())
-    }
-
-    /// Notes that the peer has yet to show that it accepted our IKE_AUTH response.
-    pub(crate) const fn await_confirmation(&mut self) {
-        self.is_unconfirmed = true;
-    }
-
-    pub(crate) const fn is_unconfirmed(&self) -> bool {
-        self.is_unconfirmed
     }
 
     /// Notes an ESP packet that arrived at some time after `since`. Returns whether the packet is a

@@ -13,7 +13,7 @@ use holdfast_packet::Nanos;
 use crate::IkeSpi;
 use crate::addressing::claims::AddressClaims;
 use crate::addressing::pool::Leases;
-use crate::context::{Outbox, Settings};
+use crate::context::{Outbox, SaContext};
 use crate::overload::fairness::{FairRate, FairTable};
 use crate::policy::auto_start::peer_hash;
 use crate::policy::config::{Connection, Identity};
@@ -77,7 +77,7 @@ impl SaTable {
             claims: AddressClaims::default(),
             leases: Leases::default(),
             is_partial: false,
-            requests: crate::overload::budget::requests(),
+            requests: crate::overload::budget::REQUESTS,
         }
     }
 
@@ -140,21 +140,6 @@ impl SaTable {
         None
     }
 
-    /// Returns an IKE SA to the table or discards it, according to `fate`.
-    pub(crate) fn settle(
-        &mut self,
-        settings: &Settings,
-        out: &mut Outbox,
-        now: Nanos,
-        sa: Box<IkeSa>,
-        fate: Fate,
-    ) {
-        match fate {
-            Fate::Keep => self.put_back(sa),
-            Fate::Discard => self.discard(settings, out, now, sa),
-        }
-    }
-
     /// Inserts an IKE SA into the table and marks it for export.
     pub(crate) fn keep(&mut self, out: &mut Outbox, sa: impl Into<Box<IkeSa>>) {
         let sa = sa.into();
@@ -182,43 +167,6 @@ impl SaTable {
         }
         self.add_to_indexes(&mut sa);
         self.by_spi.insert(sa.local_spi, sa);
-    }
-
-    /// Removes an IKE SA and the Child SAs it still has.
-    pub(crate) fn discard(
-        &mut self,
-        settings: &Settings,
-        out: &mut Outbox,
-        now: Nanos,
-        mut sa: Box<IkeSa>,
-    ) {
-        let spi = sa.local_spi;
-        if let Some(at) = sa.index_keys.deadline.take() {
-            self.timers.remove(&(at, spi));
-        }
-        self.remove_address(&mut sa);
-        sa.end_session(settings, out, now);
-        self.end_lease(&mut sa);
-        self.remove_from_indexes(&mut sa);
-        out.step.deleted.insert(spi);
-        for (spi, child) in take(&mut sa.children) {
-            self.child_owners.remove(&spi);
-            self.claims.remove(spi, &child.parameters.selectors);
-            out.step.removed.push(spi);
-        }
-        if let Some(reserved) = sa.reserved_spi() {
-            self.child_owners.remove(&reserved);
-        }
-        sa.outstanding = None;
-        sa.tasks.clear();
-        if !sa.window.last_response().is_empty() && self.closed_sources.admits(sa.source()) {
-            if let Some(evicted) = self.closed_sources.insert(spi, sa.source()) {
-                self.closed.remove(&evicted);
-                self.closed_until.retain(|(_, spi)| *spi != evicted);
-            }
-            self.closed_until.push_back((now.plus_ms(CLOSED_MS), spi));
-            self.closed.insert(spi, sa);
-        }
     }
 
     fn remove_address(&mut self, sa: &mut IkeSa) {
@@ -275,6 +223,50 @@ impl SaTable {
         let mark = peer_hash(identity, &connection.name);
         let marked = self.by_peer.range((mark, IkeSpi(0))..=(mark, IkeSpi(u64::MAX)));
         let sas = marked.filter_map(|(_, spi)| self.by_spi.get(spi).map(Box::as_ref));
-        sas.filter(move |sa| sa.belongs_to(identity, connection))
+        sas.filter(move |sa| {
+            sa.authenticated.identity() == identity
+                && sa.authenticated.connection() == connection.name
+        })
+    }
+}
+
+impl SaContext<'_> {
+    /// Returns an IKE SA to the table or discards it, according to `fate`.
+    pub(crate) fn settle(&mut self, sa: Box<IkeSa>, fate: Fate) {
+        match fate {
+            Fate::Keep => self.sas.put_back(sa),
+            Fate::Discard => self.discard(sa),
+        }
+    }
+
+    /// Removes an IKE SA and the Child SAs it still has.
+    pub(crate) fn discard(&mut self, mut sa: Box<IkeSa>) {
+        sa.end_session(self);
+        let (spi, sas) = (sa.local_spi, &mut *self.sas);
+        if let Some(at) = sa.index_keys.deadline.take() {
+            sas.timers.remove(&(at, spi));
+        }
+        sas.remove_address(&mut sa);
+        sas.end_lease(&mut sa);
+        sas.remove_from_indexes(&mut sa);
+        self.out.step.deleted.insert(spi);
+        for (spi, child) in take(&mut sa.children) {
+            sas.child_owners.remove(&spi);
+            sas.claims.remove(spi, &child.parameters.selectors);
+            self.out.step.removed.push(spi);
+        }
+        if let Some(reserved) = sa.reserved_spi() {
+            sas.child_owners.remove(&reserved);
+        }
+        sa.outstanding = None;
+        sa.tasks.clear();
+        if !sa.window.last_response().is_empty() && sas.closed_sources.admits(sa.source()) {
+            if let Some(evicted) = sas.closed_sources.insert(spi, sa.source()) {
+                sas.closed.remove(&evicted);
+                sas.closed_until.retain(|(_, spi)| *spi != evicted);
+            }
+            sas.closed_until.push_back((self.now.plus_ms(CLOSED_MS), spi));
+            sas.closed.insert(spi, sa);
+        }
     }
 }

@@ -813,7 +813,7 @@ impl Client {
         if self.config.initial_contact {
             // INITIAL_CONTACT declared that the client has no other IKE SA.
             for former in std::mem::take(&mut self.ike.sas.by_spi).into_values() {
-                self.ike.sas.discard(&self.ike.settings, &mut self.ike.out, now, former);
+                self.ike.sa_context(now).discard(former);
             }
         }
         let mut sa = IkeSa::establish(proof, seed);
@@ -825,7 +825,7 @@ impl Client {
         {
             sa.install_child(&mut self.ike.sa_context(now), &connection, parameters, suite, None);
         }
-        sa.start_timers(&self.ike.settings, &mut self.ike.random, now);
+        sa.start_timers(&mut self.ike.sa_context(now));
         self.ike.sas.keep(&mut self.ike.out, sa);
         self.ike.flush(now);
     }

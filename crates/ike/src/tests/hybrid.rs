@@ -7,7 +7,7 @@ use holdfast_crypto::{Group, Kem};
 
 use super::{assert_agreement, client, config, the_child, the_ike_sa};
 use crate::codec::{ExchangeType, Header};
-use crate::exchanges::follow_up::is_under_way;
+use crate::sa::{IkeSa, Pending};
 use crate::testing::{ClientConfig, Network, Pair};
 use crate::{IkeConfig, Refusal};
 
@@ -159,4 +159,9 @@ fn hybrid_only_and_classical_only_ike_proposals_do_not_match() {
     ours.connections[0].ike_proposals = vec!["aes256gcm16-prfsha384-curve25519".parse().unwrap()];
     let mut pair = Pair::new(ours, hybrid_client(), 836);
     assert!(!pair.connect());
+}
+
+/// Returns whether an IKE SA waits for the IKE_FOLLOWUP_KE response of its own rekey.
+fn is_under_way(sa: &IkeSa) -> bool {
+    matches!(sa.pending(), Some(Pending::FollowUp(_)))
 }

@@ -7,7 +7,7 @@ use holdfast_crypto::Kem;
 
 use super::{assert_agreement, client, config, the_child};
 use crate::codec::{ExchangeType, Header};
-use crate::exchanges::follow_up_child::is_child_under_way;
+use crate::sa::{IkeSa, Pending};
 use crate::testing::{Network, Pair};
 use crate::{IkeConfig, Refusal};
 
@@ -177,4 +177,9 @@ fn a_hybrid_only_esp_proposal_refuses_a_classical_rekey() {
     pair.run_ms(1_000);
     assert_ne!(the_child(&pair), child);
     assert_hybrid(&mut pair);
+}
+
+/// Returns whether an IKE SA waits for the IKE_FOLLOWUP_KE response of its own rekey.
+fn is_child_under_way(sa: &IkeSa) -> bool {
+    matches!(sa.pending(), Some(Pending::FollowUpChild(_)))
 }

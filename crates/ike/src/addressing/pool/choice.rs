@@ -123,8 +123,7 @@ impl Login<'_> {
         let dynamic = Dynamic { ranges, fixed };
         candidates.extend(self.preferred(cx.settings, cx.sas, &dynamic, wish));
         // Continue past a pending candidate, so that all relevant probes run in parallel.
-        let mut is_pending = false;
-        let mut found = None;
+        let (mut is_pending, mut found) = (false, None);
         for address in candidates {
             match sa.probe_holders(cx, inquiry, address) {
                 Presence::Gone => {

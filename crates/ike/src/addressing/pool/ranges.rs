@@ -152,12 +152,10 @@ impl Ranges {
 /// whenever it is free, so no member has to store it.
 pub(super) fn default_address_hash(identity: &Identity) -> u128 {
     // 128-bit FNV-1a, because an IPv6 pool can be large enough to use all bits.
-    identity.emit().to_ascii_lowercase().into_iter().fold(
-        0x6c62_272e_07bb_0142_62b8_2175_6295_c58d_u128,
-        |hash, byte| {
-            (hash ^ u128::from(byte)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b)
-        },
-    )
+    const OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
+    const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
+    let bytes = identity.emit().to_ascii_lowercase().into_iter();
+    bytes.fold(OFFSET_BASIS, |hash, byte| (hash ^ u128::from(byte)).wrapping_mul(PRIME))
 }
 
 /// Returns whether an address is an IPv6 address, and its number.

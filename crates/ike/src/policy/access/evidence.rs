@@ -185,10 +185,7 @@ impl RecordWriter {
         };
         self.writer.u8(kind);
         self.bytes(&data);
-        self.writer.u8(at.is_some().into());
-        if let Some(at) = at {
-            self.host(*at);
-        }
+        self.optional(*at, Self::host);
     }
 }
 

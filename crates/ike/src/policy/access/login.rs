@@ -33,15 +33,14 @@ impl Responder {
         spi: IkeSpi,
         contents: &Payloads<'_>,
     ) -> Result<Option<Accepted>, Stop> {
-        let syntax = (NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax);
         let unix_s = settings.unix_s(now);
         let Some(half_open) = self.half_open.get(spi) else { return Ok(None) };
-        let id_body = contents.id_i().map_err(|_| syntax)?;
-        let identity = Identity::parse(id_body).map_err(|_| syntax)?;
+        let id_body = contents.id_i().map_err(|_| SYNTAX)?;
+        let identity = Identity::parse(id_body).map_err(|_| SYNTAX)?;
         let signed = half_open.signed_by_peer(id_body);
         // A request without AUTH asks for EAP, and only gets here if no connection offers EAP.
         let mut peer = PeerProof::of(contents, &identity, signed, unix_s)
-            .map_err(|_| syntax)?
+            .map_err(|_| SYNTAX)?
             .ok_or((FAILED, Refusal::AuthenticationMethod))?;
         peer.verdicts.clone_from(&half_open.computed.verdicts);
         let rules = settings.rules();
@@ -117,7 +116,7 @@ fn by_auth_payload<'a>(
     peer: &mut PeerProof<'_>,
 ) -> Result<(Authenticated, &'a Connection, usize), Stop> {
     let mut refusal = Refusal::UnknownIdentity;
-    let candidates = rules.candidates(peer.identity, None, Some(half_open.own));
+    let candidates = rules.candidates(None, peer.identity, None, Some(half_open.own));
     let opens = |connection: &Connection| {
         if let Some(work) = peer.missing_work(connection) {
             return Err(Stop::Needs(Box::new(work)));
@@ -192,7 +191,7 @@ fn by_eap<'a>(
         }
     };
     let at = Some(half_open.own);
-    let candidates = rules.candidates(&identity, Some(&evidence), at);
+    let candidates = rules.candidates(None, &identity, Some(&evidence), at);
     let opens = rules.accepts_evidence(&identity, &evidence, None, at);
     let opens = |connection: &Connection| Ok::<_, Infallible>(opens(connection).then_some(()));
     let Ok(choice) = rules.choose(candidates, opens, |it| it.allows_suite_of(half_open));
@@ -205,10 +204,9 @@ fn by_eap<'a>(
         Choice::Connection(connection, ()) => {
             let is_certificate = success.proof == Proof::Certificate;
             let key_mark = is_certificate.then(|| connection.key_fingerprint(&identity));
-            Ok((
-                Authenticated::new(identity.clone(), connection, key_mark, evidence.clone()),
-                connection,
-            ))
+            let proof =
+                Authenticated::new(identity.clone(), connection, key_mark, evidence.clone());
+            Ok((proof, connection))
         }
         Choice::Unsuitable => Err(SUITE_FORBIDDEN),
         Choice::None => Err((FAILED, Refusal::UnknownIdentity)),

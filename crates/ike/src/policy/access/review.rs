@@ -12,8 +12,7 @@ use super::evidence::{Authenticated, Evidence, Login};
 use super::rules::{Choice, ConnectionIndex, Rules, admits};
 use crate::context::SaContext;
 use crate::exchanges::rekey_child::within;
-use crate::persist::record;
-use crate::persist::record::Record;
+use crate::persist::record::{self, Record};
 use crate::policy::config::Connection;
 use crate::sa::{Child, IkeSa, Phase, SaTable};
 use crate::{IkeSpi, RecordFormat};
@@ -121,7 +120,7 @@ impl Rules<'_> {
             return Some(initiated);
         }
         let limit = present.map(|(breadth, _)| breadth);
-        let candidates = self.narrower_than(limit, identity, Some(evidence), *at);
+        let candidates = self.candidates(limit, identity, Some(evidence), *at);
         let opens = |it: &Connection| Ok::<_, Infallible>(opens(it).then_some(()));
         let suits = |it: &Connection| {
             let has_same_kind_of_address = it.pool.is_some() != sa.lease.is_empty();
@@ -213,6 +212,7 @@ impl IkeSa {
             }
             Verdict::Ends => {
                 self.remove_children(cx.out, cx.sas);
+                // Applied in `Ike::flush`. Code must not read an initiation before that flush.
                 cx.out.step.needs_no_replacement.push(self.local_spi);
                 if self.phase != Phase::Closing {
                     self.start_closing();

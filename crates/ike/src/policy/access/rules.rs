@@ -175,18 +175,9 @@ impl<'a> Rules<'a> {
         Ok(if narrowest.is_some() { Choice::Unsuitable } else { Choice::None })
     }
 
-    /// Returns the connections that admit `identity` at our address `at`, narrowest first.
+    /// Returns the connections that admit the peer `identity` at our address `at`, the most
+    /// specific first. With a `limit`, returns only those that match fewer peers than that.
     pub(super) fn candidates(
-        &self,
-        identity: &Identity,
-        evidence: Option<&Evidence>,
-        at: Option<IpAddr>,
-    ) -> Vec<Candidate<'a>> {
-        self.narrower_than(None, identity, evidence, at)
-    }
-
-    /// Returns those of the [`candidates`](Self::candidates) that are narrower than `limit`.
-    pub(super) fn narrower_than(
         &self,
         limit: Option<Breadth>,
         identity: &Identity,
@@ -221,7 +212,7 @@ impl<'a> Rules<'a> {
         };
         let limit = self.named(&chosen.name).map(|(breadth, _)| breadth);
         let opens = self.accepts_evidence(&proof.identity, evidence, None, Some(at));
-        let narrower = self.narrower_than(limit, &proof.identity, None, Some(at));
+        let narrower = self.candidates(limit, &proof.identity, None, Some(at));
         narrower.into_iter().any(|(_, connection)| opens(connection))
     }
 

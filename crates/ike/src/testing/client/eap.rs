@@ -31,7 +31,7 @@ impl Client {
         let Some(proof) = auth.gateway.clone() else { return failed };
         let Some(peer) = &mut self.user else { return failed };
         let mut chain = Chain::new();
-        match contents.eap().and_then(|packet| Some((packet, *packet.first()?))) {
+        match contents.eap.and_then(|packet| Some((packet, *packet.first()?))) {
             Some((packet, REQUEST)) => {
                 chain.push(PayloadType::EAP, peer.answer(packet));
             }
@@ -89,7 +89,7 @@ fn check_payloads(is_first: bool, contents: &Payloads<'_>) {
         || contents.selectors().is_ok()
         || contents.configuration() != Ok(None);
     let has_identity = contents.id_r().is_ok() || !contents.certificates.is_empty();
-    let is_valid = match (is_first, contents.eap()) {
+    let is_valid = match (is_first, contents.eap) {
         // AUTH is missing with EAP-only authentication (RFC 5998), which the caller detects.
         (true, Some(eap)) => contents.id_r().is_ok() && eap.first() == Some(&REQUEST) && !has_child,
         (true, None) => contents.error().is_some() && !has_child,

@@ -2,7 +2,9 @@
 //! prove that the simulator's checks detect it.
 //!
 //! This is the counterpart of `holdfast_cluster::Mutation`, which this layer cannot depend on.
-//! Without the `testing` feature, [`falsify`] does nothing.
+//! The module exists only in tests and with the `testing` feature.
+
+use std::cell::Cell;
 
 use crate::sa::IkeSa;
 
@@ -24,10 +26,8 @@ pub enum Mutation {
 }
 
 /// Applies this thread's active mutation, if any, to an IKE SA that was decoded from a record.
-#[inline]
-pub(crate) fn falsify(sa: &mut IkeSa) {
-    #[cfg(any(test, feature = "testing"))]
-    if let Some(mutation) = active::MUTATION.get() {
+pub(crate) fn falsify(mut sa: IkeSa) -> IkeSa {
+    if let Some(mutation) = MUTATION.get() {
         let (mut expected, mut next) = (sa.window.expected_request(), sa.window.next_request());
         let mut response = sa.window.last_response().to_vec();
         match mutation {
@@ -40,24 +40,14 @@ pub(crate) fn falsify(sa: &mut IkeSa) {
         }
         sa.window = crate::sa::window::Window::new(expected, next, response);
     }
-    #[cfg(not(any(test, feature = "testing")))]
-    {
-        let _ = sa;
-    }
+    sa
 }
 
 /// Sets the mutation to apply to IKE SAs that are restored on this thread from now on.
-#[cfg(any(test, feature = "testing"))]
 pub fn set_mutation(mutation: Option<Mutation>) {
-    active::MUTATION.set(mutation);
+    MUTATION.set(mutation);
 }
 
-#[cfg(any(test, feature = "testing"))]
-mod active {
-    use super::Mutation;
-    use std::cell::Cell;
-
-    thread_local! {
-        pub(super) static MUTATION: Cell<Option<Mutation>> = const { Cell::new(None) };
-    }
+thread_local! {
+    static MUTATION: Cell<Option<Mutation>> = const { Cell::new(None) };
 }
