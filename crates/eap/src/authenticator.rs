@@ -148,11 +148,11 @@ pub enum Proof {
 /// The reason why a conversation failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Failure {
-    /// A message was malformed.
+    /// An EAP message was malformed.
     Malformed,
-    /// A message was not a response to the pending request.
+    /// An EAP message was not a response to the pending request.
     Unexpected,
-    /// The peer wants a method that is not offered.
+    /// The peer wants an EAP method that is not offered.
     Method,
     /// The name or the password was wrong too often, or the peer gave up.
     Password,
@@ -167,7 +167,7 @@ pub enum Failure {
     /// The RADIUS server accepted the peer without running a method, or without sending an MSK.
     NoKey,
     /// The password was refused regardless of its value, because of too many wrong passwords; see
-    /// [`Guesses`](crate::Guesses).
+    /// [`LoginRateLimiter`](crate::LoginRateLimiter).
     Guesses,
     /// EAP-TLS failed.
     Certificate(CertificateFault),
@@ -180,7 +180,7 @@ pub enum CertificateFault {
     Missing,
     /// The certificate was not issued by a trusted CA.
     Untrusted,
-    /// The certificate has expired.
+    /// The peer's EAP-TLS certificate has expired.
     Expired,
     /// The certificate is not valid yet.
     NotYetValid,

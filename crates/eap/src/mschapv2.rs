@@ -163,7 +163,8 @@ pub(crate) fn challenge_hash(peer: &[u8], ours: &[u8], name: &[u8]) -> [u8; 8] {
 mod tests {
     use super::*;
 
-    /// The vectors are from RFC 2759 section 9.2 and RFC 3079 section 3.5.3.
+    /// Checks MS-CHAPv2 against the test vectors of RFC 2759 section 9.2 and RFC 3079 section
+    /// 3.5.3.
     #[test]
     fn mschapv2_matches_the_rfc_test_vectors() {
         let bytes = |text: &str| hex::decode(text).unwrap();

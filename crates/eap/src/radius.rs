@@ -39,7 +39,7 @@ pub struct Conversation {
     pub state: Vec<u8>,
 }
 
-/// The outcome of a request.
+/// The outcome of a request to a RADIUS server or to the local EAP-TLS server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The server sent an EAP request for the peer (Access-Challenge).

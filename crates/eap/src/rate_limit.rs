@@ -24,17 +24,19 @@ use sha1::{Digest, Sha1};
 
 use crate::normal_name;
 
-/// The number of wrong passwords for one name from one site that cause no delay, because people
-/// mistype.
+/// The number of wrong passwords for one user name from one IPv4 address or IPv6 /48 that cause no
+/// delay, because people mistype.
 const FREE: u32 = 3;
-/// The number of wrong passwords for one name from all sites together that cause no delay.
+/// The number of wrong passwords for one user name from all addresses together that cause no delay.
 const FREE_FOR_NAME: u32 = 20;
-/// The first and the longest pause between two checks for one name from one site, in milliseconds.
+/// The first and the longest pause between two password checks for one user name from one IPv4
+/// address or IPv6 /48, in milliseconds.
 const PAUSE_MS: u64 = 2_000;
 const PAUSE_MAX_MS: u64 = 60_000;
-/// The pause between two checks for one name from all sites, in milliseconds.
+/// The pause between two password checks for one user name from all addresses, in milliseconds.
 const PAUSE_FOR_NAME_MS: u64 = 1_000;
-/// The longest delay of an answer, in milliseconds. Clients retransmit for longer than this.
+/// The longest delay of the response to a password attempt, in milliseconds. Clients retransmit for
+/// longer than this.
 const WAIT_MAX_MS: u64 = 8_000;
 const WAIT_FOR_NAME_MAX_MS: u64 = 4_000;
 /// The time without a wrong password after which the pauses start over, in milliseconds.
@@ -43,9 +45,11 @@ const RESET_AFTER_MS: u64 = 600_000;
 /// IPv4 address or IPv6 /48), and the time in which one token is refilled, in milliseconds.
 const SITE_BURST: u64 = 128;
 const SITE_REFILL_MS: u64 = 20_000;
-/// The number of entries in each table of failures. All tables together take a few megabytes.
+/// The maximum number of entries in each table of wrong passwords. All tables together take a few
+/// megabytes.
 const ENTRIES_MAX: usize = 10_000;
-/// The number of networks that are remembered for one user, and for all users.
+/// The number of networks with a successful login that are remembered for one user, and for all
+/// users.
 const KNOWN_OF_USER_MAX: usize = 16;
 const KNOWN_MAX: usize = 32_768;
 
@@ -62,7 +66,7 @@ struct Backoff {
     wrong: u32,
     /// The number of wrong passwords since the last correct one, without the reset.
     total: u32,
-    /// The time at which the next answer may be sent.
+    /// The earliest time at which the response to the next password attempt may be sent.
     next_response: Nanos,
     /// The time of the last attempt.
     last_attempt: Nanos,
@@ -74,8 +78,8 @@ impl Backoff {
         Self { wrong: if is_forgiven { 0 } else { self.wrong }, last_attempt: now, ..self }
     }
 
-    /// Returns the entry's eviction rank in a [`Table`]. Each wrong password makes the entry
-    /// outlast ten minutes of newer entries.
+    /// Returns the rank for evicting a record of wrong passwords from a full [`Table`]. Each wrong
+    /// password makes the entry outlast ten minutes of newer entries.
     fn rank(&self) -> u64 {
         self.last_attempt
             .ms()
@@ -223,7 +227,8 @@ impl LoginRateLimiter {
         Some(())
     }
 
-    /// Returns the delay that the wrong passwords for a name from all sites cause.
+    /// Returns the response delay, in milliseconds, that the wrong passwords for a user name from
+    /// all addresses cause.
     fn wait_for_name(&mut self, now: Nanos, name: Name, is_right: bool) -> u64 {
         let mut backoff = self.names.get(name).unwrap_or_default().at(now);
         let next_response = backoff.next_response.clamp(now, now.plus_ms(WAIT_FOR_NAME_MAX_MS));

@@ -13,8 +13,8 @@ use crate::relay::Relay;
 
 /// The version number of the original format of saved conversations and login results.
 const VERSION: u8 = 1;
-/// The format for a conversation that is routed by name, and for a login result with all RADIUS
-/// authorization attributes.
+/// The version of the saved format for an EAP conversation that is routed by user name, and for a
+/// login result with all RADIUS authorization attributes.
 const VERSION_2: u8 = 2;
 /// The format for a login result that also records whether the name is authenticated, and the
 /// certificate path.
@@ -39,7 +39,7 @@ const OFFERS: [(Offer, Option<Offer>); 9] = [
 /// leaves copies of keys in memory.
 const CAPACITY: usize = 2_048;
 
-/// The newest format of a saved [`Success`] that every member can read.
+/// The newest format of a saved [`Success`] that every cluster member can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SuccessFormat {
     /// The original format: the name, the MSK, the addresses, the session timeout and the Class
@@ -48,12 +48,13 @@ pub enum SuccessFormat {
     /// The second format, which adds the authentication method and the other RADIUS authorization
     /// attributes.
     Accounts,
-    /// The third format, which adds [`Authorization::is_name_unproven`] and [`Authorization::certificate_path`].
+    /// The third format, which adds [`Authorization::is_name_unproven`] and
+    /// [`Authorization::certificate_path`].
     Evidence,
 }
 
 impl Authenticator {
-    /// Serializes the conversation, including its keys. Older members can read it if it has
+    /// Serializes the conversation, including its keys. Older cluster members can read it if it has
     /// [`Routing::ByMethod`].
     #[must_use]
     pub fn save(&self) -> SecretBytes {
@@ -110,7 +111,7 @@ impl Authenticator {
 
 impl Success {
     /// Serializes the login result for the next owner (active node). Omits the fields that the
-    /// format `known`, which all members can read, does not have.
+    /// format `known`, which all cluster members can read, does not have.
     #[must_use]
     pub fn save(&self, known: SuccessFormat) -> SecretBytes {
         let mut out = Vec::with_capacity(2 * CAPACITY + self.terms.certificate_path.len());

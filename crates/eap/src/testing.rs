@@ -168,7 +168,8 @@ impl Peer {
 }
 
 impl TlsFragments {
-    /// Processes an EAP-TLS request as the peer, in the same way as [`Self::receive`] processes a response.
+    /// Processes an EAP-TLS request as the peer, in the same way as [`Self::receive`] processes a
+    /// response.
     ///
     /// # Errors
     /// [`EapError::Malformed`]

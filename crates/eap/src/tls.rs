@@ -5,7 +5,7 @@ use crate::EapError;
 use crate::codec::Reader;
 use crate::packet::{self, Packet};
 
-/// The flags in the first data byte: L (the total length is included) and M (more fragments
+/// The EAP-TLS flags in the first data byte: L (the total length is included) and M (more fragments
 /// follow).
 const LENGTH: u8 = 0x80;
 const MORE: u8 = 0x40;
@@ -21,7 +21,8 @@ const MESSAGE_LEN_MAX: usize = 64 << 10;
 /// The content of an EAP-TLS response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Received {
-    /// A fragment. The peer sends the next fragment once this one is acknowledged.
+    /// The response is an EAP-TLS fragment. The peer sends the next fragment once this one is
+    /// acknowledged.
     Fragment,
     /// A complete, reassembled TLS flight.
     Complete(Vec<u8>),

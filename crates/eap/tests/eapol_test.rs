@@ -175,7 +175,7 @@ fn radius_answer(request: &[u8], code: u8, eap: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn hostap_logs_in_and_derives_the_same_key() {
+fn hostap_eap_client_logs_in_with_mschapv2_and_derives_the_same_msk() {
     Login::with_password("alice", "wonderland").assert_accepted_as("alice");
 }
 

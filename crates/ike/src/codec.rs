@@ -24,16 +24,16 @@ pub(crate) use payload::{
 pub(crate) use proposal::{NONE, Proposal, Protocol, Transform, TransformType};
 pub(crate) use selector::{emit_selectors, parse_selectors};
 
-/// The reason why a message is invalid.
+/// The reason why an IKE message or a stored IKE SA record cannot be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
     /// The message ends in the middle of a field.
     #[error("the message is truncated")]
     Truncated,
-    /// Two length fields are inconsistent.
+    /// The length fields of an IKE message contradict each other or the size of the data.
     #[error("the length fields of the message are inconsistent")]
     Length,
-    /// A field has an invalid value.
+    /// A field of an IKE message has an invalid value.
     #[error("a field of the message has an invalid value")]
     Value,
     /// The public value of a key exchange is not an element of its group.

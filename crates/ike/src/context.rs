@@ -1,6 +1,6 @@
 //! The parts of the endpoint that an exchange borrows while it handles one input.
 //!
-//! A handler that needs only one or two of these parts takes them as arguments instead.
+//! A handler that needs only a few of these parts may take them as arguments instead.
 
 mod settings;
 
@@ -36,7 +36,7 @@ pub(crate) struct SaContext<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) random: &'a mut ChaCha20Rng,
     pub(crate) out: &'a mut Outbox,
-    /// The table, from which the IKE SA of the exchange has been taken out.
+    /// The table of established IKE SAs, without the IKE SA that is currently handling an exchange.
     pub(crate) sas: &'a mut SaTable,
     /// The half-open IKE SAs of the responder, whose local SPIs a new IKE SA must not use.
     pub(crate) half_open: &'a HalfOpenTable,
@@ -63,20 +63,22 @@ impl SaContext<'_> {
     }
 }
 
-/// The changes, datagrams, events and counters that exchanges write.
+/// The output buffer of IKE exchanges: record changes to commit, datagrams to send, events and
+/// counters.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub(crate) step: Step,
     pub(crate) outcomes: VecDeque<Outcome>,
     pub(crate) remarks: VecDeque<Remark>,
     pub(crate) counters: IkeCounters,
-    /// The interpretations of pre-shared keys that were already reported, by connection name. The
-    /// configuration bounds the size of this set.
+    /// The readings of ambiguous pre-shared keys (such as text or hexadecimal) whose use has
+    /// already been reported, by connection name. The configuration bounds the size of this set.
     pub(crate) reported_readings: BTreeSet<(String, &'static str)>,
 }
 
 impl Outbox {
-    /// Queues messages, which are sent once the changes of the current step are committed.
+    /// Queues IKE messages for a peer. They are sent once the state changes caused by the current
+    /// input are committed to the cluster.
     pub(crate) fn send(&mut self, path: Path, messages: &[Vec<u8>]) {
         self.step.datagrams.extend(path.datagrams(messages));
     }

@@ -1,8 +1,9 @@
 //! The IKE state machine, which turns inputs into steps ([`Ready`]) for the caller to commit and
 //! send.
 
-/// Builds the `Context` of a handshake. A method would borrow all of the endpoint, including the
-/// responder or initiator that takes the context.
+/// Builds the `Context` (time, settings, random generator and output buffer) for a step of an IKE
+/// handshake. A method would borrow all of the endpoint, including the responder or initiator that
+/// takes the context.
 macro_rules! context {
     ($ike:ident, $now:ident) => {
         crate::context::Context {
@@ -51,8 +52,8 @@ use crate::{Change, Datagram, IkeSpi, Outcome, Ready, Refusal};
 
 /// The highest supported major version of IKE.
 const MAJOR_VERSION: u8 = 2;
-/// The minimum interval between two INVALID_MAJOR_VERSION notifications, in milliseconds (section
-/// 2.21.4).
+/// The minimum interval between two INVALID_MAJOR_VERSION notifications, in milliseconds (RFC 7296
+/// section 2.21.4).
 const VERSION_NOTIFY_INTERVAL_MS: u64 = 1000;
 
 /// An IKEv2 endpoint. It acts as responder, rekeys and deletes SAs, runs DPD, and initiates IKE SAs
@@ -69,9 +70,10 @@ pub struct Ike {
     pub(crate) sas: SaTable,
     pub(crate) responder: Responder,
     pub(crate) initiator: Initiator,
-    /// See [`offload_jobs`](Self::offload_jobs).
+    /// Whether the caller runs public-key operations, for example on another thread. See
+    /// [`offload_jobs`](Self::offload_jobs).
     offloads_jobs: bool,
-    /// The number of jobs that were handed out and whose results have not come back.
+    /// The number of public-key jobs that were handed out and whose results have not come back.
     running_jobs: usize,
     ready: VecDeque<Ready>,
     last_ready_id: u64,
@@ -94,7 +96,7 @@ pub struct IkeSaSummary {
     pub peer: std::net::SocketAddr,
     /// The peer's authenticated identity.
     pub identity: crate::Identity,
-    /// `established`, `replaced` or `closing`.
+    /// The state of the IKE SA: `established`, `replaced` (rekeyed) or `closing`.
     pub state: &'static str,
     /// The pool addresses assigned to the peer.
     pub lease: Vec<IpAddr>,
@@ -161,12 +163,14 @@ impl Ike {
         [self.sas.deadline(), begun, withheld, half_open].into_iter().flatten().min()
     }
 
-    /// Returns the next step to commit and send, if there is one.
+    /// Returns the next batch of record changes to commit and datagrams to send afterwards, if
+    /// there is one.
     pub fn poll_ready(&mut self) -> Option<Ready> {
         self.ready.pop_front()
     }
 
-    /// Returns whether a step, an event or a job of an initiated exchange waits to be polled.
+    /// Returns whether the caller has output to poll: changes and datagrams, an event, or a
+    /// public-key job for an IKE SA that we are initiating.
     #[must_use]
     pub fn has_output(&self) -> bool {
         !(self.ready.is_empty() && self.out.outcomes.is_empty() && self.initiator.jobs.is_empty())
@@ -182,8 +186,8 @@ impl Ike {
         self.out.remarks.pop_front()
     }
 
-    /// Removes all state, including steps that were not polled yet. Call this when the member stops
-    /// being the owner.
+    /// Removes all IKE state, including output that was not polled yet. Call this when the node
+    /// stops being the cluster's active node (the owner).
     ///
     /// Returns the removed state, so that the caller can drop it off the critical path: zeroing and
     /// freeing 100,000 IKE SAs takes longer than the ownership lease lasts.
@@ -274,7 +278,7 @@ impl Ike {
     }
 
     /// Answers a request that has a higher major version with INVALID_MAJOR_VERSION, subject to a
-    /// rate limit (sections 2.5 and 2.21.4).
+    /// rate limit (RFC 7296 sections 2.5 and 2.21.4).
     fn refuse_version(&mut self, now: Nanos, version: u8, datagram: &Datagram) {
         self.out.counters.count(Refusal::Version);
         let recently = self
@@ -299,7 +303,8 @@ impl Ike {
         self.out.send(Path::of(datagram), &[response]);
     }
 
-    /// Collects the changes and datagrams of the current input into one [`Ready`].
+    /// Collects the record changes and datagrams that the current input has caused into one
+    /// [`Ready`] for the caller.
     pub(crate) fn flush(&mut self, now: Nanos) {
         // These updates to initiations were queued because exchanges cannot change the initiator.
         // Until they are applied, an initiation may still name an IKE SA that was rekeyed or needs
@@ -365,7 +370,8 @@ impl Ike {
         SaContext { now, settings, random, out, sas, half_open: &responder.half_open, initiator }
     }
 
-    /// Lets `change` work on an IKE SA outside the table, and emits the result as one step.
+    /// Takes an IKE SA out of the table, applies `change`, puts the SA back, and emits the
+    /// resulting record changes and datagrams as one batch.
     fn update(
         &mut self,
         now: Nanos,

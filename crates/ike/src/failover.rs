@@ -1,5 +1,5 @@
 //! The recovery of Message IDs and counters after the records of an IKE SA have moved to a new
-//! owner.
+//! owner (the active node after a failover).
 
 pub(crate) mod counter_sync;
 pub(crate) mod stale_records;

@@ -73,8 +73,8 @@
 //! * An IKE SA can be created only from an `Authenticated` proof, which only a verified AUTH
 //!   payload yields.
 //! * The peer's address and port are taken from its latest authenticated, non-replayed message, or
-//!   from its ESP packets as reported to [`Ike::update_peer_address`]. Responses go to the source of the request
-//!   (section 2.11).
+//!   from its ESP packets as reported to [`Ike::update_peer_address`]. Responses go to the source
+//!   of the request (section 2.11).
 
 #![forbid(unsafe_code)]
 

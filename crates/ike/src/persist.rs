@@ -1,4 +1,5 @@
-//! The records of IKE SAs in the replicated log, from which a new owner continues.
+//! The records of IKE SAs in the replicated log, from which a new owner (the active node after a
+//! failover) continues.
 
 pub(crate) mod eap_login;
 pub(crate) mod extensions;

@@ -83,15 +83,17 @@ pub enum Change {
     },
 }
 
-/// One output step: commit `changes` atomically, then send `datagrams`.
+/// One batch of output from the IKE state machine: commit `changes` atomically, then send
+/// `datagrams`.
 ///
 /// Steps must be processed strictly in the order of their `id`, including steps without changes.
 /// Otherwise a retransmitted response could be sent before the step that created it is committed.
 #[derive(Clone, Debug)]
 pub struct Ready {
-    /// The sequence number of the step, starting at 1.
+    /// The sequence number of this batch of record changes and datagrams, starting at 1.
     pub id: u64,
-    /// The changes to commit first. May be empty.
+    /// The changes to IKE SA and Child SA records to commit before any datagram is sent. May be
+    /// empty.
     pub changes: Vec<Change>,
     /// The datagrams to send after the commit.
     pub datagrams: Vec<Datagram>,
@@ -108,7 +110,7 @@ pub enum Outcome {
         ike: IkeSpi,
         /// The peer's address, at which it has been shown to receive packets.
         peer: SocketAddr,
-        /// The query to send.
+        /// The EAP response to send to the RADIUS or TLS server.
         question: Box<Question>,
     },
     /// An accounting event for the session of a RADIUS-authenticated user.
@@ -122,7 +124,8 @@ pub enum Outcome {
     PskInterpretationUsed {
         /// The name of the connection.
         connection: String,
-        /// The interpretation that matched, as named by [`crate::OtherKey::reading`].
+        /// The reading of the pre-shared key's text that matched, such as "as hexadecimal"; see
+        /// [`crate::OtherKey::reading`].
         reading: &'static str,
     },
     /// The peer refused to rekey this Child SA, or sent an unusable response. The rekey is retried
@@ -141,7 +144,7 @@ pub enum Outcome {
     MessageIdsLost(IkeSpi),
     /// The peer answered an RFC 6311 synchronization request.
     Synchronised {
-        /// The IKE SA.
+        /// The local SPI of the IKE SA whose counters were synchronized.
         ike: IkeSpi,
         /// Whether the ESP sequence numbers were advanced. If not, only the Message IDs were
         /// synchronized.
@@ -162,18 +165,19 @@ pub enum Outcome {
         /// The new IKE SA.
         new: IkeSpi,
     },
-    /// An IKE SA that we initiated with [`Ike::initiate_connection`](crate::Ike::initiate_connection) is established.
+    /// An IKE SA that we initiated with
+    /// [`Ike::initiate_connection`](crate::Ike::initiate_connection) is established.
     Initiated {
         /// The name of the connection.
         connection: String,
-        /// The IKE SA.
+        /// The local SPI of the IKE SA that the gateway initiated.
         ike: IkeSpi,
     },
     /// An attempt to initiate an IKE SA has failed.
     InitiationFailed {
         /// The name of the connection.
         connection: String,
-        /// The reason for the failure.
+        /// The reason why initiating the IKE SA failed.
         reason: Refusal,
     },
     /// The peer refused an additional Child SA that was requested by
@@ -183,14 +187,14 @@ pub enum Outcome {
         connection: String,
         /// The requested traffic selectors.
         selectors: Selectors,
-        /// The reason for the failure.
+        /// The reason why the peer refused the Child SA.
         reason: Refusal,
     },
     /// An attempt to replace an IKE SA has failed. The old IKE SA is unchanged.
     NotReestablished {
-        /// The old IKE SA.
+        /// The local SPI of the IKE SA that could not be replaced.
         old: IkeSpi,
-        /// The reason for the failure.
+        /// The reason why no replacement IKE SA was established.
         reason: Refusal,
     },
 }
@@ -205,11 +209,11 @@ pub(crate) struct Step {
     /// The Child SAs whose peer has changed its address or port.
     pub(crate) redirected: BTreeMap<Spi, (IpAddr, Encapsulation)>,
     pub(crate) removed: Vec<Spi>,
-    /// The old and the new SPI of each rekeyed IKE SA. An attempt to replace the old IKE SA then
-    /// replaces the new one.
+    /// The old and the new SPI of each rekeyed IKE SA. `Ike::flush` makes an attempt to replace the
+    /// old IKE SA replace the new one, so initiations must not be read before the flush.
     pub(crate) rekeyed: Vec<(IkeSpi, IkeSpi)>,
-    /// The IKE SAs whose peers have reconnected or lost access. Attempts to replace them are
-    /// abandoned.
+    /// The IKE SAs whose peers have reconnected or lost access. `Ike::flush` abandons the attempts
+    /// to replace them, so initiations must not be read before the flush.
     pub(crate) needs_no_replacement: Vec<IkeSpi>,
     pub(crate) datagrams: Vec<Datagram>,
 }

@@ -97,12 +97,12 @@ impl Path {
 /// The lifecycle state of an IKE SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// In use.
+    /// The IKE SA is established and in use.
     Established,
-    /// Rekeyed. Its Child SAs have moved to the new IKE SA, and the side that initiated the rekey
-    /// will delete it.
+    /// The IKE SA has been rekeyed. Its Child SAs have moved to the new IKE SA, and the side that
+    /// initiated the rekey will delete it.
     Replaced,
-    /// We are deleting it.
+    /// The gateway is deleting the IKE SA.
     Closing,
 }
 
@@ -117,11 +117,12 @@ pub(crate) enum Fate {
 /// The lifecycle state of a Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChildPhase {
-    /// In use.
+    /// The Child SA is installed and in use.
     Installed,
-    /// Rekeyed by the peer, which will delete it. Packets in flight may still arrive on it.
+    /// The peer has rekeyed the Child SA and will delete it. Packets in flight may still arrive on
+    /// the SA.
     Replaced,
-    /// No longer needed, and we must delete it.
+    /// The Child SA is no longer needed, and the gateway must delete it.
     Closing,
 }
 
@@ -140,7 +141,8 @@ pub(crate) struct Child {
     /// The number of retries with another group during the current rekey. Not replicated.
     pub(crate) group_retries: u8,
     /// Whether the peer answered CHILD_SA_NOT_FOUND, so that we request a new SA instead of a
-    /// rekey. Not replicated, because a new owner gets the same answer.
+    /// rekey. Not replicated, because a new owner (the active node after a failover) gets the same
+    /// answer.
     pub(crate) unknown_to_peer: bool,
     /// The original expiry time of an SA that is kept longer because the peer may not know its
     /// replacement yet. Not replicated.
@@ -173,7 +175,8 @@ impl Child {
     }
 }
 
-/// A request that waits for the request window to become free. The most urgent variant comes first.
+/// An IKE request that is queued until no other request is outstanding. The most urgent variant
+/// comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Task {
     CloseIke,
@@ -200,9 +203,10 @@ pub(crate) enum StaleSpi {
 /// A rekey by the peer of an SA that we are also rekeying (RFC 7296 sections 2.8.1 and 2.8.2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Collision<T> {
-    /// The SA that the peer's exchange created.
+    /// The SA that the peer's simultaneous rekey created.
     pub(crate) made: T,
-    /// The lower nonce of that exchange.
+    /// The lower of the two nonces in the peer's simultaneous rekey, which decides which new SA is
+    /// kept.
     pub(crate) lowest: Vec<u8>,
 }
 
@@ -210,8 +214,8 @@ pub(crate) struct Collision<T> {
 #[derive(Debug)]
 pub(crate) enum Pending {
     Liveness,
-    /// A probe for the Message ID that the peer expects, when our record may be stale. Never
-    /// recorded as such.
+    /// An empty request that searches for the Message ID that the peer expects, when our record may
+    /// be stale. This kind of request is never written to the record.
     Search,
     /// A Message ID synchronization, optionally with an encoded delta for the peer's ESP sequence
     /// numbers (RFC 6311 section 5.1).
@@ -283,22 +287,23 @@ pub(crate) struct IkeSa {
     pub(crate) phase: Phase,
     /// The RFC 6311 synchronization that both ends support.
     pub(crate) sync: SyncSupport,
-    /// The value M1 (RFC 6311) of the peer's last synchronization request.
+    /// The next Message ID that the peer proposed (M1 in RFC 6311) in its last synchronization
+    /// request.
     pub(crate) sync_seen: Option<u32>,
     /// The time at which we rekey the SA, or delete it if it has been replaced.
     pub(crate) rekey_at: Option<Nanos>,
     /// The time after which the SA must not be used.
     pub(crate) expire_at: Option<Nanos>,
-    /// The pending request for an additional Child SA. Not replicated: a new owner works out which
-    /// Child SAs are missing.
+    /// The pending request for an additional Child SA. Not replicated: a new owner (the active node
+    /// after a failover) works out which Child SAs are missing.
     pub(crate) additional_child: Option<AdditionalChild>,
     /// The time of the next NAT keepalive. Only set if we are behind a NAT.
     pub(crate) keepalive_at: Option<Nanos>,
     /// The time of the peer's last address change, and its previous path. Boxed, because few peers
     /// move.
     pub(crate) previous_path: Option<Box<(Nanos, Path)>>,
-    /// The Message ID of a request that waits for probes of the peers that hold its addresses, and
-    /// the time at which it began to wait.
+    /// The Message ID of a Child SA request that waits for liveness checks of the peers that hold
+    /// the requested inner addresses, and the time at which it began to wait.
     pub(crate) address_conflict: Option<(u32, Nanos)>,
     pub(crate) index_keys: IndexKeys,
 }
@@ -317,7 +322,8 @@ pub(crate) struct IkeSaParams {
 }
 
 impl IkeSa {
-    /// Creates an established IKE SA, which requires an [`Authenticated`] proof.
+    /// Creates an established IKE SA. The [`Authenticated`] argument ensures that the peer has been
+    /// authenticated.
     pub(crate) fn establish(authenticated: Authenticated, seed: IkeSaParams) -> Self {
         Self {
             local_spi: seed.local_spi,

@@ -89,7 +89,7 @@ impl Golden {
 }
 
 #[test]
-fn records_of_versions_2_5_and_6_resume_a_tunnel() {
+fn ike_sa_records_of_format_versions_2_5_and_6_still_restore_a_tunnel() {
     for (version, golden) in [
         (2, Golden(include_str!("golden/5a55c69-v2.txt"))),
         (5, Golden(include_str!("golden/afe1ae7-v5.txt"))),
@@ -133,14 +133,14 @@ fn record_of_version_7_keeps_the_pool_address() {
 }
 
 #[test]
-fn record_of_an_initiation_accepts_the_ike_auth_response() {
+fn initiator_restored_from_an_older_releases_record_accepts_the_ike_auth_response() {
     let golden = Golden(include_str!("golden/5a55c69-initiation.txt"));
     let child = golden.continue_with_peer(&mut golden.restore(config(), 2, 1));
     assert_eq!(u64::from(child.inbound_spi.get()), golden.number("inbound_spi"));
 }
 
 #[test]
-fn record_of_an_eap_login_accepts_the_last_ike_auth_request() {
+fn eap_login_restored_from_an_older_releases_record_accepts_the_last_ike_auth_request() {
     let golden = Golden(include_str!("golden/afe1ae7-eap-login.txt"));
     let mut config = config();
     config.connections[0].remote_auth = RemoteAuth::Eap(Offer::Passwords);

@@ -14,9 +14,10 @@ use zeroize::Zeroize;
 /// A local certificate, its private key, and the CA certificates to send with it.
 pub struct Credential {
     own: Certificate,
-    /// The CA certificates in the file that form the chain above `own`, its issuer first.
+    /// The CA certificates in the file that form the chain above the gateway's certificate, its
+    /// issuer first.
     issuers: Vec<Certificate>,
-    /// The remaining certificates in the file.
+    /// The certificates in the gateway's certificate file that are not part of its chain.
     others: Vec<Certificate>,
     /// The DER certificates to send: `own` first, then its issuers in order, then the rest.
     /// Self-issued CA certificates are omitted.

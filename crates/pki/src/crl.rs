@@ -19,7 +19,8 @@ use x509_parser::extensions::{ParsedExtension, X509Extension};
 use x509_parser::num_bigint::BigUint;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-/// The number of CRLs in one file. Each is verified against the configured CAs when it is loaded.
+/// The maximum number of CRLs in one file. Each CRL is verified against the configured CAs when it
+/// is loaded.
 const CRLS_MAX: usize = 4_096;
 
 /// A complete CRL of the CA that signed it.

@@ -18,7 +18,7 @@ pub enum CrlLoss {
 pub struct NewCrls(Vec<Arc<Crl>>);
 
 impl NewCrls {
-    /// Parses PEM texts. Skips unreadable texts, which configuration validation reports.
+    /// Parses the CRLs in PEM texts. Skips unreadable texts, which validation reports.
     #[must_use]
     pub fn new(texts: &[String]) -> Self {
         Self(texts.iter().flat_map(|text| read(text)).collect())

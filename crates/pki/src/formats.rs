@@ -50,8 +50,8 @@ impl ItemKind {
         })
     }
 
-    /// Returns whether an item of another kind is kept too. CRLs among certificates are kept,
-    /// because dropping them would admit revoked peers.
+    /// Returns whether a PEM item with this label is kept although it is not of the wanted kind.
+    /// CRLs among certificates are kept, because dropping them would admit revoked peers.
     fn keeps(self, label: &str) -> bool {
         self == Self::Certificates && Self::Crls.takes(label)
     }

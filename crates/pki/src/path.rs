@@ -9,7 +9,8 @@ use crate::certificate::Certificate;
 /// The number of candidate paths that are verified. Cross-signed and re-keyed CAs produce two or
 /// three.
 pub(crate) const PATHS_MAX: usize = 4;
-/// The number of partial paths that are considered. Each costs a few comparisons of names.
+/// The maximum number of partial certificate paths that path building considers. Each costs a few
+/// comparisons of names.
 const STEPS_MAX: usize = 64;
 /// The number of certificates with the same subject in one path: a re-keyed CA has one for its old
 /// key and one for its new.

@@ -66,8 +66,8 @@ impl CaEntry {
     }
 }
 
-/// A problem with the revocation of a configured CA's certificates. All variants but the last hold
-/// the CA's name.
+/// A problem with the CRLs for a configured CA's certificates. All variants but `Unusable` hold the
+/// CA's name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum CrlProblem {
     /// A CRL with this issuer name is not signed by any configured CA.
@@ -127,7 +127,8 @@ pub struct CaStore {
     pub(crate) cas: Vec<Ca>,
     /// The current CRLs of each configured CA key. Every configured key has an entry.
     bound: BTreeMap<KeyHash, Vec<Arc<Crl>>>,
-    /// For each configured key, the other keys that have the same subject in the same entry.
+    /// For each configured CA key, the other keys that have the same subject in the same `[[ca]]`
+    /// section.
     other_keys: BTreeMap<KeyHash, BTreeSet<KeyHash>>,
     unbound: Vec<Arc<Crl>>,
     /// The current CRLs that no configured CA has signed. A CRL is superseded only by a CRL with
@@ -206,7 +207,7 @@ impl CaStore {
     }
 
     /// Returns whether a CRL lists this certificate. The result depends on the configuration alone,
-    /// so that all members agree: a CRL that no configured CA has signed applies to the
+    /// so that all cluster members agree: a CRL that no configured CA has signed applies to the
     /// unconfigured issuer that it names.
     pub(crate) fn lists(&self, link: &Link) -> bool {
         let lists = |crl: &Arc<Crl>| crl.lists(&link.serial);

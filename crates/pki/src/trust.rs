@@ -53,7 +53,8 @@ pub struct Presented<'a> {
 }
 
 impl Trust {
-    /// Trusts the CAs of a single entry: see [`CaEntry::new`].
+    /// Creates a set of trusted CAs from the certificates and CRLs of one `[[ca]]` section; see
+    /// [`CaEntry::new`].
     ///
     /// # Errors
     /// Fails if a certificate or a CRL cannot be used.
@@ -319,8 +320,8 @@ fn find_path<'a>(
     Ok((chain, *anchor.ok_or(PkiError::Untrusted)?.0))
 }
 
-/// Lists the digests of the trusted entries. Members of different releases compare a digest of this
-/// text.
+/// Lists the fingerprints of the trusted CAs and their CRLs. Cluster members of different releases
+/// compare a digest of this text.
 impl fmt::Debug for Trust {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let authorities: Vec<String> = self.cas().map(|ca| digest(&ca.certificate.der)).collect();

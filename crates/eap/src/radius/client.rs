@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!   0 s  2 s  4 s  6 s  8 s  13 s  18 s ...  timeout_s
-//!   A    A    B    B    Silent                            a new conversation, or accounting
-//!   A    A    A    A    A    A     A    ...  Silent       a conversation in which A has answered
+//!   A    A    B    B    Timeout                           a new conversation, or accounting
+//!   A    A    A    A    A    A     A    ...  Timeout      a conversation in which A has answered
 //! ```
 //! Android abandons the whole exchange after 15.5 s, so the client must give up on a dead server
 //! well before that. A server that has already responded may be waiting for a second factor. It
@@ -40,7 +40,7 @@ pub const TIMEOUT_S_MAX: u32 = 300;
 const RETRANSMIT_LATE_MS: u64 = 5_000;
 /// Milliseconds before a request is retransmitted.
 const RETRANSMIT_MS: u64 = 2_000;
-/// The number of transmissions of a request, and how many of them go to the first server.
+/// The number of transmissions of a RADIUS request, and how many of them go to the first server.
 const ATTEMPTS: u8 = 4;
 const ATTEMPTS_FIRST: u8 = 2;
 /// The maximum number of Class attributes kept for a user. They are replicated with the session.
@@ -107,7 +107,7 @@ pub struct Datagram {
 pub struct Counters {
     /// Datagrams sent, including retransmissions.
     pub sent: u64,
-    /// Valid responses.
+    /// The number of valid responses from RADIUS servers.
     pub answered: u64,
     /// Malformed datagrams, and responses that match no pending request.
     pub stray: u64,
@@ -132,7 +132,7 @@ pub struct Client {
     counters: Counters,
 }
 
-/// A socket, and the identifier of a request on it.
+/// The index of a UDP socket and a RADIUS identifier, which together identify a pending request.
 type Slot = (u8, u8);
 
 #[derive(Debug)]
@@ -194,8 +194,9 @@ impl Client {
         self.begin(now, ticket, Subject::Access(question, origin), server, random)
     }
 
-    /// Sends an Accounting-Request. The answer is [`Answer::AccountingResponse`] or [`Answer::Timeout`]. After
-    /// `Silent`, the caller should send the request again, with the elapsed time as its delay.
+    /// Sends an Accounting-Request. The answer is [`Answer::AccountingResponse`] or
+    /// [`Answer::Timeout`]. After a timeout, the caller should send the request again, with the
+    /// elapsed time as its delay.
     ///
     /// # Errors
     /// Same as [`ask`](Self::ask).
@@ -252,8 +253,8 @@ impl Client {
         all.into_iter().find(takes).ok_or(EapError::NoServer)
     }
 
-    /// Returns the next free slot after the last one used, so that a late response does not match a
-    /// newer request.
+    /// Returns the next free pair of socket and RADIUS identifier after the last pair used, so that
+    /// a late response does not match a newer request.
     fn free_slot(&self) -> Option<Slot> {
         let slots = u16::from(SOCKETS) << 8;
         let after = (1..=slots).map(|step| self.last.wrapping_add(step) % slots);

@@ -128,7 +128,7 @@ fn hmac(secret: &SecretBytes, parts: &[&[u8]]) -> [u8; 16] {
 pub(super) struct Packet<'a> {
     pub(super) code: u8,
     pub(super) identifier: u8,
-    octets: &'a [u8],
+    bytes: &'a [u8],
 }
 
 impl<'a> Packet<'a> {
@@ -140,9 +140,9 @@ impl<'a> Packet<'a> {
         if !(HEADER_LEN..=LEN_MAX).contains(&len) {
             return Err(EapError::Malformed);
         }
-        let octets = Reader::new(datagram).take(len)?;
-        let packet = Self { code, identifier, octets };
-        let mut rest = Reader::new(octets.get(HEADER_LEN..).unwrap_or_default());
+        let bytes = Reader::new(datagram).take(len)?;
+        let packet = Self { code, identifier, bytes };
+        let mut rest = Reader::new(bytes.get(HEADER_LEN..).unwrap_or_default());
         while !rest.is_empty() {
             attribute(&mut rest)?;
         }
@@ -151,7 +151,7 @@ impl<'a> Packet<'a> {
 
     /// Returns all attributes in order.
     pub(super) fn attributes(&self) -> impl Iterator<Item = (u8, &'a [u8])> + use<'a> {
-        let mut rest = Reader::new(self.octets.get(HEADER_LEN..).unwrap_or_default());
+        let mut rest = Reader::new(self.bytes.get(HEADER_LEN..).unwrap_or_default());
         std::iter::from_fn(move || attribute(&mut rest).ok())
     }
 
@@ -166,12 +166,12 @@ impl<'a> Packet<'a> {
         request: &[u8; 16],
         secret: &SecretBytes,
     ) -> bool {
-        let (head, authenticator) = (self.octets.get(..4), self.octets.get(AUTHENTICATOR));
+        let (head, authenticator) = (self.bytes.get(..4), self.bytes.get(AUTHENTICATOR));
         let (Some(head), Some(authenticator)) = (head, authenticator) else { return false };
         let digest = Md5::new()
             .chain_update(head)
             .chain_update(request)
-            .chain_update(self.octets.get(HEADER_LEN..).unwrap_or_default())
+            .chain_update(self.bytes.get(HEADER_LEN..).unwrap_or_default())
             .chain_update(secret.as_bytes())
             .finalize();
         digest.as_slice().ct_eq(authenticator).into()
@@ -197,9 +197,9 @@ impl<'a> Packet<'a> {
             at += 2 + value.len();
         }
         let Some((at, value)) = place else { return false };
-        let parts = (self.octets.get(..4), self.octets.get(HEADER_LEN..at));
+        let parts = (self.bytes.get(..4), self.bytes.get(HEADER_LEN..at));
         let (Some(head), Some(before)) = parts else { return false };
-        let after = self.octets.get(at + 16..).unwrap_or_default();
+        let after = self.bytes.get(at + 16..).unwrap_or_default();
         hmac(secret, &[head, request, before, &[0; 16], after]).ct_eq(value).into()
     }
 

@@ -28,7 +28,8 @@ use crate::sa::{IkeSa, SaTable};
 /// An index of the inner addresses that each Child SA holds exclusively for its peer.
 #[derive(Debug, Default)]
 pub(crate) struct AddressClaims {
-    /// Single addresses. `None` sorts before every SPI and serves as the lower bound of a lookup.
+    /// The single inner addresses that peers hold, each with the SPI of its Child SA. `None` sorts
+    /// before every SPI and serves as the lower bound of a lookup.
     hosts: BTreeSet<(IpAddr, Option<Spi>)>,
     networks: BTreeMap<Width, BTreeMap<u128, BTreeSet<Spi>>>,
 }
@@ -43,7 +44,8 @@ fn width_of(range: &AddressRange) -> Width {
 }
 
 impl AddressClaims {
-    /// Removes the entries of a Child SA with these selectors.
+    /// Removes the inner addresses of a Child SA with these selectors from the index of held
+    /// addresses.
     pub(crate) fn remove(&mut self, spi: Spi, selectors: &Selectors) {
         for range in selectors.remote.iter().map(|selector| &selector.addresses) {
             let (width, (first, _)) = (width_of(range), range.ends());
@@ -70,7 +72,8 @@ impl AddressClaims {
         its_own.filter_map(|(_, spi)| *spi).collect()
     }
 
-    /// Returns the Child SAs with the narrowest ranges that conflict with `wanted`.
+    /// Returns the Child SAs that hold the narrowest ranges of inner addresses that conflict with
+    /// the requested range `wanted`.
     ///
     /// A range conflicts if it contains all of `wanted`, or overlaps it and extends beyond it. No
     /// peer gets a part of what others hold, so the holders of the narrowest ranges came first. A
@@ -108,13 +111,13 @@ impl AddressClaims {
 struct Holder {
     ike: IkeSpi,
     child: Spi,
-    /// Whether the addresses now belong to the requester's connection, whose `remote_ts` is
-    /// narrower.
+    /// Whether the contested inner addresses now belong to the requesting peer's connection,
+    /// because its `remote_ts` is narrower than that of the current holder.
     is_outranked: bool,
 }
 
 impl SaTable {
-    /// Adds the addresses that a new Child SA claims to the index.
+    /// Records the inner addresses that a new Child SA holds exclusively for its peer.
     pub(crate) fn add_claims(&mut self, spi: Spi, connection: &Connection, selectors: &Selectors) {
         for range in claims(connection, &selectors.remote) {
             if range.span() == 0 {
@@ -126,7 +129,7 @@ impl SaTable {
         }
     }
 
-    /// Adds the addresses that all Child SAs of an IKE SA claim to the index.
+    /// Records the inner addresses that the Child SAs of an IKE SA hold exclusively for their peer.
     pub(crate) fn add_all_claims(&mut self, settings: &Settings, sa: &IkeSa) {
         let Some(connection) = settings.connection_of(sa) else { return };
         for (spi, child) in &sa.children {
@@ -197,8 +200,8 @@ impl SaTable {
         })
     }
 
-    /// Returns the Child SAs that hold `range` for other peers, or nothing if this peer holds the
-    /// range itself.
+    /// Returns the Child SAs that hold the inner addresses `range` for other peers, or nothing if
+    /// the peer of `sa` holds the range itself.
     fn holders(
         &self,
         settings: &Settings,
@@ -295,9 +298,9 @@ impl IkeSa {
         }
     }
 
-    /// Returns whether a request for addresses that other peers hold must wait until those peers
-    /// have been probed. `since` stores the start of the probing. A holder that does not respond
-    /// loses the conflicting Child SA.
+    /// Returns whether a request for inner addresses that other peers hold must wait for liveness
+    /// checks of those peers. `since` stores the start of the checks. A holder that does not
+    /// respond loses the conflicting Child SA.
     pub(crate) fn waits_for_holders(
         &self,
         cx: &mut SaContext<'_>,

@@ -18,7 +18,8 @@ use crate::codec::{Chain, Notify, NotifyType, Payloads};
 use crate::context::{SaContext, Settings};
 use crate::sa::{IkeSa, Path, Task};
 
-/// The valid lengths, in bytes, of the COOKIE2 data that we echo (section 4.2.5).
+/// The valid lengths, in bytes, of the data in a MOBIKE COOKIE2 notification, which we echo
+/// (RFC 4555 section 4.2.5).
 const COOKIE2_LEN: std::ops::RangeInclusive<usize> = 8..=64;
 
 /// Enables MOBIKE and announces it in the response if the peer supports it.
@@ -30,8 +31,8 @@ pub(crate) fn agree(sa: &mut IkeSa, contents: &Payloads<'_>, chain: &mut Chain) 
 }
 
 impl Settings {
-    /// Returns whether a message carries NO_NATS_ALLOWED although there is a NAT on its path
-    /// (section 3.9).
+    /// Returns whether a message carries MOBIKE's NO_NATS_ALLOWED although there is a NAT on its
+    /// path (RFC 4555 section 3.9).
     pub(crate) fn has_forbidden_nat(&self, datagram: &Datagram, contents: &Payloads<'_>) -> bool {
         let own = self.config.local_end(Path::of(datagram));
         let forbids = contents.notify(NotifyType::NO_NATS_ALLOWED);
@@ -76,7 +77,8 @@ impl IkeSa {
     }
 }
 
-/// Returns the data of NO_NATS_ALLOWED (section 4.2.6): both addresses, then both ports.
+/// Returns the data of a NO_NATS_ALLOWED notification (RFC 4555 section 4.2.6): both addresses,
+/// then both ports.
 pub(crate) fn addresses(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
     let mut data = [address_bytes(source.ip()), address_bytes(destination.ip())].concat();
     data.extend(source.port().to_be_bytes());

@@ -1,8 +1,8 @@
 //! Updates a peer's address and port, which a NAT may change at any time (RFC 7296 section 2.23).
 //!
 //! ```text
-//!   new IKE message --------------------> moved: updates the IKE SA and emits RedirectChildSa
-//!   new ESP packet --> Ike::follow -------^      once committed, the workers use the new address
+//!   new IKE message --> IkeSa::follow_peer -------+--> updates the IKE SA, emits RedirectChildSa;
+//!   new ESP packet --> Ike::update_peer_address --+    once committed, workers use the new address
 //! ```
 //!
 //! Only an authenticated packet that is newer than all earlier ones can change the address, so a
@@ -65,7 +65,7 @@ impl IkeSa {
         }
     }
 
-    /// Moves the IKE SA and its Child SAs to `path`.
+    /// Moves the IKE SA and its Child SAs to new outer addresses and ports.
     pub(crate) fn relocate(&mut self, cx: &mut SaContext<'_>, path: Path) {
         let SaContext { settings, now, .. } = *cx;
         if self.previous_path.as_deref().is_none_or(|(_, from)| *from != path) {

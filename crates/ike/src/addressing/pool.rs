@@ -37,20 +37,22 @@ use choice::Choice;
 pub use ranges::AddressPool;
 pub(crate) use table::Leases;
 
-/// The origins of an assigned address, as `holdfast refusals` shows them.
+/// The texts with which `holdfast refusals` says who assigned a user's inner address.
 const BY_SERVER: &str = "assigned by the RADIUS server";
 const BY_POOL: &str = "the user's fixed address in the pool";
 
-/// The notification that tells a peer why it gets no lease, and therefore no Child SA.
+/// The error notification that tells a peer why it gets no address from the pool, and therefore no
+/// Child SA.
 pub(crate) type NoLease = NotifyType;
 
-/// The outcome of a request for a lease.
+/// The outcome of a peer's request for inner addresses (virtual IPs) from a pool.
 pub(crate) enum Leased {
-    /// The connection has no pool.
+    /// The peer needs no pool address, because its connection has no address pool.
     Unneeded,
     /// The assigned addresses and the CFG_REPLY for the peer.
     Given(Vec<IpAddr>, ConfigurationReply),
-    /// The request cannot be answered yet, and must be retried shortly.
+    /// The peer's pool address cannot be chosen yet, so its request must be processed again
+    /// shortly.
     Waits,
 }
 
@@ -97,8 +99,9 @@ impl Connection {
 }
 
 impl IkeSa {
-    /// Chooses the addresses for a peer that has authenticated. `since` is the time at which the
-    /// login began to wait for probes. The outer error refuses the whole login.
+    /// Chooses the pool addresses for a peer that has authenticated. `since` is the time at which
+    /// the login began to wait for liveness checks of current address holders. The outer error
+    /// refuses the whole login.
     pub(crate) fn choose_lease(
         &self,
         cx: &mut SaContext<'_>,
@@ -153,7 +156,8 @@ impl IkeSa {
         Ok(lease)
     }
 
-    /// Reports that a user did not get the address that the RADIUS server or `fixed` assigns.
+    /// Reports that a user did not get the inner address that the RADIUS server or the pool's
+    /// `fixed` option assigns.
     fn report_assignment(
         &self,
         out: &mut Outbox,
@@ -166,8 +170,9 @@ impl IkeSa {
         out.remark(Remark::Refused(self.refusal(reason, format!("{address}, {origin}"), accepted)));
     }
 
-    /// Gives the peer the chosen addresses, and adds the answer to `chain`. Returns `false` if the
-    /// peer lacks the address that it needs for a Child SA (section 3.15.4).
+    /// Leases the chosen pool addresses to the peer, and adds the CFG_REPLY or an error to the
+    /// response `chain`. Returns `false` if the peer lacks the address that it needs for a Child SA
+    /// (RFC 7296 section 3.15.4).
     pub(crate) fn grant_lease(
         &mut self,
         sas: &mut SaTable,
@@ -190,7 +195,8 @@ impl IkeSa {
 }
 
 impl Login<'_> {
-    /// Combines the choices for both IP versions into a lease, and reports why if there is none.
+    /// Combines the IPv4 and the IPv6 address chosen from a pool into a peer's lease. If the peer
+    /// gets no address, reports the reason to the operator.
     fn combine_choices(
         &self,
         cx: &mut SaContext<'_>,
@@ -259,7 +265,7 @@ impl SaTable {
         }
     }
 
-    /// Records that an IKE SA has these addresses from now on.
+    /// Records that an IKE SA holds these pool addresses from now on.
     pub(crate) fn take_lease(&mut self, sa: &mut IkeSa, lease: Vec<IpAddr>) {
         for address in &lease {
             self.leases.insert(*address, sa.local_spi);
@@ -267,7 +273,7 @@ impl SaTable {
         sa.lease = lease;
     }
 
-    /// Releases the addresses of an IKE SA.
+    /// Returns the leased addresses of an IKE SA to their pool.
     pub(crate) fn end_lease(&mut self, sa: &mut IkeSa) {
         for address in std::mem::take(&mut sa.lease) {
             self.leases.remove(address, sa.local_spi);

@@ -14,9 +14,9 @@ use crate::addressing::nat::{Nat, address_bytes};
 use crate::context::Settings;
 use crate::sa::{ChildPhase, IkeSa, Path};
 
-/// The RSS key of all members. The first 40 bytes are the key of Microsoft's RSS specification,
-/// which vmxnet3 cannot change. The rest only fills longer key registers: no hashed header is long
-/// enough to reach it.
+/// The RSS key of all cluster members. The first 40 bytes are the key of Microsoft's RSS
+/// specification, which vmxnet3 cannot change. The rest only fills longer key registers: no hashed
+/// header is long enough to reach it.
 pub const RSS_KEY: [u8; 52] = [
     0x6d, 0x5a, 0x56, 0xda, 0x25, 0x5b, 0x0e, 0xc2, 0x41, 0x67, 0x25, 0x3d, 0x43, 0xa3, 0x8f, 0xb0,
     0xd0, 0xca, 0x2b, 0xcb, 0xae, 0x7b, 0x30, 0xb4, 0x77, 0xcb, 0x2d, 0xa3, 0x80, 0x30, 0xf2, 0x0c,

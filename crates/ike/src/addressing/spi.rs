@@ -11,8 +11,8 @@ use crate::policy::config::Connection;
 use crate::policy::per_worker::siblings;
 use crate::sa::{IkeSa, SaTable};
 
-/// The mask of the hash bits that are copied into an SPI. It covers 32 workers, so that the
-/// placement stays correct after a failover to a member with more workers.
+/// The mask of the RSS hash bits that are copied into an inbound SPI. The mask covers 32 workers,
+/// so that SAs stay on the right worker after a failover to a cluster member with more workers.
 const HASH_BITS: u32 = 31;
 
 /// An allocator of inbound SPIs that no Child SA uses or has reserved.
@@ -79,8 +79,8 @@ impl SpiAllocator<'_> {
     fn by_peer_hash(&mut self, sa: &IkeSa, selectors: &Selectors) -> Spi {
         let identity = sa.authenticated.identity().emit();
         let ends = selectors.remote.iter().map(|selector| selector.addresses.ends());
-        let octets = ends.flat_map(|(first, last)| [first.to_be_bytes(), last.to_be_bytes()]);
-        self.by_hash_of(identity.into_iter().chain(octets.flatten()))
+        let bytes = ends.flat_map(|(first, last)| [first.to_be_bytes(), last.to_be_bytes()]);
+        self.by_hash_of(identity.into_iter().chain(bytes.flatten()))
     }
 
     /// Returns a fresh inbound SPI on the worker that is shared by all tunnels to this connection's
@@ -91,8 +91,8 @@ impl SpiAllocator<'_> {
             return None;
         }
         let ends = connection.remote_ts.iter().map(|selector| selector.addresses.ends());
-        let octets = ends.flat_map(|(first, last)| [first.to_be_bytes(), last.to_be_bytes()]);
-        Some(self.by_hash_of(octets.flatten()))
+        let bytes = ends.flat_map(|(first, last)| [first.to_be_bytes(), last.to_be_bytes()]);
+        Some(self.by_hash_of(bytes.flatten()))
     }
 
     /// Returns a fresh inbound SPI on the worker that has the fewest SAs with these selectors (RFC
@@ -110,17 +110,17 @@ impl SpiAllocator<'_> {
         self.on_worker(quietest)
     }
 
-    /// Returns a fresh inbound SPI on the worker that packets with this hash reach.
+    /// Returns a fresh inbound SPI on the worker to which the NIC sends packets with this RSS hash.
     pub(crate) fn for_rss_hash(&mut self, hash: u32) -> Spi {
         self.with_bits(HASH_BITS | self.settings.worker_mask(), hash)
     }
 
     /// Allocates an inbound SPI on the worker that a hash of these bytes selects. The hash is the
-    /// same on every member.
-    fn by_hash_of(&mut self, octets: impl Iterator<Item = u8>) -> Spi {
+    /// same on every cluster member.
+    fn by_hash_of(&mut self, bytes: impl Iterator<Item = u8>) -> Spi {
         // FNV-1a.
-        let hash = octets
-            .fold(0x811c_9dc5, |hash, octet| (hash ^ u32::from(octet)).wrapping_mul(0x0100_0193));
+        let hash = bytes
+            .fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
         self.on_worker(hash % self.settings.config.workers.max(1))
     }
 

@@ -35,8 +35,8 @@ struct Side {
 }
 
 impl Side {
-    /// Maps the peer's selectors to the observed address `seen`. Returns `None` if they do not
-    /// describe that host.
+    /// Maps the transport mode selectors that the peer sent for one host to that host's observed
+    /// address `seen`. Returns `None` if the selectors do not describe that host.
     fn of(told: &[TrafficSelector], translated: bool, seen: IpAddr) -> Option<Self> {
         if !translated {
             let host = TrafficSelector::any_of(AddressRange::only(seen));
@@ -105,8 +105,8 @@ impl IkeSa {
         if left == *remote { Ok(coverage) } else { Err(Malformed::Value) }
     }
 
-    /// Returns the selectors of both sides with the observed addresses, or `None` if a side cannot
-    /// be mapped to a single host.
+    /// Returns the transport mode selectors of both hosts after NAT address substitution, or `None`
+    /// if a side cannot be mapped to a single host.
     fn sides(
         &self,
         settings: &Settings,
@@ -166,7 +166,7 @@ pub(crate) fn use_transport(chain: &mut Chain) {
 }
 
 impl RecordWriter {
-    /// Writes the mode of each Child SA, in SPI order.
+    /// Writes the mode (tunnel or transport) of each Child SA to an IKE SA's record, in SPI order.
     pub(crate) fn modes(&mut self, sa: &IkeSa) {
         for child in sa.children.values() {
             match child.parameters.mode {
@@ -178,7 +178,8 @@ impl RecordWriter {
 }
 
 impl RecordReader<'_> {
-    /// Reads the modes written by [`RecordWriter::modes`].
+    /// Reads the mode (tunnel or transport) of each Child SA from an IKE SA's record, as
+    /// [`RecordWriter::modes`] wrote them.
     pub(crate) fn modes(&mut self, sa: &mut IkeSa) -> Read<()> {
         for child in sa.children.values_mut() {
             child.parameters.mode = if self.flag()? {

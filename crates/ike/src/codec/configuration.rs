@@ -13,11 +13,12 @@ const INTERNAL_IP6_ADDRESS: u16 = 8;
 const INTERNAL_IP6_DNS: u16 = 10;
 const INTERNAL_IP4_SUBNET: u16 = 13;
 const INTERNAL_IP6_SUBNET: u16 = 15;
-/// RFC 8598 section 4.1.
+/// The configuration attribute type for a split DNS domain (RFC 8598 section 4.1).
 const INTERNAL_DNS_DOMAIN: u16 = 25;
-/// The highest bit of an attribute's type is reserved.
+/// The mask for the type of a configuration attribute, whose highest bit is reserved.
 const TYPE_MASK: u16 = 0x7fff;
-/// The maximum number of attributes in one payload. The largest known requests have about a dozen.
+/// The maximum number of attributes in one Configuration payload. The largest known requests have
+/// about a dozen.
 const ATTRIBUTES_MAX: usize = 64;
 /// The prefix length of a single IPv6 address.
 const HOST_BITS_V6: u8 = 128;

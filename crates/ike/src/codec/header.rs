@@ -33,7 +33,7 @@ pub(crate) const HEADER_LEN: usize = 28;
 
 const FLAG_INITIATOR: u8 = 0x08;
 const FLAG_RESPONSE: u8 = 0x20;
-/// Major version 2, minor version 0.
+/// The version byte of the IKE header: major version 2, minor version 0.
 const VERSION: u8 = 0x20;
 
 /// The Exchange Type field.
@@ -89,7 +89,7 @@ pub(crate) struct Header {
     pub(crate) exchange: ExchangeType,
     /// Whether the sender is the original initiator of the IKE SA.
     pub(crate) from_initiator: bool,
-    /// Whether this is a response.
+    /// Whether the IKE message is a response rather than a request.
     pub(crate) response: bool,
     /// The Message ID, which numbers the exchanges of each direction.
     pub(crate) message_id: u32,

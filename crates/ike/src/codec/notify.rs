@@ -18,13 +18,15 @@ impl NotifyType {
     pub(crate) const INTERNAL_ADDRESS_FAILURE: Self = Self(36);
     pub(crate) const FAILED_CP_REQUIRED: Self = Self(37);
     pub(crate) const TS_UNACCEPTABLE: Self = Self(38);
-    /// RFC 4555 section 4.1.2.
+    /// The MOBIKE error for a NAT on a path on which the peer forbids one (RFC 4555 section 4.1.2).
     pub(crate) const UNEXPECTED_NAT_DETECTED: Self = Self(41);
     pub(crate) const TEMPORARY_FAILURE: Self = Self(43);
     pub(crate) const CHILD_SA_NOT_FOUND: Self = Self(44);
-    /// RFC 9370 section 2.2.4.
+    /// The error for an IKE_FOLLOWUP_KE request that matches no key exchange in progress (RFC 9370
+    /// section 2.2.4).
     pub(crate) const STATE_NOT_FOUND: Self = Self(47);
-    /// RFC 9611 section 5.2.
+    /// The error that refuses a further per-CPU Child SA for the same selectors (RFC 9611 section
+    /// 5.2).
     pub(crate) const TS_MAX_QUEUE: Self = Self(48);
     pub(crate) const INITIAL_CONTACT: Self = Self(16384);
     pub(crate) const NAT_DETECTION_SOURCE_IP: Self = Self(16388);
@@ -32,32 +34,37 @@ impl NotifyType {
     pub(crate) const COOKIE: Self = Self(16390);
     pub(crate) const USE_TRANSPORT_MODE: Self = Self(16391);
     pub(crate) const REKEY_SA: Self = Self(16393);
-    /// RFC 4555 section 4.2.
+    /// The notification that announces support for MOBIKE (RFC 4555 section 4.2).
     pub(crate) const MOBIKE_SUPPORTED: Self = Self(16396);
     pub(crate) const UPDATE_SA_ADDRESSES: Self = Self(16400);
     pub(crate) const COOKIE2: Self = Self(16401);
     pub(crate) const NO_NATS_ALLOWED: Self = Self(16402);
-    /// RFC 4478.
+    /// The notification that tells a client how soon it must authenticate again (RFC 4478).
     pub(crate) const AUTH_LIFETIME: Self = Self(16403);
-    /// RFC 5998.
+    /// The notification with which a client lets the gateway authenticate by EAP alone (RFC 5998).
     pub(crate) const EAP_ONLY_AUTHENTICATION: Self = Self(16417);
-    /// RFC 6311 section 6.1.
+    /// The notification that announces support for Message ID synchronization (RFC 6311 section
+    /// 6.1).
     pub(crate) const IKEV2_MESSAGE_ID_SYNC_SUPPORTED: Self = Self(16420);
-    /// RFC 6311 section 6.2.
+    /// The notification that announces support for synchronizing ESP sequence numbers (RFC 6311
+    /// section 6.2).
     pub(crate) const IPSEC_REPLAY_COUNTER_SYNC_SUPPORTED: Self = Self(16421);
-    /// RFC 6311 section 6.3.
+    /// The notification that synchronizes IKE Message IDs after a failover (RFC 6311 section 6.3).
     pub(crate) const IKEV2_MESSAGE_ID_SYNC: Self = Self(16422);
-    /// RFC 6311 section 6.4.
+    /// The notification that asks the peer to advance its ESP sequence numbers after a failover
+    /// (RFC 6311 section 6.4).
     pub(crate) const IPSEC_REPLAY_COUNTER_SYNC: Self = Self(16423);
-    /// RFC 7383 section 2.3.
+    /// The notification that announces support for IKE fragmentation (RFC 7383 section 2.3).
     pub(crate) const FRAGMENTATION_SUPPORTED: Self = Self(16430);
-    /// RFC 7427 section 4.
+    /// The notification that lists the hash algorithms accepted in signatures (RFC 7427 section 4).
     pub(crate) const SIGNATURE_HASH_ALGORITHMS: Self = Self(16431);
-    /// RFC 9242 section 3.1.
+    /// The notification that announces support for IKE_INTERMEDIATE exchanges (RFC 9242 section
+    /// 3.1).
     pub(crate) const INTERMEDIATE_EXCHANGE_SUPPORTED: Self = Self(16438);
-    /// RFC 9370 section 2.2.4.
+    /// The notification that links an IKE_FOLLOWUP_KE exchange to the exchange before it (RFC 9370
+    /// section 2.2.4).
     pub(crate) const ADDITIONAL_KEY_EXCHANGE: Self = Self(16441);
-    /// RFC 9611 section 5.1.
+    /// The notification that marks a Child SA as one of several per-CPU SAs (RFC 9611 section 5.1).
     pub(crate) const SA_RESOURCE_INFO: Self = Self(16444);
 
     /// Returns whether the type reports an error.

@@ -4,7 +4,8 @@ use super::{
     ConfigurationRequest, Cursor, Delete, Malformed, Notify, NotifyType, Proposal, Writer,
 };
 
-/// "X.509 Certificate - Signature" (section 3.6), the only encoding that is sent and accepted.
+/// The certificate encoding "X.509 Certificate - Signature" (RFC 7296 section 3.6), the only
+/// encoding that is sent and accepted.
 pub(crate) const ENCODING_X509: u8 = 4;
 /// The length of the generic payload header, in bytes.
 pub(crate) const PAYLOAD_HEADER_LEN: usize = 4;
@@ -46,12 +47,12 @@ pub(crate) fn payload_header(next: PayloadType, body_len: usize) -> Vec<u8> {
     writer.into_bytes()
 }
 
-/// The body of a Key Exchange payload (section 3.4).
+/// The body of a Key Exchange payload (RFC 7296 section 3.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyExchange<'a> {
     /// Transform ID of the group.
     pub(crate) group: u16,
-    /// The public value.
+    /// The sender's public key exchange value.
     pub(crate) public: &'a [u8],
 }
 
@@ -73,9 +74,10 @@ impl<'a> KeyExchange<'a> {
 /// The Encrypted or Encrypted Fragment payload at the end of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Encrypted<'a> {
-    /// Type of the first payload inside.
+    /// The type of the first payload inside an Encrypted payload.
     pub(crate) first: PayloadType,
-    /// Whether this is a fragment (RFC 7383).
+    /// Whether the payload is an Encrypted Fragment (RFC 7383) rather than a whole encrypted
+    /// message.
     pub(crate) fragment: bool,
     /// The bytes after the generic payload header: IV, ciphertext and ICV.
     pub(crate) body: &'a [u8],
@@ -108,15 +110,16 @@ pub(crate) struct Payloads<'a> {
     /// The EAP packet in the message's EAP payload (RFC 7296 section 3.16), if there is one.
     pub(crate) eap: Option<&'a [u8]>,
     /// Whether the message has a CERTREQ payload, which requests certificate authentication
-    /// (section 3.7).
+    /// (RFC 7296 section 3.7).
     pub(crate) asks_for_certificate: bool,
     /// The Notify payloads, in message order.
     pub(crate) notifies: Vec<Notify<'a>>,
     /// The Delete payloads, in message order.
     pub(crate) deletes: Vec<Delete>,
-    /// The first unknown payload marked critical: the message must be rejected (section 2.5).
+    /// The first unknown payload marked critical: the message must be rejected (RFC 7296 section
+    /// 2.5).
     pub(crate) unknown_critical: Option<PayloadType>,
-    /// The payload that ends the chain when the rest is encrypted.
+    /// The Encrypted payload at the end of the message, if there is one.
     pub(crate) encrypted: Option<Encrypted<'a>>,
 }
 
@@ -196,7 +199,7 @@ impl<'a> Payloads<'a> {
         self.ke.map(KeyExchange::parse).transpose()
     }
 
-    /// Returns the nonce, which must have 16 to 256 bytes (section 3.9).
+    /// Returns the nonce, which must have 16 to 256 bytes (RFC 7296 section 3.9).
     pub(crate) fn nonce(&self) -> Result<&'a [u8], Malformed> {
         let nonce = require(self.nonce, PayloadType::NONCE)?;
         if (16..=256).contains(&nonce.len()) { Ok(nonce) } else { Err(Malformed::Length) }
@@ -212,7 +215,8 @@ impl<'a> Payloads<'a> {
         require(self.id_r, PayloadType::ID_R)
     }
 
-    /// Returns the authentication method and data (section 3.8), if there is an AUTH payload.
+    /// Returns the authentication method and data (RFC 7296 section 3.8), if there is an AUTH
+    /// payload.
     pub(crate) fn auth(&self) -> Result<Option<(u8, &'a [u8])>, Malformed> {
         let Some(body) = self.auth else { return Ok(None) };
         let mut cursor = Cursor::new(body);
@@ -349,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_may_follow_the_encrypted_payload() {
+    fn ike_message_with_data_after_the_encrypted_payload_is_rejected() {
         let mut encrypted = Chain::new();
         encrypted.push(PayloadType::SK, vec![0; 20]);
         let mut bytes = encrypted.emit();

@@ -18,7 +18,7 @@ const ATTRIBUTE_SHORT: u16 = 0x8000;
 /// The transform ID that stands for no algorithm.
 pub(crate) const NONE: u16 = 0;
 
-/// An IPsec protocol (section 3.3.1).
+/// An IPsec protocol (RFC 7296 section 3.3.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Ike,
@@ -45,7 +45,7 @@ impl Protocol {
     }
 }
 
-/// A transform type (section 3.3.2).
+/// A transform type (RFC 7296 section 3.3.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TransformType(pub(crate) u8);
 
@@ -73,7 +73,8 @@ pub(crate) struct Transform {
     pub(crate) id: u16,
     /// The Key Length attribute.
     pub(crate) key_bits: Option<u16>,
-    /// Whether the transform has an unknown attribute, which makes it unacceptable (section 3.3.6).
+    /// Whether the transform has an unknown attribute, which makes it unacceptable (RFC 7296
+    /// section 3.3.6).
     pub(crate) foreign: bool,
 }
 
@@ -128,14 +129,14 @@ pub(crate) struct Proposal {
 
 impl Proposal {
     /// Returns whether both proposals have the same number, protocol and transforms, ignoring the
-    /// SPI. A response must have exactly one transform of each type (section 3.3.6).
+    /// SPI. A response must have exactly one transform of each type (RFC 7296 section 3.3.6).
     pub(crate) fn has_exactly(&self, other: &Self) -> bool {
         self.transforms.len() == other.transforms.len() && self.is_unchanged(other)
     }
 
-    /// Adapts a response proposal to the transform types of `offer` (section 2.7). Drops the types
-    /// that were not offered, and adds NONE for an unused integrity algorithm or group if NONE was
-    /// offered.
+    /// Adapts a response proposal to the transform types of `offer` (RFC 7296 section 2.7). Drops
+    /// the types that were not offered, and adds NONE for an unused integrity algorithm or group if
+    /// NONE was offered.
     pub(crate) fn answering(mut self, offer: Option<&Self>) -> Self {
         let Some(offer) = offer else { return self };
         self.transforms.retain(|transform| offer.mentions(transform.kind));

@@ -14,7 +14,8 @@ const IPV4_LEN: u16 = 16;
 const IPV6_LEN: u16 = 40;
 
 /// Parses the body of a Traffic Selector payload. Skips unknown selector types, so that they do not
-/// appear in the narrowed set (section 2.9). Also skips reversed ranges, which match nothing.
+/// appear in the narrowed set (RFC 7296 section 2.9). Also skips reversed ranges, which match
+/// nothing.
 ///
 /// # Errors
 /// If lengths and counts are inconsistent.
@@ -94,7 +95,7 @@ mod tests {
         }
     }
 
-    /// RFC 7296 section 3.13.1.
+    /// Checks the wire format of an IPv6 traffic selector against RFC 7296 section 3.13.1.
     #[test]
     fn ipv6_selector_has_type_8_and_is_40_bytes_long() {
         let bytes = emit_selectors(&[selector_v6()]);

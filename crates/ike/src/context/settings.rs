@@ -19,7 +19,7 @@ const IPV6_AND_UDP_LEN: usize = 48;
 
 const NON_ESP_MARKER_LEN: usize = 4;
 
-/// The settings of an endpoint.
+/// The configuration of an IKE endpoint, with the indexes derived from it and the wall-clock time.
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) config: IkeConfig,
@@ -28,13 +28,16 @@ pub(crate) struct Settings {
     pub(crate) announcement: Announcement,
     /// The algorithms that the connections allow.
     pub(crate) suites: Suites,
-    /// The index of the names in [`IkeConfig::users`].
+    /// The index for looking up the local EAP users of [`IkeConfig::users`] by their normalized
+    /// names.
     pub(crate) user_names: UserNames,
     /// A monotonic timestamp and the corresponding Unix time in seconds.
     pub(crate) clock: (Nanos, u64),
-    /// See [`Ike::set_record_format`](crate::Ike::set_record_format).
+    /// The newest IKE SA record format that every cluster member can read. See
+    /// [`Ike::set_record_format`](crate::Ike::set_record_format).
     pub(crate) record_format: RecordFormat,
-    /// See [`Ike::pin_children`](crate::Ike::pin_children).
+    /// Whether a rekeyed Child SA must stay on its worker. See
+    /// [`Ike::pin_children`](crate::Ike::pin_children).
     pub(crate) are_children_pinned: bool,
 }
 

@@ -65,7 +65,7 @@ pub struct IkeCounters {
     refusals: RefusalCounts,
     /// IKE SAs established by IKE_AUTH, whichever side initiated.
     pub established: u64,
-    /// IKE SAs that we initiated.
+    /// The number of IKE SAs that the gateway has started to initiate.
     pub begun: u64,
     /// Counter synchronisation requests of ours that the peer answered (RFC 6311).
     pub synchronised: u64,

@@ -1,4 +1,4 @@
-//! The end of every half-open IKE SA that is not established, and its row for `holdfast refusals`.
+//! Ends half-open IKE SAs whose authentication fails, and reports each for `holdfast refusals`.
 //!
 //! A half-open IKE SA leaves its table through `Ike::admit`, [`Responder::end_auth`] or
 //! [`Responder::drop_half_open`]. The last two need an [`Ending`], so no failure goes unreported. A
@@ -20,7 +20,7 @@ use crate::sa::half_open::HalfOpen;
 use crate::sa::{IkeSa, Path, Pending, Phase};
 use crate::{IkeSpi, Refusal};
 
-/// The event that ends a login.
+/// The event that ends a peer's login before its IKE SA is established.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Ending<'a> {
     /// The gateway refuses a request, whose payloads are given if they could be parsed.
@@ -90,7 +90,8 @@ impl Responder {
         }
     }
 
-    /// Reports the logins that no new owner can continue, before this member discards them.
+    /// Reports as failed the logins in progress that are not replicated, before this node stops
+    /// being the active one and discards them.
     pub(crate) fn report_unreplicated_logins(&mut self, settings: &Settings, out: &mut Outbox) {
         let lost = self.half_open.iter().filter(|it| it.claimed.is_some() && !it.is_recorded());
         for spi in lost.map(|half_open| half_open.spi_r).collect::<Vec<_>>() {
@@ -120,7 +121,8 @@ impl Responder {
 }
 
 impl Outbox {
-    /// Reports a replicated login that this member must not continue.
+    /// Reports as failed an EAP login whose replicated record may be stale, so that it must not be
+    /// continued.
     pub(crate) fn report_stale_login(&mut self, settings: &Settings, half_open: &HalfOpen) {
         let row = half_open.refusal_row(settings, half_open.remote, Ending::OwnerChanged);
         self.count_and_remark(row);

@@ -10,8 +10,8 @@ use crate::policy::config::{Connection, Identity};
 use crate::sa::IkeSa;
 use crate::{IkeProposal, Refusal};
 
-/// The maximum number of queued remarks. It is large because all half-open IKE SAs can expire at
-/// once.
+/// The maximum number of queued diagnostic events for the operator. The limit is large because all
+/// half-open IKE SAs can expire at once.
 const REMARKS_MAX: usize = 4_096;
 /// The maximum length in bytes of a diagnostic text, which is a few terminal lines.
 const TEXT_LEN_MAX: usize = 300;
@@ -28,9 +28,9 @@ pub struct RefusedPeer {
     pub connection: String,
     /// The reason for the refusal.
     pub reason: Refusal,
-    /// A description of the peer's offer.
+    /// A description of what the refused peer offered, such as its proposals or traffic selectors.
     pub offered: String,
-    /// A description of an offer that would be accepted.
+    /// A description of what the gateway would have accepted from the refused peer.
     pub accepted: String,
 }
 
@@ -41,7 +41,7 @@ pub enum Remark {
     Refused(RefusedPeer),
     /// Two peers at different addresses use the same identity.
     DuplicateIdentity {
-        /// The identity of both peers.
+        /// The IKE identity that two peers at different addresses both use.
         identity: Identity,
         /// The connection that both peers use.
         connection: String,
@@ -226,7 +226,8 @@ impl IkeSa {
 }
 
 impl Refusal {
-    /// Returns what would be accepted instead, where the reason alone decides that.
+    /// Returns a text for the operator that says what the gateway would have accepted, if the
+    /// reason for the refusal alone decides that.
     pub(crate) const fn acceptable(self) -> &'static str {
         match self {
             Self::DeviceLimit => {

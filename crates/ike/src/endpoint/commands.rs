@@ -114,7 +114,8 @@ impl Ike {
     }
 
     /// Requests every Child SA that the connection of an IKE SA should have but is missing. Each
-    /// Child SA that the peer refuses is reported as [`Outcome::ChildRefused`](crate::Outcome::ChildRefused).
+    /// Child SA that the peer refuses is reported as
+    /// [`Outcome::ChildRefused`](crate::Outcome::ChildRefused).
     ///
     /// # Errors
     /// Returns [`IkeError::NoIkeSa`] if the IKE SA does not exist. Returns [`IkeError::Busy`] if it
@@ -133,8 +134,9 @@ impl Ike {
         Ok(())
     }
 
-    /// Applies a verdict. Child SAs that must end are removed immediately, without waiting for the
-    /// peer.
+    /// Applies the result of checking an IKE SA against the configuration: keeps the SA, moves it
+    /// to another connection, or ends it or some of its Child SAs. Child SAs that must end are
+    /// removed immediately, without waiting for the peer.
     pub fn enforce(&mut self, now: Nanos, spi: IkeSpi, verdict: Verdict) {
         // Each new record of a removed user's SA triggers the verdict again, so a repeated verdict
         // must not write a record.

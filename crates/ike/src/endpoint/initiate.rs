@@ -23,7 +23,8 @@ use crate::sa::encryption::DirectionKeys;
 use crate::sa::{IkeSa, Phase, SaTable};
 use crate::{Datagram, Ike, IkeError, IkeSpi, Refusal};
 
-/// The maximum number of concurrent initiations. The caller's pacing stays far below it.
+/// The maximum number of IKE SAs that the gateway initiates at the same time. The caller's pacing
+/// stays far below this limit.
 const INITIATIONS_MAX: usize = 1_024;
 
 impl Ike {
@@ -45,7 +46,7 @@ impl Ike {
         let nothing = IkeError::CannotBegin(
             "local_ts and remote_ts of the connection have no IP version in common",
         );
-        let dial = InitiateParams {
+        let params = InitiateParams {
             connection: known.name.clone(),
             local: self.settings.config.source_address_for(known, address),
             local_port: PORT_IKE,
@@ -57,7 +58,7 @@ impl Ike {
             selectors: known.child_selectors().into_iter().next().ok_or(nothing)?,
             replaces: None,
         };
-        self.initiate(now, dial)
+        self.initiate(now, params)
     }
 
     /// Initiates a new IKE SA to replace one that was inherited in a failover, using the parameters
@@ -83,7 +84,7 @@ impl Ike {
         {
             selectors = first;
         }
-        let dial = InitiateParams {
+        let params = InitiateParams {
             connection: sa.authenticated.connection().to_owned(),
             local: sa.path.local,
             local_port: sa.path.local_port,
@@ -92,7 +93,7 @@ impl Ike {
             selectors,
             replaces: Some(old),
         };
-        self.initiate(now, dial)
+        self.initiate(now, params)
     }
 
     /// Initiates a new IKE SA, for example to replace one whose record cannot be decoded (compare
@@ -102,23 +103,24 @@ impl Ike {
     /// # Errors
     /// [`IkeError::CannotBegin`] with the reason, such as missing traffic selectors, an unknown
     /// connection or too many concurrent attempts.
-    pub fn initiate(&mut self, now: Nanos, dial: InitiateParams) -> Result<(), IkeError> {
-        self.initiate_with_key(now, dial, 0)
+    pub fn initiate(&mut self, now: Nanos, params: InitiateParams) -> Result<(), IkeError> {
+        self.initiate_with_key(now, params, 0)
     }
 
-    /// Initiates a new IKE SA with key number `key` of the connection. See [`initiate`](Self::initiate).
+    /// Initiates a new IKE SA with the connection's pre-shared key at index `key`. See
+    /// [`initiate`](Self::initiate).
     fn initiate_with_key(
         &mut self,
         now: Nanos,
-        dial: InitiateParams,
+        params: InitiateParams,
         key: usize,
     ) -> Result<(), IkeError> {
-        if self.initiator.by_spi.values().any(|begun| begun.serves(&dial)) {
+        if self.initiator.by_spi.values().any(|begun| begun.serves(&params)) {
             return Ok(());
         }
-        let known = self.settings.connection(&dial.connection);
+        let known = self.settings.connection(&params.connection);
         let connection = known.ok_or(IkeError::CannotBegin("the connection is not configured"))?;
-        if dial.selectors.local.is_empty() || dial.selectors.remote.is_empty() {
+        if params.selectors.local.is_empty() || params.selectors.remote.is_empty() {
             return Err(IkeError::CannotBegin(
                 "there are no traffic selectors for its first Child SA",
             ));
@@ -130,7 +132,7 @@ impl Ike {
                 "the gateway has reached its limit on IKE SAs, or on IKE SAs that it initiates at the same time",
             ));
         }
-        let old = dial.replaces.and_then(|old| self.sas.by_spi.get(&old));
+        let old = params.replaces.and_then(|old| self.sas.by_spi.get(&old));
         let first = connection.ike_proposals.iter().find(|proposal| proposal.can_initiate());
         let first = first.ok_or(IkeError::CannotBegin(
 "all ike_proposals of the connection require ML-KEM, which is only supported when the peer initiates; add a proposal without ML-KEM",
@@ -140,13 +142,13 @@ impl Ike {
             "the connection has no IKE proposal with a key exchange group",
         ))?;
         let spi = self.sa_context(now).draw_ike_spi();
-        self.initiator.start(&mut context!(self, now), spi, dial, key, group);
+        self.initiator.start(&mut context!(self, now), spi, params, key, group);
         self.flush(now);
         Ok(())
     }
 
     /// Handles a response to our IKE_SA_INIT. The response is not authenticated and an error in it
-    /// may be forged, so the attempt continues until it times out (section 2.21.1).
+    /// may be forged, so the attempt continues until it times out (RFC 7296 section 2.21.1).
     pub(super) fn handle_init_response(
         &mut self,
         now: Nanos,
@@ -262,7 +264,9 @@ impl Ike {
         self.verify_auth_response(now, spi, begun, response);
     }
 
-    /// Verifies the peer's proof and acts on it, unless a job must run first.
+    /// Verifies the AUTH payload in the response to our IKE_AUTH request, and establishes or
+    /// abandons the IKE SA. If a certificate must be verified first, queues that job and keeps the
+    /// response.
     pub(super) fn verify_auth_response(
         &mut self,
         now: Nanos,
@@ -297,7 +301,8 @@ impl Ike {
         }
     }
 
-    /// Establishes the IKE SA and its Child SA, or reports the failure.
+    /// Finishes an IKE_AUTH exchange that we initiated: establishes the IKE SA and its first Child
+    /// SA, or reports the failure.
     fn conclude_initiation(
         &mut self,
         now: Nanos,
@@ -407,8 +412,8 @@ fn join(all: &mut Vec<TrafficSelector>, more: &[TrafficSelector]) {
     }
 }
 
-/// Verifies that the peer has the expected identity and that its AUTH payload proves it (section
-/// 2.15).
+/// Verifies that the peer has the expected identity and that its AUTH payload proves it (RFC 7296
+/// section 2.15).
 fn verify(
     auth: &Auth,
     connection: &Connection,

@@ -8,8 +8,9 @@ use crate::exchanges::message::Message;
 use crate::overload::job::{Job, JobResult, Output};
 use crate::{Datagram, Ike, IkeSpi, Refusal};
 
-/// The number of jobs that are handed out at a time. It is enough to keep a thread busy while
-/// results travel back, and small enough that a newcomer's job waits behind few others.
+/// The maximum number of public-key jobs that the caller runs at a time. The number is enough to
+/// keep a thread busy while results travel back, and small enough that a new peer's job waits
+/// behind few others.
 const RUNNING_MAX: usize = 16;
 
 impl Ike {
@@ -20,8 +21,9 @@ impl Ike {
         self.offloads_jobs = true;
     }
 
-    /// Returns the next job to run. Sources take turns. The result of every job must be passed to
-    /// [`Self::job_done`] or [`Self::discard_result`], in any order.
+    /// Returns the next public-key operation for the caller to run. The peers' source addresses
+    /// take turns. The result of every job must be passed to [`Self::job_done`] or
+    /// [`Self::discard_result`], in any order.
     pub fn poll_job(&mut self) -> Option<Job> {
         if self.running_jobs >= RUNNING_MAX {
             return None;
@@ -34,7 +36,8 @@ impl Ike {
         Some(Job { ike, ticket, work })
     }
 
-    /// Continues the exchange that waited for a job. Does nothing if its half-open IKE SA is gone.
+    /// Continues the exchange that waited for a public-key job. Does nothing if its half-open IKE
+    /// SA is gone.
     pub fn job_done(&mut self, now: Nanos, result: JobResult) {
         self.running_jobs = self.running_jobs.saturating_sub(1);
         let spi = result.ike;
@@ -65,8 +68,8 @@ impl Ike {
         self.flush(now);
     }
 
-    /// Drops a result that cannot be used now, for example because this member lacks the ownership
-    /// lease. The peer's retransmission starts a new job.
+    /// Drops the result of a public-key job that cannot be used now, for example because this node
+    /// is no longer sure to be the active one. The peer's retransmission starts a new job.
     pub fn discard_result(&mut self, result: &JobResult) {
         self.running_jobs = self.running_jobs.saturating_sub(1);
         if let Some(ticket) = result.ticket {
@@ -78,7 +81,8 @@ impl Ike {
         }
     }
 
-    /// Runs all jobs here, unless the caller runs them.
+    /// Runs all queued public-key operations on the current thread, unless the caller has chosen to
+    /// run them.
     pub(super) fn run_jobs(&mut self, now: Nanos) {
         while !self.offloads_jobs
             && let Some(job) = self.poll_job()
@@ -87,7 +91,8 @@ impl Ike {
         }
     }
 
-    /// Handles a response again, with one more result.
+    /// Continues processing a response to our IKE_SA_INIT or IKE_AUTH request, after the public-key
+    /// job that it waited for has finished.
     fn resume_response(&mut self, now: Nanos, spi: IkeSpi, ticket: u64, output: Output) {
         match (self.initiator.take_waiting(spi, ticket), output) {
             (Some(Response::Init(datagram, _)), Output::Agreed(Some((_, shared)))) => {

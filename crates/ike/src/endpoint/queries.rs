@@ -17,8 +17,8 @@ use crate::sa::half_open::HalfOpen;
 use crate::sa::{IkeSa, Phase};
 use crate::{Datagram, Ike, IkeCounters, IkeSpi};
 
-/// The maximum number of IKE SAs that are examined for one address. Replaced SAs stay for only a
-/// few seconds.
+/// The maximum number of IKE SAs that are examined when looking for the peers at one outer address.
+/// Rekeyed SAs stay for only a few seconds.
 const LOOKED_AT_MAX: usize = 8;
 
 impl Ike {
@@ -116,8 +116,9 @@ impl Ike {
         self.sas.child_owners.contains_key(&spi)
     }
 
-    /// Returns the source to charge for the steps that a datagram causes. The source follows from
-    /// the IKE SA and not from the datagram's address, which may be spoofed.
+    /// Returns the sender to charge, for fair rate limiting, with the work that a datagram causes.
+    /// The sender follows from the IKE SA and not from the datagram's address, which may be
+    /// spoofed.
     #[must_use]
     pub fn source_of(&self, datagram: &Datagram) -> Source {
         let header = Header::parse(&datagram.payload).ok().map(|(header, _)| header);

@@ -152,7 +152,8 @@ impl Ike {
         Ok(())
     }
 
-    /// Passes in the answer to an [`Outcome::AskServer`](crate::Outcome::AskServer).
+    /// Continues an EAP login with the RADIUS or TLS server's answer to an
+    /// [`Outcome::AskServer`](crate::Outcome::AskServer).
     pub fn server_answered(&mut self, now: Nanos, ike: IkeSpi, answer: Answer) {
         let rounds =
             self.responder.half_open.get_mut(ike).and_then(|half_open| half_open.eap.as_mut());

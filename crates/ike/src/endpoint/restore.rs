@@ -9,9 +9,9 @@ use crate::sa::Task;
 use crate::{Ike, IkeError, IkeSpi};
 
 impl Ike {
-    /// Restores IKE SAs that this instance or a previous owner exported with
-    /// [`Change::PutIkeSa`](crate::Change::PutIkeSa). Outstanding requests are due for
-    /// retransmission at once. Returns an error for each record that cannot be decoded, and
+    /// Restores IKE SAs that this instance or a previous owner (the active node before a failover)
+    /// exported with [`Change::PutIkeSa`](crate::Change::PutIkeSa). Outstanding requests are due
+    /// for retransmission at once. Returns an error for each record that cannot be decoded, and
     /// restores the others.
     pub fn restore<'a>(
         &mut self,
@@ -25,7 +25,8 @@ impl Ike {
     /// backup.
     ///
     /// No earlier IV or response is reused, and the Message ID that a peer expects is found by
-    /// probing before any request is sent. [`Outcome::MessageIdsLost`](crate::Outcome::MessageIdsLost) reports that probing failed. IKE
+    /// probing before any request is sent.
+    /// [`Outcome::MessageIdsLost`](crate::Outcome::MessageIdsLost) reports that probing failed. IKE
     /// SAs that were still being initiated are abandoned, and deleted at the peer if the peer
     /// establishes them anyway. Returns an error for each record that cannot be decoded.
     pub fn restore_stale<'a>(
@@ -81,9 +82,9 @@ impl Ike {
     }
 
     /// Records that the peer created the Child SA `new` to replace `old`, which still exists, as
-    /// [`Change::PutChildSa`](crate::Change::PutChildSa) reported at the time. A new owner calls
-    /// this after [`restore`](Self::restore). If the peer rekeys `old` again, it evidently does not
-    /// know `new`, which is then deleted.
+    /// [`Change::PutChildSa`](crate::Change::PutChildSa) reported at the time. A new owner (the
+    /// active node after a failover) calls this after [`restore`](Self::restore). If the peer
+    /// rekeys `old` again, it evidently does not know `new`, which is then deleted.
     pub fn note_replacement(&mut self, new: Spi, old: Spi) {
         let sa = self.sas.child_owners.get(&new).and_then(|owner| self.sas.by_spi.get_mut(owner));
         if let Some(child) = sa.and_then(|sa| sa.children.get_mut(&new)) {

@@ -29,8 +29,8 @@ impl Ike {
     }
 
     /// Reports that a Child SA accepted a packet at some time after `since`. This is a sign of life
-    /// as with [`report_alive`](Self::report_alive), unless the peer is being probed and the packet may be older
-    /// than the probe.
+    /// as with [`report_alive`](Self::report_alive), unless the peer is being probed and the packet
+    /// may be older than the probe.
     pub fn report_alive_since(&mut self, now: Nanos, inbound: Spi, since: Nanos) {
         let sa =
             self.sas.child_owners.get(&inbound).and_then(|owner| self.sas.by_spi.get_mut(owner));
@@ -59,8 +59,9 @@ impl Ike {
         true
     }
 
-    /// Reports the total traffic of an IKE SA's session, in reply to [`SessionChange::PollDue`](crate::SessionChange::PollDue).
-    /// Ends the session if it has exceeded its idle timeout.
+    /// Reports the total traffic of an IKE SA's session, in reply to
+    /// [`SessionChange::PollDue`](crate::SessionChange::PollDue). Ends the session if it has
+    /// exceeded its idle timeout.
     pub fn report_traffic(&mut self, now: Nanos, ike: IkeSpi, traffic: Traffic, is_interim: bool) {
         self.update(now, ike, |sa, cx| sa.note_traffic(cx.out, now, traffic, is_interim));
     }

@@ -27,11 +27,11 @@ const KEY_PAD: &[u8] = b"Key Pad for IKEv2";
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SignedOctets<'a> {
     pub(crate) prf: PrfAlgorithm,
-    /// SK_pi or SK_pr of the signer.
+    /// The key SK_pi or SK_pr of the side whose AUTH payload is computed.
     pub(crate) p: &'a SecretBytes,
     /// The signer's IKE_SA_INIT message.
     pub(crate) message: &'a [u8],
-    /// The other side's nonce.
+    /// The nonce of the side that verifies the AUTH payload.
     pub(crate) nonce: &'a [u8],
     /// The body of the signer's Identification payload.
     pub(crate) id: &'a [u8],
@@ -75,8 +75,8 @@ pub(crate) struct Accepted {
 #[derive(Debug)]
 pub(crate) enum Stop {
     Refused(Refused),
-    /// A job must run first. Nothing has changed, and the request is handled again when the result
-    /// arrives.
+    /// A public-key operation must run before the IKE_AUTH request can be answered. Nothing has
+    /// changed, and the request is handled again when the result arrives.
     Needs(Box<Work>),
 }
 
@@ -140,8 +140,8 @@ impl Responder {
         Some(Request { datagram: datagram.clone(), header: *header, first, content })
     }
 
-    /// Sends an encrypted error notification and discards the keys. The response is kept for
-    /// retransmission.
+    /// Refuses a handshake request with an encrypted error notification, and discards the keys of
+    /// the half-open IKE SA. The response is kept for retransmission.
     pub(crate) fn refuse_auth(
         &mut self,
         cx: &mut Context<'_>,
@@ -170,7 +170,7 @@ impl Outbox {
 }
 
 impl IkeSa {
-    /// Handles INITIAL_CONTACT by closing the peer's other IKE SAs (section 2.4).
+    /// Handles INITIAL_CONTACT by closing the peer's other IKE SAs (RFC 7296 section 2.4).
     ///
     /// If another IKE SA has a different peer address and the identity may be shared, that SA is
     /// closed only once its peer fails to respond. `since` is the time at which probing of that

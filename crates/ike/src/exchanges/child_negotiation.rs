@@ -23,18 +23,20 @@ use crate::sa::keys::{ChildKeys, Nonces};
 use crate::sa::{Child, IkeSa, SaTable, Task};
 
 /// The maximum number of traffic selectors per side of a Child SA. Each selector costs a comparison
-/// with ours, and every member stores the whole set. A peer that proposes more gets the first ones
-/// (RFC 7296 section 2.9).
+/// with ours, and every cluster member stores the whole set. A peer that proposes more gets the
+/// first ones (RFC 7296 section 2.9).
 const PROPOSED_SELECTORS_MAX: usize = 64;
 
 /// The reason why a Child SA cannot be created. The enclosing exchange continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ChildRefusal {
-    /// The request is malformed, which is fatal for the IKE SA (section 2.21.3).
+    /// The CREATE_CHILD_SA request is malformed, which is fatal for the IKE SA (RFC 7296 section
+    /// 2.21.3).
     Syntax,
-    /// The request is answered with this notification.
+    /// The request for an SA is refused with this error notification and its data, and counted
+    /// under this reason.
     Notify(NotifyType, Refusal, Vec<u8>),
-    /// The request is not answered yet. The peer will retransmit it.
+    /// The request for a Child SA is not answered yet. The peer will retransmit it.
     Later,
 }
 
@@ -66,7 +68,8 @@ pub(crate) struct NegotiatedChild {
 }
 
 impl NegotiatedChild {
-    /// Derives the keys. `additional` is the secret of the additional key exchange, or empty.
+    /// Derives the keys of a negotiated Child SA. `additional` is the secret of the additional key
+    /// exchange, or empty.
     pub(crate) fn keys(
         &self,
         sa: &IkeSa,
@@ -77,7 +80,8 @@ impl NegotiatedChild {
         ChildKeys::derive(sa.suite.prf, &sa.keys.d, self.suite.cipher, shared, additional, nonces)
     }
 
-    /// Appends the response payloads. `nonce` is our nonce in CREATE_CHILD_SA.
+    /// Appends the response payloads that accept a Child SA. `nonce` is our nonce in
+    /// CREATE_CHILD_SA.
     pub(crate) fn write(&self, inbound_spi: Spi, nonce: Option<&[u8]>, chain: &mut Chain) {
         let spi = inbound_spi.get().to_be_bytes().to_vec();
         let proposal = Proposal { spi, ..self.answer.clone() };
@@ -102,7 +106,7 @@ impl NegotiatedChild {
 
 impl IkeSa {
     /// Creates the Child SA that IKE_AUTH requests, or appends an error notification to `chain`.
-    /// The IKE SA is established either way (section 1.2).
+    /// The IKE SA is established either way (RFC 7296 section 1.2).
     pub(crate) fn first_child(
         &mut self,
         cx: &mut SaContext<'_>,
@@ -364,9 +368,9 @@ pub(crate) fn proposed(body: &[u8]) -> Result<Vec<TrafficSelector>, Malformed> {
     Ok(proposed)
 }
 
-/// Returns the rekey time and the expiry time of an SA that is created now. The rekey is due at
-/// 90% of the lifetime, minus a random jitter of up to 10% so that not all SAs are due at once
-/// (section 2.8).
+/// Returns the rekey time and the expiry time of an SA that is created now. The rekey is due at 90%
+/// of the lifetime, minus a random jitter of up to 10% so that not all SAs are due at once
+/// (RFC 7296 section 2.8).
 pub(crate) fn lifetime(
     random: &mut ChaCha20Rng,
     now: Nanos,

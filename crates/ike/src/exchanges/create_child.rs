@@ -159,7 +159,7 @@ fn rekeyed_child(sa: &IkeSa, contents: &Payloads<'_>) -> Result<Option<Spi>, Chi
 
 /// Records that the peer has rekeyed a Child SA. The peer should delete the old SA, and we delete
 /// it otherwise. If we are rekeying it at the same time, the nonces decide later which new SA is
-/// kept (section 2.8.1).
+/// kept (RFC 7296 section 2.8.1).
 pub(crate) fn note_rekey(now: Nanos, sa: &mut IkeSa, old: Spi, made: Collision<Spi>) {
     if let Some(Pending::RekeyChild(ours)) = sa.pending_mut()
         && ours.old == old

@@ -33,7 +33,8 @@ use crate::sa::half_open::{Fingerprint, HalfOpen, Request};
 use crate::sa::{Path, SaTable};
 use crate::{IkeSpi, Outcome, Refusal};
 
-/// The timeout for the peer's next request, in milliseconds. It restarts in each round.
+/// The timeout for the peer's next IKE_AUTH request during an EAP login, in milliseconds. The
+/// timeout restarts in each round.
 const ROUND_MS: u64 = 30_000;
 /// The timeout for the next request, in milliseconds, while the user retypes a password.
 const TYPING_MS: u64 = 180_000;
@@ -42,20 +43,20 @@ const TYPING_MS: u64 = 180_000;
 const QUESTION_MS: u64 = 45_000;
 /// The query timeout for a RADIUS server that may be waiting for a second factor.
 const SECOND_FACTOR_MS: u64 = QUESTION_MS + 1_000 * TIMEOUT_S_MAX as u64;
-/// The number of logins that are replicated at a time.
+/// The maximum number of unfinished EAP logins whose state is replicated to the cluster at a time.
 pub(crate) const RECORDED_MAX: usize = 500;
-/// The share of one IPv4 address or IPv6 /48, which is enough for an office behind a NAT that
-/// connects in the morning.
+/// The maximum number of replicated EAP logins from one IPv4 address or IPv6 /48. That is enough
+/// for an office behind a NAT that connects in the morning.
 const RECORDED_OF_ONE_MAX: usize = 50;
-/// The maximum size, in bytes, of a first request that is replicated. The longest known request
-/// lists 40 CAs.
+/// The maximum size, in bytes, of the first IKE_AUTH request of an EAP login that is replicated.
+/// The longest known request lists 40 CAs.
 const FIRST_LEN_MAX: usize = 4_096;
 
 pub(crate) const SYNTAX: Refused = (NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax);
 
-/// Returns an unspent budget for writing the records of logins: 1000 writes a second, and always
-/// two logins' worth for each source. The further logins of a source that has spent its share are
-/// served, but not replicated.
+/// The rate limit for replicating the state of EAP logins: 1000 writes a second, and always two
+/// logins' worth for each source network. The further logins of a network that has spent its share
+/// are served, but not replicated.
 pub(crate) const LOGIN_WRITES: FairRate = FairRate::new(1_000, 10);
 
 /// The state of the EAP login of one half-open IKE SA.
@@ -70,19 +71,19 @@ pub(crate) struct EapLogin {
     pub(crate) first: (PayloadType, Vec<u8>),
     /// The body of our IDr.
     pub(crate) id_r: Vec<u8>,
-    /// Message ID of the next request.
+    /// The Message ID of the peer's next IKE_AUTH request.
     pub(crate) next: u32,
     /// The fingerprint of the last answered request, for recognising its retransmissions.
     pub(crate) request_fingerprint: Option<Fingerprint>,
-    /// The last response.
+    /// The last IKE_AUTH response of an EAP login, kept for retransmission.
     pub(crate) answer: Vec<Vec<u8>>,
-    /// The destination of the response while the response is delayed. Not replicated: a new owner
-    /// responds at once.
+    /// The destination of an IKE_AUTH response that is being delayed after a wrong password. Not
+    /// replicated: after a failover the response is sent at once.
     pub(crate) withheld: Option<Path>,
     /// The request that is waiting for a RADIUS server. Not replicated: the peer retransmits it.
     pub(crate) waiting: Option<(Path, Header)>,
-    /// Whether the failure of this login was already reported. Not replicated: a new owner reports
-    /// it again.
+    /// Whether the failure of this login was already reported. Not replicated: a new owner (the
+    /// active node after a failover) reports it again.
     pub(crate) is_refused: bool,
     pub(crate) is_recorded: bool,
 }
@@ -249,7 +250,7 @@ impl Responder {
         Ok(())
     }
 
-    /// Deletes the record of a login, which continues on this member alone. The deletion is
+    /// Deletes the record of a login, which continues on this cluster member alone. The deletion is
     /// committed before the login's next answer is sent, so no successor can reuse an IV.
     fn stop_recording(&mut self, out: &mut Outbox, spi: IkeSpi) {
         if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.eap.as_mut()) {
@@ -258,7 +259,8 @@ impl Responder {
         }
     }
 
-    /// Returns whether one more login of `source` may be replicated.
+    /// Returns whether the state of one more EAP login from the network `source` may be replicated
+    /// to the cluster.
     fn may_record(&self, settings: &Settings, sas: &SaTable, now: Nanos, source: Source) -> bool {
         let others = settings.config.half_open_limit.saturating_add(RECORDED_MAX);
         let is_known = settings.record_format >= RecordFormat::Seventh;
@@ -347,8 +349,8 @@ impl Responder {
             cx.out.step.dirty.insert(spi);
             self.login_writes.charge(cx.now, half_open.source(), 1);
         }
-        let patient = wait_ms > 0 && is_recorded;
-        self.half_open.extend(cx.now, spi, if patient { TYPING_MS } else { ROUND_MS });
+        let may_retype = wait_ms > 0 && is_recorded;
+        self.half_open.extend(cx.now, spi, if may_retype { TYPING_MS } else { ROUND_MS });
     }
 
     /// Retransmits the response to the previous request of an EAP login. Returns `false` if the
@@ -370,7 +372,7 @@ impl Responder {
         true
     }
 
-    /// Sends the delayed responses that are due.
+    /// Sends the EAP responses that were delayed to slow down password guessing and are now due.
     pub(crate) fn send_withheld(&mut self, out: &mut Outbox, now: Nanos) {
         while let Some((at, spi)) = self.withheld.first().copied()
             && at <= now

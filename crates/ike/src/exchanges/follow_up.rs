@@ -4,7 +4,7 @@
 //! ```text
 //!   we initiate:     CREATE_CHILD_SA --> Pending::FollowUp --IKE_FOLLOWUP_KE--> IkeSa
 //!                                        replicated: a new owner continues
-//!   peer initiates:  CREATE_CHILD_SA --> Awaited --IKE_FOLLOWUP_KE--> IkeSa
+//!   peer initiates:  CREATE_CHILD_SA --> AwaitedFollowUp --IKE_FOLLOWUP_KE--> IkeSa
 //!                                        not replicated: a new owner responds with
 //!                                        STATE_NOT_FOUND, and the peer starts over
 //! ```
@@ -42,7 +42,8 @@ pub(crate) enum PendingSa {
     Child(Box<PendingChildSa>),
 }
 
-/// An IKE SA that CREATE_CHILD_SA negotiated and that still needs its additional key exchange.
+/// The SPIs, algorithms, nonces and secret that CREATE_CHILD_SA negotiated for a rekeyed IKE SA,
+/// which may still need an additional key exchange.
 #[derive(Debug)]
 pub(crate) struct PendingIkeSa {
     pub(crate) local: IkeSpi,

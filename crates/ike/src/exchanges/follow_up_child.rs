@@ -5,7 +5,7 @@
 //! ```text
 //!   we initiate:     Pending::RekeyChild --> Pending::FollowUpChild --IKE_FOLLOWUP_KE--> Child
 //!                                            replicated: a new owner continues
-//!   peer initiates:  CREATE_CHILD_SA --> Awaited --IKE_FOLLOWUP_KE--> Child
+//!   peer initiates:  CREATE_CHILD_SA --> AwaitedFollowUp --IKE_FOLLOWUP_KE--> Child
 //!                                        not replicated: a new owner responds with
 //!                                        STATE_NOT_FOUND, and the peer starts over
 //! ```
@@ -46,7 +46,7 @@ pub(crate) struct PendingChildSa {
 /// Our outstanding IKE_FOLLOWUP_KE request for a Child SA.
 #[derive(Debug)]
 pub(crate) struct ChildFollowUp {
-    /// The parameters of our CREATE_CHILD_SA request.
+    /// The parameters of our CREATE_CHILD_SA request for the Child SA.
     pub(crate) asked: ChildRekey,
     /// The relevant payloads of the CREATE_CHILD_SA response, with the type of the first one.
     answer: (PayloadType, Vec<u8>),

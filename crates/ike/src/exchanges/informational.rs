@@ -44,7 +44,7 @@ impl IkeSa {
 
     /// Removes a Child SA that the peer deletes, and returns the SPI to list in the response.
     /// Returns `None` if our own Delete for the same SA is outstanding, because the SA must not be
-    /// deleted twice (section 1.4.1).
+    /// deleted twice (RFC 7296 section 1.4.1).
     fn peer_deletes(&mut self, out: &mut Outbox, sas: &mut SaTable, spi: u32) -> Option<Spi> {
         let inbound = self.child_by_outbound(spi)?;
         self.remove_child(out, sas, inbound);

@@ -259,7 +259,8 @@ impl Responder {
 }
 
 impl Outbox {
-    /// Sends a stateless error response, in which the responder's SPI is zero (section 2.6).
+    /// Sends a stateless error response, in which the responder's SPI is zero (RFC 7296 section
+    /// 2.6).
     fn refuse_init(&mut self, message: Message<'_>, notify: &Notify<'_>) {
         let response = plain_message(&message.header.reply(), &Chain::of(notify));
         self.send(message.path(), &[response]);

@@ -3,7 +3,7 @@
 //! that has none.
 //!
 //! ```text
-//!   dial, reestablish, begin
+//!   initiate_connection, reestablish, initiate
 //!     --> Init    not replicated; repeated if the peer demands a cookie or another group
 //!     --> Auth    committed before the IKE_AUTH request is sent
 //!     --> IkeSa   the IKE SA that it replaces is deleted
@@ -82,7 +82,8 @@ pub(crate) struct Initiator {
     /// The initiations by local SPI.
     pub(crate) by_spi: BTreeMap<IkeSpi, Initiation>,
     pub(crate) timers: BTreeSet<(Nanos, IkeSpi)>,
-    /// The queued jobs, at most one for each initiation, with their tickets.
+    /// The queued public-key operations for IKE SAs that we are initiating, at most one for each
+    /// SA. Each has a ticket that matches its result to the waiting response.
     pub(crate) jobs: VecDeque<(IkeSpi, u64, Box<Work>)>,
     pub(super) last_ticket: u64,
 }
@@ -100,8 +101,8 @@ pub(crate) struct Initiation {
     pub(crate) stage: Stage,
     pub(crate) attempt: u32,
     pub(crate) at: Nanos,
-    /// Whether the attempt was abandoned. If the peer establishes the IKE SA anyway, it is sent a
-    /// Delete.
+    /// Whether our attempt to initiate the IKE SA was abandoned. If the peer establishes the IKE SA
+    /// anyway, it is sent a Delete.
     pub(crate) given_up: bool,
     pub(crate) waiting: Option<Box<Waiting>>,
 }
@@ -119,14 +120,16 @@ impl Initiation {
         !self.given_up && self.params.replaces == Some(old)
     }
 
-    /// Returns whether this is an active attempt for `connection` that replaces no IKE SA.
+    /// Returns whether this is an active attempt to initiate an IKE SA for `connection` that
+    /// replaces no other IKE SA.
     pub(crate) fn is_for(&self, connection: &str) -> bool {
         !self.given_up && self.params.replaces.is_none() && self.params.connection == connection
     }
 
-    /// Returns whether this attempt already does what `dial` requests.
-    pub(crate) fn serves(&self, dial: &InitiateParams) -> bool {
-        dial.replaces.map_or_else(|| self.is_for(&dial.connection), |old| self.replaces(old))
+    /// Returns whether this attempt to initiate an IKE SA makes another attempt with the parameters
+    /// `params` unnecessary.
+    pub(crate) fn serves(&self, params: &InitiateParams) -> bool {
+        params.replaces.map_or_else(|| self.is_for(&params.connection), |old| self.replaces(old))
     }
 
     /// Returns the SPI of the IKE SA to replace, as the caller knew it when it requested the
@@ -145,7 +148,7 @@ impl Initiation {
         }
     }
 
-    /// Returns the outcome that reports success to the caller.
+    /// Returns the event that tells the caller that an IKE SA which we initiated is established.
     pub(crate) fn success_outcome(&self, new: IkeSpi) -> Outcome {
         match self.old() {
             Some(old) => Outcome::Reestablished { old, new },
@@ -153,7 +156,7 @@ impl Initiation {
         }
     }
 
-    /// Returns the outcome that reports failure to the caller.
+    /// Returns the event that tells the caller that initiating an IKE SA has failed.
     pub(crate) fn failure_outcome(&self, reason: Refusal) -> Outcome {
         match self.old() {
             Some(old) => Outcome::NotReestablished { old, reason },
@@ -163,8 +166,9 @@ impl Initiation {
         }
     }
 
-    /// Derives the keys and prepares IKE_AUTH, or returns the job that must run first. Returns
-    /// `None` for a bad response.
+    /// Processes the response to our IKE_SA_INIT request: derives the keys and builds the IKE_AUTH
+    /// request, or returns the public-key job that must run first. Returns `None` for a bad
+    /// response.
     pub(crate) fn agree_init(
         &self,
         cx: &mut Context<'_>,
@@ -252,7 +256,7 @@ impl Initiation {
         header: &Header,
         proof: &AuthData,
     ) -> Option<Vec<Vec<u8>>> {
-        let (dial, path) = (&self.params, self.path);
+        let (params, path) = (&self.params, self.path);
         let mut chain = Chain::new();
         // The payloads are in the order of section 1.2 and appendix C.2.
         chain.push(PayloadType::ID_I, own.identity.emit());
@@ -263,23 +267,23 @@ impl Initiation {
         if let Some(authorities) = &cx.settings.announcement.request {
             chain.push(PayloadType::CERTREQ, authorities.clone());
         }
-        if let Some(identity) = &dial.identity {
+        if let Some(identity) = &params.identity {
             chain.push(PayloadType::ID_R, identity.emit());
         }
         push_auth(proof, &mut chain);
         connection.sync_support().append(&mut chain);
-        if connection.transport && cx.settings.is_between_hosts(&dial.selectors, path) {
+        if connection.transport && cx.settings.is_between_hosts(&params.selectors, path) {
             use_transport(&mut chain);
         }
         if connection.per_worker {
             chain.notify(&Notify::new(NotifyType::SA_RESOURCE_INFO, &[]));
         }
         chain.push(PayloadType::SA, Proposal::emit_all(&connection.esp_offers(auth.inbound)));
-        chain.push(PayloadType::TS_I, emit_selectors(&dial.selectors.local));
-        chain.push(PayloadType::TS_R, emit_selectors(&dial.selectors.remote));
+        chain.push(PayloadType::TS_I, emit_selectors(&params.selectors.local));
+        chain.push(PayloadType::TS_R, emit_selectors(&params.selectors.remote));
         let header = Header::request(header.spi_i, header.spi_r, ExchangeType::IkeAuth, 1);
         let limit = auth.fragmentation.then_some(
-            cx.settings.unfragmented_len(cx.settings.config.nat_traversal_port, dial.peer.ip()),
+            cx.settings.unfragmented_len(cx.settings.config.nat_traversal_port, params.peer.ip()),
         );
         let mut iv = IvSource { counter: &mut auth.iv_counter, random: cx.random };
         DirectionKeys::new(&auth.suite, &auth.keys, true).seal(&header, &chain, limit, &mut iv).ok()
@@ -315,8 +319,8 @@ pub(crate) struct Init {
     cookie: Option<Vec<u8>>,
     pub(crate) request: Vec<u8>,
     retries: u8,
-    /// The reason why a response was a refusal or unusable. The response is unauthenticated and may
-    /// be forged.
+    /// The reason why a response to our IKE_SA_INIT request was a refusal or unusable. The response
+    /// is unauthenticated and may be forged.
     pub(crate) refused: Option<Refusal>,
 }
 
@@ -336,8 +340,8 @@ pub(crate) struct Auth {
     pub(crate) fragmentation: bool,
     pub(crate) fragments: Option<Box<Reassembly>>,
     pub(crate) iv_counter: u64,
-    /// Whether the request is known to carry INITIAL_CONTACT. This is not replicated, so a new
-    /// owner assumes that it does not.
+    /// Whether our IKE_AUTH request is known to carry INITIAL_CONTACT. The flag is not replicated,
+    /// so it is false after a failover.
     pub(crate) has_initial_contact: bool,
     /// The exact bytes of the request, for retransmission.
     pub(crate) messages: Vec<Vec<u8>>,
@@ -368,7 +372,8 @@ impl Initiator {
 
     /// Abandons the attempt to replace the IKE SA `old`, because its peer has reconnected by itself
     /// or has lost access. If the attempt completed, it would tell the peer that it is the only IKE
-    /// SA, so a late success is answered with a Delete. A new owner does not continue the attempt.
+    /// SA, so a late success is answered with a Delete. A new owner (the active node after a
+    /// failover) does not continue the attempt.
     pub(crate) fn cancel_replacement(&mut self, out: &mut Outbox, now: Nanos, old: IkeSpi) {
         let begun = self.by_spi.iter().find(|(_, begun)| begun.replaces(old));
         if let Some(spi) = begun.map(|(spi, _)| *spi)
@@ -380,7 +385,8 @@ impl Initiator {
         }
     }
 
-    /// Sends IKE_SA_INIT for a new IKE SA, with key number `key` of the connection.
+    /// Sends IKE_SA_INIT for a new IKE SA, which will authenticate with the connection's pre-shared
+    /// key at index `key`.
     pub(crate) fn start(
         &mut self,
         cx: &mut Context<'_>,
@@ -408,10 +414,10 @@ impl Init {
         settings: &Settings,
         out: &mut Outbox,
         spi: IkeSpi,
-        dial: &InitiateParams,
+        params: &InitiateParams,
         path: Path,
     ) {
-        let Some(connection) = settings.connection(&dial.connection) else { return };
+        let Some(connection) = settings.connection(&params.connection) else { return };
         let header = Header::request(spi.0, 0, ExchangeType::IkeSaInit, 0);
         let mut chain = Chain::new();
         // The cookie must be the first payload (section 2.6).
@@ -443,7 +449,7 @@ impl Init {
         &mut self,
         cx: &mut Context<'_>,
         spi: IkeSpi,
-        dial: &InitiateParams,
+        params: &InitiateParams,
         path: Path,
         contents: &Payloads<'_>,
     ) {
@@ -454,7 +460,7 @@ impl Init {
         let group = wanted
             .and_then(|notify| notify.data.try_into().map(u16::from_be_bytes).ok())
             .and_then(Group::from_transform_id)
-            .filter(|group| cx.settings.offers_group(&dial.connection, *group));
+            .filter(|group| cx.settings.offers_group(&params.connection, *group));
         if let Some(cookie) = contents.notify(NotifyType::COOKIE) {
             self.cookie = Some(cookie.data.to_vec());
         } else if let Some(group) = group.filter(|group| *group != self.private.group()) {
@@ -466,12 +472,12 @@ impl Init {
             return cx.out.counters.count(Refusal::BadResponse);
         }
         self.retries = self.retries.saturating_add(1);
-        self.send(cx.settings, cx.out, spi, dial, path);
+        self.send(cx.settings, cx.out, spi, params, path);
     }
 }
 
-/// Returns the path to use after NAT detection. With a NAT, both sides switch to port 4500 (section
-/// 2.23), except that the gateway uses `local_port`.
+/// Returns the path to use after NAT detection. With a NAT, both sides switch to port 4500
+/// (RFC 7296 section 2.23), except that the gateway uses `local_port`.
 pub(crate) fn after_nat_detection(path: Path, nat: Nat, local_port: u16) -> Path {
     if nat.any() && path.local_port == 500 {
         Path { local_port, remote: SocketAddr::new(path.remote.ip(), 4500), ..path }

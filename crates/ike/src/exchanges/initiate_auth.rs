@@ -70,9 +70,9 @@ impl Auth {
         sa
     }
 
-    /// Sends AUTHENTICATION_FAILED to a peer that failed to authenticate (section 2.21.2). Unless
-    /// its response was an error, the peer has established the IKE SA and would send traffic on its
-    /// Child SA.
+    /// Sends AUTHENTICATION_FAILED to a peer that failed to authenticate (RFC 7296 section 2.21.2).
+    /// Unless its response was an error, the peer has established the IKE SA and would send traffic
+    /// on its Child SA.
     pub(crate) fn send_authentication_failed(
         &self,
         random: &mut ChaCha20Rng,

@@ -16,14 +16,15 @@ use crate::exchanges::initiate::{Initiation, Initiator};
 use crate::overload::job::{Signature, Work};
 use crate::{Datagram, IkeSpi, Refusal};
 
-/// A response, and the results of the jobs that have run for it.
+/// A response to our IKE_SA_INIT or IKE_AUTH request, with the results of the public-key operations
+/// that have run for it.
 #[derive(Debug)]
 pub(crate) enum Response {
     Init(Datagram, InitResults),
     Auth(AuthResponse),
 }
 
-/// The results of the jobs for one IKE_SA_INIT response.
+/// The results of the public-key jobs for one IKE_SA_INIT response.
 #[derive(Debug, Default)]
 pub(crate) struct InitResults {
     pub(crate) shared: Option<SecretBytes>,
@@ -40,17 +41,18 @@ pub(crate) struct AuthResponse {
     pub(crate) verdicts: Vec<(Arc<Trust>, Result<CertificatePath, Refusal>)>,
 }
 
-/// A response whose job is queued or running.
+/// A handshake response that waits for a queued or running public-key operation.
 #[derive(Debug)]
 pub(crate) struct Waiting {
-    /// Identifies the job. An initiation can be dropped and restored from its record while a job
-    /// runs, and the result must then not count for another response.
+    /// The number that matches a public-key job to the response that waits for it. An initiation
+    /// can be dropped and restored from its record while a job runs, and the result must then not
+    /// count for another response.
     ticket: u64,
     response: Response,
 }
 
 impl Initiator {
-    /// Queues a job, and keeps the response until its result arrives.
+    /// Queues a public-key job, and keeps the response until its result arrives.
     pub(crate) fn wait_for_job(
         &mut self,
         spi: IkeSpi,
@@ -67,7 +69,7 @@ impl Initiator {
         self.jobs.push_back((spi, ticket, work));
     }
 
-    /// Removes and returns the response that waits for a job, if it still does.
+    /// Removes and returns the response that waits for a public-key job, if it still does.
     pub(crate) fn take_waiting(&mut self, spi: IkeSpi, ticket: u64) -> Option<Response> {
         let waiting = self.by_spi.get_mut(&spi)?.waiting.take_if(|it| it.ticket == ticket)?;
         Some(waiting.response)

@@ -74,13 +74,14 @@ pub(crate) struct IntAuth {
     requests: SecretBytes,
     responses: SecretBytes,
     exchanges: u32,
-    /// `requests`, `responses` and the Message ID of IKE_AUTH, concatenated. Empty if there was no
-    /// exchange.
+    /// The bytes that IKE_INTERMEDIATE exchanges add to the data that AUTH covers: `requests`,
+    /// `responses` and the Message ID of IKE_AUTH, concatenated. Empty if there was no exchange.
     octets: Vec<u8>,
 }
 
 impl IntAuth {
-    /// Adds the plaintext of a message. `keys` are the keys that protect the message.
+    /// Adds the plaintext of an IKE_INTERMEDIATE message to the data that AUTH covers. `keys` are
+    /// the keys that protect the message.
     pub(crate) fn add(
         &mut self,
         prf: PrfAlgorithm,
@@ -141,7 +142,7 @@ pub(crate) struct Intermediate {
 }
 
 impl Intermediate {
-    /// Restores the state of an exchange that the previous owner completed.
+    /// Restores the result of an IKE_INTERMEDIATE exchange that was completed before a failover.
     pub(crate) fn from_record(octets: &[u8]) -> Self {
         let covered = IntAuth { octets: octets.to_vec(), ..IntAuth::default() };
         Self { covered, ..Self::default() }
@@ -218,8 +219,8 @@ impl HalfOpen {
         (self.suite.additional.is_none() || covered.exchanges > 0).then_some(covered.auth_id())
     }
 
-    /// Returns the mechanism and the public key in a request, if the mechanism is the negotiated
-    /// one.
+    /// Returns the key encapsulation mechanism and the public key in an IKE_INTERMEDIATE request,
+    /// if that mechanism was negotiated.
     fn offered_key(&self, first: PayloadType, content: &[u8]) -> Result<(Kem, Vec<u8>), Malformed> {
         let contents = Payloads::parse(first, content, 0)?;
         let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
@@ -228,8 +229,8 @@ impl HalfOpen {
         Ok((kem, ke.public.to_vec()))
     }
 
-    /// Completes the exchange: returns the answer, protected by the previous keys, and switches to
-    /// the new keys.
+    /// Completes an IKE_INTERMEDIATE key exchange: returns the response, protected by the previous
+    /// keys, and switches to the new keys.
     fn exchange_keys(
         &mut self,
         Request { header, first, content, .. }: &Request,

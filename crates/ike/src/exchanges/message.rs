@@ -15,7 +15,8 @@ pub(crate) struct Message<'a> {
     /// The datagram that carried the message, or its last fragment.
     pub(crate) datagram: &'a Datagram,
     pub(crate) header: &'a Header,
-    /// The outer payloads, or the inner ones once the message has been [opened](Self::open).
+    /// The unencrypted payloads of an IKE message, or the inner payloads once the message has been
+    /// [decrypted](Self::open).
     pub(crate) payloads: &'a Payloads<'a>,
 }
 

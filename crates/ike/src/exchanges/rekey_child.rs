@@ -30,7 +30,7 @@ const TEMPORARY_FAILURE_LIMIT_MS: u64 = 300_000;
 /// SA's group, the group that the peer asks for, and one more.
 const GROUP_RETRIES_MAX: u8 = 3;
 
-/// The failed rekeys that can make us close an IKE SA. A new Child SA resets them.
+/// The record of failed rekeys that can make us close an IKE SA. A new Child SA resets the record.
 #[derive(Debug, Default)]
 pub(crate) struct RekeyFailures {
     /// Whether a Child SA expired without a replacement. Cleared when another Child SA is
@@ -348,8 +348,8 @@ impl IkeSa {
         }
     }
 
-    /// Validates the response against our request and derives the keys. Also returns the lower
-    /// nonce.
+    /// Validates the response to our Child SA request and derives the new SA's keys. Also returns
+    /// the lower of the two nonces, which resolves rekey collisions.
     fn finish_child_rekey(
         &self,
         cx: &SaContext<'_>,

@@ -17,9 +17,10 @@ pub(crate) struct Responder {
     pub(crate) half_open: HalfOpenTable,
     /// Half-open IKE SAs with a delayed response, by the time at which it is sent.
     pub(crate) withheld: BTreeSet<(Nanos, IkeSpi)>,
-    /// Recent wrong passwords. They are not replicated, so a new owner starts from zero.
+    /// The rate limiter for wrong EAP passwords. Its state is not replicated, so it starts from
+    /// zero after a failover.
     pub(super) guesses: LoginRateLimiter,
-    /// The budget for writing the records of logins.
+    /// The rate limit for replicating the state of EAP logins to the cluster.
     pub(super) login_writes: FairRate,
     pub(super) cookies: CookieJar,
 }

@@ -44,7 +44,8 @@ impl IkeSa {
     }
 
     /// Returns the inbound SPI of the Child SA that the last response created, if any. The SPI is
-    /// parsed from the stored response because a new owner has no other source for it.
+    /// parsed from the stored response because a new owner (the active node after a failover) has
+    /// no other source for it.
     fn last_answered(&self, out: &mut Outbox, now: Nanos) -> Option<Spi> {
         let mut fragments = None;
         let (first, content) =
@@ -61,8 +62,8 @@ impl IkeSa {
         Spi::new(spi).ok()
     }
 
-    /// Sends the Delete or INVALID_SPI. Nothing depends on the response, so the request is tracked
-    /// as a DPD check.
+    /// Sends a Delete or an INVALID_SPI notification to a peer that sends ESP to an SPI which we do
+    /// not have. Nothing depends on the response, so the request is tracked as a DPD check.
     pub(crate) fn send_stale_spi_report(&mut self, cx: &mut SaContext<'_>, stray: StaleSpi) {
         let (StaleSpi::Deleted(spi) | StaleSpi::Unknown(spi)) = stray;
         // The exchange that this request had to wait for may have allocated the SPI.

@@ -170,7 +170,7 @@ impl IkeSa {
     }
 
     /// Answers a malformed but authenticated request with INVALID_SYNTAX, which closes the IKE SA
-    /// on both sides (section 2.21.3).
+    /// on both sides (RFC 7296 section 2.21.3).
     pub(crate) fn refuse_syntax(&mut self, cx: &mut SaContext<'_>, message: Message<'_>) -> Fate {
         cx.out.counters.count(Refusal::InvalidSyntax);
         let notify = Notify::new(NotifyType::INVALID_SYNTAX, &[]);
@@ -178,7 +178,7 @@ impl IkeSa {
         Fate::Discard
     }
 
-    /// Answers with one notification.
+    /// Answers an IKE request with a response that contains only one notification.
     pub(crate) fn respond_notify(
         &mut self,
         cx: &mut SaContext<'_>,
@@ -373,7 +373,7 @@ impl IkeSa {
     }
 
     /// Records that the peer is alive after a new, authenticated message, and restarts the DPD
-    /// timer (section 2.4).
+    /// timer (RFC 7296 section 2.4).
     pub(crate) fn note_alive(&mut self, settings: &Settings, now: Nanos) {
         let connection = settings.connection(self.authenticated.connection());
         let after = connection.map_or(Some(LIVENESS_S), |connection| connection.liveness_s);

@@ -123,7 +123,7 @@ impl IkeSa {
         self.window.expected_request().checked_sub(1).max(self.sync_seen)
     }
 
-    /// Sends a synchronization request. The request window must be free.
+    /// Sends an RFC 6311 counter synchronization request. No other request may be outstanding.
     pub(crate) fn start_sync(&mut self, cx: &mut SaContext<'_>, delta: u64) {
         let data = self.delta_data(delta);
         if self.sync.message_id && !self.window.made_sa_last() {
@@ -136,9 +136,9 @@ impl IkeSa {
         }
     }
 
-    /// Sends a synchronization request with Message ID zero. M1 exceeds every used Message ID by
-    /// the window size of 1. It immediately becomes our next Message ID, so that a new owner never
-    /// repeats it (RFC 6311 section 5.1).
+    /// Sends an RFC 6311 synchronization request with Message ID zero. The Message ID that it
+    /// proposes (M1) exceeds every used Message ID by the window size of 1. M1 immediately becomes
+    /// our next Message ID, so that it is never repeated after a failover (RFC 6311 section 5.1).
     pub(crate) fn request_sync(&mut self, cx: &mut SaContext<'_>, delta: Option<Vec<u8>>) {
         let mut nonce = [0; 4];
         cx.random.fill_bytes(&mut nonce);
@@ -153,9 +153,9 @@ impl IkeSa {
         self.transmit(cx, 0, INFORMATIONAL, &chain, Pending::Synchronise { sync, delta });
     }
 
-    /// Retries an unanswered synchronization with a higher M1, because the peer would drop an
-    /// identical retransmission as a replay. Returns `false` if the outstanding request is not a
-    /// synchronization.
+    /// Retries an unanswered RFC 6311 synchronization with a higher proposed Message ID (M1),
+    /// because the peer would drop an identical retransmission as a replay. Returns `false` if the
+    /// outstanding request is not a synchronization.
     pub(crate) fn repeat_sync(&mut self, cx: &mut SaContext<'_>, wait_ms: u64) -> bool {
         let Some(Outstanding { pending: Pending::Synchronise { delta, .. }, attempt, .. }) =
             self.outstanding.as_deref()

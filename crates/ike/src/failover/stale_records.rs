@@ -46,12 +46,14 @@ use crate::sa::{IkeSa, Outstanding, Pending, SaTable};
 /// The state of our knowledge of the Message ID that the peer expects next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum MessageIdState {
-    /// The record has the correct Message ID.
+    /// The IKE SA's record has the Message ID that the peer expects next.
     #[default]
     Known,
-    /// The Message ID must be found by probing.
+    /// The IKE SA's record may be stale, so the Message ID that the peer expects must be found by
+    /// sending empty requests with increasing IDs.
     Unknown,
-    /// The Message ID was found. The Message ID of the peer's own next request is still unknown.
+    /// The Message ID that the peer expects was found after a restore from a stale record. The
+    /// Message ID of the peer's own next request is still unknown.
     Recovered,
 }
 
@@ -62,15 +64,16 @@ pub(crate) struct Recovery {
     pub(crate) footing: MessageIdState,
     /// The number of Message IDs before the most likely ID at which the Message ID search starts.
     lead: u32,
-    /// The last Message ID that any owner used in the search. Requests up to this ID may still be
-    /// in flight.
+    /// The highest Message ID that any cluster member has tried while searching for the ID that the
+    /// peer expects. Requests up to this ID may still be in flight.
     searched: Option<u32>,
-    /// A request that may already have been sent, kept for the search while `footing` is `Unknown`.
+    /// An IKE request that may have been sent before a restore from a stale record. The search for
+    /// the peer's expected Message ID repeats it as its first probe.
     first_probe: Vec<Vec<u8>>,
 }
 
 impl Recovery {
-    /// Creates the state of a restored IKE SA that has not been probed yet.
+    /// Creates the Message ID recovery state of a restored IKE SA for which no search has started.
     pub(crate) fn new(footing: MessageIdState) -> Self {
         Self { footing, ..Self::default() }
     }
@@ -80,19 +83,21 @@ impl Recovery {
         self.footing == MessageIdState::Unknown
     }
 
-    /// Returns whether the record of the IKE SA was never in doubt.
+    /// Returns whether the Message IDs of the IKE SA are exact, because it was never restored from
+    /// a stale record.
     pub(crate) fn is_known(&self) -> bool {
         self.footing == MessageIdState::Known
     }
 
-    /// Ends the search, and returns the lowest Message ID that none of its probes has used.
+    /// Ends the search for the Message ID that the peer expects, and returns the lowest Message ID
+    /// that the search has not used.
     pub(crate) fn end_search(&mut self) -> u32 {
         let unused = self.searched.map_or(0, |last| last.saturating_add(1));
         *self = Self::new(self.footing);
         unused
     }
 
-    /// Writes the progress of the search to a record.
+    /// Writes the progress of the search for the peer's expected Message ID to the IKE SA's record.
     pub(crate) fn write(&self, out: &mut RecordWriter) {
         out.writer.u32(self.lead);
         match self.searched {
@@ -102,7 +107,8 @@ impl Recovery {
         out.messages(&self.first_probe);
     }
 
-    /// Reads what [`write`](Self::write) wrote.
+    /// Reads the progress of the search for the peer's expected Message ID, as
+    /// [`write`](Self::write) stored it in a record.
     pub(crate) fn read(&mut self, input: &mut RecordReader<'_>) -> Read<()> {
         self.lead = input.cursor.u32()?;
         self.searched = if input.flag()? { Some(input.cursor.u32()?) } else { None };
@@ -111,19 +117,21 @@ impl Recovery {
     }
 }
 
-/// The number of Message IDs to probe in each round. Our requests are rare, mostly DPD checks of
-/// silent peers, and the last round covers an hour of them. An IKE SA that has advanced further has
-/// most likely been replaced.
+/// The number of Message IDs to try in each round of the search for the ID that the peer expects.
+/// Our requests are rare, mostly DPD checks of silent peers, and the last round covers an hour of
+/// them. An IKE SA that has advanced further has most likely been replaced.
 const ROUNDS: [u32; 4] = [1, 8, 32, 128];
 
 /// The number of Message IDs that the last synchronisation skipped, which the peer may not have
 /// received. Lower IDs may have been used for other requests.
 const PASSED_OVER: u32 = 1;
 
-/// The interval between rounds, in milliseconds. It is longer than any terrestrial round trip.
+/// The interval between two rounds of the search for the peer's expected Message ID, in
+/// milliseconds. The interval is longer than any terrestrial round trip.
 const ROUND_MS: u64 = 500;
 
-/// The label that separates the derivation of probes from other uses of the same secret.
+/// The PRF label for deriving the IVs of the requests that search for the peer's expected Message
+/// ID. The label separates that use of SK_d from all others.
 const PROBE: &[u8] = b"holdfast: where are you?";
 
 fn last_of_round(sa: &IkeSa, attempt: u32) -> u32 {
@@ -169,8 +177,8 @@ impl IkeSa {
         self.outstanding = Some(Box::new(search));
     }
 
-    /// Starts probing, or moves the next round forward, after the peer has shown that it is
-    /// reachable.
+    /// Starts the search for the Message ID that the peer expects, or moves its next round forward,
+    /// after the peer has shown that it is reachable.
     pub(crate) fn probe_soon(&mut self, out: &mut Outbox, now: Nanos) {
         let soon = now.plus_ms(ROUND_MS);
         match &mut self.outstanding {
@@ -179,8 +187,9 @@ impl IkeSa {
         }
     }
 
-    /// Sends the next round of probes after a timeout: more Message IDs, or the same ones again
-    /// after the last round. Returns `None` when it is time to give up.
+    /// Sends the next round of the search for the peer's expected Message ID after a timeout: more
+    /// Message IDs, or the same ones again after the last round. Returns `None` when it is time to
+    /// give up.
     pub(crate) fn continue_probing(&mut self, cx: &mut SaContext<'_>) -> Option<()> {
         let attempt = self.outstanding.as_ref()?.attempt.saturating_add(1);
         let rounds = u32::try_from(ROUNDS.len()).unwrap_or(u32::MAX);
@@ -218,7 +227,8 @@ impl IkeSa {
         }
     }
 
-    /// Ends probing after the peer has answered the last probe.
+    /// Ends the search for the peer's expected Message ID after the peer has answered the request
+    /// with this ID.
     pub(crate) fn finish_probing(&mut self, message_id: u32) {
         self.recovery.footing = MessageIdState::Recovered;
         self.window.send_from(message_id.saturating_add(1));

@@ -11,21 +11,22 @@ use crate::overload::job::cost_of;
 use crate::policy::auto_start::peer_hash;
 use crate::sa::{IkeSa, SaTable};
 
-/// The budget per second for all peers' requests, in the unit of [`cost_of`]. One peer gets half: a
-/// fifth of a core.
+/// The CPU budget per second for the IKE requests of all authenticated peers, in the 100 µs units
+/// of [`cost_of`]. One peer gets at most half, which is a fifth of a core.
 const COST_PER_SECOND: u32 = 4_000;
-/// The cost that each peer may cause in a second, whatever others do: a few rekeys in the largest
-/// group.
+/// The CPU time per second, in units of 100 µs, that each peer's IKE requests may use whatever
+/// other peers do. That allows a few rekeys in the largest group.
 const GUARANTEED_COST: u32 = 128;
 /// The extra cost of rekeying an IKE SA. The replaced SA may stay for five minutes, so this keeps
 /// one peer from filling the table of IKE SAs.
 const IKE_REKEY_COST: u32 = 50;
 
-/// Returns an unspent budget for requests on established IKE SAs.
+/// The rate limit, with nothing spent yet, for peers' requests on established IKE SAs.
 pub(crate) const REQUESTS: FairRate = FairRate::new(COST_PER_SECOND, GUARANTEED_COST);
 
 impl IkeSa {
-    /// Returns the source that is charged for this SA. All SAs of one identity share a site.
+    /// Returns the account that is charged for the requests on this IKE SA in fair rate limiting.
+    /// All SAs of one peer identity are compared with other peers as one group.
     pub(crate) fn source(&self) -> Source {
         let identity = peer_hash(self.authenticated.identity(), self.authenticated.connection());
         Source::peer(identity, self.path.remote.ip())

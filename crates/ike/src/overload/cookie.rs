@@ -10,8 +10,8 @@ use subtle::ConstantTimeEq;
 
 use crate::addressing::nat::address_bytes;
 
-/// The lifetime of a secret, in milliseconds. Cookies made with the previous secret are still
-/// accepted.
+/// The lifetime of the secret from which IKE cookies are computed, in milliseconds. Cookies made
+/// with the previous secret are still accepted.
 const SECRET_MS: u64 = 60_000;
 
 /// The current and the previous cookie secret.
@@ -35,7 +35,7 @@ impl CookieJar {
         Self { version: 0, since: Nanos::ZERO, current, previous }
     }
 
-    /// Rotates the secret if its lifetime is over.
+    /// Replaces the secret for IKE cookies if its lifetime is over.
     pub(crate) fn refresh(&mut self, now: Nanos, random: &mut ChaCha20Rng) {
         if now.ms_since(self.since) >= SECRET_MS {
             self.since = now;

@@ -20,22 +20,25 @@ pub use queue::FairQueue;
 pub(crate) use rate::FairRate;
 pub use table::FairTable;
 
-/// The party that is charged for a table entry or for work.
+/// The sender (an address, an IPv6 network or an authenticated peer) that is charged for a table
+/// entry or for work, so that limited resources are shared fairly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Source {
     site: Site,
     network: u64,
 }
 
-/// The upper level of a [`Source`].
+/// The group of senders that counts as one when resources are shared: an IPv4 address, an IPv6 /48,
+/// an authenticated identity, or all unverified senders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Site {
     Unverified,
-    /// An IPv4 address.
+    /// The senders at one IPv4 address, which count as one when resources are shared.
     V4(u64),
-    /// An IPv6 /48.
+    /// The senders in one IPv6 /48, which count as one when resources are shared.
     V6(u64),
-    /// An authenticated identity.
+    /// The peers with one authenticated identity, given as a hash, which count as one when
+    /// resources are shared.
     Peer(u64),
 }
 

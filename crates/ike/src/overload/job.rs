@@ -40,7 +40,8 @@ pub(crate) const fn cost_of(group: Group) -> u32 {
 #[derive(Debug)]
 pub struct Job {
     pub(crate) ike: IkeSpi,
-    /// Set if we are the initiator; see [`crate::exchanges::initiate_jobs`].
+    /// The number that matches the job's result to the waiting response if we initiated the IKE SA;
+    /// see [`crate::exchanges::initiate_jobs`].
     pub(crate) ticket: Option<u64>,
     pub(crate) work: Box<Work>,
 }
@@ -68,7 +69,7 @@ pub(crate) enum Work {
         auth: AuthData,
         signed: Vec<u8>,
     },
-    /// Our own signature.
+    /// The computation of the signature for the gateway's AUTH payload.
     Sign { credential: Arc<Credential>, hashes: Hashes, signed: Vec<u8> },
 }
 
@@ -91,19 +92,21 @@ pub(crate) struct Signature {
     pub(crate) auth: Option<AuthData>,
 }
 
-/// The job state of one half-open IKE SA.
+/// The public-key job state of one half-open IKE SA.
 #[derive(Debug, Default)]
 pub(crate) struct Computed {
-    /// The request that waits for a job.
+    /// The request that waits for a public-key job.
     pub(crate) waiting: Option<Request>,
-    /// The plaintext of the request that the results below belong to.
+    /// The plaintext of the IKE_AUTH request for which the cached certificate checks and signature
+    /// were computed.
     request: Option<(PayloadType, Vec<u8>)>,
     pub(crate) verdicts: Vec<(Arc<Trust>, Result<CertificatePath, Refusal>)>,
     pub(crate) signature: Option<Signature>,
 }
 
 impl Computed {
-    /// Discards the results unless they were computed for exactly this request.
+    /// Discards the cached results of public-key operations unless they were computed for exactly
+    /// this IKE_AUTH request.
     pub(crate) fn retain_for(&mut self, request: &Request) {
         let is_same = |(first, content): &(PayloadType, Vec<u8>)| {
             *first == request.first && *content == request.content
@@ -135,7 +138,7 @@ impl Job {
         100 * u64::from(self.work.cost())
     }
 
-    /// Performs the operation, which can take many milliseconds.
+    /// Performs the public-key operation, which can take many milliseconds.
     #[must_use]
     pub fn run(self) -> JobResult {
         let output = match *self.work {
@@ -172,7 +175,7 @@ impl Job {
 }
 
 impl Responder {
-    /// Queues a job, and keeps the request until its result arrives.
+    /// Queues a public-key job, and keeps the request until its result arrives.
     pub(crate) fn start_job(&mut self, request: Request, work: Box<Work>) {
         let spi = IkeSpi(request.header.spi_r);
         let Some(half_open) = self.half_open.get_mut(spi) else { return };

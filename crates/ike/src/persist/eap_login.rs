@@ -1,5 +1,5 @@
-//! Serialization of a half-open IKE SA during EAP authentication, so that a new owner can continue
-//! the login after any response.
+//! Serialization of a half-open IKE SA during EAP authentication, so that a new owner (the active
+//! node after a failover) can continue the login after any response.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -10,19 +10,23 @@ use crate::persist::record::{Read, RecordFormat, RecordReader, RecordWriter};
 use crate::sa::IkeSa;
 use crate::sa::accounting::AccountingSession;
 
-/// The tag for the progress of the Message ID search.
+/// The tag of the optional IKE SA record field that stores the progress of the search for the
+/// peer's expected Message ID.
 const SEARCH: u16 = 1;
-/// The tag for the peer's pool addresses.
+/// The tag of the optional IKE SA record field that stores the peer's pool addresses.
 const LEASE: u16 = 2;
-/// The tag that marks MOBIKE as negotiated. It has no data.
+/// The tag of the optional IKE SA record field that marks MOBIKE as negotiated. The field has no
+/// data.
 const MOBIKE: u16 = 3;
-/// The tag for the session of a RADIUS-authenticated user. It is omitted unless every member can
-/// read it. Without it, a new owner enforces no session timeouts and sends no accounting messages.
+/// The tag of the optional IKE SA record field that stores the session of a RADIUS-authenticated
+/// user. The field is omitted unless every cluster member can read it. Without it, session timeouts
+/// and accounting stop after a failover.
 const ACCOUNT: u16 = 4;
-/// The tag for our address, if it is not the first cluster VIP. Such IKE SAs exist only once every
-/// member can read this tag.
+/// The tag of the optional IKE SA record field that stores our address, if that is not the first
+/// cluster VIP. Such IKE SAs exist only once every cluster member can read this tag.
 const OWN_ADDRESS: u16 = 5;
-/// The tag for the evidence of the peer's login. Only logins from cluster level 15 on have it.
+/// The tag of the optional IKE SA record field that stores how the peer authenticated. Only logins
+/// from cluster level 15 on have the field.
 const LOGIN: u16 = 6;
 
 impl RecordWriter {

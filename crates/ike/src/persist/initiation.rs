@@ -1,5 +1,6 @@
 //! Serialization of an IKE SA that we are initiating. Once our IKE_AUTH request may have been sent,
-//! a new owner must be able to retransmit it and to process the response.
+//! a new owner (the active node after a failover) must be able to retransmit it and to process the
+//! response.
 
 use holdfast_crypto::SecretBytes;
 use holdfast_packet::Nanos;
@@ -12,8 +13,8 @@ use crate::persist::record::{KIND_INITIATION, Read, RecordReader, RecordWriter, 
 use crate::policy::config::Identity;
 use crate::sa::Path;
 
-/// Serializes an initiation. Returns `None` before the IKE_AUTH stage, when there is nothing to
-/// replicate.
+/// Serializes an IKE SA that we are initiating. Returns `None` before the IKE_AUTH stage, when
+/// there is nothing to replicate.
 pub(crate) fn encode_initiation(begun: &Initiation) -> Option<SecretBytes> {
     let Stage::Auth(auth) = &begun.stage else { return None };
     // Reserve the full size, so that the buffer never reallocates and leaves copies of keys in
@@ -23,7 +24,7 @@ pub(crate) fn encode_initiation(begun: &Initiation) -> Option<SecretBytes> {
     let room = 4_096 + messages + auth.response.len() + 16 * selectors;
     let mut out = RecordWriter { now: Nanos::ZERO, writer: Writer::with_capacity(room) };
     out.writer.u16(VERSION).u8(KIND_INITIATION);
-    out.dial(&begun.params);
+    out.initiate_params(&begun.params);
     out.writer.u16(begun.path.local_port);
     out.endpoint(begun.path.remote);
     out.auth(auth);
@@ -35,15 +36,15 @@ pub(crate) fn encode_initiation(begun: &Initiation) -> Option<SecretBytes> {
 }
 
 impl RecordWriter {
-    fn dial(&mut self, dial: &InitiateParams) {
-        self.bytes(dial.connection.as_bytes());
-        self.writer.u16(dial.local_port);
-        self.endpoint(dial.peer);
-        self.optional(dial.identity.as_ref(), |out, identity| out.bytes(&identity.emit()));
-        self.selectors(&dial.selectors.local);
-        self.selectors(&dial.selectors.remote);
+    fn initiate_params(&mut self, params: &InitiateParams) {
+        self.bytes(params.connection.as_bytes());
+        self.writer.u16(params.local_port);
+        self.endpoint(params.peer);
+        self.optional(params.identity.as_ref(), |out, identity| out.bytes(&identity.emit()));
+        self.selectors(&params.selectors.local);
+        self.selectors(&params.selectors.remote);
         // No IKE SA has the SPI 0.
-        self.writer.u64(dial.replaces.map_or(0, |old| old.0));
+        self.writer.u64(params.replaces.map_or(0, |old| old.0));
     }
 
     fn auth(&mut self, auth: &Auth) {
@@ -61,9 +62,10 @@ impl RecordWriter {
 }
 
 impl RecordReader<'_> {
-    /// Reads an initiation. Its request is due for retransmission immediately.
+    /// Reads the record of an IKE SA that we are initiating. Its IKE_AUTH request is due for
+    /// retransmission immediately.
     pub(crate) fn begun(&mut self) -> Read<Initiation> {
-        let mut params = self.dial()?;
+        let mut params = self.initiate_params()?;
         let local_port = self.cursor.u16()?;
         let remote = self.endpoint()?;
         let stage = Stage::Auth(Box::new(self.auth()?));
@@ -74,7 +76,7 @@ impl RecordReader<'_> {
         Ok(Initiation::new(params, path, stage, self.now))
     }
 
-    fn dial(&mut self) -> Read<InitiateParams> {
+    fn initiate_params(&mut self) -> Read<InitiateParams> {
         let connection = self.text()?;
         let local_port = self.cursor.u16()?;
         let peer = self.endpoint()?;

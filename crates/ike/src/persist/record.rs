@@ -1,5 +1,6 @@
-//! Serialization of an IKE SA for the replicated record. The record has everything a new owner
-//! needs to resume each exchange at the same point. Its first two bytes are the format version.
+//! Serialization of an IKE SA for the replicated record. The record has everything a new owner (the
+//! active node after a failover) needs to resume each exchange at the same point. Its first two
+//! bytes are the format version.
 //!
 //! Deadlines are stored as milliseconds from now, because each member has its own clock. A failover
 //! can therefore extend a lifetime by the time since the last change, but never shortens it.
@@ -36,24 +37,28 @@ use crate::sa::{
 pub(crate) use crate::persist::eap_login::encode_eap_login;
 pub(crate) use crate::persist::initiation::encode_initiation;
 
-/// Format 1, which lacks the fields written by [`RecordWriter::sa_end`].
+/// Version 1 of the IKE SA record format, which lacks the RFC 6311 state that
+/// [`RecordWriter::sa_end`] writes.
 pub(crate) const VERSION_1: u16 = 1;
-/// Format 2, which adds a record kind after the version and the RFC 6311 state at the end.
+/// Version 2 of the IKE SA record format, which adds a record kind after the version and the
+/// RFC 6311 state at the end.
 pub(crate) const VERSION: u16 = 2;
-/// Format 3, which adds an outstanding synchronization request. It is written only for IKE SAs that
-/// have one, so that older members can read all other records.
+/// Version 3 of the IKE SA record format, which adds an outstanding RFC 6311 synchronization
+/// request. It is written only for IKE SAs that have one, so that older cluster members can read
+/// all other records.
 const VERSION_3: u16 = 3;
-/// Format 4, which appends the mode of each Child SA. It is written only if a Child SA uses
-/// transport mode.
+/// Version 4 of the IKE SA record format, which appends the mode of each Child SA. It is written
+/// only if a Child SA uses transport mode.
 const VERSION_4: u16 = 4;
-/// Format 5, which appends the Child SA modes and then the fingerprint of the peer's key. It is
-/// written only if every member can read it.
+/// Version 5 of the IKE SA record format, which appends the Child SA modes and then the fingerprint
+/// of the peer's key. It is written only if every cluster member can read it.
 const VERSION_5: u16 = 5;
-/// Format 6, which has the layout of format 5 and marks an IKE SA whose peer may be ahead in its
-/// own Message IDs. Such SAs exist only once every member can read this format.
+/// Version 6 of the IKE SA record format, which has the layout of version 5 and marks an IKE SA
+/// whose peer may be ahead in its own Message IDs. Such SAs exist only once every cluster member
+/// can read this format.
 const VERSION_6: u16 = 6;
-/// Format 7, which appends optional fields to format 5. It is written only if every member can read
-/// it.
+/// Version 7 of the IKE SA record format, which appends optional fields to version 5. It is written
+/// only if every cluster member can read it.
 const VERSION_7: u16 = 7;
 /// A marker in place of an IPv4 range, meaning that an IPv6 range follows. It is unambiguous
 /// because it is an empty range, and empty ranges are never written. Older members never see it,
@@ -71,20 +76,23 @@ pub(crate) type Read<T> = Result<T, Malformed>;
 /// record would lose the SA in a failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordFormat {
-    /// Formats 1 to 4. When a peer changes its address, its Child SAs are moved by rekeying them.
+    /// Every cluster member reads IKE SA records of versions 1 to 4. When a peer changes its
+    /// address, its Child SAs are moved by rekeying them.
     Fourth,
-    /// Formats 1 to 6.
+    /// Every cluster member reads IKE SA records of versions 1 to 6.
     Sixth,
-    /// Formats 1 to 7, without RADIUS accounting state.
+    /// Every cluster member reads IKE SA records of versions 1 to 7, but not their RADIUS
+    /// accounting state.
     Seventh,
-    /// Formats 1 to 7 with RADIUS accounting state, but without login evidence. Connections are
-    /// selected by the rules from before cluster level 15.
+    /// Every cluster member reads IKE SA records of versions 1 to 7 with RADIUS accounting state,
+    /// but not how the peer authenticated. Connections are selected by the rules from before
+    /// cluster level 15.
     Accounts,
-    /// Every format of this release.
+    /// Every cluster member reads all IKE SA record formats of this release.
     Newest,
 }
 
-/// Serializes an IKE SA in a format that every member can read.
+/// Serializes an IKE SA in a format that every cluster member can read.
 pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes {
     let mut out = RecordWriter { now, writer: Writer::with_capacity(size_estimate(sa)) };
     let transport = sa.children.values().any(|child| child.parameters.mode.is_transport());
@@ -128,7 +136,8 @@ pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes
     SecretBytes::new(out.writer.into_bytes())
 }
 
-/// Deserializes a record. Any outstanding request is due for retransmission immediately.
+/// Deserializes the replicated record of an IKE SA. Any outstanding request is due for
+/// retransmission immediately.
 ///
 /// # Errors
 /// Returns a sentence fragment for the operator if the record is empty, damaged or in an unknown
@@ -260,7 +269,8 @@ impl RecordWriter {
     }
 
     /// Writes the transform IDs of an SA's key exchanges as two bytes: the Diffie-Hellman group in
-    /// the low byte, into which all group IDs fit, and the additional key exchange in the high byte.
+    /// the low byte, into which all group IDs fit, and the additional key exchange in the high
+    /// byte.
     fn exchanges(&mut self, group: Option<Group>, additional: Option<Kem>) {
         let additional = additional.map_or(0, Kem::transform_id);
         self.writer.u16(group.map_or(0, Group::transform_id) | additional << 8);

@@ -244,7 +244,7 @@ impl IkeProposal {
     }
 }
 
-/// Returns the keywords whose flag is set.
+/// Returns the algorithm keywords of those (flag, keyword) pairs whose flag is set.
 fn named(words: &[(bool, &'static str)]) -> Vec<&'static str> {
     words.iter().filter(|(applies, _)| *applies).map(|(_, word)| *word).collect()
 }
@@ -255,7 +255,7 @@ const ESP_TYPES: &[TransformType] =
     &[TransformType::ENCR, TransformType::INTEG, TransformType::DH, TransformType::ESN];
 
 /// Returns whether all transform types of an offer are known. A proposal with an unknown type is
-/// unacceptable as a whole (section 3.3.6).
+/// unacceptable as a whole (RFC 7296 section 3.3.6).
 fn only_known_types(offer: &Proposal, known: &[TransformType]) -> bool {
     // `answer_to` handles additional key exchanges.
     let mut kinds = offer.transforms.iter().map(|transform| transform.kind);
@@ -441,7 +441,8 @@ pub(crate) struct ChildRequest<'a> {
 }
 
 /// Chooses whether to use extended sequence numbers. The ESN transform is mandatory for ESP
-/// (section 3.3.3), but an offer that omits it is harmless and is taken to mean 32-bit numbers.
+/// (RFC 7296 section 3.3.3), but an offer that omits it is harmless and is taken to mean 32-bit
+/// numbers.
 fn choose_esn(offer: &Proposal, policy: EsnPolicy) -> Option<bool> {
     let extended = offer.of(TransformType::ESN).any(|transform| transform.id == 1);
     let plain = !offer.mentions(TransformType::ESN)
@@ -472,9 +473,10 @@ pub(crate) fn choose_child(
 
 enum Keyword {
     Encryption(IkeEncryption),
-    /// A cipher for Child SAs only.
+    /// A proposal keyword for a cipher that only Child SAs can use.
     Esp(AeadAlgorithm),
-    /// A cipher for Child SAs only that needs an integrity algorithm.
+    /// A proposal keyword for a block cipher mode that only Child SAs can use, and that needs an
+    /// integrity algorithm.
     Mode(BlockMode),
     Integrity(IntegrityAlgorithm, PrfAlgorithm),
     Prf(PrfAlgorithm),
@@ -700,7 +702,8 @@ mod tests {
         assert_eq!(chosen_by_default(&[gcm, (T(99), 1, None)]), None);
     }
 
-    /// RFC 7296 sections 2.18, 3.3.5 and 3.3.6.
+    /// Checks the mandatory transforms and attributes of a proposal (RFC 7296 sections 2.18, 3.3.5
+    /// and 3.3.6).
     #[test]
     fn proposal_without_mandatory_key_length_or_dh_group_is_rejected() {
         use TransformType as T;

@@ -1,5 +1,5 @@
-//! Connections that the gateway initiates: starting an attempt, querying a connection's state, and
-//! choosing between duplicate IKE SAs.
+//! Connections that the gateway initiates: when to start them, their state, and duplicate or
+//! unresponsive IKE SAs.
 //!
 //! The caller decides when and how often to initiate. Each call makes one attempt, with
 //! retransmissions.
@@ -18,17 +18,18 @@ const UNANSWERED_MAX: u32 = 5;
 /// The condition under which the gateway initiates a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Start {
-    /// Only on an operator's command. Normally the peer initiates.
+    /// The gateway initiates the connection only on an operator's command. Normally the peer
+    /// initiates.
     #[default]
     Never,
-    /// When there is traffic for the connection and no SA.
+    /// The gateway initiates the connection when there is traffic for it and no SA.
     OnTraffic,
-    /// Immediately, and again whenever the connection is down.
+    /// The gateway initiates the connection immediately, and again whenever it is down.
     Now,
 }
 
 impl Start {
-    /// All values.
+    /// All conditions under which the gateway can initiate a connection.
     pub const ALL: [Self; 3] = [Self::Never, Self::OnTraffic, Self::Now];
 
     /// Returns the name used in the configuration and in API responses.
@@ -47,10 +48,10 @@ impl Start {
 pub struct ConnectionState {
     /// An established IKE SA of the connection whose peer is responsive, if there is one.
     pub ike: Option<IkeSpi>,
-    /// Whether that IKE SA has a Child SA.
+    /// Whether the connection's established IKE SA has a Child SA.
     pub has_child: bool,
-    /// Whether that IKE SA has all Child SAs that the connection requires. See
-    /// [`Ike::create_missing_children`](crate::Ike::create_missing_children).
+    /// Whether the connection's established IKE SA has all Child SAs that the connection requires.
+    /// See [`Ike::create_missing_children`](crate::Ike::create_missing_children).
     pub is_complete: bool,
     /// Whether the gateway is currently initiating an IKE SA for the connection.
     pub is_initiating: bool,
@@ -59,11 +60,12 @@ pub struct ConnectionState {
 /// A pair of duplicate IKE SAs with one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DuplicateSas {
-    /// The IKE SA to keep. Both sides choose the same one if both apply this rule.
+    /// The IKE SA to keep out of two duplicates with one peer. Both sides choose the same SA if
+    /// both apply the same rule.
     pub keep: IkeSpi,
-    /// The IKE SA to close.
+    /// The IKE SA to close out of two duplicates with one peer.
     pub close: IkeSpi,
-    /// The number of IKE SAs with this peer, these two included.
+    /// The total number of IKE SAs with a peer that has duplicate IKE SAs.
     pub count: usize,
 }
 

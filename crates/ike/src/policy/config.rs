@@ -29,8 +29,9 @@ pub struct Connection {
     /// The identity, or the pattern of identities, that may use the connection; `None` admits every
     /// identity.
     pub remote_identity: Option<Identity>,
-    /// The meaning of `remote_id` in releases below feature level 15, if that is not
-    /// `remote_identity`. Below that level the connection admits exactly this identity.
+    /// The peer identity that `remote_id` denotes in releases without wildcards (below feature
+    /// level 15), if that differs from `remote_identity`. Until the cluster reaches that level, the
+    /// connection admits exactly this identity.
     pub previous_remote_id: Option<Identity>,
     /// The gateway's authentication method.
     pub local_auth: LocalAuth,
@@ -98,7 +99,7 @@ pub struct Connection {
     /// Whether the gateway requests one Child SA for each pair of a local and a remote selector, as
     /// many site-to-site devices require, instead of one Child SA with all selectors.
     pub per_subnet_pair: bool,
-    /// The limits for each Child SA in each direction, which the workers enforce.
+    /// The limits on the rate and the worker share of each Child SA, which the datapath enforces.
     pub limits: Limits,
 }
 
@@ -106,20 +107,21 @@ pub struct Connection {
 /// 2.4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Unique {
-    /// The other IKE SAs are closed. An IKE SA with a peer at another address is closed only if the
-    /// identity cannot be shared, or if that peer no longer responds.
+    /// INITIAL_CONTACT closes the identity's other IKE SAs. An IKE SA with a peer at another
+    /// address is closed only if the identity cannot be shared, or if that peer no longer responds.
     #[default]
     Replace,
-    /// The other IKE SAs are kept.
+    /// INITIAL_CONTACT leaves the identity's other IKE SAs in place.
     Never,
 }
 
 /// An alternative interpretation of the configured pre-shared key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OtherKey {
-    /// The resulting key.
+    /// The bytes of the pre-shared key under an alternative reading of its configured text.
     pub psk: SecretBytes,
-    /// A description of the interpretation for the log, such as "as hexadecimal".
+    /// A description for the log of how the pre-shared key's text was read, such as "as
+    /// hexadecimal".
     pub reading: &'static str,
 }
 
@@ -129,21 +131,22 @@ pub struct OtherKey {
 /// under every policy. The policy decides only how the SA gets past them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TakeoverPolicy {
-    /// Rekey a Child SA as soon as a packet arrives in the ambiguous zone, and rekey idle Child SAs
-    /// later.
+    /// After a failover, rekey a Child SA as soon as a packet arrives with a sequence number that
+    /// the failed node may have accepted, and rekey idle Child SAs later.
     #[default]
     Renew,
-    /// Ask the peer to skip its sequence numbers past the ambiguous zone (RFC 6311). Falls back to
-    /// `Renew` if the peer does not support that.
+    /// After a failover, ask the peer to skip the ESP sequence numbers that the failed node may
+    /// have accepted (RFC 6311). Falls back to rekeying if the peer does not support that.
     Sync,
-    /// Wait until the peer's sequence numbers pass the ambiguous zone by themselves.
+    /// After a failover, drop ESP until the peer's sequence numbers have passed those that the
+    /// failed node may have accepted.
     Strict,
-    /// Initiate new IKE SAs to the peers in the records, and abandon the old SAs.
+    /// After a failover, initiate new IKE SAs to the recorded peers, and abandon the old SAs.
     Reestablish,
 }
 
 impl TakeoverPolicy {
-    /// All policies.
+    /// All policies for handling inherited SAs after a failover.
     pub const ALL: [Self; 4] = [Self::Renew, Self::Sync, Self::Strict, Self::Reestablish];
 
     /// Returns the name used in the configuration and in API responses.
@@ -165,7 +168,7 @@ pub struct RetransmitSchedule {
     /// The timeout before the first retransmission, in milliseconds. It doubles with each
     /// retransmission.
     pub first_ms: u32,
-    /// The maximum timeout, in milliseconds.
+    /// The maximum timeout between two retransmissions of an IKE request, in milliseconds.
     pub longest_ms: u32,
     /// The number of retransmissions before the peer is considered dead and the IKE SA is closed.
     pub attempts: u32,
@@ -207,7 +210,7 @@ pub struct IkeConfig {
     /// The primary common address (cluster VIP) at which peers reach the gateway. Other common
     /// addresses are passed in [`Datagram::local`](crate::Datagram::local).
     pub local: Ipv4Addr,
-    /// The primary IPv6 common address, if there is one.
+    /// The cluster's primary IPv6 virtual address (VIP), if there is one.
     pub local_v6: Option<Ipv6Addr>,
     /// The local UDP port for NAT traversal, which carries ESP and IKE with the non-ESP marker.
     /// Peers switch to port 4500 when they detect a NAT (RFC 7296 section 2.23), so any other port
@@ -286,7 +289,7 @@ impl IkeConfig {
         find(asked).or_else(reached).unwrap_or(&self.local_identity)
     }
 
-    /// Returns the primary common address of the same IP version as `peer`.
+    /// Returns the cluster's primary virtual address (VIP) of the same IP version as `peer`.
     pub(crate) fn address_towards(&self, peer: IpAddr) -> IpAddr {
         match peer {
             IpAddr::V4(_) => self.local.into(),
@@ -300,8 +303,8 @@ impl IkeConfig {
         SocketAddr::new(path.local.unwrap_or_else(common), path.local_port)
     }
 
-    /// Returns the source address for initiating a connection to `peer`, or `None` if it is the
-    /// primary common address.
+    /// Returns the source address for initiating a connection to `peer`, or `None` for the primary
+    /// cluster VIP.
     pub(crate) fn source_address_for(
         &self,
         connection: &Connection,
@@ -331,7 +334,8 @@ impl Connection {
         self.common.is_none_or(|common| common == own)
     }
 
-    /// Returns the meaning of `remote_id` that all members agree on if they all read `format`.
+    /// Returns the peer identity that the connection admits, as interpreted by a cluster whose
+    /// members all read the record format `format`.
     pub(crate) fn remote_id(&self, format: RecordFormat) -> Option<&Identity> {
         let previous = self.previous_remote_id.as_ref().filter(|_| format < RecordFormat::Newest);
         previous.or(self.remote_identity.as_ref())

@@ -38,17 +38,17 @@ const CERTREQ_CAS_MAX: usize = 20;
 /// The method by which the gateway authenticates itself to the peers of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LocalAuth {
-    /// The connection's pre-shared key.
+    /// The gateway authenticates with the connection's pre-shared key.
     #[default]
     Psk,
-    /// A certificate from [`IkeConfig::credentials`].
+    /// The gateway authenticates with a certificate from [`IkeConfig::credentials`].
     Certificate,
 }
 
 /// The method by which the peers of a connection authenticate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum RemoteAuth {
-    /// The connection's pre-shared key.
+    /// Peers authenticate with the connection's pre-shared key.
     #[default]
     Psk,
     /// A certificate that one of these CAs issued and that contains the peer's identity.
@@ -157,8 +157,8 @@ pub(crate) struct PeerProof<'a> {
 }
 
 impl<'a> PeerProof<'a> {
-    /// Extracts the proof from `contents`, to be verified at the time `unix_s`. Returns `None` if
-    /// there is no AUTH payload.
+    /// Extracts the peer's certificates and AUTH data from an IKE_AUTH message, to be verified at
+    /// the time `unix_s`. Returns `None` if there is no AUTH payload.
     pub(crate) fn of(
         contents: &'a Payloads<'_>,
         identity: &'a Identity,
@@ -192,8 +192,8 @@ impl<'a> PeerProof<'a> {
         verdict
     }
 
-    /// Returns the job that must run first, if any, so that checking this proof for a connection
-    /// needs no public-key work.
+    /// Returns the certificate verification that must still run, if any, before the peer's
+    /// authentication can be checked for a connection without public-key work.
     pub(crate) fn missing_work(&self, connection: &Connection) -> Option<Work> {
         let RemoteAuth::Certificate(trust) = &connection.remote_auth else { return None };
         let is_known = self.verdicts.iter().any(|(known, _)| Arc::ptr_eq(known, trust));
@@ -252,8 +252,8 @@ enum AuthMethod {
 }
 
 impl OwnProof {
-    /// Appends the CERT payloads and AUTH of a responder. Asks for a job unless `made` is the
-    /// signature that is needed.
+    /// Appends the CERT and AUTH payloads of a responder. Returns a signing job as the error unless
+    /// `made` is the signature that is needed.
     pub(crate) fn append(
         &self,
         signed: &SignedOctets<'_>,
@@ -266,8 +266,8 @@ impl OwnProof {
         Ok(())
     }
 
-    /// Returns the data of AUTH, or `None` if signing failed. Asks for a job unless `made` is the
-    /// signature that is needed.
+    /// Returns the data of the gateway's AUTH payload, or `None` if signing failed. Returns a
+    /// signing job as the error unless `made` is the signature that is needed.
     pub(crate) fn auth(
         &self,
         signed: &SignedOctets<'_>,

@@ -13,7 +13,7 @@ pub(crate) struct Offers<'a> {
     /// The connection whose `local_auth` authenticates the gateway.
     pub(crate) connection: &'a Connection,
     pub(crate) offer: Offer,
-    /// The offer for a client that declines the first.
+    /// The EAP methods for a client that declines the methods offered first.
     pub(crate) other: Option<Offer>,
     pub(crate) routing: Routing,
     /// Whether TLS is the only method, and can therefore authenticate the gateway in place of AUTH
@@ -22,8 +22,8 @@ pub(crate) struct Offers<'a> {
 }
 
 impl<'a> Offers<'a> {
-    /// Returns the offers for a client with the IKE identity `identity`, or `None` if no EAP
-    /// connection is at its address and allows its algorithms.
+    /// Returns the EAP methods to offer to a client with the IKE identity `identity`, or `None` if
+    /// no EAP connection is at the address that it contacted and allows its algorithms.
     pub(crate) fn to(
         connections: &'a [Connection],
         half_open: &HalfOpen,

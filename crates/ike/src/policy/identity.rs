@@ -13,17 +13,17 @@ use crate::codec::{Cursor, Malformed};
 /// case-insensitively.
 #[derive(Clone, Debug)]
 pub enum Identity {
-    /// ID_IPV4_ADDR.
+    /// An IKE identity that is an IPv4 address (ID_IPV4_ADDR).
     Ipv4(Ipv4Addr),
-    /// ID_FQDN.
+    /// An IKE identity that is a domain name (ID_FQDN).
     Fqdn(String),
-    /// ID_IPV6_ADDR.
+    /// An IKE identity that is an IPv6 address (ID_IPV6_ADDR).
     Ipv6(Ipv6Addr),
-    /// ID_RFC822_ADDR.
+    /// An IKE identity that is an e-mail address (ID_RFC822_ADDR).
     Email(String),
-    /// ID_DER_ASN1_DN.
+    /// An IKE identity that is an X.500 distinguished name (ID_DER_ASN1_DN).
     Distinguished(DistinguishedName),
-    /// ID_KEY_ID.
+    /// An IKE identity that is an opaque byte string (ID_KEY_ID).
     KeyId(Vec<u8>),
     /// Any other ID type, compared byte by byte.
     Other(u8, Vec<u8>),
@@ -58,7 +58,7 @@ impl Hash for Identity {
             Self::Ipv4(address) => address.hash(state),
             Self::Ipv6(address) => address.hash(state),
             Self::Distinguished(name) => name.hash(state),
-            Self::KeyId(octets) | Self::Other(_, octets) => octets.hash(state),
+            Self::KeyId(bytes) | Self::Other(_, bytes) => bytes.hash(state),
             Self::Pattern(pattern) => pattern.hash(state),
         }
     }

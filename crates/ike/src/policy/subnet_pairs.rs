@@ -24,7 +24,8 @@ const GROUP_RETRIES_MAX: u8 = 2;
 /// The state of a pending request for an additional Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AdditionalChild {
-    /// The index of the Child SA in [`Connection::child_selectors`].
+    /// The index of the requested Child SA among those that the connection should have; see
+    /// [`Connection::child_selectors`].
     number: u16,
     /// The Diffie-Hellman group to retry with, after the peer has refused a request.
     group: Option<Group>,

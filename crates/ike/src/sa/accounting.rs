@@ -2,7 +2,7 @@
 //! to report to the server.
 //!
 //! ```text
-//!   login --> Began --> Looked (periodic poll of the traffic counters) --> Ended (with a cause)
+//!   login --> Started --> PollDue (periodic poll of the traffic counters) --> Ended (with a cause)
 //! ```
 //!
 //! A session starts at login and is inherited by every IKE SA that replaces the original one. It is
@@ -22,14 +22,14 @@ use crate::context::{Outbox, SaContext, Settings};
 use crate::sa::{IkeSa, Phase};
 use crate::{IkeSpi, Outcome};
 
-/// The minimum interval between two polls of a session, in seconds. Each poll queries the workers
-/// and may write a record.
+/// The minimum interval, in seconds, between two reads of the traffic counters of a RADIUS
+/// accounting session. Each read queries the workers and may write a record.
 const POLL_S_MIN: u32 = 10;
-/// The number of polls per idle timeout, so that an idle session does not outlast the timeout by
-/// much.
+/// The number of times per idle timeout that a session's traffic counters are read, so that an idle
+/// session does not outlast the timeout by much.
 const IDLE_POLLS: u32 = 6;
-/// The period, in milliseconds, over which a new owner spreads the first interim updates of all
-/// sessions.
+/// The period, in milliseconds, over which a new owner (the active node after a failover) spreads
+/// the first interim updates of all sessions.
 const RESUMED_WITHIN_MS: u64 = 30_000;
 
 /// The accounting state that is stored with an IKE SA.
@@ -47,8 +47,8 @@ pub(crate) struct AccountingSession {
     pub(crate) ends_unix_s: u64,
     /// The traffic counters that were last written to the record.
     pub(crate) recorded: Traffic,
-    /// The traffic counters at the time this member restored the session. This field and the
-    /// following ones are not replicated.
+    /// The traffic counters of an accounting session at the time that this node restored it after a
+    /// failover. This field and the following ones are not replicated.
     pub(crate) before: Traffic,
     pub(crate) ends_at: Option<Nanos>,
     pub(crate) poll_at: Option<Nanos>,
@@ -77,7 +77,7 @@ pub struct SessionEvent {
     pub class: Vec<Vec<u8>>,
     /// The duration of the session so far, in seconds.
     pub time_s: u64,
-    /// The session's traffic before this member took the session over.
+    /// The session's traffic before this cluster member took the session over.
     pub before: Traffic,
     /// The inbound SPIs of the session's Child SAs.
     pub children: Vec<Spi>,
@@ -88,7 +88,7 @@ pub struct SessionEvent {
 /// The kind of an accounting event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionChange {
-    /// The session started.
+    /// A user's RADIUS accounting session has started.
     Started,
     /// The session is due for a poll. Report its traffic counters with
     /// [`Ike::report_traffic`](crate::Ike::report_traffic).
@@ -243,7 +243,8 @@ impl IkeSa {
         self.emit_session_event(cx, SessionChange::PollDue { is_interim });
     }
 
-    /// Takes the total traffic of the session, and expires the IKE SA if the session is idle.
+    /// Updates an accounting session with its total traffic, and expires the IKE SA if the session
+    /// is idle.
     pub(crate) fn note_traffic(
         &mut self,
         out: &mut Outbox,

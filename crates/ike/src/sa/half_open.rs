@@ -34,15 +34,18 @@ use crate::{Datagram, IkeSpi};
 /// The timeout for IKE_AUTH, in milliseconds. An answered entry is kept for the same time, for
 /// retransmissions.
 const COMPLETE_MS: u64 = 30_000;
-/// The interval, in milliseconds, at which a request that cannot be answered yet is retried.
+/// The interval, in milliseconds, at which an IKE_AUTH request is processed again while the peer's
+/// inner addresses cannot be decided yet.
 const HELD_MS: u64 = 50;
-/// The memory limit for all entries, in bytes. It is enough for 100,000 answered entries, or for a
-/// full table of half-open ones.
+/// The memory limit for the table of half-open IKE SAs, in bytes. The limit is enough for 100,000
+/// entries whose IKE_AUTH has been answered, or for a full table of half-open ones.
 const BYTES_MAX: usize = 32 << 20;
-/// The approximate size of an entry without its messages, in bytes: keys, nonces and index entries.
+/// The approximate size of a half-open IKE SA without its messages, in bytes: keys, nonces and
+/// index entries.
 const OPEN_BYTES: usize = 1_024;
 const ANSWERED_BYTES: usize = 256;
-/// The extra bytes for the response to an additional key exchange.
+/// The extra memory, in bytes, that a half-open IKE SA is charged for its response to an additional
+/// key exchange.
 const INTERMEDIATE_BYTES: usize = 1_400;
 
 /// One half-open IKE SA, in which we are the responder.
@@ -52,7 +55,7 @@ pub(crate) struct HalfOpen {
     pub(crate) spi_r: IkeSpi,
     /// The local address at which IKE_SA_INIT arrived.
     pub(crate) own: IpAddr,
-    /// The source of IKE_SA_INIT.
+    /// The address and port from which the peer sent IKE_SA_INIT.
     pub(crate) remote: SocketAddr,
     /// The IKE_SA_INIT request, which the initiator's AUTH covers.
     pub(crate) request: Vec<u8>,
@@ -80,13 +83,14 @@ pub(crate) struct HalfOpen {
     pub(crate) proof: Option<(Option<Fingerprint>, Chain)>,
     /// The state of the additional key exchange.
     pub(crate) intermediate: Intermediate,
-    /// The time at which the entry expires, which the table sets.
+    /// The time at which the half-open IKE SA expires.
     pub(crate) until: Nanos,
     /// The unverified identity in the peer's first IKE_AUTH request.
     pub(crate) claimed: Option<Identity>,
     /// The state of the EAP login, if the peer uses EAP.
     pub(crate) eap: Option<Box<EapLogin>>,
-    /// The request that waits for a job, and the results of jobs.
+    /// The handshake request that waits for a public-key operation, and the results of such
+    /// operations.
     pub(crate) computed: Computed,
 }
 
@@ -99,7 +103,7 @@ pub(crate) struct PendingInit {
     /// The number of the chosen proposal.
     pub(crate) number: u8,
     pub(crate) source: Source,
-    /// The time at which it expires, which the table sets.
+    /// The time at which an IKE_SA_INIT request that still waits for its key exchange is dropped.
     pub(crate) until: Nanos,
 }
 
@@ -130,26 +134,27 @@ struct Answered {
     spi_i: u64,
     init: Fingerprint,
     request_fingerprint: Option<Fingerprint>,
-    /// The error response. Empty if the IKE SA was established, because that SA retransmits its own
-    /// response.
+    /// The error response to IKE_AUTH, kept for retransmission. Empty if the IKE SA was
+    /// established, because that SA retransmits its own response.
     answer: Vec<Vec<u8>>,
     until: Nanos,
 }
 
 /// The state of an IKE_SA_INIT request that was received before.
 pub(crate) enum Seen<'a> {
-    /// The peer did not receive the response, which must be retransmitted.
+    /// The IKE_SA_INIT request has been answered before, so the response must be retransmitted.
     Open(&'a HalfOpen),
     /// IKE_AUTH has been answered since, so the request is ignored (RFC 7296 section 2.1).
     Answered,
-    /// The response will be sent when the key exchange is done.
+    /// The IKE_SA_INIT request is still being processed, and will be answered when its key exchange
+    /// is done.
     Pending,
 }
 
-/// The table's verdict on a new IKE_SA_INIT request.
+/// The decision on whether the table of half-open IKE SAs has room for a new IKE_SA_INIT request.
 pub(crate) enum Admission {
     Accept,
-    /// The request is accepted once this entry has been evicted.
+    /// The IKE_SA_INIT request is accepted once this half-open IKE SA has been evicted.
     Evict(IkeSpi),
     Refuse,
 }
@@ -158,18 +163,19 @@ pub(crate) enum Admission {
 #[derive(Debug)]
 pub(crate) struct HalfOpenTable {
     pending: BTreeMap<IkeSpi, PendingInit>,
-    /// The sources of the pending and the open entries.
+    /// The sender of each half-open IKE SA, so that the table is shared fairly among senders.
     sources: FairTable<IkeSpi>,
-    /// The sources of the logins that are replicated.
+    /// The sender of each replicated EAP login, so that replication is shared fairly among senders.
     pub(crate) records: FairTable<IkeSpi>,
-    /// The jobs that have not been handed out. Each entry has at most one, which bounds the queue.
+    /// The public-key operations that have not been handed to the caller. Each half-open IKE SA has
+    /// at most one, which bounds the queue.
     jobs: FairQueue<IkeSpi, Box<Work>>,
     open: BTreeMap<IkeSpi, HalfOpen>,
     answered: BTreeMap<IkeSpi, Answered>,
     by_request: BTreeMap<(SocketAddr, u64), IkeSpi>,
     open_until: BTreeSet<(Nanos, IkeSpi)>,
     answered_until: BTreeSet<(Nanos, IkeSpi)>,
-    /// Requests that cannot be answered yet.
+    /// The retry times of the IKE_AUTH requests that cannot be answered yet.
     held_until: BTreeSet<(Nanos, IkeSpi)>,
     bytes: usize,
 }
@@ -197,7 +203,8 @@ impl HalfOpenTable {
         self.sources.len()
     }
 
-    /// Decides whether `source` may add an entry for a request of `len` bytes.
+    /// Decides whether the sender `source` may create a half-open IKE SA with a request of `len`
+    /// bytes.
     pub(crate) fn admission(&mut self, source: Source, len: usize) -> Admission {
         if self.sources.is_full() || !self.make_room(len) {
             return self.sources.victim_for(source).map_or(Admission::Refuse, Admission::Evict);
@@ -205,7 +212,8 @@ impl HalfOpenTable {
         if self.sources.has_room_for(source) { Admission::Accept } else { Admission::Refuse }
     }
 
-    /// Adds an accepted request, and queues its key exchange.
+    /// Adds an accepted IKE_SA_INIT request to the table of half-open IKE SAs, and queues its key
+    /// exchange.
     pub(crate) fn begin(&mut self, now: Nanos, spi: IkeSpi, mut init: PendingInit, work: Work) {
         init.until = now.plus_ms(COMPLETE_MS);
         self.sources.force(spi, init.source);
@@ -224,7 +232,8 @@ impl HalfOpenTable {
         Some(init)
     }
 
-    /// Frees everything that a pending or open entry is charged for.
+    /// Frees the timer, the memory quota, the sender's share and the queued public-key job of a
+    /// half-open IKE SA.
     fn release(&mut self, spi: IkeSpi, until: Nanos, len: usize) {
         self.open_until.remove(&(until, spi));
         self.bytes = self.bytes.saturating_sub(len);
@@ -243,15 +252,15 @@ impl HalfOpenTable {
         self.jobs.pop()
     }
 
-    /// Notes that the peer sent an authentic message. That verifies its address, and makes the
-    /// entry the last of its source to be evicted.
+    /// Notes that the peer of a half-open IKE SA sent an authentic message. That verifies its
+    /// address, and makes the SA the last of that sender's to be evicted.
     pub(crate) fn note_progress(&mut self, spi: IkeSpi) {
         if let Some(open) = self.open.get(&spi) {
             self.sources.force(spi, open.source());
         }
     }
 
-    /// Returns the source that is charged for an entry.
+    /// Returns the sender that is charged for a half-open IKE SA in fair resource sharing.
     pub(crate) fn source_of(&self, spi: IkeSpi) -> Option<Source> {
         // Only a peer that received the response to IKE_SA_INIT knows the SPI, so its address is
         // verified.
@@ -259,10 +268,11 @@ impl HalfOpenTable {
         self.open.get(&spi).map(HalfOpen::source).or_else(answered)
     }
 
-    /// Returns whether there is memory for an entry with `octets` bytes of messages. Evicts
-    /// answered entries if necessary, since they only save peers a round trip.
-    pub(crate) fn make_room(&mut self, octets: usize) -> bool {
-        let limit = BYTES_MAX.saturating_sub(octets.saturating_add(OPEN_BYTES));
+    /// Returns whether there is memory for a half-open IKE SA with `len` bytes of messages.
+    /// Evicts the entries of finished handshakes if necessary, since they only save peers a round
+    /// trip.
+    pub(crate) fn make_room(&mut self, len: usize) -> bool {
+        let limit = BYTES_MAX.saturating_sub(len.saturating_add(OPEN_BYTES));
         while self.bytes > limit
             && let Some((_, spi)) = self.answered_until.first().copied()
         {
@@ -276,7 +286,8 @@ impl HalfOpenTable {
         self.add(half_open, source);
     }
 
-    /// Inserts an entry that was restored from a record, keeping its expiry time.
+    /// Inserts a half-open IKE SA that was restored from a replicated record, keeping its expiry
+    /// time.
     pub(crate) fn restore(&mut self, half_open: HalfOpen) {
         let source = half_open.source();
         self.records.force(half_open.spi_r, source);
@@ -324,7 +335,7 @@ impl HalfOpenTable {
         self.open.get_mut(&spi)
     }
 
-    /// Sets an entry to expire `ms` milliseconds from now.
+    /// Sets a half-open IKE SA to expire `ms` milliseconds from now.
     pub(crate) fn extend(&mut self, now: Nanos, spi: IkeSpi, ms: u64) {
         let Some(open) = self.open.get_mut(&spi) else { return };
         self.open_until.remove(&(open.until, spi));
@@ -332,12 +343,12 @@ impl HalfOpenTable {
         self.open_until.insert((open.until, spi));
     }
 
-    /// Adds `octets` bytes to the memory usage, for an entry that has grown.
-    pub(crate) fn grow(&mut self, octets: usize) {
-        self.bytes = self.bytes.saturating_add(octets);
+    /// Adds `len` bytes to the table's memory usage, for a half-open IKE SA that has grown.
+    pub(crate) fn grow(&mut self, len: usize) {
+        self.bytes = self.bytes.saturating_add(len);
     }
 
-    /// Removes an entry without responding. Returns whether the entry was replicated.
+    /// Removes a half-open IKE SA without responding. Returns whether the SA was replicated.
     pub(crate) fn abandon(&mut self, spi: IkeSpi) -> bool {
         self.take_pending(spi);
         let Some(open) = self.open.remove(&spi) else { return false };
@@ -358,7 +369,8 @@ impl HalfOpenTable {
         same.then_some(answered.answer.as_slice())
     }
 
-    /// Marks an entry as answered. See [`Answered::answer`] for the meaning of `answer`.
+    /// Reduces a half-open IKE SA whose IKE_AUTH was answered to the state needed for
+    /// retransmissions. `answer` is the error response, or empty if the IKE SA was established.
     pub(crate) fn answer(&mut self, now: Nanos, spi: IkeSpi, answer: Vec<Vec<u8>>) {
         let Some(open) = self.open.remove(&spi) else { return };
         self.release(spi, open.until, open.bytes());
@@ -375,7 +387,8 @@ impl HalfOpenTable {
         self.answered.insert(spi, entry);
     }
 
-    /// Removes an answered entry, for example because the peer has sent its next request.
+    /// Removes the retransmission state of a finished handshake, for example because the peer has
+    /// sent its next request.
     pub(crate) fn forget(&mut self, spi: IkeSpi) {
         let Some(entry) = self.answered.remove(&spi) else { return };
         self.answered_until.remove(&(entry.until, spi));
@@ -419,8 +432,8 @@ impl HalfOpenTable {
         all.into_iter().filter_map(first).min()
     }
 
-    /// Removes the answered entries that have expired. Returns the other expired entries, which the
-    /// caller must end.
+    /// Removes the expired retransmission state of finished handshakes. Returns the half-open IKE
+    /// SAs that have expired, which the caller must end.
     pub(crate) fn expire(&mut self, now: Nanos) -> Vec<IkeSpi> {
         while let Some((at, spi)) = self.answered_until.first().copied()
             && at <= now
@@ -432,14 +445,14 @@ impl HalfOpenTable {
 }
 
 impl HalfOpen {
-    /// Returns the source of a peer that has answered. The address of IKE_SA_INIT counts, because
-    /// the peer could spoof the address of any later message.
+    /// Returns the sender to charge for a half-open IKE SA whose peer has answered. The address of
+    /// IKE_SA_INIT counts, because the peer could spoof the address of any later message.
     pub(crate) const fn source(&self) -> Source {
         Source::verified(self.remote.ip())
     }
 
-    /// Returns the sender of a later message if it has the verified address, and otherwise the
-    /// verified endpoint.
+    /// Returns `sender` if it has the IP address that IKE_SA_INIT verified, and otherwise the
+    /// address and port of IKE_SA_INIT.
     pub(crate) fn verified(&self, sender: SocketAddr) -> SocketAddr {
         if sender.ip() == self.remote.ip() { sender } else { self.remote }
     }
@@ -509,7 +522,7 @@ mod tests {
 
     /// Simulates 10,000 logins per second by peers that send nothing after IKE_AUTH.
     #[test]
-    fn answered_entries_never_block_new_half_open_sas() {
+    fn state_kept_for_finished_handshakes_never_blocks_new_half_open_sas() {
         let mut table = HalfOpenTable::new(2_000);
         for number in 1..=200_000 {
             let now = Nanos::from_us(100 * number);

@@ -26,8 +26,8 @@ pub(crate) struct Nonces<'a> {
 }
 
 impl Nonces<'_> {
-    /// Returns the lower nonce in byte-wise comparison, which resolves rekey collisions (section
-    /// 2.8.1).
+    /// Returns the lower nonce in byte-wise comparison, which resolves rekey collisions (RFC 7296
+    /// section 2.8.1).
     pub(crate) fn lowest(&self) -> &[u8] {
         self.i.min(self.r)
     }
@@ -107,8 +107,8 @@ impl ChildKeys {
         let all = prf.prf_plus(d.as_bytes(), &seed, 2 * len)?;
         let mut cursor = Cursor::new(all.as_bytes());
         let mut next = || {
-            let octets = cursor.take(len).map_err(|_| CryptoError::OutputTooLong)?;
-            SaKey::new(cipher, octets).map_err(|_| CryptoError::OutputTooLong)
+            let bytes = cursor.take(len).map_err(|_| CryptoError::OutputTooLong)?;
+            SaKey::new(cipher, bytes).map_err(|_| CryptoError::OutputTooLong)
         };
         Ok(Self { from_initiator: next()?, from_responder: next()? })
     }

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   0 ms              750 ms            1500 ms           2000 ms
-//!   send a request    send it again     send it again     no IKE message and no ESP so far: the peer is gone
+//!   send a request    send it again     send it again     no IKE or ESP yet: the peer is gone
 //!   count its ESP     count again       count again
 //! ```
 //!
@@ -24,18 +24,23 @@ use crate::{IkeSpi, Outcome};
 
 /// Milliseconds that the caller gets to report ESP traffic before a liveness check is sent.
 const TRAFFIC_CHECK_MS: u64 = 250;
-/// Milliseconds in which a holder must show that it is alive.
+/// Milliseconds in which a peer must answer a liveness check to keep an address or a device slot
+/// that another peer needs.
 const ANSWER_MS: u64 = 2_000;
-/// Milliseconds between the transmissions of a probe, in addition to the normal retransmissions.
+/// Milliseconds between the transmissions of a fast liveness check, in addition to the normal
+/// retransmissions.
 const REPEAT_MS: u64 = 750;
-/// Milliseconds after its start for which an unanswered probe also counts for new requests.
+/// Milliseconds after its start for which an unanswered fast liveness check also counts for new
+/// requests that need the peer's address.
 const VALID_MS: u64 = 3_000;
-/// Milliseconds between two probes of one holder for logins, however many logins there are.
+/// The minimum milliseconds between two fast liveness checks of one peer, however many logins need
+/// its address.
 const PAUSE_MS: u64 = 250;
-/// Milliseconds in which a login may start probes. With [`ANSWER_MS`] this bounds its wait.
+/// Milliseconds in which a login may start liveness checks of the peers that hold its address. With
+/// [`ANSWER_MS`] this bounds the login's wait.
 const START_MS: u64 = 400;
-/// The number of probes that one request starts at a time. Each changes a record, and all share one
-/// log entry.
+/// The maximum number of liveness checks of other peers that one request starts at a time. Each
+/// check changes a record, and all share one entry of the replicated log.
 pub(crate) const STARTS_MAX: usize = 32;
 
 /// The DPD state of an IKE SA.
@@ -48,11 +53,12 @@ pub(crate) struct Liveness {
     traffic_check_at: Option<Nanos>,
     /// The time of the peer's last sign of life.
     heard_at: Nanos,
-    /// Whether this member answered the peer's only IKE_AUTH request and has had no sign of life
-    /// since. Not part of the record: a new owner cannot know which ESP packets the previous owner
-    /// accepted.
+    /// Whether this cluster member answered the peer's only IKE_AUTH request and has had no sign of
+    /// life since. Not part of the record: a new owner (the active node after a failover) cannot
+    /// know which ESP packets the previous owner accepted.
     pub(crate) is_unconfirmed: bool,
-    /// The latest probe on behalf of another peer that needs its address. Not part of the record.
+    /// The latest fast liveness check of this peer, made because another peer needs its address.
+    /// Not replicated.
     probe: Option<Probe>,
 }
 
@@ -73,8 +79,8 @@ impl Liveness {
         self.traffic_check_at = ms.map(|ms| now.plus_ms(ms.saturating_sub(TRAFFIC_CHECK_MS)));
     }
 
-    /// Moves the next check to a random earlier time, or all peers that a new owner inherits would
-    /// be checked at once.
+    /// Moves the next DPD check to a random earlier time. Otherwise all peers would be checked at
+    /// once after a failover.
     pub(crate) fn add_jitter(&mut self, now: Nanos, random: &mut ChaCha20Rng) {
         if let Some(at) = self.check_at {
             let wait_ms = random.next_u64() % at.ms_since(now).max(1);
@@ -86,56 +92,63 @@ impl Liveness {
         self.traffic_check_at.or(self.check_at)
     }
 
-    /// Stops the expired timers. Returns whether it is time to ask the caller about ESP traffic,
-    /// and whether it is time for a check.
+    /// Stops the expired DPD timers. Returns whether it is time to ask the caller about ESP
+    /// traffic, and whether it is time for a DPD check.
     pub(crate) fn take_due(&mut self, now: Nanos) -> [bool; 2] {
         [&mut self.traffic_check_at, &mut self.check_at]
             .map(|at| at.take_if(|at| *at <= now).is_some())
     }
 
     /// Notes an ESP packet that arrived at some time after `since`. Returns whether the packet is a
-    /// sign of life, which it is not if it may be older than an unanswered probe.
+    /// sign of life, which it is not if it may be older than an unanswered liveness check.
     pub(crate) fn note_packet(&mut self, now: Nanos, since: Nanos) -> bool {
         // However old the packet is, it shows that the peer accepted our IKE_AUTH response.
         self.is_unconfirmed = false;
         self.open_probe(now).is_none_or(|probe| probe.started <= since)
     }
 
-    /// Returns the unanswered probe, if it is recent enough for a request that began to wait at
-    /// `since`.
+    /// Returns the peer's unanswered liveness check, if it is recent enough to count for another
+    /// peer's request that began to wait at `since`.
     fn open_probe(&self, since: Nanos) -> Option<Probe> {
         self.probe.filter(|it| self.heard_at <= it.started && since.ms_since(it.started) < VALID_MS)
     }
 
-    /// Returns whether the peer answered a probe that started in the last `ms` milliseconds.
+    /// Returns whether the peer answered a fast liveness check that started in the last `ms`
+    /// milliseconds.
     pub(crate) fn has_answered_probe(&self, now: Nanos, ms: u64) -> bool {
         self.probe.is_some_and(|it| self.heard_at > it.started && now.ms_since(it.started) < ms)
     }
 }
 
-/// The latest probe of a peer. It is not replicated: a new owner probes again.
+/// The times of the latest fast liveness check of a peer whose address another peer needs. The
+/// check is not replicated, and is repeated after a failover.
 #[derive(Clone, Copy, Debug)]
 struct Probe {
     started: Nanos,
     repeated: Nanos,
 }
 
-/// The liveness of a holder. For a resource with several holders, the greatest value applies.
+/// The liveness of a peer that holds an address or a device slot that another peer needs. For a
+/// resource with several holders, the greatest value applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Presence {
-    /// The holder did not answer, or its IKE SA is no longer in use.
+    /// The peer that holds a contested address did not answer its liveness check, or its IKE SA is
+    /// no longer in use.
     Gone,
-    /// The holder still has time to answer.
+    /// The peer that holds a contested address still has time to answer its liveness check.
     Pending,
-    /// The holder answered, or there was no time to ask it.
+    /// The peer that holds a contested address answered its liveness check, or there was no time to
+    /// send one.
     Present,
 }
 
-/// The context for one pass in which a waiting request checks the holders of the resource it needs.
+/// The state of one pass in which a waiting IKE request checks the liveness of the peers that hold
+/// the address or device slot that it needs.
 #[derive(Debug)]
 pub(crate) struct ProbePass {
     pub(crate) now: Nanos,
-    /// The time at which the request began to wait. Only later signs of life count.
+    /// The time at which an IKE request began to wait for the holders of its address. Only their
+    /// later signs of life count.
     pub(crate) since: Nanos,
     last_start: Nanos,
     pause_ms: u64,
@@ -143,21 +156,21 @@ pub(crate) struct ProbePass {
 }
 
 impl ProbePass {
-    /// Returns an inquiry that waits for 2.4 s at most, for a login that is handled again every few
-    /// milliseconds.
+    /// Starts a pass of liveness checks for a login that is processed again every few milliseconds,
+    /// and that waits for 2.4 s at most.
     pub(crate) const fn with_deadline(now: Nanos, since: Nanos) -> Self {
         let last_start = since.plus_ms(START_MS);
         Self { now, since, last_start, pause_ms: PAUSE_MS, starts_left: STARTS_MAX }
     }
 
-    /// Returns an inquiry for a request that may be handled again only when its sender retransmits
-    /// it.
+    /// Starts a pass of liveness checks for a request that may be processed again only when its
+    /// sender retransmits it.
     pub(crate) const fn without_deadline(now: Nanos, since: Nanos) -> Self {
         Self { now, since, last_start: Nanos::MAX, pause_ms: 0, starts_left: STARTS_MAX }
     }
 
-    /// Returns the state of a holder, and starts or advances its probe if the state is not known
-    /// yet.
+    /// Returns whether the peer of the IKE SA `holder` is alive, and starts or repeats a liveness
+    /// check if that is not known yet.
     pub(crate) fn probe(&mut self, cx: &mut SaContext<'_>, holder: IkeSpi) -> Presence {
         let Self { now, since, .. } = *self;
         let Some(sa) = cx.sas.by_spi.get(&holder) else { return Presence::Gone };
@@ -193,8 +206,8 @@ impl ProbePass {
 }
 
 impl IkeSa {
-    /// Returns whether the peer is being deleted or has failed its probe, and so must give way to a
-    /// request that began to wait at `since`.
+    /// Returns whether the IKE SA is being deleted or its peer has failed a liveness check, so that
+    /// it must give up its address to a request that began to wait at `since`.
     pub(crate) fn is_silent(&self, now: Nanos, since: Nanos) -> bool {
         let has_failed = |probe: Probe| now.ms_since(probe.started) >= ANSWER_MS;
         self.phase == Phase::Closing
@@ -202,8 +215,8 @@ impl IkeSa {
                 && self.liveness.open_probe(since).is_some_and(has_failed)
     }
 
-    /// Checks the liveness of a peer without waiting for the result. Peers with a lease are left to
-    /// [`Inquiry::probe`], because thousands of them may share one identity.
+    /// Sends a liveness check to a peer without waiting for the result. Peers with a pool address
+    /// are left to [`ProbePass::probe`], because thousands of them may share one identity.
     pub(crate) fn check_liveness_unless_leased(&mut self, cx: &mut SaContext<'_>) {
         if self.lease.is_empty() {
             self.send_liveness_check(cx);

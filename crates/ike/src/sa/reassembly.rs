@@ -43,8 +43,8 @@ impl Reassembly {
     /// Adds a fragment to the message in `slot`. Returns the whole message once it is complete.
     ///
     /// # Errors
-    /// [`InvalidFragment`] if the fragment's numbers are invalid, it is a duplicate, its fragment total is
-    /// lower than that of earlier fragments, or the message exceeds the limits.
+    /// [`InvalidFragment`] if the fragment's numbers are invalid, it is a duplicate, its fragment
+    /// total is lower than that of earlier fragments, or the message exceeds the limits.
     pub(crate) fn accept(
         slot: &mut Option<Self>,
         now: Nanos,

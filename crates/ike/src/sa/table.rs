@@ -49,7 +49,7 @@ pub(crate) struct SaTable {
     pub(crate) leases: Leases,
     /// Whether more IKE SAs remain to be restored, so that not all held addresses are known yet.
     pub(crate) is_partial: bool,
-    /// The budget for requests on established IKE SAs.
+    /// The rate limit for peers' requests on established IKE SAs.
     pub(crate) requests: FairRate,
 }
 
@@ -81,7 +81,8 @@ impl SaTable {
         }
     }
 
-    /// Empties the table and returns its contents. The spent budget and `is_partial` are kept.
+    /// Empties the table of IKE SAs and returns its contents. The state of the request rate limit
+    /// and the `is_partial` flag are kept.
     pub(crate) fn clear(&mut self) -> Self {
         let mut removed = std::mem::replace(self, Self::new());
         std::mem::swap(&mut self.requests, &mut removed.requests);
@@ -140,7 +141,7 @@ impl SaTable {
         None
     }
 
-    /// Inserts an IKE SA into the table and marks it for export.
+    /// Inserts an IKE SA into the table and marks it to be written to its replicated record.
     pub(crate) fn keep(&mut self, out: &mut Outbox, sa: impl Into<Box<IkeSa>>) {
         let sa = sa.into();
         out.step.dirty.insert(sa.local_spi);

@@ -66,8 +66,8 @@ pub struct ClientConfig {
     /// Whether the client announces EAP-only authentication (RFC 5998). It still requires the
     /// gateway's AUTH payload.
     pub eap_only: bool,
-    /// The number of IKE_AUTH responses after which the client abandons the login, and how it does
-    /// so.
+    /// The number of IKE_AUTH responses after which the test client abandons its login, and the way
+    /// in which it does so.
     pub leaves_after: Option<(u32, AbortMethod)>,
     /// Whether the client sends a certificate request.
     pub asks_for_certificate: bool,
@@ -225,8 +225,8 @@ struct Auth {
     rounds: u32,
     messages: Vec<Vec<u8>>,
     repeat: Repeat,
-    /// The gateway's authentication from the first IKE_AUTH response. `id_r` is the body of its
-    /// IDr.
+    /// The proof that the gateway authenticated in its first IKE_AUTH response. `id_r` is the body
+    /// of the gateway's IDr payload.
     gateway: Option<Authenticated>,
     id_r: Vec<u8>,
 }
@@ -244,7 +244,8 @@ impl Repeat {
         Self { attempt: 0, at: now.plus_ms(schedule.first_ms as u64), schedule }
     }
 
-    /// Returns `None` if nothing is due, `Some(true)` to retransmit, and `Some(false)` to give up.
+    /// Polls a handshake's retransmission timer. Returns `None` if nothing is due, `Some(true)` to
+    /// retransmit, and `Some(false)` to give up.
     fn due(&mut self, now: Nanos) -> Option<bool> {
         if now < self.at {
             return None;
@@ -421,8 +422,8 @@ impl Client {
         }
     }
 
-    /// Returns the next output step. A client commits nothing, so its datagrams may be sent
-    /// immediately.
+    /// Returns the test client's next batch of output. A client commits nothing, so its datagrams
+    /// may be sent immediately.
     pub fn poll_ready(&mut self) -> Option<Ready> {
         if let Some(datagram) = self.datagrams.pop_front() {
             self.readies += 1;

@@ -11,17 +11,18 @@ use crate::sa::IkeSa;
 /// A deliberate corruption of one field of a restored IKE SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
-    /// The last IV is treated as unused.
+    /// An injected fault: the restored IKE SA treats its last IV as unused.
     IvBehind,
-    /// The response to the peer's last request is lost.
+    /// An injected fault: the restored IKE SA loses its response to the peer's last request.
     AnswerForgotten,
-    /// The peer's last request is treated as unhandled.
+    /// An injected fault: the restored IKE SA treats the peer's last request as unhandled.
     AnsweredBehind,
-    /// The peer's next request is treated as already handled.
+    /// An injected fault: the restored IKE SA treats the peer's next request as already handled.
     AnsweredAhead,
-    /// The outstanding request is lost, but its Message ID stays used.
+    /// An injected fault: the restored IKE SA loses its outstanding request, whose Message ID stays
+    /// used.
     RequestForgotten,
-    /// The Message ID of our last request is treated as unused.
+    /// An injected fault: the restored IKE SA treats the Message ID of our last request as unused.
     RequestBehind,
 }
 

@@ -17,10 +17,11 @@ use crate::{Change, Datagram, Ike, IkeConfig, IkeSpi};
 /// Milliseconds within which a login succeeds on a network without loss, unless a test sets
 /// [`Pair::login_ms`].
 const LOGIN_MS: u64 = 3_000;
-/// Milliseconds within which a login is refused on such a network. Android waits no longer for an
-/// answer.
+/// Milliseconds within which a login is refused on a network without loss. Android waits no longer
+/// for an answer.
 const REFUSAL_MS: u64 = 15_000;
-/// Milliseconds within which every wait ends. Both ends give up on a request sooner.
+/// Milliseconds of virtual time within which every wait in a test must end. Both ends give up on a
+/// request sooner.
 const WAIT_MS: u64 = 300_000;
 /// The maximum number of steps in one wait, which applies even if virtual time stands still.
 const WAIT_STEPS: u32 = 100_000;
@@ -107,7 +108,7 @@ enum End {
 pub struct Pair {
     /// The gateway's state machine.
     pub gateway: Ike,
-    /// The client.
+    /// The test client that connects to the gateway.
     pub client: Client,
     /// The current virtual time.
     pub now: Nanos,
@@ -231,7 +232,8 @@ impl Pair {
         self.advance();
     }
 
-    /// Runs through a fixed number of events, however far apart they are.
+    /// Runs the simulation through a fixed number of timer and datagram events, however far apart
+    /// they are.
     pub fn run_events(&mut self, count: u64) {
         (0..count).for_each(|_| self.advance());
     }

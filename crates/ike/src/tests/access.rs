@@ -78,8 +78,8 @@ fn connection_of(pair: &Pair) -> Option<String> {
     pair.gateway.sas().next().map(|sa| sa.connection)
 }
 
-/// Returns the verdict of `config` on the only SA, after checking that the preview, the owner and a
-/// new owner agree.
+/// Returns what `config` does to the only IKE SA (keep, move or end it), after checking that the
+/// preview, the running gateway and a gateway after a failover agree.
 fn verdict(pair: &mut Pair, config: &IkeConfig) -> Verdict {
     let spi = the_ike_sa(pair);
     let (connections, users) = (config.connections.clone(), config.users.clone());
@@ -157,7 +157,7 @@ fn a_peer_cannot_reach_a_broader_connection_by_its_choice_of_algorithms() {
 }
 
 #[test]
-fn user_names_match_in_their_normal_form() {
+fn user_names_match_remote_id_after_normalization() {
     let client = device(Peer::new(r"OFFICE\Bob", &["builder"]));
     let pair = log_in(gateway(&["radius", r"radius office\BOB"]), client);
     assert_eq!(connection_of(&pair).unwrap(), r"radius office\BOB");
@@ -167,7 +167,7 @@ fn user_names_match_in_their_normal_form() {
 }
 
 #[test]
-fn an_unconfirmed_name_gets_neither_its_named_connection_nor_a_broader_one() {
+fn user_name_that_radius_did_not_confirm_gets_neither_its_connection_nor_a_broader_one() {
     for (named, wanted) in [("radius eve", None), ("radius bob", Some("radius"))] {
         let config = gateway(&["radius", named]);
         let mut scene = Scene::new(config, device(laptop()), Directory::ProposesTls);
@@ -179,7 +179,7 @@ fn an_unconfirmed_name_gets_neither_its_named_connection_nor_a_broader_one() {
 }
 
 #[test]
-fn below_level_15_the_first_connection_wins_and_the_upgrade_ends_no_session() {
+fn first_matching_connection_wins_in_an_old_cluster_and_the_upgrade_ends_no_session() {
     let config = gateway(&["psk", "psk client@example.org"]);
     let mut pair = log_in_at(RecordFormat::Accounts, config.clone(), peer_for("psk").0);
     assert_eq!(connection_of(&pair).unwrap(), "psk");
@@ -190,7 +190,7 @@ fn below_level_15_the_first_connection_wins_and_the_upgrade_ends_no_session() {
 }
 
 #[test]
-fn remote_id_wildcards_do_not_match_below_level_15() {
+fn remote_id_wildcards_do_not_match_until_all_members_are_upgraded() {
     for wildcard in ["psk %any", "psk *", "psk *@example.org"] {
         let connection_at = |format, descriptions: &[&str]| {
             connection_of(&log_in_at(format, gateway(descriptions), peer_for("psk").0))
@@ -202,7 +202,7 @@ fn remote_id_wildcards_do_not_match_below_level_15() {
 }
 
 #[test]
-fn below_level_15_remote_id_is_the_literal_name_and_the_upgrade_ends_no_session() {
+fn remote_id_is_a_literal_name_in_an_old_cluster_and_the_upgrade_ends_no_session() {
     let name = |text: &str| Identity::Fqdn(text.to_owned());
     let email = |text: &str| Identity::Email(text.to_owned());
     for (remote_id, literal, meant) in [
@@ -233,14 +233,14 @@ fn below_level_15_remote_id_is_the_literal_name_and_the_upgrade_ends_no_session(
 }
 
 #[test]
-fn a_plain_remote_id_has_no_separate_legacy_meaning() {
+fn remote_id_without_wildcards_is_parsed_the_same_as_in_older_releases() {
     for text in ["branch", "@branch", "b@a.org", "keyid:a ", "10.0.0.7", "fd00::7", "O=A, CN=b"] {
         assert_eq!(Identity::parse_previous_remote(text), None, "{text}");
     }
 }
 
 #[test]
-fn a_wildcard_or_a_prefix_does_not_match_a_responder_below_level_15() {
+fn remote_id_wildcard_or_prefix_matches_no_responder_until_all_members_are_upgraded() {
     for wildcard in ["psk %any", "psk *@example.org", "psk email:client@example.org"] {
         for (format, is_up) in [(RecordFormat::Accounts, false), (RecordFormat::Newest, true)] {
             let mut pair = Pair::new(gateway(&[wildcard]), client(), 5);
@@ -253,7 +253,7 @@ fn a_wildcard_or_a_prefix_does_not_match_a_responder_below_level_15() {
 }
 
 #[test]
-fn remote_id_any_ranks_like_no_remote_id_from_level_15_on() {
+fn remote_id_any_has_the_same_priority_as_no_remote_id_in_an_upgraded_cluster() {
     for order in [["psk", "psk %any"], ["psk %any", "psk"]] {
         let pair = log_in(gateway(&order), peer_for("psk").0);
         assert_eq!(connection_of(&pair).unwrap(), order[0]);
@@ -327,7 +327,7 @@ fn a_session_moves_to_a_new_narrower_connection_only_if_its_selectors_are_allowe
 }
 
 #[test]
-fn a_new_owner_removes_a_child_sa_outside_the_changed_selectors() {
+fn new_active_node_removes_a_child_sa_outside_the_changed_selectors() {
     let (mut pair, mut config) = (connected(2), config());
     config.connections[0].local_ts = vec![TrafficSelector::host([192, 0, 2, 1].into())];
     let found = verdict(&mut pair, &config);
@@ -424,7 +424,7 @@ fn a_connection_is_shadowed_only_by_an_equivalent_earlier_connection() {
 }
 
 #[test]
-fn connection_reassignments_at_level_15_are_predicted() {
+fn config_check_predicts_which_peers_get_another_connection_after_the_upgrade() {
     let changes = |descriptions: &[&str]| {
         let config = gateway(descriptions);
         let changes = changed_by_level(&config.connections, &config.users).into_iter();

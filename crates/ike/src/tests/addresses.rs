@@ -229,7 +229,7 @@ fn for_domain(name: &str, remote: TrafficSelector) -> Connection {
 }
 
 #[test]
-fn a_wildcard_remote_id_grants_its_connections_addresses_only_from_level_15_on() {
+fn wildcard_remote_id_grants_its_connections_addresses_only_in_an_upgraded_cluster() {
     for (format, expected) in
         [(RecordFormat::Accounts, vec![]), (RecordFormat::Newest, vec![inner(5)])]
     {

@@ -23,7 +23,8 @@ const ROUND_TRIP_MS: u64 = 100;
 const SLOW: RetransmitSchedule =
     RetransmitSchedule { first_ms: 4_000, longest_ms: 60_000, attempts: 5 };
 
-/// A gateway whose jobs run one after another, each for its estimated time.
+/// A simulated gateway with many clients. Its public-key operations run one after another, each for
+/// its estimated time.
 struct Crowd {
     gateway: Ike,
     committed: Committed,
@@ -127,7 +128,7 @@ impl Crowd {
         }
     }
 
-    /// Lets 50 ms pass.
+    /// Advances the simulated gateway and its clients by 50 ms.
     fn tick(&mut self) {
         self.now = self.now.plus_ms(50);
         let now = self.now;

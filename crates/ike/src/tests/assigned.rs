@@ -19,7 +19,7 @@ fn with_server(pool: AddressPool) -> Crowd {
     Crowd::new(config)
 }
 
-/// Logs a device in as `name`, which the server accepts with these terms.
+/// Logs a device in as `name`, which the RADIUS server accepts with these authorization attributes.
 fn log_in(
     crowd: &mut Crowd,
     name: &str,
@@ -72,7 +72,7 @@ fn an_assigned_address_is_not_inherited_by_claiming_the_name_of_its_silent_holde
 }
 
 #[test]
-fn a_fixed_address_needs_a_proven_name() {
+fn fixed_pool_address_is_given_only_if_the_user_name_was_authenticated() {
     let fixed = vec![(Identity::Fqdn("admin".to_owned()), inner(7))];
     let mut crowd = with_server(AddressPool { fixed, ..pool() });
     let lease = log_in(&mut crowd, "admin", wishing(at(1), inner(7)), unproven());
@@ -107,7 +107,7 @@ fn a_fixed_address_that_another_peer_holds_is_reported_with_its_holder() {
 }
 
 #[test]
-fn a_user_who_gets_no_address_is_not_reported_to_have_a_substitute() {
+fn refusal_report_names_no_substitute_address_if_the_user_got_no_pool_address() {
     let fixed = vec![(Identity::Fqdn("ann".to_owned()), inner(7))];
     let mut crowd = with_server(AddressPool { fixed, reserved: vec![range(1, 3)], ..pool() });
     assert_eq!(log_in(&mut crowd, "ann", at(1), Authorization::default()), [inner(7)]);
@@ -152,7 +152,7 @@ fn reserved_addresses_go_only_to_users_for_whom_they_are_assigned_or_fixed() {
 }
 
 #[test]
-fn an_assigned_address_outside_the_pool_is_reported_and_replaced_only_without_reserved() {
+fn radius_address_outside_the_pool_is_reported_and_replaced_unless_the_pool_reserves_some() {
     for (reserved, is_replaced) in [
         (vec![], true),
         (vec![range(1, 1)], true),
@@ -183,7 +183,7 @@ fn an_assigned_ipv6_address_is_treated_like_an_ipv4_address() {
 }
 
 #[test]
-fn an_unproven_name_does_not_count_against_the_real_users_device_limit() {
+fn unauthenticated_user_name_does_not_count_against_the_real_users_device_limit() {
     let mut crowd = with_server(AddressPool { devices_per_user: 1, ..pool() });
     assert_eq!(log_in(&mut crowd, "bob", at(1), unproven()).len(), 1);
     assert_eq!(log_in(&mut crowd, "bob", at(2), Authorization::default()).len(), 1);

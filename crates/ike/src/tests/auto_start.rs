@@ -11,7 +11,7 @@ fn outcomes(pair: &mut Pair) -> Vec<Outcome> {
     std::iter::from_fn(|| pair.gateway.poll_outcome()).collect()
 }
 
-/// Returns a pair that is not connected yet.
+/// Returns a simulated gateway and client that are not connected yet.
 fn apart(seed: u64) -> Pair {
     Pair::new(config(), client(), seed)
 }
@@ -57,7 +57,7 @@ fn initiating_a_connection_establishes_exactly_one_ike_sa() {
 }
 
 #[test]
-fn a_new_owner_completes_an_initiation_after_a_failover() {
+fn new_active_node_completes_an_initiation_after_a_failover() {
     let mut pair = apart(701);
     dial(&mut pair);
     // Run until our IKE_AUTH request is committed, then crash before it is sent.
@@ -182,7 +182,8 @@ fn initiating_an_unknown_or_incomplete_connection_fails() {
     assert_eq!(Start::ALL.map(Start::name), ["never", "on-traffic", "now"]);
 }
 
-/// Returns a pair whose client has ten subnets, with one Child SA per subnet pair.
+/// Returns a simulated gateway and a client that has ten subnets, with one Child SA per subnet
+/// pair.
 fn sites() -> Pair {
     let subnet = |third| TrafficSelector::prefix([10, 77, third, 0].into(), 24);
     let own = |last| TrafficSelector::host([198, 51, 100, last].into());

@@ -215,8 +215,8 @@ fn initiating_without_a_usable_certificate_reports_no_credential() {
     assert_eq!(outcomes, [Outcome::InitiationFailed { connection, reason }]);
 }
 
-/// The same identity from another address is the same peer, because nobody else has its
-/// certificate.
+/// Checks that a login with the same certificate identity from another address counts as the same
+/// peer, because nobody else has its certificate.
 #[test]
 fn a_certificate_proves_an_identity_but_a_shared_psk_does_not() {
     let config = gateway();

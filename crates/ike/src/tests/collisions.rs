@@ -82,7 +82,7 @@ fn crossing_child_sa_delete_and_rekey_leave_both_ends_consistent() {
 }
 
 #[test]
-fn a_child_sa_deleted_while_it_is_rekeyed_leaves_nothing() {
+fn deleting_a_child_sa_during_its_rekey_also_deletes_its_replacement() {
     for seed in 503..513 {
         let mut pair = connected(seed);
         let (now, child) = (pair.now, the_child(&pair));
@@ -98,10 +98,11 @@ fn a_child_sa_deleted_while_it_is_rekeyed_leaves_nothing() {
     }
 }
 
-/// The peer moves its Child SAs to the new IKE SA when it responds. Deleting only the old IKE SA
-/// would leave them installed there.
+/// Checks that deleting an IKE SA during its rekey also deletes the new IKE SA. The peer moves its
+/// Child SAs to the new IKE SA when it responds, so deleting only the old one would leave them
+/// installed there.
 #[test]
-fn an_ike_sa_deleted_while_it_is_rekeyed_leaves_nothing() {
+fn deleting_an_ike_sa_during_its_rekey_also_deletes_its_replacement() {
     for seed in 520..540 {
         let mut pair = connected(seed);
         let (now, ours) = (pair.now, the_ike_sa(&pair));
@@ -162,7 +163,8 @@ fn rekey_collisions_resolve_on_a_lossy_network() {
     }
 }
 
-/// The response to the peer's rekey is lost, and the next owner rekeys the same Child SA.
+/// Checks that one Child SA remains if the response to the peer's rekey is lost and the gateway
+/// rekeys the same Child SA after a failover.
 #[test]
 fn rekeying_a_child_sa_after_a_lost_rekey_response_leaves_one_child_sa() {
     for seed in 700..740 {

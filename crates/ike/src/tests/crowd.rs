@@ -30,7 +30,8 @@ pub(super) struct Crowd {
     /// gateway).
     under_way: VecDeque<(Nanos, Option<IpAddr>, Datagram)>,
     pub(super) remarks: Vec<Remark>,
-    /// The user name and the terms with which the RADIUS server accepts the next login.
+    /// The user name and the authorization attributes with which the simulated RADIUS server
+    /// accepts the next login.
     pub(super) accept: (String, Authorization),
     /// The number of clients so far, which makes each seed unique.
     clients: u64,
@@ -81,7 +82,8 @@ impl Crowd {
         self.held_by(address).iter().map(|selector| selector.addresses.first()).collect()
     }
 
-    /// Runs a whole login; see [`Self::finish`].
+    /// Runs a peer's whole login, and returns the inner addresses that it got; see
+    /// [`Self::finish`].
     pub(super) fn log_in(&mut self, peer: ClientConfig) -> Vec<IpAddr> {
         let address = self.start(peer);
         self.finish(address)

@@ -24,7 +24,8 @@ pub(super) fn range(first: u8, last: u8) -> AddressRange {
     AddressRange::V4([10, 9, 0, first].into(), [10, 9, 0, last].into())
 }
 
-/// Returns a device with the default identity at the outer address `n`.
+/// Returns the configuration of a test client with the default identity at outer address number
+/// `n`.
 pub(super) fn at(n: u8) -> ClientConfig {
     device([198, 51, 100, n].into())
 }
@@ -160,7 +161,7 @@ fn probing_a_lease_holder_retransmits_its_outstanding_request_immediately() {
 }
 
 #[test]
-fn a_holder_whose_ike_sa_was_just_rekeyed_delays_no_login() {
+fn login_is_not_delayed_by_a_pool_address_holder_whose_ike_sa_was_just_rekeyed() {
     let mut crowd = Crowd::new(gateway(pool()));
     let first = crowd.log_in(at(1));
     rekey_and_vanish(&mut crowd, 1);

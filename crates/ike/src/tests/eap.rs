@@ -99,7 +99,7 @@ fn an_eap_login_survives_a_failover_after_any_response() {
 }
 
 #[test]
-fn a_new_owner_resends_an_eap_response_that_was_committed_but_not_sent() {
+fn new_active_node_resends_an_eap_response_that_was_committed_but_not_sent() {
     for answered in 1..=5 {
         let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 4);
         pair.client.connect(pair.now);
@@ -155,7 +155,7 @@ fn a_mistyped_password_can_be_retried_after_a_delay() {
 }
 
 #[test]
-fn a_wrong_password_leaves_nothing_behind() {
+fn eap_login_with_a_wrong_password_leaves_no_sa_and_no_record() {
     for name in ["alice", "mallory"] {
         let guesses = user(name, &["a", "b", "c", "wonderland"]);
         let mut pair = Pair::new(gateway(Offer::Passwords), guesses, 8);
@@ -522,7 +522,7 @@ fn password_guessing_across_logins_is_throttled_per_source() {
     assert!(connect(&mut pair, 22, "wonderland").0, "{:?}", pair.gateway.counters());
 }
 
-/// Logs in through a RADIUS server that grants these terms.
+/// Logs in through a RADIUS server that grants these authorization attributes.
 fn granted(terms: &Authorization, seed: u64) -> (Pair, Vec<SessionEvent>) {
     let mut pair = Pair::new(gateway(Offer::Relay), user("bob", &["builder"]), seed);
     let mut server = Server(None);

@@ -82,7 +82,7 @@ fn a_client_that_stays_on_port_500_gets_plain_esp_despite_nat_detection() {
 }
 
 #[test]
-fn every_suite_connects_and_rekeys() {
+fn ike_sa_is_established_and_rekeyed_with_every_algorithm_suite() {
     let gcm = |group, prf| IkeSuite {
         encryption: IkeEncryption::Gcm(AeadAlgorithm::Aes128Gcm16),
         integrity: None,
@@ -314,7 +314,7 @@ fn a_dual_stack_child_sa_keeps_its_selectors_through_failover_and_rekey() {
 }
 
 #[test]
-fn esn_follows_the_policy() {
+fn esn_is_negotiated_as_the_connections_esn_policy_requires() {
     for (policy, offered, expected) in [
         (EsnPolicy::Never, true, Some(false)),
         (EsnPolicy::Allow, false, Some(false)),
@@ -354,7 +354,7 @@ fn long_ike_messages_are_fragmented() {
 }
 
 #[test]
-fn cookies_are_demanded_above_the_threshold() {
+fn ike_cookies_are_demanded_above_the_half_open_sa_threshold() {
     let mut ours = config();
     ours.half_open_cookie_threshold = 0;
     let mut pair = Pair::new(ours, client(), 13);

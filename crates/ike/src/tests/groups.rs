@@ -73,8 +73,8 @@ fn a_changed_pfs_group_of_the_peer_is_learned_again() {
     }
 }
 
-/// The peer asks for another group each time and accepts none. Unlimited retries would keep both
-/// sides busy.
+/// Checks that a rekey is postponed if the peer asks for another group each time and accepts none.
+/// Unlimited retries would keep both sides busy.
 #[test]
 fn a_rekey_is_postponed_after_repeated_invalid_ke_payload_responses() {
     let mut pair = connected(712);

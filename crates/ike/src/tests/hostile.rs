@@ -33,7 +33,7 @@ fn fingerprint(committed: &Committed) -> (Vec<Vec<u8>>, usize) {
 }
 
 #[test]
-fn damaged_datagrams_change_nothing() {
+fn corrupted_ike_datagrams_do_not_change_any_sa() {
     let (mut pair, sent) = session();
     let before = fingerprint(&pair.committed);
     for original in sent.iter().filter(|datagram| datagram.local_port == 4500) {
@@ -79,7 +79,7 @@ fn every_message_for_a_deleted_ike_sa_is_counted() {
 }
 
 #[test]
-fn replayed_sessions_change_nothing() {
+fn replayed_ike_messages_do_not_change_any_sa() {
     let (mut pair, sent) = session();
     let before = fingerprint(&pair.committed);
     for datagram in &sent {
@@ -157,7 +157,8 @@ fn unknown_critical_payloads_are_refused_and_harmless() {
     assert_eq!(pair.gateway.sas().count(), 1);
 }
 
-/// Covers both a request and a response (RFC 6989 section 2.5).
+/// Checks that an invalid Diffie-Hellman public value in a request or a response ends the IKE SA
+/// (RFC 6989 section 2.5).
 #[test]
 fn an_illegal_public_value_ends_the_ike_sa_on_both_sides() {
     let group = holdfast_crypto::Group::Curve25519;
@@ -214,7 +215,7 @@ proptest! {
     }
 
     #[test]
-    fn mutated_inits_never_panic(
+    fn mutated_ike_sa_init_requests_never_panic(
         edits in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..12),
         cut in any::<Option<prop::sample::Index>>(),
     ) {

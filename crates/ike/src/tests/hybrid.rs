@@ -100,7 +100,7 @@ fn a_hybrid_ike_sa_survives_failovers_and_is_rekeyed_by_the_new_owner() {
 }
 
 #[test]
-fn a_new_owner_completes_our_half_finished_hybrid_ike_rekey() {
+fn new_active_node_completes_our_half_finished_hybrid_ike_rekey() {
     let mut pair = connected(831);
     let ike = the_ike_sa(&pair);
     pair.gateway.rekey_ike(pair.now, ike).unwrap();

@@ -85,7 +85,7 @@ fn a_hybrid_child_sa_rekey_survives_a_failover_at_any_step() {
 }
 
 #[test]
-fn a_new_owner_completes_our_half_finished_hybrid_child_sa_rekey() {
+fn new_active_node_completes_our_half_finished_hybrid_child_sa_rekey() {
     let mut pair = connected(config(), 1_530);
     let (ike, child) = (super::the_ike_sa(&pair), the_child(&pair));
     rekey(&mut pair, true);

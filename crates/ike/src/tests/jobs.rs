@@ -5,8 +5,8 @@ use crate::testing::certificates::{CA, CLIENT, GATEWAY_RSA, OTHER_CA, credential
 use crate::testing::{ClientConfig, Pair};
 use crate::{Identity, Job, LocalAuth, Outcome, Refusal, RemoteAuth};
 
-/// Returns a pair that needs four jobs: two key exchanges, the client's certificate, and the
-/// gateway's signature.
+/// Returns a gateway and a client whose handshake needs four public-key operations: two key
+/// exchanges, the check of the client's certificate, and the gateway's signature.
 fn pair() -> Pair {
     let mut pair = unconnected_pair("aes256gcm16-prfsha256-curve25519-ke1_mlkem768");
     pair.client.connect(pair.now);
@@ -53,7 +53,7 @@ fn answers(pair: &Pair) -> usize {
 }
 
 #[test]
-fn retransmissions_during_a_job_cause_no_work_and_no_answer() {
+fn ike_retransmissions_are_ignored_while_an_offloaded_crypto_job_runs() {
     let mut pair = pair();
     for _ in 0..4 {
         let job = next_job(&mut pair);
@@ -68,7 +68,7 @@ fn retransmissions_during_a_job_cause_no_work_and_no_answer() {
 }
 
 #[test]
-fn a_retransmission_repeats_a_job_whose_result_was_discarded() {
+fn ike_retransmission_restarts_a_crypto_job_whose_result_was_discarded() {
     let mut pair = pair();
     for _ in 0..4 {
         let result = next_job(&mut pair).run();
@@ -79,7 +79,7 @@ fn a_retransmission_repeats_a_job_whose_result_was_discarded() {
 }
 
 #[test]
-fn a_result_that_arrives_after_its_sa_is_gone_changes_nothing() {
+fn crypto_job_result_is_ignored_after_its_half_open_sa_is_gone() {
     for (done, expires) in (0..4).flat_map(|done| [(done, false), (done, true)]) {
         let mut pair = pair();
         run_jobs(&mut pair, done);
@@ -129,8 +129,8 @@ fn a_certificate_verification_result_is_not_reused_for_a_different_request() {
     assert_eq!(pair.gateway.counters().refused(Refusal::CertificateIdentity), 1);
 }
 
-/// Returns a pair whose gateway initiates, with three jobs: the key exchange, its signature, and
-/// the peer's certificate.
+/// Returns a client and a gateway that initiates, which needs three public-key operations: the key
+/// exchange, its signature, and the check of the peer's certificate.
 fn initiating_pair() -> Pair {
     let mut pair = unconnected_pair("aes256gcm16-prfsha256-curve25519");
     pair.gateway.initiate_connection(pair.now, "road", super::CLIENT.into()).unwrap();
@@ -143,7 +143,7 @@ fn is_dialled(pair: &mut Pair) -> bool {
 }
 
 #[test]
-fn an_initiator_offloads_the_work_that_responses_cause_and_survives_discarded_results() {
+fn ike_initiator_offloads_its_crypto_jobs_and_connects_despite_discarded_results() {
     let mut pair = initiating_pair();
     for jobs in [2, 1] {
         // The response to the retransmitted request starts again with its first job.

@@ -176,7 +176,8 @@ fn a_peer_without_a_pool_address_gets_no_child_sa() {
     assert_eq!(pair.client.children().count(), 0);
 }
 
-/// A peer of a connection without a pool holds an address inside the pool's range.
+/// Checks that the pool does not lease an address that a peer of a connection without a pool
+/// already holds.
 #[test]
 fn an_address_held_by_a_peer_of_another_connection_is_not_leased() {
     let mut config = leasing(AddressPool {

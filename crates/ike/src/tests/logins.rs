@@ -257,7 +257,7 @@ fn without_a_radius_connection_only_non_password_methods_are_relayed() {
 }
 
 #[test]
-fn below_level_15_the_first_connection_decides_where_passwords_are_checked() {
+fn first_connection_selects_local_or_radius_passwords_until_all_members_are_upgraded() {
     for (kinds, is_in) in [(["eap", "radius"], false), (["eap-tls", "radius"], true)] {
         let mut scene = Scene::new(gateway(&kinds), device(bob()), Directory::ProposesMschapv2);
         scene.pair.gateway.set_record_format(RecordFormat::Accounts);
@@ -266,7 +266,7 @@ fn below_level_15_the_first_connection_decides_where_passwords_are_checked() {
 }
 
 #[test]
-fn a_new_owner_continues_a_local_or_radius_login_after_any_response() {
+fn new_active_node_continues_a_local_or_radius_login_after_any_response() {
     let anonymous = Peer { identity: String::new(), ..alice() };
     for (peer, name, is_by_server) in [(anonymous, "alice", false), (bob(), "bob", true)] {
         for response in 1..=4 {
@@ -313,7 +313,7 @@ fn the_gateway_uses_its_certificate_unless_the_clients_id_selects_a_psk_connecti
 }
 
 #[test]
-fn a_name_is_unproven_if_the_radius_server_used_a_method_that_hides_it() {
+fn user_name_counts_as_unauthenticated_if_the_radius_eap_method_hides_it() {
     for (peer, is_unproven) in [(bob(), false), (laptop(), true)] {
         let mut scene = Scene::new(gateway(&["radius"]), device(peer), Directory::ProposesTls);
         scene.run_to_response(1);
@@ -416,7 +416,7 @@ fn a_refused_login_is_reported_once() {
 }
 
 #[test]
-fn a_refusal_in_the_last_round_names_the_user() {
+fn refusal_of_the_last_ike_auth_request_of_an_eap_login_reports_the_user_name() {
     let mut config = gateway(&["eap"]);
     config.connections[0].remote_identity = Some("carol".parse().unwrap());
     let mut scene = Scene::new(config, device(alice()), Directory::IsSilent);

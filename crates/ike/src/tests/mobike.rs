@@ -56,7 +56,8 @@ fn mobike_stays_enabled_after_a_failover_and_an_ike_rekey() {
     assert_eq!(place(&pair, child), ELSEWHERE);
 }
 
-/// RFC 4555 section 3.9.
+/// Checks that NO_NATS_ALLOWED makes the gateway refuse an IKE SA through a NAT (RFC 4555 section
+/// 3.9).
 #[test]
 fn no_nats_allowed_refuses_an_ike_sa_through_a_nat() {
     let theirs = ClientConfig { forbids_nat: true, pretend_nat: false, ..client() };

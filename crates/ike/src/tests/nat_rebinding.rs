@@ -69,7 +69,8 @@ fn an_ike_rekey_or_delete_from_a_new_address_also_updates_the_child_sas() {
     }
 }
 
-/// A Child SA's record cannot be updated in place while an older member may not support that.
+/// Checks that an address change rekeys the Child SA while an older cluster member may be unable to
+/// update the SA's record in place.
 #[test]
 fn with_the_old_record_format_an_address_change_rekeys_the_child_sa() {
     let mut pair = connected(46);
@@ -87,7 +88,8 @@ fn with_the_old_record_format_an_address_change_rekeys_the_child_sa() {
     assert_agreement(&mut pair);
 }
 
-/// An attacker intercepts a packet from the peer and forwards it from the attacker's own address.
+/// Checks that the peer's next packet undoes an address change that an attacker caused by
+/// forwarding an intercepted packet from another address.
 #[test]
 fn a_spoofed_address_change_is_undone_by_the_peers_next_packet() {
     let mut pair = connected(47);

@@ -1,5 +1,5 @@
-//! Tests for reestablishment, in which a new owner initiates IKE SAs to replace those that it took
-//! over.
+//! Tests for reestablishment, in which a new owner (the active node after a failover) initiates IKE
+//! SAs to replace those that it took over.
 
 use holdfast_crypto::Group;
 use holdfast_ipsec::{Selectors, TrafficSelector};

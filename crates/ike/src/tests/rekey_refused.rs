@@ -103,7 +103,7 @@ fn sas_of_a_client_that_refuses_rekeys_are_kept_until_the_client_rekeys_them() {
 }
 
 #[test]
-fn a_rekey_that_a_client_refuses_after_a_failover_reports_left_to_peer() {
+fn rekey_that_a_client_refuses_after_a_failover_is_reported_as_left_to_the_client() {
     for (stubborn, seed) in WAYS.into_iter().zip(1_410..) {
         let mut pair = connected(stubborn, seed);
         let (ike, child) = (the_ike_sa(&pair), the_child(&pair));
@@ -119,7 +119,7 @@ fn a_rekey_that_a_client_refuses_after_a_failover_reports_left_to_peer() {
     }
 }
 
-/// A client that neither answers nor sends anything is dead.
+/// Checks that a client that neither answers a rekey nor sends anything is removed as dead.
 #[test]
 fn a_dead_client_is_removed_and_not_treated_as_refusing_rekeys() {
     let mut pair = connected(RekeyRefusal::IsSilent, 1_420);

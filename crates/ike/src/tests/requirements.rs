@@ -61,7 +61,7 @@ fn order(first: u8, mut octets: &[u8]) -> Vec<u8> {
     kinds
 }
 
-/// RFC 7296 section 2.5.
+/// Checks that the payloads of an IKE message are accepted in any order (RFC 7296 section 2.5).
 #[test]
 fn payloads_may_come_in_any_order() {
     let mut pair = connected(1200);
@@ -82,7 +82,8 @@ fn payloads_may_come_in_any_order() {
     assert_eq!(pair.committed.children.len(), 2, "{:?}", pair.gateway.counters());
 }
 
-/// RFC 7296 sections 1, 1.2, 2.23 and appendix C.
+/// Checks that the gateway sends payloads in the order of RFC 7296 sections 1, 1.2, 2.23 and
+/// appendix C.
 #[test]
 fn payloads_are_sent_in_the_order_of_the_rfc() {
     let ours = IkeConfig { fragment_size: 9_000, ..certificates::gateway() };
@@ -112,7 +113,7 @@ fn payloads_are_sent_in_the_order_of_the_rfc() {
     assert_eq!(kinds, [35, 37, 38, 36, 39, 33, 44, 45]);
 }
 
-/// RFC 7296 section 2.19.
+/// Checks that the Configuration payload is sent before the SA payload (RFC 7296 section 2.19).
 #[test]
 fn the_configuration_payload_precedes_the_sa_payload() {
     let mut ours = config();
@@ -130,7 +131,8 @@ fn the_configuration_payload_precedes_the_sa_payload() {
     assert_eq!(order(first.0, &content), [36, 39, 47, 33, 44, 45]);
 }
 
-/// RFC 7296 sections 2.4, 2.21.4 and 3.1.
+/// Checks that unprotected INFORMATIONAL messages are ignored (RFC 7296 sections 2.4, 2.21.4 and
+/// 3.1).
 #[test]
 fn unprotected_informational_messages_are_ignored() {
     let mut pair = connected(1202);
@@ -155,7 +157,8 @@ fn unprotected_informational_messages_are_ignored() {
     assert_eq!(pair.gateway.sas().count(), 1);
 }
 
-/// RFC 7296 sections 2.2 and 3.1.
+/// Checks that an IKE_SA_INIT request must have only the initiator's SPI and Message ID zero
+/// (RFC 7296 sections 2.2 and 3.1).
 #[test]
 fn ike_sa_init_requires_only_the_initiator_spi_and_message_id_zero() {
     let mut pair = Pair::new(config(), client(), 1203);
@@ -181,7 +184,8 @@ fn ike_sa_init_requires_only_the_initiator_spi_and_message_id_zero() {
     assert_ne!(contents.nonce(), of_client.nonce());
 }
 
-/// RFC 7296 section 2.6.
+/// Checks that a cookie sent from another address is answered with a new cookie (RFC 7296 section
+/// 2.6).
 #[test]
 fn a_cookie_from_another_address_is_answered_with_a_new_cookie() {
     let ours = IkeConfig { half_open_cookie_threshold: 0, ..config() };
@@ -200,7 +204,7 @@ fn a_cookie_from_another_address_is_answered_with_a_new_cookie() {
     assert_eq!(pair.gateway.half_open(), 0);
 }
 
-/// RFC 7296 section 2.2.
+/// Checks that an IKE SA is closed before its Message IDs wrap around (RFC 7296 section 2.2).
 #[test]
 fn an_ike_sa_is_closed_before_its_message_ids_wrap() {
     for of_client in [false, true] {
@@ -255,14 +259,15 @@ fn takes(cipher: AeadAlgorithm, (kind, flags, body): (PayloadType, u8, Vec<u8>))
 const AES: AeadAlgorithm = AeadAlgorithm::Aes256Gcm16;
 const UNKNOWN: PayloadType = PayloadType(200);
 
-/// RFC 7296 section 2.5.
+/// Checks that a response with an unknown critical payload is rejected (RFC 7296 section 2.5).
 #[test]
 fn a_response_with_an_unknown_critical_payload_is_rejected() {
     assert!(takes(AES, (UNKNOWN, 0, vec![1])));
     assert!(!takes(AES, (UNKNOWN, 0x80, vec![1])));
 }
 
-/// RFC 7296 section 3.10.1.
+/// Checks that an unknown error notification fails a request, and that an unknown status
+/// notification is ignored (RFC 7296 section 3.10.1).
 #[test]
 fn an_unknown_error_notify_fails_a_request_and_an_unknown_status_is_ignored() {
     let notify = |kind| Notify::new(NotifyType(kind), &[]).emit();
@@ -270,7 +275,8 @@ fn an_unknown_error_notify_fails_a_request_and_an_unknown_status_is_ignored() {
     assert!(!takes(AES, (PayloadType::NOTIFY, 0, notify(9_999))));
 }
 
-/// RFC 7296 section 3.10.1.
+/// Checks that an unknown error notification in an IKE_AUTH response means that no Child SA was
+/// created (RFC 7296 section 3.10.1).
 #[test]
 fn an_unknown_error_in_ike_auth_means_that_there_is_no_child_sa() {
     for (kind, is_made) in [(40_000_u16, true), (9_999, false)] {
@@ -302,13 +308,14 @@ fn an_unknown_error_in_ike_auth_means_that_there_is_no_child_sa() {
     }
 }
 
-/// RFC 7296 section 3.3.6.
+/// Checks that a response which chooses a cipher that was not offered is rejected (RFC 7296 section
+/// 3.3.6).
 #[test]
 fn a_response_with_a_cipher_that_was_not_offered_is_rejected() {
     assert!(!takes(AeadAlgorithm::Aes128Gcm16, (UNKNOWN, 0, vec![1])));
 }
 
-/// RFC 7296 section 2.4.
+/// Checks that IKE retransmissions back off exponentially (RFC 7296 section 2.4).
 #[test]
 fn retransmissions_back_off_exponentially() {
     let schedule = RetransmitSchedule::default();
@@ -318,7 +325,7 @@ fn retransmissions_back_off_exponentially() {
     assert!(waits.len() > 12 && waits.iter().sum::<u64>() > 180_000, "{waits:?}");
 }
 
-/// RFC 7296 section 2.23.
+/// Checks that the initiator switches to port 4500 after it detects a NAT (RFC 7296 section 2.23).
 #[test]
 fn the_initiator_switches_to_port_4500_after_detecting_a_nat() {
     for (place, port) in [(CLIENT, PORT_IKE), ([203, 0, 113, 9].into(), PORT_NAT_TRAVERSAL)] {
@@ -333,7 +340,8 @@ fn the_initiator_switches_to_port_4500_after_detecting_a_nat() {
     }
 }
 
-/// RFC 7383 section 2.4.
+/// Checks that IKE messages are not fragmented for a peer that does not support fragmentation
+/// (RFC 7383 section 2.4).
 #[test]
 fn messages_are_not_fragmented_for_a_peer_without_fragmentation_support() {
     for fragmentation in [false, true] {
@@ -347,7 +355,8 @@ fn messages_are_not_fragmented_for_a_peer_without_fragmentation_support() {
     }
 }
 
-/// RFC 7383 section 2.6.1.
+/// Checks that a retransmitted fragmented request gets exactly one response (RFC 7383 section
+/// 2.6.1).
 #[test]
 fn a_retransmitted_fragmented_request_gets_exactly_one_response() {
     let theirs = ClientConfig { fragment_size: 160, ..client() };
@@ -370,7 +379,8 @@ fn a_retransmitted_fragmented_request_gets_exactly_one_response() {
     assert_eq!(answers[0], answers[1]);
 }
 
-/// RFC 4555 sections 3.7 to 3.9.
+/// Checks that MOBIKE responses echo COOKIE2 and carry NAT detection payloads (RFC 4555 sections
+/// 3.7 to 3.9).
 #[test]
 fn mobike_responses_echo_cookie2_and_report_nat_detection() {
     let mut pair = Pair::new(config(), ClientConfig { mobike: true, ..client() }, 1208);

@@ -1,12 +1,12 @@
-//! Tests that a new owner resumes exactly where the previous owner stopped, which relies on
-//! committing before sending.
+//! Tests that a new owner (the active node after a failover) resumes exactly where the previous
+//! owner stopped, which relies on committing before sending.
 
 use super::{assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::testing::{Network, Pair};
 use crate::{Datagram, Ike, IkeError, IkeSpi};
 
 #[test]
-fn a_new_owner_resends_the_identical_ike_auth_response() {
+fn new_active_node_resends_the_identical_ike_auth_response() {
     // The gateway crashes after committing IKE_AUTH and before sending the response. The client
     // retransmits its request and gets exactly the bytes that were lost.
     let mut pair = Pair::new(config(), client(), 30);
@@ -26,7 +26,7 @@ fn a_new_owner_resends_the_identical_ike_auth_response() {
 }
 
 #[test]
-fn a_new_owner_resends_the_identical_rekey_response() {
+fn new_active_node_resends_the_identical_rekey_response() {
     let mut pair = connected(31);
     let now = pair.now;
     let theirs = pair.client.children().next().unwrap().inbound_spi;
@@ -43,7 +43,7 @@ fn a_new_owner_resends_the_identical_rekey_response() {
 }
 
 #[test]
-fn a_new_owner_retransmits_the_outstanding_request_and_processes_the_response() {
+fn new_active_node_retransmits_the_outstanding_request_and_processes_the_response() {
     for (seed, ike) in [(32, false), (33, true)] {
         let mut pair = connected(seed);
         let (sa, child) = (the_ike_sa(&pair), the_child(&pair));
@@ -168,7 +168,7 @@ fn debug_output_contains_no_ike_key_material() {
 }
 
 #[test]
-fn clear_removes_sas_immediately_and_returns_them_for_deferred_dropping() {
+fn clearing_the_ike_endpoint_removes_its_sas_at_once_and_returns_them_for_later_drop() {
     let mut pair = connected(33);
     assert_eq!(pair.gateway.sas().count(), 1);
     let forgotten = pair.gateway.clear();

@@ -134,7 +134,7 @@ fn requests_with_higher_message_ids_are_answered_after_the_search_succeeds() {
 }
 
 #[test]
-fn a_failed_message_id_search_reports_out_of_step() {
+fn failed_message_id_search_after_a_stale_restore_reports_the_message_ids_as_lost() {
     let mut pair = connected(890);
     let copy = pair.committed.clone();
     ask(&mut pair, 200);
@@ -170,7 +170,7 @@ fn repeated_stale_restores_send_identical_search_requests() {
 /// Search requests may stay in flight for a long time. The peer would treat a new request with the
 /// same Message ID as a retransmission.
 #[test]
-fn a_new_owner_skips_message_ids_used_by_a_search() {
+fn new_active_node_skips_message_ids_used_by_a_search() {
     for seed in 910..916 {
         let mut pair = connected(seed);
         let copy = pair.committed.clone();

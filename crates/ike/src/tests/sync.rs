@@ -160,8 +160,8 @@ fn rekey_without_answer(pair: &mut Pair) -> holdfast_ipsec::Spi {
     theirs
 }
 
-/// A Message ID synchronization would make the peer abandon its request, and leave us with a Child
-/// SA that the peer does not know.
+/// Checks that Message IDs are not synchronized while the peer may await a rekey response. The peer
+/// would abandon its request, and leave us with a Child SA that it does not know.
 #[test]
 fn message_ids_are_not_synced_while_the_peer_may_await_a_rekey_response() {
     for support in [SyncSupport::BOTH, SyncSupport { message_id: true, replay_counter: false }] {
@@ -245,10 +245,11 @@ fn synchronise_unheard(pair: &mut Pair) -> Vec<crate::Datagram> {
     unheard.collect()
 }
 
-/// Unanswered synchronizations use up Message IDs without the peer's knowledge. A new owner must
-/// therefore synchronize again, even if its caller does not ask for that.
+/// Unanswered synchronizations use up Message IDs without the peer's knowledge. A new owner (the
+/// active node after a failover) must therefore synchronize again, even if its caller does not ask
+/// for that.
 #[test]
-fn a_new_owner_restarts_an_unanswered_sync() {
+fn new_active_node_restarts_an_unanswered_sync() {
     for takeovers in 1..4 {
         let mut pair = pair(81, SyncSupport::BOTH);
         for _ in 0..takeovers {
@@ -323,7 +324,7 @@ fn replay_counter_sync_without_message_id_sync_is_an_ordinary_request() {
 }
 
 #[test]
-fn without_replay_counter_support_message_ids_sync_and_cannot_sync_is_returned() {
+fn sync_without_replay_counter_support_returns_an_error_but_still_syncs_message_ids() {
     let mut pair = pair(57, SyncSupport { message_id: true, replay_counter: false });
     let sa = the_ike_sa(&pair);
     assert_eq!(pair.gateway.synchronise(pair.now, sa, 9), Err(IkeError::CannotSync(sa)));

@@ -110,7 +110,8 @@ fn tunnel_mode_is_used_unless_transport_mode_is_requested_and_allowed() {
     }
 }
 
-/// RFC 7296 section 2.23.1.
+/// Checks that transport mode through a NAT substitutes the observed addresses in the selectors
+/// (RFC 7296 section 2.23.1).
 #[test]
 fn transport_mode_through_a_nat_substitutes_the_observed_addresses() {
     let mut pair = behind_nat(&[(NAT, 32)], 83);
@@ -159,7 +160,8 @@ fn reestablishment_keeps_transport_mode() {
     }
 }
 
-/// Replies to the two hosts could not be told apart (RFC 3948 section 5.2).
+/// Checks that a second host behind the same NAT gets no transport mode, because replies to the two
+/// hosts could not be told apart (RFC 3948 section 5.2).
 #[test]
 fn a_second_host_behind_the_same_nat_does_not_get_transport_mode() {
     for (tunnel, seed) in [(true, 85), (false, 86)] {

@@ -78,6 +78,6 @@ fn no_refusal_is_reported_for_an_eap_client_that_goes_silent_after_login() {
 }
 
 #[test]
-fn a_new_owner_reports_no_client_that_may_have_sent_esp_to_the_previous_owner() {
+fn new_active_node_reports_no_client_that_may_have_sent_esp_to_the_previous_owner() {
     assert_eq!(rows_after_dpd(Crowd::take_over), []);
 }

@@ -6,8 +6,8 @@ use super::{CLIENT, assert_agreement, connected, the_child, the_ike_sa};
 use crate::testing::Pair;
 use crate::{Datagram, IkeError, IkeSpi};
 
-/// Removes the Child SA from the gateway, as if a previous owner had deleted it without the peer
-/// noticing.
+/// Removes the Child SA from the gateway, as if a previous owner (the active node before a
+/// failover) had deleted it without the peer noticing.
 fn forget_child(pair: &mut Pair) -> (IkeSpi, Spi) {
     let (ike, child) = (the_ike_sa(pair), the_child(pair));
     pair.gateway.sas.by_spi.get_mut(&ike).unwrap().children.clear();

@@ -10,7 +10,7 @@ fn path_of(trust: &Trust, peer: &Credential) -> CertificatePath {
 }
 
 #[test]
-fn stored_path_is_small_and_malformed_encodings_are_rejected() {
+fn stored_certificate_path_is_small_and_malformed_encodings_are_rejected() {
     let (root, issuing) = root_and_issuing();
     let credential = issuing.issue(&alice(), &KeyPair::generate().unwrap(), &issuing.pem);
     let path = path_of(&root.trust(), &credential);

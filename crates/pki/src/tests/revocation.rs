@@ -17,7 +17,7 @@ fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     [header, content].concat()
 }
 
-/// Returns the extension 2.5.29.`number`.
+/// Returns the encoded X.509 extension with the OID 2.5.29.`number`.
 pub(super) fn extension(number: u8, is_critical: bool, value: &[u8]) -> Vec<u8> {
     let critical: &[u8] = if is_critical { &[1, 1, 0xff] } else { &[] };
     der(0x30, &[&[6, 3, 0x55, 29, number], critical, &der(4, &[value])])
@@ -91,7 +91,8 @@ pub(super) fn trust(cas: &[&TestCa], crls: &[&str]) -> Trust {
     Trust::new(&[cas.as_bytes()], &crls).unwrap()
 }
 
-/// Returns the errors for the peers of `ca` with the serial numbers 7 and 8.
+/// Returns the certificate verification errors for the peers of `ca` with the serial numbers 7 and
+/// 8.
 fn verdicts(trust: &Trust, ca: &TestCa) -> [Option<PkiError>; 2] {
     [7, 8].map(|serial| sign_and_verify(trust, &peer(ca, serial), &alice_name()).err())
 }

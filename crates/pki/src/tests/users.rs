@@ -49,7 +49,7 @@ fn eap_tls_user_name_is_taken_from_the_certificate() {
 }
 
 #[test]
-fn subject_is_stored_exactly_and_other_names_cannot_impersonate_it() {
+fn eap_tls_certificate_subject_is_stored_exactly_and_other_names_cannot_impersonate_it() {
     let admin: crate::DistinguishedName = "O=Example, CN=admin".parse().unwrap();
     let stored = |common_name, names| {
         let (name, path) = user(common_name, names, "O=Example, CN=admin").unwrap();

@@ -19,23 +19,24 @@ use crate::sa::{IkeSa, SaTable};
 const SEARCH_STEPS_MAX: usize = 16_384;
 /// The maximum number of address holders that one login checks when the pool is full.
 const HOLDERS_MAX: usize = 256;
-/// Milliseconds for which a full pool does not trigger another probe of a holder that has answered
-/// one.
+/// Milliseconds after a peer has answered a liveness check during which it is not checked again to
+/// reclaim its address for a full pool.
 const REPROBE_MS: u64 = 10_000;
 
-/// The outcome for one IP version.
+/// The outcome of choosing a pool address of one IP version for a peer that logs in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
-    /// The login gets this address. Any other device that still holds it is gone.
+    /// The peer that logs in gets this pool address. Any other device that still holds the address
+    /// no longer responds.
     Address(IpAddr),
-    /// The outcome depends on a probe.
+    /// The choice of a pool address waits for a liveness check of the address's current holder.
     Pending,
-    /// No address is left.
+    /// The pool has no free address of the requested IP version.
     Exhausted,
     /// The RADIUS server assigned this address, which belongs to somebody else.
     AssignedTaken(IpAddr),
-    /// Another peer holds the login's `fixed` address. The login gets a dynamic `substitute` if one
-    /// is left.
+    /// Another peer holds the pool address that is `fixed` for the user who logs in. The user gets
+    /// a dynamic address as a `substitute` if one is left.
     FixedTaken { fixed: IpAddr, substitute: Option<IpAddr> },
 }
 
@@ -51,8 +52,8 @@ impl IkeSa {
         self.account.as_ref()?.address(is_v6).filter(|address| !address.is_unspecified())
     }
 
-    /// Probes the other holders of an address and returns their liveness. A free address counts as
-    /// [`Presence::Gone`].
+    /// Checks whether the other devices that hold a pool address are alive, and returns their
+    /// liveness. A free address counts as [`Presence::Gone`].
     fn probe_holders(
         &self,
         cx: &mut SaContext<'_>,
@@ -94,8 +95,8 @@ impl IkeSa {
 }
 
 impl Login<'_> {
-    /// Chooses an address of the IP version of `wish`, which is unspecified if the peer has no
-    /// preference.
+    /// Chooses a pool address of the same IP version as `wish`, the address that the peer
+    /// requested. `wish` is unspecified if the peer has no preference.
     pub(super) fn choose_address(
         &self,
         cx: &mut SaContext<'_>,
@@ -148,8 +149,8 @@ impl Login<'_> {
         }
     }
 
-    /// Returns the preferred dynamic addresses for a login, best first. No other user holds any of
-    /// them.
+    /// Returns the dynamic pool addresses to try first for a peer that logs in, best first. No
+    /// other user holds any of these addresses.
     fn preferred(
         &self,
         settings: &Settings,
@@ -181,8 +182,8 @@ impl Login<'_> {
 }
 
 impl SaTable {
-    /// Returns whether an address is neither reserved nor fixed, nor known to have been assigned to
-    /// its holder.
+    /// Returns whether any peer may get this pool address, because it is not reserved, not fixed
+    /// for a user, and not known to have been assigned to its holder by RADIUS.
     fn is_dynamic(&self, dynamic: &Dynamic, address: IpAddr) -> bool {
         let is_assigned = |holder: &IkeSa| holder.assigned(address.is_ipv6()) == Some(address);
         dynamic.ranges.contains(address)
@@ -200,7 +201,7 @@ impl SaTable {
         others.map(|holder| holder.local_spi).collect()
     }
 
-    /// Returns the first free dynamic address.
+    /// Returns the first pool address that is neither in use nor set aside for a particular user.
     fn first_free(&self, dynamic: &Dynamic) -> Option<IpAddr> {
         let mut ranges = dynamic.ranges.ends.iter().copied();
         let (mut next, mut last) = ranges.next()?;

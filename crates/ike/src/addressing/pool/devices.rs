@@ -29,14 +29,15 @@ impl IkeSa {
 }
 
 impl Login<'_> {
-    /// Returns the IKE SAs in use that have the identity of a login. An SA that was rekeyed is not
-    /// in use.
+    /// Returns the established IKE SAs of the user who is logging in, except those that have been
+    /// rekeyed.
     fn sas_of_user<'t>(&self, sas: &'t SaTable) -> impl Iterator<Item = &'t IkeSa> {
         let sas = sas.sas_of_peer(self.sa.authenticated.identity(), self.connection);
         sas.filter(|sa| sa.phase == Phase::Established)
     }
 
-    /// Returns the addresses that the device of a login already has.
+    /// Returns the pool addresses that the device which is logging in already holds through an
+    /// earlier IKE SA.
     pub(super) fn addresses_of_device(&self, sas: &SaTable) -> Vec<IpAddr> {
         let mut there = sas.at(self.sa.path.remote.ip());
         let own = there.find(|sa| sa.is_same_device(self.sa) && !sa.lease.is_empty());
@@ -57,8 +58,8 @@ impl Login<'_> {
         sas.into_iter().flat_map(|sa| sa.lease.iter().copied()).collect()
     }
 
-    /// Applies `devices_per_user`. Returns the liveness of the devices that block a login, and the
-    /// IKE SAs to close if they are [gone](Presence::Gone).
+    /// Applies the pool's limit on devices per user to a login. Returns the liveness of the devices
+    /// that block the login, and the IKE SAs to close if those devices are [gone](Presence::Gone).
     pub(super) fn check_device_limit(
         &self,
         cx: &mut SaContext<'_>,

@@ -12,18 +12,18 @@ use crate::policy::config::Identity;
 pub struct AddressPool {
     /// The operator's name for the pool.
     pub name: String,
-    /// The IPv4 and IPv6 addresses. A peer gets at most one address of each version.
+    /// The pool's IPv4 and IPv6 address ranges. A peer gets at most one address of each version.
     pub ranges: Vec<AddressRange>,
     /// The parts of `ranges` that are assigned only by a RADIUS server or by `fixed`.
     pub reserved: Vec<AddressRange>,
-    /// Addresses that belong to one identity.
+    /// The pool addresses that are always assigned to one peer identity, each with that identity.
     pub fixed: Vec<(Identity, IpAddr)>,
     /// The number of devices that one identity may have connected to one connection; 0 for no
     /// limit.
     pub devices_per_user: usize,
     /// The DNS servers that are reachable through the tunnel.
     pub dns: Vec<IpAddr>,
-    /// The domains that these servers resolve (RFC 8598).
+    /// The split DNS domains, which clients resolve with the DNS servers in the tunnel (RFC 8598).
     pub domains: Vec<String>,
 }
 
@@ -43,8 +43,8 @@ impl AddressPool {
             || self.fixed.iter().any(|(_, fixed)| *fixed == address)
     }
 
-    /// Returns whether `reserved` has an entry that is more than the address of one of the pool's
-    /// DNS servers.
+    /// Returns whether the pool reserves addresses for particular users, and not only the addresses
+    /// of its own DNS servers.
     pub(super) fn reserves_for_users(&self) -> bool {
         let is_dns = |range| self.dns.iter().any(|dns| AddressRange::only(*dns) == range);
         !self.reserved.iter().copied().all(is_dns)
@@ -100,7 +100,8 @@ impl RangeIndex {
         Self(entries)
     }
 
-    /// Returns both ends of the entries that end at or after `address`, in ascending order.
+    /// Returns the first and last address, as integers, of the indexed ranges that end at or after
+    /// `address`, in ascending order.
     fn reaching(&self, address: IpAddr) -> impl Iterator<Item = (u128, u128)> {
         let ended = self.0.partition_point(|(_, highest)| *highest < number_of(address));
         self.0.iter().skip(ended).map(|(first, (_, highest))| (number_of(*first).1, *highest))
@@ -148,8 +149,8 @@ impl Ranges {
     }
 }
 
-/// Returns the hash that selects an identity's default address. The identity gets that address
-/// whenever it is free, so no member has to store it.
+/// Returns the hash that selects an identity's default address in a pool. The identity gets that
+/// address whenever it is free, so the cluster does not have to store it.
 pub(super) fn default_address_hash(identity: &Identity) -> u128 {
     // 128-bit FNV-1a, because an IPv6 pool can be large enough to use all bits.
     const OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
@@ -194,7 +195,8 @@ mod tests {
         assert_eq!(pool_of(ranges, all()).selectors(), expected);
     }
 
-    /// Comparing each fixed address with each range would take 40 billion steps.
+    /// Computing the selectors of a large pool must be fast. Comparing each fixed address with each
+    /// range would take 40 billion steps.
     #[test]
     fn the_selectors_of_a_large_pool_are_found_quickly() {
         let numbers = || (0..200_000).map(|n: u128| n * 2);
@@ -205,7 +207,8 @@ mod tests {
         assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
     }
 
-    /// Rebuilding the ranges for each reserved entry would take 20 billion steps.
+    /// Finding the unreserved addresses of a large pool must be fast. Rebuilding the ranges for
+    /// each reserved entry would take 20 billion steps.
     #[test]
     fn the_unreserved_addresses_of_a_large_pool_are_found_quickly() {
         let every =
@@ -238,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn every_rotation_of_a_pool_has_each_unreserved_address_once() {
+    fn pool_address_search_visits_each_unreserved_address_once_from_any_start() {
         let range = |first: u32, last: u32| AddressRange::V4(first.into(), last.into());
         let pool = AddressPool {
             ranges: vec![range(0, 5), range(10, 12), range(20, 20)],

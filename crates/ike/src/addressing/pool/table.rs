@@ -46,7 +46,8 @@ impl Leases {
         self.holders.get(&address).into_iter().flatten().copied()
     }
 
-    /// Returns the first and the last number of the run that contains an address.
+    /// Returns the first and the last address, as integers, of the run of consecutive leased
+    /// addresses that contains the address `number`.
     pub(super) fn run_around(&self, is_v6: bool, number: u128) -> Option<(u128, u128)> {
         let ((_, first), last) = self.runs.range((is_v6, 0)..=(is_v6, number)).next_back()?;
         (number <= *last).then_some((*first, *last))
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_join_and_split_as_leases_begin_and_end() {
+    fn ranges_of_consecutive_leased_addresses_join_and_split_as_leases_begin_and_end() {
         let mut leases = Leases::default();
         let address = |number| address_of(false, number);
         for (number, holder) in [(0, 1), (2, 1), (4, 1), (1, 1), (1, 2), (3, 1)] {

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{FairTable, Site, Source};
 
-/// A queue with at most one item for each key. Sites get equal shares of the total cost
-/// (self-clocked fair queueing), the networks of a site take turns, and the items of a network
-/// leave in order.
+/// A fair queue with at most one item for each key. Sites (IPv4 addresses or IPv6 /48s) get equal
+/// shares of the total cost (self-clocked fair queueing), the /64 networks of a site take turns,
+/// and the items of a network leave in order.
 #[derive(Debug)]
 pub struct FairQueue<K, T> {
     table: FairTable<K>,
-    /// Each item with its cost.
+    /// The queued items by key, each with its estimated processing cost.
     items: BTreeMap<K, (T, u32)>,
-    /// The virtual time at which each site with items is served next, and the network that was
-    /// served last.
+    /// The fair-queueing state of each site (IPv4 address or IPv6 /48) with queued items: the
+    /// virtual time at which it is served next, and its /64 network that was served last.
     sites: BTreeMap<Site, (u64, u64)>,
     turns: BTreeSet<(u64, Site)>,
     virtual_time: u64,

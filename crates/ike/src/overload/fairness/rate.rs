@@ -6,8 +6,8 @@ use holdfast_packet::Nanos;
 
 use super::{Site, Source};
 
-/// A budget that is renewed every second. Sources that use little are never limited, even when
-/// others have spent it all.
+/// A rate limit on work that senders share fairly, and that is renewed every second. Senders that
+/// use little are never limited, even when others have spent the whole budget.
 #[derive(Debug)]
 pub(crate) struct FairRate {
     per_second: u32,

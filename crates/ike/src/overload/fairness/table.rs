@@ -6,10 +6,12 @@ use std::collections::BTreeMap;
 
 use super::{Site, Source};
 
-/// The number of entries that every network may have for as long as the table is not full.
+/// The number of entries that every sender's network (IPv4 address or IPv6 /64) may have in a
+/// fairly shared table for as long as the table is not full.
 const SMALL_SHARE: usize = 16;
 
-/// The sources of a table's entries. The caller stores the entries themselves.
+/// The accounting that shares a bounded table fairly among senders: it tracks who owns each entry
+/// and chooses entries to evict. The caller stores the entries themselves.
 #[derive(Debug)]
 pub struct FairTable<K> {
     capacity: usize,
@@ -59,7 +61,8 @@ impl<K: Copy + Ord> FairTable<K> {
         self.entries.get(&key).map(|(source, _)| *source)
     }
 
-    /// Returns the number of entries of a source's whole site.
+    /// Returns the number of table entries of all senders in the same site (IPv4 address, IPv6 /48
+    /// or identity) as `source`.
     pub(crate) fn held_by(&self, source: Source) -> usize {
         self.sites.count((), source.site)
     }
@@ -127,8 +130,8 @@ impl<K: Copy + Ord> FairTable<K> {
         true
     }
 
-    /// Returns the oldest entry of the next network in the same site, wrapping around after the
-    /// last network.
+    /// Returns the oldest entry of the IPv6 /64 that follows `source` within its /48, wrapping
+    /// around after the last one.
     pub(super) fn next_after(&self, source: Source) -> Option<(Source, K)> {
         let first_from = |start| {
             let ((found, _), key) = self.by_age.range(start..).next()?;
@@ -141,7 +144,8 @@ impl<K: Copy + Ord> FairTable<K> {
         self.by_age.range((source, 0)..=(source, u64::MAX)).next().map(|(_, key)| *key)
     }
 
-    /// Returns the largest site if it outweighs the site of `source`.
+    /// Returns the site (IPv4 address, IPv6 /48 or identity) with the most entries, if it has more
+    /// than twice as many as the site of `source`.
     fn larger_site(&self, source: Source) -> Option<Site> {
         let (site, count) = self.sites.largest(())?;
         outweighs(count, self.held_by(source)).then_some(site)
@@ -158,9 +162,10 @@ const fn outweighs(larger: usize, smaller: usize) -> bool {
 /// Entry counts for the members `M` of groups `G`, ranked within each group.
 #[derive(Debug)]
 struct Tally<G, M> {
-    /// Each member's count, and the time of its last insertion.
+    /// The entry count of each member of each group, and the time of its last insertion.
     counts: BTreeMap<(G, M), (usize, u64)>,
-    /// Among members with equal counts, the member that has been idle longest ranks highest.
+    /// The members of each group, ordered by entry count. Among members with equal counts, the
+    /// member that has been idle longest ranks highest.
     ranks: BTreeMap<(G, usize, Reverse<u64>), M>,
 }
 

@@ -12,7 +12,8 @@ fn v6(site: u16, network: u16, host: u16) -> Source {
     Source::verified(Ipv6Addr::new(0x2001, 0xdb8, site, network, 0, 0, 0, host).into())
 }
 
-/// Offers entries with these keys, and returns how many were admitted and which were evicted.
+/// Tries to insert entries with these keys into a fair table, and returns how many were admitted
+/// and which were evicted.
 fn offer(
     table: &mut FairTable<u16>,
     keys: std::ops::Range<u16>,
@@ -29,7 +30,7 @@ fn offer(
 }
 
 #[test]
-fn one_address_or_one_ipv6_network_gets_half_of_a_table() {
+fn one_address_or_ipv6_network_can_fill_only_half_of_a_fair_table() {
     assert_eq!(offer(&mut FairTable::new(100), 0..500, |_| v4(1)), (50, vec![]));
     assert_eq!(offer(&mut FairTable::new(100), 0..500, |host| v6(1, 1, host)), (50, vec![]));
 }
@@ -46,7 +47,7 @@ fn a_full_table_evicts_the_oldest_entry_of_the_largest_source() {
 }
 
 #[test]
-fn among_equal_sources_the_oldest_entry_is_evicted() {
+fn fair_table_evicts_the_oldest_entry_among_senders_with_equal_shares() {
     let mut table = FairTable::new(3);
     let outcome = offer(&mut table, 0..6, |key| v4(u32::from(key * 7 % 10)));
     assert_eq!(outcome, (6, vec![0, 1, 2]));
@@ -63,7 +64,7 @@ fn a_flood_from_one_ipv6_48_prefix_evicts_only_its_own_entries() {
 }
 
 #[test]
-fn a_backlog_delays_only_its_own_source_and_expensive_items_take_more_turns() {
+fn fair_queue_backlog_delays_only_its_own_sender_and_costly_items_are_served_less_often() {
     let mut queue = FairQueue::new(1_000);
     for key in 0..100 {
         assert_eq!(queue.push(key, v6(1, key, 1), 10, ()), None);

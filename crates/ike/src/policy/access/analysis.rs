@@ -9,13 +9,15 @@ use super::rules::Breadth;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::RemoteAuth;
 
-/// Peers that get another connection from cluster level 15 on. Both fields are indices into the
-/// list of connections.
+/// A change in which connection some peers get once all cluster members are upgraded to feature
+/// level 15. Both fields are indices into the list of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reassignment {
-    /// The connection that the peers get from level 15 on.
+    /// The index of the connection that the affected peers get after the cluster's upgrade to
+    /// feature level 15.
     pub connection: usize,
-    /// The connection that they get below that level, where the first match in the file wins.
+    /// The index of the connection that the affected peers get before the cluster's upgrade to
+    /// feature level 15, when the first match in the file wins.
     pub previous: usize,
 }
 
@@ -33,9 +35,9 @@ struct Audience<'a> {
     connection: &'a Connection,
     kind: Kind,
     breadth: Breadth,
-    /// `remote_id`, with a user's name in its normal form.
+    /// The peer identity that the connection admits (`remote_id`), with a user's name normalized.
     identity: Option<Identity>,
-    /// The keys, or the hashes of the CAs' keys.
+    /// The connection's pre-shared keys, or the hashes of the keys of its trusted CAs.
     anchors: BTreeSet<Anchor<'a>>,
 }
 
@@ -96,7 +98,7 @@ impl<'a> Audience<'a> {
             && (self.kind != other.kind || !self.anchors.is_disjoint(&other.anchors))
     }
 
-    /// Returns whether the meaning of `remote_id` changes at cluster level 15.
+    /// Returns whether the meaning of `remote_id` changes at cluster feature level 15.
     const fn is_reinterpreted(&self) -> bool {
         self.connection.previous_remote_id.is_some()
     }

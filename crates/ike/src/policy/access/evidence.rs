@@ -21,10 +21,11 @@ use crate::policy::credentials::{PeerProof, RemoteAuth};
 pub(crate) struct Authenticated {
     pub(crate) identity: Identity,
     pub(crate) connection: String,
-    /// A fingerprint of the peer's key, or of the CAs of its connection. Records of the first
-    /// releases have none.
+    /// A fingerprint of the peer's pre-shared key, or of the CAs of its connection. Records of the
+    /// first releases have none.
     pub(crate) key_fingerprint: Option<SecretBytes>,
-    /// `None` for a login below cluster level 15.
+    /// The method by which the peer authenticated and the address that it connected to. `None` if
+    /// the peer logged in below cluster level 15, which did not record them.
     pub(crate) login: Option<Arc<Login>>,
 }
 
@@ -40,26 +41,29 @@ pub(crate) struct Login {
 /// The method by which a peer proved its identity, and the CA or server that vouched for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {
-    /// The pre-shared key whose fingerprint is [`Authenticated::key_fingerprint`].
+    /// The peer authenticated with the pre-shared key whose fingerprint is
+    /// [`Authenticated::key_fingerprint`].
     Key,
-    /// A signature in IKE_AUTH.
+    /// The peer authenticated with a signature in IKE_AUTH, and its certificate had this verified
+    /// path.
     Certificate(CertificatePath),
-    /// The password of a local user.
+    /// The peer authenticated with the password of a local user.
     Password,
-    /// Acceptance by a RADIUS server.
+    /// A RADIUS server authenticated the peer.
     Server {
-        /// The name in the server's spelling, which accounting messages repeat.
+        /// The user's name as the RADIUS server spells it, which accounting messages repeat.
         name: String,
         is_name_proven: bool,
     },
-    /// EAP-TLS. The path is missing if a member of an earlier release verified it.
+    /// The peer authenticated with EAP-TLS. The certificate path is missing if a cluster member of
+    /// an earlier release verified it.
     Tls(Option<CertificatePath>),
 }
 
 impl Evidence {
-    /// Returns whether `connection` relies on a name that is only the peer's claim. Such a peer is
-    /// refused: a broader connection in its place would lift the restrictions that the operator
-    /// meant for this name.
+    /// Returns whether `connection` is restricted to a user name that RADIUS did not confirm for
+    /// this peer. Such a peer is refused: a broader connection in its place would lift the
+    /// restrictions that the operator meant for this name.
     pub(super) const fn lacks_name_for(&self, connection: &Connection) -> bool {
         connection.remote_identity.is_some() && self.is_name_unproven()
     }
@@ -104,7 +108,8 @@ impl Authenticated {
         Ok((Self::new(peer.identity.clone(), connection, Some(key_mark), evidence), key))
     }
 
-    /// Restores the result of an earlier [`verify`](Self::verify) from a committed record.
+    /// Restores the proof that a peer has authenticated from the committed record of its IKE SA,
+    /// without repeating [`verify`](Self::verify).
     pub(crate) const fn from_committed_record(identity: Identity, connection: String) -> Self {
         Self { identity, connection, key_fingerprint: None, login: None }
     }

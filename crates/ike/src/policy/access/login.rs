@@ -150,8 +150,8 @@ fn by_auth_payload<'a>(
     }
 }
 
-/// Orders the reasons that several connections give for refusing one peer. The lowest helps the
-/// operator most.
+/// Ranks the reasons that several connections give for refusing one peer. The reason with the
+/// lowest rank helps the operator most.
 const fn vagueness(refusal: Refusal) -> u8 {
     match refusal {
         Refusal::UnknownIdentity => 3,

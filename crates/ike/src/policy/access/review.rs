@@ -20,7 +20,7 @@ use crate::{IkeSpi, RecordFormat};
 /// The effect of a configuration on one IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The SA stays as it is.
+    /// The IKE SA is still allowed by the configuration, and stays unchanged.
     Stays,
     /// The SA moves to the named connection, which allows all of the peer's Child SAs and
     /// addresses.
@@ -134,9 +134,9 @@ impl Rules<'_> {
         }
     }
 
-    /// Returns the connection of an SA from below cluster level 15, whose record has only the
-    /// identity and a key fingerprint. Such an SA keeps its connection while that connection admits
-    /// the identity, even if the connection is renamed.
+    /// Returns the connection of an SA from below cluster feature level 15, whose record has only
+    /// the identity and a key fingerprint. Such an SA keeps its connection while that connection
+    /// admits the identity, even if the connection is renamed.
     fn connection_without_evidence(&self, sa: &IkeSa) -> Option<&Connection> {
         let Authenticated { identity, connection, key_fingerprint, .. } = &sa.authenticated;
         // The peer logged in under the previous meaning of `remote_id`, and the upgrade ends no
@@ -202,7 +202,8 @@ impl IkeSa {
         }
     }
 
-    /// Applies a verdict. See [`Ike::enforce`](crate::Ike::enforce).
+    /// Applies the result of checking this IKE SA against the configuration, which may move it to
+    /// another connection or end it. See [`Ike::enforce`](crate::Ike::enforce).
     pub(crate) fn enforce(&mut self, cx: &mut SaContext<'_>, verdict: Verdict) {
         match verdict {
             Verdict::Stays => {}

@@ -20,7 +20,8 @@ use crate::policy::credentials::RemoteAuth;
 pub(super) struct Breadth {
     identities: Identities,
     is_at_every_address: bool,
-    /// Whether a root CA is trusted rather than only intermediate CAs, and how many CAs are.
+    /// Whether the connection trusts a root CA rather than only intermediate CAs, and the number of
+    /// CAs that it trusts.
     cas: (bool, usize),
 }
 
@@ -60,9 +61,11 @@ pub(crate) struct ConnectionIndex {
     /// The connections with an exact `remote_id`, keyed by [`key_of`] that identity, narrowest
     /// first.
     exact: BTreeMap<u64, Vec<usize>>,
-    /// All other connections, narrowest first.
+    /// The indices of the connections whose `remote_id` is a pattern or absent, the most specific
+    /// first.
     broad: Vec<usize>,
-    /// The values of `common` among the connections with `auth = "radius"`.
+    /// The cluster VIPs at which connections with `auth = "radius"` accept peers. `None` stands for
+    /// all VIPs.
     radius_at: Vec<Option<IpAddr>>,
 }
 
@@ -97,7 +100,7 @@ fn key_of(identity: &Identity) -> u64 {
     hasher.finish()
 }
 
-/// The result of [`Rules::choose`].
+/// The result of selecting the connection for an authenticating peer with [`Rules::choose`].
 pub(super) enum Choice<'a, T> {
     /// The peer's connection, with the result of checking the proof against it.
     Connection(&'a Connection, T),
@@ -108,7 +111,7 @@ pub(super) enum Choice<'a, T> {
     None,
 }
 
-/// A connection with its breadth.
+/// A connection that may admit a peer, with the measure of how many peers it matches.
 pub(super) type Candidate<'a> = (Breadth, &'a Connection);
 
 /// The parts of the configuration that control access.
@@ -134,14 +137,14 @@ impl Settings {
 }
 
 impl<'a> Rules<'a> {
-    /// Returns whether every member supports the rules of cluster level 15. Until then, a peer gets
-    /// the first matching connection in the file, as in earlier releases.
+    /// Returns whether every member supports the rules of cluster feature level 15. Until then, a
+    /// peer gets the first matching connection in the file, as in earlier releases.
     pub(super) fn is_current(&self) -> bool {
         self.format == RecordFormat::Newest
     }
 
-    /// Completes the proof of a new IKE SA. `at` is the address that the peer connected to, if the
-    /// peer initiated.
+    /// Completes the authentication details that are stored with a new IKE SA. `at` is the address
+    /// that the peer connected to, if the peer initiated.
     pub(crate) fn record(&self, mut proof: Authenticated, at: Option<IpAddr>) -> Authenticated {
         // A login under the previous rules must not be judged by the current ones later.
         proof.login = proof.login.filter(|_| self.is_current());
@@ -151,8 +154,9 @@ impl<'a> Rules<'a> {
         proof
     }
 
-    /// Selects the narrowest of the `candidates` that accepts the peer's proof, as tested by
-    /// `opens`. Among equally narrow candidates, the first that passes `suits` wins.
+    /// Selects the most specific of the `candidates` connections that accepts the peer's
+    /// authentication, as tested by `opens`. Among equally specific connections, the first that
+    /// passes `suits` wins.
     pub(super) fn choose<T, E>(
         &self,
         candidates: impl IntoIterator<Item = Candidate<'a>>,
@@ -225,8 +229,8 @@ impl<'a> Rules<'a> {
         Some((*self.index.breadths.get(place)?, self.connections.get(place)?))
     }
 
-    /// Returns a predicate for whether a connection accepts this evidence and the CA or server that
-    /// vouched for it.
+    /// Returns a predicate for whether a connection accepts the method by which a peer
+    /// authenticated, and the key, CA or server that vouched for the peer.
     pub(super) fn accepts_evidence(
         &self,
         identity: &'a Identity,
