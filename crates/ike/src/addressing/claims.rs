@@ -44,6 +44,17 @@ fn width_of(range: &AddressRange) -> Width {
 }
 
 impl AddressClaims {
+    fn put(&mut self, spi: Spi, ranges: Vec<AddressRange>) {
+        for range in ranges {
+            if range.span() == 0 {
+                self.hosts.insert((range.first(), Some(spi)));
+            } else {
+                let of_width = self.networks.entry(width_of(&range)).or_default();
+                of_width.entry(range.ends().0).or_default().insert(spi);
+            }
+        }
+    }
+
     /// Removes the inner addresses of a Child SA with these selectors from the index of held
     /// addresses.
     pub(crate) fn remove(&mut self, spi: Spi, selectors: &Selectors) {
@@ -119,14 +130,7 @@ struct Holder {
 impl SaTable {
     /// Records the inner addresses that a new Child SA holds exclusively for its peer.
     pub(crate) fn add_claims(&mut self, spi: Spi, connection: &Connection, selectors: &Selectors) {
-        for range in claims(connection, &selectors.remote) {
-            if range.span() == 0 {
-                self.claims.hosts.insert((range.first(), Some(spi)));
-            } else {
-                let of_width = self.claims.networks.entry(width_of(&range)).or_default();
-                of_width.entry(range.ends().0).or_default().insert(spi);
-            }
-        }
+        self.claims.put(spi, claims(connection, &selectors.remote));
     }
 
     /// Records the inner addresses that the Child SAs of an IKE SA hold exclusively for their peer.
