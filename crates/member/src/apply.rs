@@ -91,7 +91,7 @@ impl Member {
             if matches!(command, Command::Ike { .. }) {
                 self.exchanges.applied(id, refused);
             }
-            self.sas.adoption.applied(id);
+            self.sas.applied(id);
         }
         if let Command::Settings { command, .. } = command {
             self.settings.on_step(&mut self.cx, command, refusal);
@@ -109,7 +109,7 @@ impl Member {
             }
             Effect::IkeChanged(spi) => {
                 tables.note_ike_sa(spi, true);
-                sas.adoption.set_hold(now, RecordName::Ike(spi), None);
+                sas.note_record(now, RecordName::Ike(spi), None);
                 if ours {
                     self.settings.check_login(cx, &self.ike, spi);
                 }
@@ -117,18 +117,16 @@ impl Member {
             Effect::IkeRemoved(spi) => {
                 self.settings.forget_ike_sa(spi);
                 tables.note_ike_sa(spi, false);
-                sas.adoption.set_hold(now, RecordName::Ike(spi), None);
+                sas.note_record(now, RecordName::Ike(spi), None);
                 self.initiator.review_soon(now);
             }
-            Effect::ChildMoved { spi, .. } => {
-                sas.adoption.set_hold(now, RecordName::Child(spi), None)
-            }
+            Effect::ChildMoved { spi, .. } => sas.note_record(now, RecordName::Child(spi), None),
             Effect::RecordsAdopted { from, records } => {
                 cx.out.event(MemberEvent::RecordsCarriedOn { from, records });
             }
             Effect::Held { record, hold } => {
                 if ours {
-                    sas.adoption.set_hold(now, record, hold.as_ref());
+                    sas.note_record(now, record, hold.as_ref());
                 }
                 cx.out.event(MemberEvent::RecordHeld { record, hold });
             }
@@ -174,7 +172,7 @@ impl Member {
     pub(crate) fn reload_records(&mut self, now: Nanos) {
         self.tables.reload(self.cx.replica.state());
         if !self.cx.config.is_witness() {
-            self.sas.warming.begin(self.cx.replica.state());
+            self.sas.begin_warming(self.cx.replica.state());
         }
         self.networks.review_next_hops_at(now);
     }

@@ -184,9 +184,7 @@ impl MemberConfig {
 
     /// Returns whether `address` is an inside host that peers may reach, or the inside gateway.
     pub(crate) fn is_hop_inside(&self, address: IpAddr) -> bool {
-        let Some(own) = self.addresses() else { return false };
-        own.inside_hosts.is_some_and(|hosts| hosts.contains(address))
-            || own.inside_gateway.is_some_and(|gateway| address == gateway)
+        self.addresses().is_some_and(|own| own.is_hop_inside(address))
     }
 
     /// Returns the affinity setting by which new flows are balanced across the targets.
@@ -360,6 +358,12 @@ impl Addresses {
             Side::Outside => self.common,
             Side::Inside => self.inside,
         }
+    }
+
+    /// Returns whether `address` is an inside host that peers may reach, or the inside gateway.
+    pub(crate) fn is_hop_inside(&self, address: IpAddr) -> bool {
+        self.inside_hosts.is_some_and(|hosts| hosts.contains(address))
+            || self.inside_gateway.is_some_and(|gateway| address == gateway)
     }
 
     /// Returns the outer addresses for marked (GUE-encapsulated) packets to `target`. Returns

@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::ike::compat::{record_format, restrict_to_level};
 use crate::ike::outbox::Outbox;
-use crate::ike::refused_peers::RefusedPeers;
+use crate::ike::refused_peers::{RefusedPeerReply, RefusedPeers};
 use crate::io::{Discarded, Output};
 use crate::member::Member;
 use crate::networks::{Networks, frames};
@@ -31,7 +31,7 @@ pub(crate) struct Exchanges {
     outbox: Outbox,
     /// The cluster feature level that IKE is configured for.
     level: u32,
-    pub(crate) refused_peers: RefusedPeers,
+    refused_peers: RefusedPeers,
 }
 
 impl Exchanges {
@@ -60,7 +60,17 @@ impl Exchanges {
         self.outbox.clear();
     }
 
-    /// Returns the number of IKE results that wait to be committed or sent.
+    /// Returns the refused peers, most recent first.
+    pub(crate) fn refused_peers(&self) -> Vec<RefusedPeerReply> {
+        self.refused_peers.list()
+    }
+
+    /// Returns the log text of a recent refusal to an established peer.
+    pub(crate) fn refused_to(&self, peer: SocketAddr, identity: &str) -> Option<String> {
+        self.refused_peers.of_established(peer, identity)
+    }
+
+    /// Returns the number of pending steps.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn steps(&self) -> usize {
         self.outbox.len()
@@ -125,8 +135,14 @@ impl Member {
                 queue: "the queue of IKE messages that wait for replication",
             });
         }
-        let Self { cx, tables, networks, succession, .. } = self;
-        networks.learn_next_hop(cx, tables, succession, now, datagram, station);
+        self.networks.learn_next_hop(
+            &mut self.cx,
+            &mut self.tables,
+            &self.succession,
+            now,
+            datagram,
+            station,
+        );
         self.ike.set_partial(!self.ike_is_complete());
         self.ike.handle_datagram(now, datagram);
         self.exchanges.take_steps(&mut self.ike, source);
@@ -169,8 +185,10 @@ impl Member {
     pub(crate) fn run_ike(&mut self) {
         if self.exchanges.level != self.cx.level() {
             self.exchanges.level = self.cx.level();
-            let connections = restrict_to_level(self.cx.config.connections(), self.exchanges.level);
-            self.ike.set_connections(connections);
+            self.ike.set_connections(restrict_to_level(
+                self.cx.config.connections(),
+                self.exchanges.level,
+            ));
             self.ike.set_record_format(record_format(self.exchanges.level));
             // The rules of a higher level may end SAs, and that must not wait for the next
             // takeover.
@@ -183,7 +201,7 @@ impl Member {
             self.exchanges.outbox.clear();
             let forgotten = Discarded::new("IKE SAs", self.ike.clear());
             self.cx.out.push(Output::Discard(forgotten));
-            self.sas.loading.reload_ike_sas(self.cx.replica.state());
+            self.sas.reload_ike_sas(self.cx.replica.state());
             self.cx.out.event(MemberEvent::IkeReloaded);
         }
         // A login that waits for the last SAs to be loaded goes on without another datagram.
@@ -199,14 +217,14 @@ impl Member {
     /// Proposes IKE's pending state changes. Returns false if the log accepts no entries now.
     pub(crate) fn propose_steps(&mut self, now: Nanos, owner: Owner) -> bool {
         while let Some((mut changes, steps)) = self.exchanges.outbox.next_proposal() {
-            self.sas.adoption.set_expected_owners(&mut changes, owner, self.cx.replica.state());
+            self.sas.set_expected_owners(&mut changes, owner, self.cx.replica.state());
             self.settings.note_logins(&self.cx, &mut changes);
             let records = records_of(&changes);
             let changes = self.sas.with_reservations(&self.cx, &self.ike, now, changes);
             match self.cx.replica.propose(now, &Command::Ike { owner, changes }) {
                 Ok(id) => {
                     self.exchanges.outbox.proposed(id, steps);
-                    self.sas.adoption.proposed(id, records);
+                    self.sas.proposed(id, records);
                 }
                 // This includes records that some member could not read yet. The peer retries.
                 Err(ProposeError::Codec(_) | ProposeError::Level { .. }) => {
@@ -223,7 +241,7 @@ impl Member {
 
     /// Returns whether IKE is consistent with the replicated records and has loaded all of them.
     pub(crate) fn ike_is_complete(&self) -> bool {
-        self.sas.loading.is_done() && self.exchanges.ike_runs()
+        self.sas.are_loaded() && self.exchanges.ike_runs()
     }
 
     /// Returns whether IKE may start or answer exchanges on its SAs, which it must not do during a
@@ -248,13 +266,13 @@ fn send_datagram(cx: &mut Context, networks: &mut Networks, now: Nanos, datagram
     let Some(hop) = addresses.next_hop(common, peer) else { return };
     let [own, own_v6] = traffic.floating_macs(Side::Outside);
     let own = if hop.is_ipv6() { own_v6 } else { own };
-    let station = networks.outside.mac(hop);
+    let station = networks.next_hop(hop);
     let destination = station.unwrap_or(MacAddr::ZERO);
-    let path_mtu = networks.paths.mtu(peer);
+    let path_mtu = networks.path_mtu(peer);
     for frame in frames::of_ike(datagram, common, own, destination, path_mtu) {
         if station.is_some() {
             cx.out.transmit(Side::Outside, frame.into_boxed_slice());
-        } else if !networks.outside.hold(now, hop, frame) {
+        } else if !networks.hold(now, hop, frame) {
             cx.out.event(MemberEvent::QueueFull {
                 queue: "the queue of frames that wait for the next hop's MAC address",
             });

@@ -271,14 +271,18 @@ impl Initiator {
 
     /// Returns the reason why a connection cannot be started.
     fn start_refusal(&self, cx: &Context, name: &str) -> Failure {
+        let known = cx.config.connection(name);
         if self.connections.contains_key(name) {
             return Failure::temporary("too many connections are already being initiated");
         }
-        if cx.config.connection(name).is_some() {
+        if known.is_some() {
             let message =
                 format!("connection {name:?} cannot be initiated because it has no peer address");
-            let next_action = "set `remote_addresses` in the connection";
-            return Failure::new(FailureKind::Usage, &message, next_action);
+            return Failure::new(
+                FailureKind::Usage,
+                &message,
+                "set `remote_addresses` in the connection",
+            );
         }
         let names: Vec<&str> = self.connections.keys().map(String::as_str).collect();
         let next_action = match names.as_slice() {

@@ -37,10 +37,10 @@
 //! # Modules
 //!
 //! `member` ties everything together, `apply` handles committed log entries, and `workers` handles
-//! worker events. Each of the other components has one struct, made of parts that keep their own
-//! fields private: `ownership` (invariant 1), `sas` (invariant 2), `ike` (invariant 3),
-//! `succession` (choice of owner, and switchover), `initiating`, `networks`, `targets` and
-//! `operator`.
+//! worker events. Each of the other components has one struct whose fields are private to its
+//! module: `ownership` (invariant 1), `sas` (invariant 2), `ike` (invariant 3), `succession`
+//! (choice of owner, and switchover), `initiating`, `networks`, `targets`
+//! and `operator`.
 //!
 //! A component's methods take the shared `context` (configuration, replica, ownership and output
 //! queue) and the few other components that they need. [`Member`] itself only dispatches inputs and

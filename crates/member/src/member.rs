@@ -29,8 +29,8 @@ use std::fmt;
 
 /// One member of the cluster. See the crate documentation for its contract.
 ///
-/// The first three fields are shared by the components. Each field after `now` is a component with
-/// a module of its own.
+/// The first three fields are shared by the components. Each field after `now` is a component whose
+/// contents are private to its module.
 pub struct Member {
     pub(crate) cx: Context,
     /// The IKE state machine. Its output is sent only through `exchanges`.
@@ -141,7 +141,7 @@ impl Member {
                 }
             }
             Input::MemberDown(member) => {
-                self.cx.ownership.suspicion.connection_lost(now, member);
+                self.cx.ownership.connection_lost(now, member);
                 self.cx.replica.peer_down(now, member);
             }
             Input::MemberDied { member, process } => {
@@ -168,13 +168,13 @@ impl Member {
                 }
             }
             Input::WorkerStalled { worker, stalled } => {
-                self.succession.health.set_worker(worker, stalled)
+                self.succession.note_worker(worker, stalled)
             }
-            Input::PortState { side, up } => self.succession.health.set_port(side, up),
+            Input::PortState { side, up } => self.succession.note_port(side, up),
             Input::Resources(resources) => {
                 self.succession.on_resources(&mut self.cx, now, resources)
             }
-            Input::Overloaded(side) => self.succession.health.note_overload(now, side),
+            Input::Overloaded(side) => self.succession.note_overload(now, side),
             Input::Stopping => self.succession.announce_shutdown(&mut self.cx),
             Input::LinksMoved if self.cx.is_active_owner(now) => {
                 self.networks.begin_announcing(&mut self.cx, now)
@@ -206,7 +206,7 @@ impl Member {
             self.networks.announce_when_due(&mut self.cx, now);
         }
         self.networks.review(&mut self.cx, &mut self.tables, now);
-        self.sas.warming.step(now, self.cx.replica.state());
+        self.sas.warm_some(now, self.cx.replica.state());
         self.tables.reload_some(now, self.cx.replica.state(), self.cx.config.spi_mask());
         self.operations.expire(&mut self.cx, now);
         self.run_until_idle(now);
@@ -231,19 +231,33 @@ impl Member {
             replica_due,
             self.networks.due(),
             self.tables.due().filter(|_| !self.cx.config.is_witness()),
-            self.targets.announcements.due(),
+            self.targets.due(),
             self.settings.due(),
             self.operations.due(),
             self.succession.due(&self.cx),
-            self.sas.warming.due(),
+            self.sas.warming_due(),
             self.tables.reload_due(),
         ];
-        always.into_iter().flatten().chain(self.leader_deadline()).min()
+        let leading = self.leader_deadline();
+        always.into_iter().flatten().chain(leading).min()
     }
 
     /// Returns the next output. After every other call, call this until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.cx.out.pop()
+    }
+
+    /// Returns the name, length and limit of each bounded queue.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn queues(&self) -> [(&'static str, usize, usize); 4] {
+        let held = limits::HELD_FRAMES_MAX;
+        let [outside, inside] = self.networks.held();
+        [
+            ("outputs", self.cx.out.len(), limits::OUTPUTS_MAX),
+            ("outbox", self.exchanges.steps(), crate::ike::outbox::capacity()),
+            ("frames held outside", outside, held),
+            ("frames held inside", inside, held),
+        ]
     }
 
     /// Returns the replicated state as applied on this member.
@@ -309,8 +323,7 @@ impl Member {
 
     /// Advances all components until they have no more work, up to a limited number of rounds.
     pub(crate) fn run_until_idle(&mut self, now: Nanos) {
-        self.sas.load_slice(&mut self.cx, &mut self.ike, &self.tables, now);
-        self.sas.serve_when_filled(&mut self.cx.out);
+        self.sas.load(&mut self.cx, &mut self.ike, &self.tables, now);
         self.succession.review_health(&mut self.cx, &mut self.networks, &self.targets, now);
         for round in 0..limits::ROUNDS_PER_CALL_MAX {
             let had_output = self.drain_replica(now);
@@ -357,7 +370,10 @@ impl Member {
     /// Proposes IKE's pending state changes and the sequence number grants that are due.
     fn propose_waiting(&mut self, now: Nanos) {
         let Some(owner) = self.cx.ownership.owner() else { return };
-        if now < self.cx.propose_retry || !self.propose_steps(now, owner) {
+        if now < self.cx.propose_retry {
+            return;
+        }
+        if !self.propose_steps(now, owner) {
             return;
         }
         if self.succession.is_settling() {
@@ -372,8 +388,10 @@ impl Member {
     /// Publishes the tables if due, then removes from the workers the SAs that the tables no longer
     /// refer to.
     pub(crate) fn publish(&mut self, now: Nanos, at_once: bool) {
-        let is_due = self.tables.due().is_some_and(|due| at_once || due <= now);
-        if self.cx.config.is_witness() || !is_due {
+        if self.cx.config.is_witness() {
+            return;
+        }
+        if !self.tables.due().is_some_and(|due| at_once || due <= now) {
             return;
         }
         let Self { cx, ike, tables, networks, succession, targets, .. } = self;
@@ -397,7 +415,7 @@ impl Member {
             self.targets.mark_secret_due(&self.cx).filter(|_| !settling),
             self.sas_due(self.now),
             self.initiator.due(),
-            Some(self.targets.placements.due()),
+            Some(self.targets.scan_due()),
             self.networks.announcement_due(),
         ]
         .into_iter()

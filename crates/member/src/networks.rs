@@ -18,15 +18,15 @@ use crate::networks::neighbours::{Interest, Neighbours};
 use crate::networks::network::Defence;
 use crate::networks::paths::Paths;
 use holdfast_datapath::InsideRoutes;
-use holdfast_packet::{Nanos, Side};
+use holdfast_packet::{MacAddr, Nanos, Side};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// The neighbour caches, announcement schedule and path MTUs of both networks.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Networks {
-    pub(crate) outside: Neighbours,
-    pub(crate) inside: Neighbours,
+    outside: Neighbours,
+    inside: Neighbours,
     /// The announcement schedule, present while this member is the owner.
     announcer: Option<Announcer>,
     defence: Defence,
@@ -35,14 +35,22 @@ pub(crate) struct Networks {
     next_hop_review: Nanos,
     /// The time of the next multicast group membership report.
     groups_due: Nanos,
-    pub(crate) paths: Paths,
+    paths: Paths,
 }
 
 impl Networks {
     /// Creates empty neighbour caches and starts resolving the gateways and targets.
     pub(crate) fn new(now: Nanos, config: &MemberConfig) -> Self {
-        let next_hop_review = now.plus_ms(limits::NEXT_HOP_REVIEW_MS);
-        let mut networks = Self { next_hop_review, groups_due: now, ..Self::default() };
+        let mut networks = Self {
+            outside: Neighbours::new(),
+            inside: Neighbours::new(),
+            announcer: None,
+            defence: Defence::new(),
+            next_conflict_report: Nanos::ZERO,
+            next_hop_review: now.plus_ms(limits::NEXT_HOP_REVIEW_MS),
+            groups_due: now,
+            paths: Paths::default(),
+        };
         networks.set_targets(now, config.targets());
         let Some(addresses) = config.addresses() else { return networks };
         for gateway in addresses.gateways() {
@@ -87,6 +95,12 @@ impl Networks {
         self.on(side).want(now, address, Interest::Wanted);
     }
 
+    /// Keeps resolving an inside host that the owner reported, so that the next owner already knows
+    /// the host.
+    fn keep_host(&mut self, now: Nanos, host: IpAddr) {
+        self.inside.want(now, host, Interest::NextHop);
+    }
+
     /// Returns the routes to the inside destinations other than the service addresses.
     pub(crate) fn inside_routes(&self, addresses: &Addresses) -> InsideRoutes {
         let (hosts, gateway) = (addresses.inside_hosts, addresses.inside_gateway);
@@ -98,6 +112,26 @@ impl Networks {
     /// Schedules an immediate review of the next hops, after all records were replaced.
     pub(crate) const fn review_next_hops_at(&mut self, now: Nanos) {
         self.next_hop_review = now;
+    }
+
+    /// Returns the MAC address of an outside next hop, if known.
+    pub(crate) fn next_hop(&self, hop: IpAddr) -> Option<MacAddr> {
+        self.outside.mac(hop)
+    }
+
+    /// Queues a frame until its next hop is resolved. Returns false if the queue is full.
+    pub(crate) fn hold(&mut self, now: Nanos, hop: IpAddr, frame: Vec<u8>) -> bool {
+        self.outside.hold(now, hop, frame)
+    }
+
+    /// Returns the MAC address of a target, if known.
+    pub(crate) fn target(&self, address: IpAddr) -> Option<MacAddr> {
+        self.inside.mac(address)
+    }
+
+    /// Returns whether a target answers ARP or neighbour discovery.
+    pub(crate) fn is_target_up(&self, address: IpAddr) -> bool {
+        self.inside.is_up(address)
     }
 
     /// Returns whether every needed neighbour has been resolved or found unresponsive.
@@ -129,5 +163,22 @@ impl Networks {
     /// Returns the time of the next address announcement.
     pub(crate) fn announcement_due(&self) -> Option<Nanos> {
         self.announcer.as_ref().map(Announcer::due).into_iter().chain(self.defence.due()).min()
+    }
+
+    /// Returns the number of frames that wait for a next hop, outside and inside.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn held(&self) -> [usize; 2] {
+        [self.outside.held(), self.inside.held()]
+    }
+
+    /// Returns the path MTU to a peer, if a reduced value is known.
+    pub(crate) fn path_mtu(&self, peer: IpAddr) -> Option<u16> {
+        self.paths.mtu(peer)
+    }
+
+    /// Returns all learned path MTUs.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn path_mtus(&self) -> BTreeMap<IpAddr, u16> {
+        self.paths.mtus()
     }
 }

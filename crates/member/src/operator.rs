@@ -115,9 +115,7 @@ impl Member {
                 OperatorReply::ClusterStatus(Box::new(self.cluster_status(now)))
             }
             RequestKind::TargetList(_) => OperatorReply::TargetList(self.target_replies(now)),
-            RequestKind::Refusals(_) => {
-                OperatorReply::RefusedPeers(self.exchanges.refused_peers.list())
-            }
+            RequestKind::Refusals(_) => OperatorReply::RefusedPeers(self.exchanges.refused_peers()),
             RequestKind::Dials(_) => OperatorReply::Dials(self.initiator.replies(cx)),
             RequestKind::StoreList(request) => operations.list_records(cx, &request)?,
             RequestKind::Settings(request) => {
@@ -209,6 +207,10 @@ impl Operations {
     pub(crate) fn count_refusal(&mut self, reason: &'static str) {
         let count = self.refusals.entry(reason).or_insert(0);
         *count = count.saturating_add(1);
+    }
+
+    fn refusals(&self) -> Vec<(&'static str, u64)> {
+        self.refusals.iter().map(|(name, count)| (*name, *count)).collect()
     }
 }
 

@@ -11,15 +11,14 @@ use crate::limits;
 use crate::member::Member;
 use crate::ownership::failure_cause::Suspicion;
 use crate::sas::renewals::mix;
-use holdfast_cluster::{Command, Owner};
+use holdfast_cluster::{Command, MemberId, Owner};
 use holdfast_packet::Nanos;
 use holdfast_replica::Continuity;
 
 /// This member's ownership state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OwnershipState {
     /// This member is not the leader.
-    #[default]
     Standby,
     /// This member leads and is not the owner yet.
     Claiming {
@@ -40,16 +39,16 @@ enum OwnershipState {
 }
 
 /// This member's ownership state, and its knowledge of the current owner.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Ownership {
-    state: OwnershipState,
+    stance: OwnershipState,
     /// The time at which this member learned of the current owner.
     since: Option<Nanos>,
     /// The lease end last published to the workers.
     lease_published: Nanos,
     /// Whether the pending or last applied claim retires all existing keys.
     claim_retires_keys: bool,
-    pub(crate) suspicion: Suspicion,
+    suspicion: Suspicion,
     jitter_seed: u64,
 }
 
@@ -57,12 +56,19 @@ impl Ownership {
     /// Creates the state of a standby. The seed adds jitter to work done for many peers, and must
     /// be fresh at every start.
     pub(crate) fn new(jitter_seed: u64) -> Self {
-        Self { jitter_seed, ..Self::default() }
+        Self {
+            stance: OwnershipState::Standby,
+            since: None,
+            lease_published: Nanos::ZERO,
+            claim_retires_keys: false,
+            suspicion: Suspicion::default(),
+            jitter_seed,
+        }
     }
 
     /// Returns this member's ownership, if it is the owner.
     pub(crate) const fn owner(&self) -> Option<Owner> {
-        match self.state {
+        match self.stance {
             OwnershipState::Standby | OwnershipState::Claiming { .. } => None,
             OwnershipState::Owning { owner, .. } => Some(owner),
         }
@@ -70,7 +76,7 @@ impl Ownership {
 
     /// Returns the ownership that this member has or is claiming.
     pub(crate) const fn claim(&self) -> Option<Owner> {
-        match self.state {
+        match self.stance {
             OwnershipState::Standby => None,
             OwnershipState::Claiming { owner, .. } | OwnershipState::Owning { owner, .. } => {
                 Some(owner)
@@ -80,7 +86,7 @@ impl Ownership {
 
     /// Returns whether this member's ownership claim still has to be proposed.
     pub(crate) const fn wants_proposal(&self) -> bool {
-        matches!(self.state, OwnershipState::Claiming { proposed: false, .. })
+        matches!(self.stance, OwnershipState::Claiming { proposed: false, .. })
     }
 
     /// Returns the time at which this member learned of the current owner.
@@ -91,6 +97,11 @@ impl Ownership {
     /// Records that this member has just learned of the current owner.
     pub(crate) const fn note_owner(&mut self, now: Nanos) {
         self.since = Some(now);
+    }
+
+    /// Records that the connection to a member was lost.
+    pub(crate) fn connection_lost(&mut self, now: Nanos, member: MemberId) {
+        self.suspicion.connection_lost(now, member);
     }
 
     /// Publishes the end of the lease to the workers, if it changed.
@@ -110,7 +121,7 @@ impl Member {
             return;
         }
         self.relinquish(now, LossCause::Leadership);
-        self.cx.ownership.state =
+        self.cx.ownership.stance =
             OwnershipState::Claiming { owner, proposed: false, applied: None };
         self.cx.propose_retry = Nanos::ZERO;
     }
@@ -118,7 +129,7 @@ impl Member {
     /// Handles an applied change of owner, whether to this member or another.
     pub(crate) fn on_owner_changed(&mut self, now: Nanos, owner: Owner, previous: Option<Owner>) {
         self.cx.ownership.note_owner(now);
-        match &mut self.cx.ownership.state {
+        match &mut self.cx.ownership.stance {
             OwnershipState::Claiming { owner: claim, applied, .. } if *claim == owner => {
                 *applied = Some(previous);
             }
@@ -134,7 +145,7 @@ impl Member {
     pub(crate) fn advance_ownership(&mut self, now: Nanos) {
         self.review_succession(now);
         let lease = self.cx.replica.lease_until(now);
-        match self.cx.ownership.state {
+        match self.cx.ownership.stance {
             OwnershipState::Standby => {}
             OwnershipState::Claiming { owner, proposed: false, .. } => {
                 propose_claim(&mut self.cx, now, owner)
@@ -151,7 +162,8 @@ impl Member {
                 } else if !lapsed && lease.is_none() {
                     self.cx.out.event(MemberEvent::LeaseLost);
                 }
-                self.cx.ownership.state = OwnershipState::Owning { owner, lapsed: lease.is_none() };
+                self.cx.ownership.stance =
+                    OwnershipState::Owning { owner, lapsed: lease.is_none() };
                 self.cx.ownership.publish_lease(&mut self.cx.out, lease.unwrap_or(Nanos::ZERO));
             }
         }
@@ -162,13 +174,19 @@ impl Member {
     ///
     /// A term has at most one ownership, so each granted range goes to a worker only once.
     fn take_ownership(&mut self, now: Nanos, owner: Owner, previous: Option<Owner>, until: Nanos) {
-        self.cx.ownership.state = OwnershipState::Owning { owner, lapsed: false };
+        self.cx.ownership.stance = OwnershipState::Owning { owner, lapsed: false };
         self.succession.stop_relaying();
         let seed = mix(self.cx.ownership.jitter_seed, owner.epoch.0);
         self.sas.begin_takeover(&mut self.cx, &mut self.ike, &self.tables, now, seed);
         self.tables.reload_rest(self.cx.replica.state(), self.cx.config.spi_mask());
-        let (weights, inherited) = self.targets.placements.inherit(now);
-        self.tables.begin_ownership(now, &self.cx, weights, inherited);
+        let (weights, inherited) = self.targets.inherit_connections(now);
+        self.tables.begin_ownership(
+            now,
+            &self.cx.config,
+            self.cx.replica.state(),
+            weights,
+            inherited,
+        );
         self.publish(now, true);
         self.cx.ownership.publish_lease(&mut self.cx.out, until);
         // This must follow the lease, because workers without a lease would drop the frames they
@@ -189,7 +207,7 @@ impl Member {
     /// Gives up the ownership or claim: first the lease, then everything that depends on it.
     pub(crate) fn relinquish(&mut self, now: Nanos, cause: LossCause) {
         self.settings.forget_change(&mut self.cx);
-        let before = std::mem::replace(&mut self.cx.ownership.state, OwnershipState::Standby);
+        let before = std::mem::replace(&mut self.cx.ownership.stance, OwnershipState::Standby);
         self.cx.ownership.publish_lease(&mut self.cx.out, Nanos::ZERO);
         self.sas.stop_filling(&mut self.cx.out, now);
         let step = self.succession.handover_role_lost(now);
@@ -199,7 +217,7 @@ impl Member {
         self.initiator.end_ownership(&mut self.cx.out);
         self.sas.end_ownership(&mut self.cx, &mut self.ike);
         self.networks.stop_announcing();
-        self.targets.announcements.end();
+        self.targets.end_ownership();
         self.cx.out.event(MemberEvent::OwnershipLost { owner, cause });
     }
 }
@@ -226,7 +244,7 @@ fn propose_claim(cx: &mut Context, now: Nanos, owner: Owner) {
     match cx.replica.propose(now, &claim) {
         Ok(_) => {
             cx.ownership.claim_retires_keys = continuity == Continuity::MaybeIncomplete;
-            cx.ownership.state = OwnershipState::Claiming { owner, proposed: true, applied: None };
+            cx.ownership.stance = OwnershipState::Claiming { owner, proposed: true, applied: None };
         }
         Err(_) => cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS),
     }

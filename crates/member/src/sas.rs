@@ -40,33 +40,34 @@ use crate::sas::busy::Report;
 use crate::sas::dpd::InboundCounts;
 use crate::sas::grants::Grants;
 use crate::sas::loading::Loading;
-use crate::sas::renewals::Renewals;
+use crate::sas::renewals::{Continuity, RenewalCounts, Renewals};
 use crate::sas::steps::{Step, horizon_packets, saturating_u32, top_up_packets};
 use crate::sas::unknown_spi::UnknownSpis;
 use crate::sas::volume::{LifetimeState, Volumes, grant_item, sequence_number_state};
 use crate::sas::warming::Warming;
 use holdfast_cluster::{
-    Command, Direction, GrantItem, Mutation, Owner, RecordName, mutated, numbers,
+    Command, Direction, GrantItem, Hold, Mutation, Owner, RecordName, State, StateChange, mutated,
+    numbers,
 };
 use holdfast_datapath::WorkerCommand;
 use holdfast_ike::TakeoverPolicy;
 use holdfast_ipsec::{SequenceRange, Spi};
 use holdfast_packet::Nanos;
+use holdfast_replica::ProposalId;
 use std::collections::BTreeSet;
 
-/// This member's local, unreplicated state about its SAs. The sequence number grants are
-/// private, so that only this module can pass numbers to the workers.
+/// This member's local, unreplicated state about its SAs. Only this module accesses the fields.
 #[derive(Debug, Default)]
 pub(crate) struct Sas {
-    pub(crate) loading: Loading,
-    pub(crate) adoption: Adoption,
+    loading: Loading,
+    adoption: Adoption,
     /// The SAs that a standby has prepared for a takeover.
-    pub(crate) warming: Warming,
+    warming: Warming,
     grants: Grants,
     volumes: Volumes,
     inbound_counts: InboundCounts,
     accounts: Accounts,
-    pub(crate) renewals: Renewals,
+    renewals: Renewals,
     activity: Activity,
     /// The SAs to remove from the workers once tables without them are published.
     removals: BTreeSet<Spi>,
@@ -91,6 +92,16 @@ pub(crate) struct Received {
 }
 
 impl Sas {
+    /// Notes that a log entry of this ownership was applied, or rejected by every replica.
+    pub(crate) fn applied(&mut self, id: ProposalId) {
+        self.adoption.applied(id);
+    }
+
+    /// Notes that a record was put on hold, released or deleted.
+    pub(crate) fn note_record(&mut self, now: Nanos, record: RecordName, hold: Option<&Hold>) {
+        self.adoption.set_hold(now, record, hold);
+    }
+
     /// Notes that a grant was refused, so that it can be requested again.
     pub(crate) fn note_refused_grant(&mut self, spi: Spi, direction: Direction) {
         self.grants.answered(spi, direction);
@@ -106,6 +117,21 @@ impl Sas {
         self.removals.is_empty()
     }
 
+    /// Sets, in each deletion, the ownership that the record is expected to belong to.
+    pub(crate) fn set_expected_owners(
+        &self,
+        changes: &mut [StateChange],
+        owner: Owner,
+        state: &State,
+    ) {
+        self.adoption.set_expected_owners(changes, owner, state);
+    }
+
+    /// Notes that a proposed log entry of this ownership changes `records`.
+    pub(crate) fn proposed(&mut self, id: ProposalId, records: Vec<RecordName>) {
+        self.adoption.proposed(id, records);
+    }
+
     /// Delays all proposals and the next batch of grants, because the log accepts none now.
     pub(crate) fn postpone(&mut self, cx: &mut Context, now: Nanos) {
         cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS);
@@ -117,9 +143,70 @@ impl Sas {
         self.activity = Activity::default();
     }
 
+    /// Schedules the Child SAs of all records to be prepared for a takeover.
+    pub(crate) fn begin_warming(&mut self, state: &State) {
+        self.warming.begin(state);
+    }
+
+    /// Prepares the next slice of Child SAs, if it is due.
+    pub(crate) fn warm_some(&mut self, now: Nanos, state: &State) {
+        self.warming.step(now, state);
+    }
+
+    /// Returns when the next slice of Child SAs is due to be prepared.
+    pub(crate) fn warming_due(&self) -> Option<Nanos> {
+        self.warming.due()
+    }
+
+    /// Returns whether the Child SAs are prepared for a takeover.
+    pub(crate) fn are_warm(&self) -> bool {
+        self.warming.is_warm()
+    }
+
+    /// Returns the number of Child SAs that are not yet prepared for a takeover.
+    pub(crate) fn left_to_warm(&self) -> usize {
+        self.warming.left()
+    }
+
+    /// Schedules all IKE SAs to be reloaded from the records after the IKE engine lost them.
+    pub(crate) fn reload_ike_sas(&mut self, state: &State) {
+        self.loading.reload_ike_sas(state);
+    }
+
+    /// Returns whether the workers and the IKE engine have all recorded SAs.
+    pub(crate) fn are_loaded(&self) -> bool {
+        self.loading.is_done()
+    }
+
+    /// Returns the number of Child SAs and IKE SAs that are not loaded yet.
+    pub(crate) fn left_to_load(&self) -> usize {
+        self.loading.left()
+    }
+
     /// Returns whether the workers hold frames for SAs that are not loaded yet.
     pub(crate) const fn are_filling(&self) -> bool {
         self.filling
+    }
+
+    /// Notes that a peer sent number `sequence` in the ambiguous zone, where the previous owner may
+    /// have accepted it.
+    pub(crate) fn note_ambiguous(&mut self, spi: Spi, sequence: u64) {
+        self.renewals.ambiguous(spi, sequence);
+    }
+
+    /// Notes that a peer sent a sequence number above the ambiguous zone.
+    pub(crate) fn note_in_use(&mut self, spi: Spi) {
+        self.renewals.passed_ambiguous_zone(spi);
+    }
+
+    /// Returns whether a Child SA's packets can be distinguished from replays after the takeover.
+    pub(crate) fn continuity(&self, spi: Spi) -> Continuity {
+        self.renewals.continuity(spi)
+    }
+
+    /// Returns the number of Child SAs in each renewal state.
+    pub(crate) fn renewal_counts(&self) -> RenewalCounts {
+        self.renewals.counts()
     }
 
     /// Handles a committed grant of outbound sequence numbers by passing it to the owner's worker.
@@ -386,6 +473,11 @@ impl Member {
 
 #[cfg(test)]
 impl Sas {
+    /// Returns the number of prepared SA pairs.
+    pub(crate) fn prepared(&self) -> usize {
+        self.warming.prepared()
+    }
+
     /// Returns the number of unanswered grant requests.
     pub(crate) fn outstanding_grants(&self) -> usize {
         self.grants.outstanding()

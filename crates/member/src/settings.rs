@@ -78,16 +78,13 @@ enum Requester {
 }
 
 impl Requester {
-    /// Refuses a configuration change for a reason that may pass.
-    fn refuse(self, out: &mut Outputs, why: &str) {
-        self.answer(out, Err(Failure::temporary(why)));
-    }
-
     fn answer(self, out: &mut Outputs, outcome: Result<Done, Failure>) {
         match (self, outcome) {
             (Self::Operator(operator, remark), Ok(done)) => {
-                let text = done.text + &remark;
-                out.reply(operator, OperatorReply::Done(Done { text, ..done }));
+                out.reply(
+                    operator,
+                    OperatorReply::Done(Done { text: done.text + &remark, ..done }),
+                );
             }
             (Self::Operator(operator, _), Err(failure)) => {
                 out.reply(operator, OperatorReply::Refused(failure));
@@ -97,8 +94,10 @@ impl Requester {
                     Ok(done) => (done.operation, done.text, None),
                     Err(failure) => (0, failure.message, Some(failure.next_action)),
                 };
-                let answer = MemberMessage::SettingsAnswer { number, operation, text, next_action };
-                out.send(to, &answer);
+                out.send(
+                    to,
+                    &MemberMessage::SettingsAnswer { number, operation, text, next_action },
+                );
             }
             (Self::Nobody, Ok(_)) => {}
             (Self::Nobody, Err(failure)) => {
@@ -225,7 +224,8 @@ impl Member {
             self.settings.end_of_trial(&self.cx, now),
         ];
         for command in steps.into_iter().flatten() {
-            if self.cx.replica.propose(now, &Command::Settings { owner, command }).is_err() {
+            let entry = Command::Settings { owner, command };
+            if self.cx.replica.propose(now, &entry).is_err() {
                 // The next review proposes the step again.
                 self.settings.proposal = None;
             }
@@ -258,8 +258,11 @@ impl Member {
                 match outcome {
                     Ok(shared) => self.use_settings(now, generation, *shared),
                     Err(problem) => {
-                        self.settings.unusable = Some(problem.clone());
-                        self.cx.out.event(MemberEvent::SettingsUnusable { generation, problem });
+                        self.cx.out.event(MemberEvent::SettingsUnusable {
+                            generation,
+                            problem: problem.clone(),
+                        });
+                        self.settings.unusable = Some(problem);
                     }
                 }
             }
@@ -355,7 +358,7 @@ impl Keeper {
         for id in members.into_iter().filter(|id| !cx.replica.is_witness(*id)) {
             let verdict = if id == cx.config.id {
                 Some(&self.verdict)
-            } else if succession.others.fitness(now, id).is_some() {
+            } else if succession.fitness_of(now, id).is_some() {
                 self.verdicts.get(&id)
             } else {
                 // An absent member reads the configuration when it returns, and is not a successor
@@ -430,31 +433,39 @@ impl Keeper {
             );
             (shortened(note), ChangeMetadata::UNTIL_CONFIRMED)
         };
-        let unix_s = self.unix_s(cx, now);
-        let metadata = ChangeMetadata { note, unix_s, confirm_within_s, ..Default::default() };
-        let command = SettingsCommand::Propose { generation: 1, edits, is_last: true, metadata };
-        self.execute(cx, now, Requester::Nobody, command);
+        let occasion = ChangeMetadata {
+            note,
+            unix_s: self.unix_s(cx, now),
+            confirm_within_s,
+            ..ChangeMetadata::default()
+        };
+        self.begin_change(cx, now, Requester::Nobody, 1, &edits, occasion);
     }
 
-    /// Proposes a configuration change to the members, and returns its revision. Runs on the owner.
+    /// Proposes a configuration change to the members. Runs on the owner.
     fn begin_change(
         &mut self,
         cx: &mut Context,
         now: Nanos,
+        requester: Requester,
         generation: u64,
         edits: &[SettingEdit],
-        metadata: ChangeMetadata,
-    ) -> Result<u64, Failure> {
+        occasion: ChangeMetadata,
+    ) {
         let Some(owner) = cx.ownership.owner() else {
-            return Err(Failure::temporary("this member is not the owner"));
+            return requester
+                .answer(&mut cx.out, Err(Failure::temporary("this member is not the owner")));
         };
         let settings = cx.replica.state().settings();
         if settings.proposal().is_some() || self.change.is_some() {
-            return Err(Failure::temporary("another configuration change is in progress"));
+            return requester.answer(
+                &mut cx.out,
+                Err(Failure::temporary("another configuration change is in progress")),
+            );
         }
         if settings.generation().saturating_add(1) != generation {
             let why = "someone else changed the configuration while this change was being prepared";
-            return Err(Failure::temporary(why));
+            return requester.answer(&mut cx.out, Err(Failure::temporary(why)));
         }
         // A member that is away gives no verdict, and could not parse the option when it comes
         // back.
@@ -465,16 +476,25 @@ impl Keeper {
         if let Some((name, needed)) = written.next() {
             // The replicated text keeps the released name of the section.
             let name = name.replace("authority.", "ca.");
-            let message = format!(
-                "{name} needs feature level {needed}, and the cluster is at feature level {level}"
-            );
-            let next_action = "finish the upgrade of all members (see `holdfast cluster status`), or leave the option out";
-            return Err(Failure::new(FailureKind::Degraded, &message, next_action));
+            let refused = Failure {
+                kind: FailureKind::Degraded.into(),
+                message: format!("{name} needs feature level {needed}, and the cluster is at feature level {level}"),
+                next_action: "finish the upgrade of all members (see `holdfast cluster status`), or leave the option out".to_owned(),
+            };
+            return requester.answer(&mut cx.out, Err(refused));
         }
-        let edits = settings.prepare(edits, &metadata.note).map_err(|it| too_large(&it))?;
-        let metadata = ChangeMetadata { is_tracked: level >= level::SAFE_OPERATIONS, ..metadata };
-        let whole = SettingsCommand::Propose { generation, edits, is_last: true, metadata };
-        for (place, command) in pieces(whole).into_iter().enumerate() {
+        let edits = match settings.prepare(edits, &occasion.note) {
+            Ok(edits) => edits,
+            Err(refusal) => return requester.answer(&mut cx.out, Err(too_large(&refusal))),
+        };
+        let occasion =
+            ChangeMetadata { is_tracked: cx.level() >= level::SAFE_OPERATIONS, ..occasion };
+        let parts = in_parts(edits);
+        let last = parts.len().saturating_sub(1);
+        for (place, edits) in parts.into_iter().enumerate() {
+            let (is_last, occasion) = (place == last, occasion.clone());
+            let command =
+                SettingsCommand::Propose { generation, edits, is_last, metadata: occasion };
             if let Err(error) = cx.replica.propose(now, &Command::Settings { owner, command }) {
                 let why = format!("the cluster cannot accept a change right now: {error}");
                 // The next change must wait until the parts in the log are withdrawn, or it would
@@ -482,28 +502,38 @@ impl Keeper {
                 let reason = Some(why.clone());
                 let abandoned = Change { requester: Requester::Nobody, generation, reason };
                 self.change = (place > 0).then_some(abandoned);
-                return Err(Failure::temporary(&why));
+                return requester.answer(&mut cx.out, Err(Failure::temporary(&why)));
             }
         }
-        Ok(generation)
+        self.change = Some(Change { requester, generation, reason: None });
     }
 
-    /// Proposes the confirmation of a revision, and returns that revision. Runs on the owner.
+    /// Proposes the confirmation of a revision on behalf of `requester`. Runs on the owner.
     fn begin_confirmation(
         &mut self,
         cx: &mut Context,
         now: Nanos,
+        requester: Requester,
         command: SettingsCommand,
-    ) -> Result<u64, Failure> {
-        let (&SettingsCommand::Confirm(generation), Some(owner), None) =
+    ) {
+        let (SettingsCommand::Confirm(generation), Some(owner), None) =
             (&command, cx.ownership.owner(), &self.change)
         else {
-            return Err(Failure::temporary("another configuration change is in progress"));
+            return requester.answer(
+                &mut cx.out,
+                Err(Failure::temporary("another configuration change is in progress")),
+            );
         };
-        cx.replica.propose(now, &Command::Settings { owner, command }).map_err(|error| {
-            Failure::temporary(&format!("the cluster cannot accept a change right now: {error}"))
-        })?;
-        Ok(generation)
+        let generation = *generation;
+        match cx.replica.propose(now, &Command::Settings { owner, command }) {
+            Ok(_) => self.change = Some(Change { requester, generation, reason: None }),
+            Err(error) => {
+                let refused = Failure::temporary(&format!(
+                    "the cluster cannot accept a change right now: {error}"
+                ));
+                requester.answer(&mut cx.out, Err(refused));
+            }
+        }
     }
 
     /// Answers the requester if an applied or refused step ends the change in progress.
@@ -526,10 +556,13 @@ impl Keeper {
             }),
             (SettingsCommand::Withdraw(it), None) if *it == generation => {
                 let reason = change.reason.clone().unwrap_or_default();
-                let message = format!("nothing has changed: {reason}");
-                let fix =
-                    "fix the configuration or the member named in the message, then try again";
-                Err(Failure::new(FailureKind::Failed, &message, fix))
+                Err(Failure {
+                    kind: FailureKind::Failed.into(),
+                    message: format!("nothing has changed: {reason}"),
+                    next_action:
+                        "fix the configuration or the member named in the message, then try again"
+                            .to_owned(),
+                })
             }
             (
                 SettingsCommand::Propose { generation: it, .. } | SettingsCommand::Confirm(it),
@@ -549,9 +582,13 @@ impl Keeper {
     /// proposal's outcome.
     pub(crate) fn forget_change(&mut self, cx: &mut Context) {
         if let Some(change) = self.change.take() {
-            let message = "the owner changed while the configuration change was in progress";
-            let next_action = "run `holdfast config log` to see whether the change took effect";
-            let refused = Failure::new(FailureKind::Failed, message, next_action);
+            let refused = Failure {
+                kind: FailureKind::Failed.into(),
+                message: "the owner changed while the configuration change was in progress"
+                    .to_owned(),
+                next_action: "run `holdfast config log` to see whether the change took effect"
+                    .to_owned(),
+            };
             change.requester.answer(&mut cx.out, Err(refused));
         }
     }
@@ -562,11 +599,13 @@ impl Keeper {
     }
 }
 
-/// The advice for an operator whose configuration exceeds a size limit.
-const MAKE_SMALLER: &str = "make the configuration smaller; docs/requirements.md lists the limits";
-
 fn too_large(refusal: &Refusal) -> Failure {
-    Failure::new(FailureKind::Usage, &format!("nothing has changed: {refusal}"), MAKE_SMALLER)
+    Failure {
+        kind: FailureKind::Usage.into(),
+        message: format!("nothing has changed: {refusal}"),
+        next_action: "make the configuration smaller; docs/requirements.md lists the limits"
+            .to_owned(),
+    }
 }
 
 /// Truncates a note to the maximum length.
@@ -576,12 +615,8 @@ fn shortened(mut note: String) -> String {
     note
 }
 
-/// Splits a configuration command into at least one part, each of which fits into one log entry or
-/// message.
-fn pieces(command: SettingsCommand) -> Vec<SettingsCommand> {
-    let SettingsCommand::Propose { generation, edits, metadata, .. } = command else {
-        return vec![command];
-    };
+/// Splits edits into groups that each fit into one log entry. Returns at least one group.
+fn in_parts(edits: Vec<SettingEdit>) -> Vec<Vec<SettingEdit>> {
     let mut parts = vec![Vec::new()];
     let mut bytes = 0_usize;
     for edit in edits {
@@ -596,12 +631,7 @@ fn pieces(command: SettingsCommand) -> Vec<SettingsCommand> {
             part.push(edit);
         }
     }
-    let last = parts.len().saturating_sub(1);
-    let piece = |(place, edits)| {
-        let (is_last, metadata) = (place == last, metadata.clone());
-        SettingsCommand::Propose { generation, edits, is_last, metadata }
-    };
-    parts.into_iter().enumerate().map(piece).collect()
+    parts
 }
 
 /// The replicated configuration, and this member's use of it.

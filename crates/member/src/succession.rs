@@ -44,8 +44,8 @@ const HANDOVER_LAG_MAX: u64 = 256;
 /// The health of this member and the others, and the state of any switchover.
 #[derive(Debug)]
 pub(crate) struct Succession {
-    pub(crate) health: Health,
-    pub(crate) others: OtherMembers,
+    health: Health,
+    others: OtherMembers,
     handover: Option<Handover>,
     /// The time at which the workers started relaying frames to a successor, if they may still be
     /// doing so.
@@ -65,7 +65,7 @@ pub(crate) struct Succession {
     fitness_sent: Option<Fitness>,
     next_status: Nanos,
     /// The differences between this member's configuration and the other members'.
-    pub(crate) configs: ConfigComparison,
+    configs: ConfigComparison,
     /// The time of the next check whether another member should be the owner.
     next_review: Nanos,
     /// The earliest time at which an owner that still serves may hand over, to a preferred member
@@ -112,6 +112,31 @@ impl Succession {
         }
     }
 
+    /// Updates the configuration digests after a configuration change.
+    pub(crate) fn update_digests(
+        &mut self,
+        config: &MemberConfig,
+        connections: Option<config_digests::Entries>,
+    ) {
+        self.configs.update(config, connections);
+    }
+
+    /// Records that a worker stopped or resumed polling.
+    pub(crate) fn note_worker(&mut self, worker: u32, stalled: bool) {
+        self.health.set_worker(worker, stalled);
+    }
+
+    /// Records that a port lost or regained its link.
+    pub(crate) fn note_port(&mut self, side: Side, up: bool) {
+        self.health.set_port(side, up);
+    }
+
+    /// Records that more frames arrive than the workers can process, so lost probes say nothing
+    /// about the network.
+    pub(crate) const fn note_overload(&mut self, now: Nanos, side: Side) {
+        self.health.note_overload(now, side);
+    }
+
     /// Records that another member has died, or has failed as the owner.
     pub(crate) fn note_lost(&mut self, now: Nanos, member: MemberId) {
         if self.others.supports_probes(member) {
@@ -131,6 +156,11 @@ impl Succession {
         self.has_neighbour_list = true;
     }
 
+    /// Records another member's status message. Returns true if its MAC addresses are new.
+    pub(crate) fn note_status(&mut self, now: Nanos, from: MemberId, news: StatusMessage) -> bool {
+        self.others.heard(now, from, news)
+    }
+
     /// Schedules an immediate status message to the other members.
     pub(crate) const fn send_status_now(&mut self, now: Nanos) {
         self.next_status = now;
@@ -139,6 +169,16 @@ impl Succession {
     /// Records that this member is the owner again, so its workers no longer relay frames.
     pub(crate) const fn stop_relaying(&mut self) {
         self.relaying_since = None;
+    }
+
+    /// Returns whether a port has a link.
+    pub(crate) fn is_port_up(&self, side: Side) -> bool {
+        self.health.is_up(side)
+    }
+
+    /// Returns the workers that have stopped polling.
+    pub(crate) fn stalled_workers(&self) -> impl Iterator<Item = u32> {
+        self.health.stalled()
     }
 
     /// Returns whether a lease promise made before the restart may still bind this member.
@@ -155,6 +195,26 @@ impl Succession {
     /// grants are requested then.
     pub(crate) fn is_settling(&self) -> bool {
         self.handover.as_ref().is_some_and(Handover::is_settling)
+    }
+
+    /// Returns another member's health, unless its last report is too old.
+    pub(crate) fn fitness_of(&self, now: Nanos, member: MemberId) -> Option<Fitness> {
+        self.others.fitness(now, member)
+    }
+
+    /// Returns the number of Child SAs that another member last reported as not yet prepared.
+    pub(crate) fn unready_sas_of(&self, member: MemberId) -> u64 {
+        self.others.unready_sas(member)
+    }
+
+    /// Returns whether a member runs a release that does not send its neighbours to the standbys.
+    pub(crate) fn is_of_earlier_release(&self, member: MemberId) -> bool {
+        self.others.is_of_earlier_release(member)
+    }
+
+    /// Returns the MAC addresses of all other members.
+    pub(crate) fn other_port_macs(&self) -> Vec<PortMacs> {
+        self.others.all_port_macs()
     }
 
     /// Updates this member's probes and its count of lost members from another member's status
@@ -303,7 +363,7 @@ impl Succession {
     pub(crate) fn due(&self, cx: &Context) -> Option<Nanos> {
         let Self { handover, next_status, storage_failure, .. } = self;
         let tells = !cx.replica.is_witness(cx.config.id);
-        let handover = handover.as_ref().map(|handover| handover.until);
+        let handover = handover.as_ref().map(Handover::due);
         let end = storage_failure.as_ref().map(|failure| failure.until);
         [handover, tells.then_some(*next_status), end, Some(self.health.due())]
             .into_iter()
@@ -322,14 +382,14 @@ impl Member {
             stalled_workers: u32::try_from(health.stalled().count()).unwrap_or(u32::MAX),
             warm: self.succession.warm
                 && !self.succession.awaits_checks
-                && self.sas.warming.is_warm()
+                && self.sas.are_warm()
                 && self.tables.is_complete()
                 && self.settings.is_usable()
                 && !health.is_being_verified(),
             addresses_differ: self.succession.differs_from_owner(&self.cx),
             faults: health.faults(),
-            verified: Side::ALL.map(|side| health.reach(side).is_verified()),
-            hosts_unverified: Side::ALL.map(|side| health.reach(side).hosts_never_answered()),
+            verified: Side::ALL.map(|side| health.is_verified(side)),
+            hosts_unverified: Side::ALL.map(|side| health.hosts_never_answered(side)),
         }
     }
 
@@ -357,7 +417,7 @@ impl Member {
             self.succession.review_readiness(&mut self.cx, now);
             // In step with the health review, so that an idle member wakes up once for both.
             let warming = now.plus_ms(limits::WARMING_CHECK_MS);
-            let review = self.succession.health.next_review;
+            let review = self.succession.health.next_review();
             self.succession.next_status = if self.succession.warm { review } else { warming };
         }
         let port_macs = PortMacs {
@@ -389,9 +449,9 @@ impl Member {
             round_trips_ns: others.round_trips_ns(now),
             deaf: Side::ALL.map(|side| !self.networks.any_answers(side)),
             health: Some(Box::new(health.report(&self.cx, &self.targets, others, now))),
-            placements: self.targets.placements.number(),
+            placements: self.targets.list_number(),
             verdict: self.settings.verdict().clone(),
-            unready_sas: self.sas.warming.left() as u64,
+            unready_sas: self.sas.left_to_warm() as u64,
         }
     }
 
@@ -415,7 +475,7 @@ impl Member {
                     // the failover.
                     self.networks.restart_announcements(now);
                 }
-                if self.succession.others.heard(now, from, bulletin) {
+                if self.succession.note_status(now, from, bulletin) {
                     self.tables.mark_changed();
                 }
                 self.targets.on_list_number(&mut self.cx, now, from, extension.placements);
@@ -446,10 +506,14 @@ impl Member {
                     self.cx.out.send(from, &MemberMessage::Entries { digest, entries });
                 }
             }
-            Some(MemberMessage::Neighbours(list)) => {
-                let Self { cx, tables, networks, succession, .. } = self;
-                networks.on_neighbour_report(cx, tables, succession, now, from, list);
-            }
+            Some(MemberMessage::Neighbours(told)) => self.networks.on_neighbour_report(
+                &mut self.cx,
+                &mut self.tables,
+                &mut self.succession,
+                now,
+                from,
+                told,
+            ),
             Some(MemberMessage::Entries { digest, entries }) => {
                 self.succession.configs.heard_entries(from, digest, entries);
             }

@@ -6,18 +6,20 @@ pub(crate) mod placement;
 pub(crate) mod retention;
 
 use crate::config::TargetConfig;
-use crate::targets::announcements::{Announcements, MarkSecret};
+use crate::targets::announcements::{Announcements, MarkSecret, Standing, TargetStatus};
 use crate::targets::overflow::Overflows;
 use crate::targets::placement::Placements;
-use holdfast_cluster::Epoch;
+use holdfast_cluster::{Epoch, TargetId};
+use holdfast_datapath::Placement;
 use holdfast_packet::Nanos;
+use std::sync::Arc;
 
 /// The state of this member's communication with the targets, and the placement of their flows.
 #[derive(Debug)]
 pub(crate) struct Targets {
-    pub(crate) announcements: Announcements,
+    notices: Announcements,
     mark_secret: MarkSecret,
-    pub(crate) placements: Placements,
+    placements: Placements,
     overflows: Overflows,
 }
 
@@ -26,17 +28,62 @@ impl Targets {
     /// secret is derived from it.
     pub(crate) fn new(targets: &[TargetConfig], seed: &[u8; 32]) -> Self {
         Self {
-            announcements: Announcements::new(targets),
+            notices: Announcements::new(targets),
             mark_secret: MarkSecret::draw(seed),
             placements: Placements::default(),
             overflows: Overflows::default(),
         }
     }
 
+    /// Replaces the configured targets. Targets that remain keep their state.
+    pub(crate) fn set_targets(&mut self, now: Nanos, targets: &[TargetConfig]) {
+        self.notices.set_targets(now, targets);
+    }
+
+    /// Returns the target weights and the flow placements that this member inherits from the
+    /// previous owner.
+    pub(crate) fn inherit_connections(&mut self, now: Nanos) -> (&[(u64, u32)], Arc<Placement>) {
+        self.placements.inherit(now)
+    }
+
     /// Starts announcing this member as the owner to all targets.
     pub(crate) fn begin_ownership(&mut self, now: Nanos, epoch: Epoch) {
-        self.announcements.begin(now, epoch);
-        // A proposal from an earlier ownership may have been lost.
-        self.mark_secret.next = Nanos::ZERO;
+        self.notices.begin(now, epoch);
+        self.mark_secret.forget_proposal();
+    }
+
+    /// Stops the owner announcements.
+    pub(crate) fn end_ownership(&mut self) {
+        self.notices.end();
+    }
+
+    /// Returns the time at which the next announcement is due or a target's report expires.
+    pub(crate) fn due(&self) -> Option<Nanos> {
+        self.notices.due()
+    }
+
+    /// Returns the time at which the owner next collects the flow placements.
+    pub(crate) fn scan_due(&self) -> Nanos {
+        self.placements.due()
+    }
+
+    /// Returns a target's eligibility and weight for new flows.
+    pub(crate) fn standing(&self, target: TargetId) -> Standing {
+        self.notices.standing(target)
+    }
+
+    /// Returns whether a target's agent is connected to this member.
+    pub(crate) fn has_joined(&self, target: TargetId) -> bool {
+        self.notices.has_joined(target)
+    }
+
+    /// Returns a target's status for the operator.
+    pub(crate) fn status(&self, now: Nanos, target: TargetId) -> Option<TargetStatus> {
+        self.notices.status(now, target)
+    }
+
+    /// Returns the ID of this member's flow placement list; 0 for none.
+    pub(crate) const fn list_number(&self) -> u64 {
+        self.placements.number()
     }
 }

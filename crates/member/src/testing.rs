@@ -1,7 +1,7 @@
 //! The parts of a member's private state that the simulator inspects, and stored state for tests.
 #![allow(clippy::unwrap_used, reason = "the test data is constant and valid")]
 
-use crate::{Member, limits};
+use crate::Member;
 use holdfast_cluster::limits::CHANGES_MAX;
 use holdfast_cluster::{
     Command, Epoch, IkeSpi, Incarnation, MemberId, Owner, State, StateChange, UnknownFields,
@@ -38,13 +38,13 @@ pub const fn owner(member: &Member) -> Option<Owner> {
 /// Returns whether the member has a recent health report from `other`.
 #[must_use]
 pub fn hears(member: &Member, now: Nanos, other: MemberId) -> bool {
-    member.succession.others.fitness(now, other).is_some()
+    member.succession.fitness_of(now, other).is_some()
 }
 
 /// Returns whether a standby has prepared all SAs for a failover.
 #[must_use]
 pub fn are_sas_prepared(member: &Member) -> bool {
-    member.sas.warming.is_warm()
+    member.sas.are_warm()
 }
 
 /// Adds the sequence number reservations that the owner proposes together with new Child SAs.
@@ -78,7 +78,7 @@ pub fn common_address(member: &Member) -> Ipv4Addr {
 /// Returns the reduced path MTUs that the member has learned, by peer.
 #[must_use]
 pub fn path_mtus(member: &Member) -> BTreeMap<IpAddr, u16> {
-    member.networks.paths.mtus()
+    member.networks.path_mtus()
 }
 
 /// Returns a member's stored state with `sas` unreadable IKE SA records, each with one Child SA.
@@ -154,20 +154,5 @@ pub(crate) fn disk_with_children(
         hard_state: HardState { term: 1, vote: 0, commit: index },
         snapshot: Some(SnapshotImage { index, term: 1, data: state.snapshot().into() }),
         entries: Vec::new(),
-    }
-}
-
-impl Member {
-    /// Returns the name, length and limit of each bounded queue.
-    #[must_use]
-    pub fn queues(&self) -> [(&'static str, usize, usize); 4] {
-        let held = limits::HELD_FRAMES_MAX;
-
-        [
-            ("outputs", self.cx.out.len(), limits::OUTPUTS_MAX),
-            ("outbox", self.exchanges.steps(), crate::ike::outbox::capacity()),
-            ("frames held outside", self.networks.outside.held(), held),
-            ("frames held inside", self.networks.inside.held(), held),
-        ]
     }
 }

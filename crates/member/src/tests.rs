@@ -85,17 +85,3 @@ fn config() -> MemberConfig {
         file_settings: Default::default(),
     }
 }
-
-impl crate::Fitness {
-    /// The health report of a cluster member that has no fault.
-    pub(crate) const FIT: Self = Self {
-        outside_up: true,
-        inside_up: true,
-        stalled_workers: 0,
-        warm: true,
-        addresses_differ: false,
-        faults: crate::Faults::NONE,
-        verified: [true; 2],
-        hosts_unverified: [false; 2],
-    };
-}

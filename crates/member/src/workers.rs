@@ -21,9 +21,9 @@ impl Member {
                 let wear = self.sas.on_horizon_low(&self.cx, now, spi, received);
                 self.enforce_lifetime(now, spi, wear);
             }
-            WorkerEvent::Ambiguous { spi, sequence } => sas.renewals.ambiguous(spi, sequence),
+            WorkerEvent::Ambiguous { spi, sequence } => sas.note_ambiguous(spi, sequence),
             WorkerEvent::InUse { spi } => {
-                sas.renewals.passed_ambiguous_zone(spi);
+                sas.note_in_use(spi);
                 tables.confirm(spi);
             }
             WorkerEvent::SequenceEnd { id } => {

@@ -120,11 +120,11 @@ impl Outbox {
         if !self.may_propose() {
             return None;
         }
-        let (mut changes, mut steps, mut bytes) = (Vec::new(), 0, 0_usize);
+        let (mut changes, mut steps, mut octets) = (Vec::new(), 0, 0_usize);
         for step in &self.steps {
             let Stage::Waiting(of_step) = &step.stage else { continue };
-            bytes = bytes.saturating_add(of_step.iter().map(estimated_bytes).sum());
-            let is_full = bytes > limits::STEPS_ENTRY_BYTES
+            octets = octets.saturating_add(of_step.iter().map(estimated_bytes).sum());
+            let is_full = octets > limits::STEPS_ENTRY_BYTES
                 || changes.len() + of_step.len() > holdfast_cluster::limits::CHANGES_MAX;
             if steps > 0 && is_full {
                 break;
@@ -239,8 +239,8 @@ fn to_record(change: Change) -> StateChange {
             StateChange::DeleteIkeSa { spi: spi(ike), expected_owner: None }
         }
         Change::PutChildSa { ike, parameters, replaces } => {
-            let unknown_fields = UnknownFields::NONE;
-            StateChange::PutChildSa { ike: spi(ike), parameters, replaces, unknown_fields }
+            let later = UnknownFields::NONE;
+            StateChange::PutChildSa { ike: spi(ike), parameters, replaces, unknown_fields: later }
         }
         Change::RedirectChildSa { inbound_spi, remote, encapsulation } => {
             StateChange::RedirectChildSa { inbound_spi, remote, encapsulation }

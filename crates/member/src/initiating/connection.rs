@@ -87,8 +87,12 @@ impl ConnectionInitiator {
             DialState::Down { .. } => self.state,
             state => state,
         };
-        let duplicates = before.duplicates.clone();
-        Self { state, requested_attempts: before.requested_attempts, duplicates, ..self }
+        Self {
+            state,
+            requested_attempts: before.requested_attempts,
+            duplicates: before.duplicates.clone(),
+            ..self
+        }
     }
 
     /// Returns the connection's state.
@@ -178,11 +182,11 @@ impl ConnectionInitiator {
         let asked = self.completed.map_or(0, |(_, asked)| asked);
         let is_due =
             self.completed.is_none_or(|(at, _)| now.ms_since(at) >= limits::EXTRA_CHILD_RETRY_MS);
-        let should_request = seen.has_child && !seen.is_complete && is_due;
-        if should_request {
+        let should_request_children = seen.has_child && !seen.is_complete && is_due;
+        if should_request_children {
             self.completed = Some((now, asked.saturating_add(1)));
         }
-        should_request
+        should_request_children
     }
 
     /// Returns whether to close the IKE SA of an always-on connection because it has had no Child

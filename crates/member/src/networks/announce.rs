@@ -51,9 +51,13 @@ impl Announcer {
     /// Returns whether to send an announcement now. A late call replaces all missed announcements
     /// with one.
     pub(crate) fn fire(&mut self, now: Nanos) -> bool {
-        let fired = self.due() <= now;
+        let mut fired = false;
         while self.done < SCHEDULE_MS.len().saturating_add(SECONDS) && self.due() <= now {
             self.done += 1;
+            fired = true;
+        }
+        if !fired && self.due() <= now {
+            fired = true;
         }
         if fired {
             self.last = now;

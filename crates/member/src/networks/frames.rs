@@ -68,7 +68,9 @@ fn over_ipv4(
     let udp = udp::View::parse(packet.payload()).ok()?;
     let is_valid = udp.checksum_is_valid(source, destination);
     let local = Some(destination.into()).filter(|own| addresses.is_additional(*own));
-    Some(Punted::Ike(ike(&udp, local, source.into(), esp_port).filter(|_| is_valid)?, station))
+    ike(&udp, local, source.into(), esp_port)
+        .filter(|_| is_valid)
+        .map(|datagram| Punted::Ike(datagram, station))
 }
 
 fn over_ipv6(
@@ -91,7 +93,9 @@ fn over_ipv6(
     let udp = udp::View::parse(packet.payload()).ok()?;
     let is_valid = udp.checksum_is_valid_v6(source, destination);
     let local = Some(destination.into()).filter(|own| addresses.is_additional(*own));
-    Some(Punted::Ike(ike(&udp, local, source.into(), esp_port).filter(|_| is_valid)?, station))
+    ike(&udp, local, source.into(), esp_port)
+        .filter(|_| is_valid)
+        .map(|datagram| Punted::Ike(datagram, station))
 }
 
 fn ike(
@@ -134,7 +138,7 @@ pub(crate) fn of_ike(
     fragments.map(|packet| frame::ethernet_frame(station, own, &packet)).collect()
 }
 
-/// Splits a packet into IP fragments of at most `max_len` bytes.
+/// Splits a packet into IP fragments of at most `most` bytes.
 fn fragment_packet(packet: &[u8], max_len: usize) -> Result<Vec<Vec<u8>>, WireError> {
     // A message ends in its checksum or other near-random bytes, which make a good fragment ID.
     let name = packet.last_chunk().map_or(0, |end| u32::from_be_bytes(*end));

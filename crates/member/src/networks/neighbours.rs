@@ -33,10 +33,9 @@ pub(crate) enum Interest {
 }
 
 /// The rate at which this member queries its neighbours.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum QueryRate {
     /// No queries, because the owner reports the neighbours.
-    #[default]
     Never,
     /// Infrequent queries, by a standby that gets no usable reports from the owner.
     Rarely,
@@ -92,7 +91,7 @@ impl Entry {
 }
 
 /// The neighbours in one network.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct Neighbours {
     entries: BTreeMap<IpAddr, Entry>,
     /// The scheduled queries, ordered by time.
@@ -105,6 +104,17 @@ pub(crate) struct Neighbours {
 }
 
 impl Neighbours {
+    pub(crate) fn new() -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            due: BTreeSet::new(),
+            held: 0,
+            next_round: Nanos::ZERO,
+            query_rate: QueryRate::Never,
+            last_reported: None,
+        }
+    }
+
     /// Sets the query rate. When queries start, unresolved and doubtful addresses are queried
     /// immediately.
     pub(crate) fn set_query_rate(&mut self, now: Nanos, query_rate: QueryRate) {
@@ -291,13 +301,18 @@ impl Neighbours {
 
     /// Returns whether every target and next hop has been resolved or found unresponsive.
     pub(crate) fn is_resolved(&self) -> bool {
-        let mut needed = self.entries.values().filter(|entry| entry.interest > Interest::Wanted);
-        needed.all(|entry| entry.mac.is_some() || entry.unanswered >= limits::UNANSWERED_MAX)
+        let needed = self.entries.values().filter(|entry| entry.interest > Interest::Wanted);
+        needed
+            .into_iter()
+            .all(|entry| entry.mac.is_some() || entry.unanswered >= limits::UNANSWERED_MAX)
     }
 
     /// Returns all known MAC addresses.
     pub(crate) fn known(&self) -> BTreeMap<IpAddr, MacAddr> {
-        self.entries.iter().filter_map(|(address, entry)| Some((*address, entry.mac?))).collect()
+        self.entries
+            .iter()
+            .filter_map(|(address, entry)| entry.mac.map(|mac| (*address, mac)))
+            .collect()
     }
 
     /// Queues `frame` until `address` is resolved. Returns false if the queue is full.
@@ -464,7 +479,7 @@ mod tests {
 
     /// Returns an owner's neighbour cache.
     fn owner_cache() -> Neighbours {
-        let mut neighbours = Neighbours::default();
+        let mut neighbours = Neighbours::new();
         neighbours.set_query_rate(Nanos::ZERO, QueryRate::Often);
         neighbours
     }
@@ -523,7 +538,7 @@ mod tests {
     /// Returns a table in which [`PEER`] is a gateway at [`MAC`], and [`OTHER`] announces that
     /// address after a second.
     fn contested_gateway(query_rate: QueryRate) -> Neighbours {
-        let mut neighbours = Neighbours::default();
+        let mut neighbours = Neighbours::new();
         neighbours.set_query_rate(Nanos::ZERO, query_rate);
         neighbours.want(Nanos::ZERO, PEER, Interest::NextHop);
         neighbours.heard(Nanos::ZERO, PEER, MAC, Evidence::OwnerReport, false);
@@ -651,8 +666,7 @@ mod tests {
 
     #[test]
     fn standby_sends_no_neighbour_queries_and_learns_from_the_owner() {
-        let (now, mut owner, mut standby) =
-            (Nanos::from_secs(9), owner_cache(), Neighbours::default());
+        let (now, mut owner, mut standby) = (Nanos::from_secs(9), owner_cache(), Neighbours::new());
         for neighbours in [&mut owner, &mut standby] {
             neighbours.want(now, TARGET, Interest::Target);
             neighbours.want(now, PEER, Interest::NextHop);

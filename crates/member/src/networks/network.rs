@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The rate limit for defending the floating addresses against other hosts' claims.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Defence {
     /// The earliest time of the next defence.
     next: Nanos,
@@ -29,6 +29,10 @@ pub(crate) struct Defence {
 }
 
 impl Defence {
+    pub(crate) const fn new() -> Self {
+        Self { next: Nanos::ZERO, is_due: false }
+    }
+
     /// Returns whether a claim may be answered now. If not, the answer is deferred.
     fn may_answer(&mut self, now: Nanos) -> bool {
         self.is_due |= now < self.next;
@@ -60,13 +64,13 @@ impl Member {
         let Some(traffic) = &cx.config.traffic else { return };
         match Punted::parse(frame, &traffic.addresses, traffic.ike.nat_traversal_port) {
             Punted::Arp(packet) => networks.on_arp(cx, tables, succession, now, side, &packet),
-            Punted::ProbeReply(mac, number) => succession.on_probe_reply(side, mac, number),
+            Punted::ProbeReply(station, number) => succession.on_probe_reply(side, station, number),
             Punted::Neighbour(message) => {
                 networks.on_neighbour(cx, tables, succession, now, side, &message)
             }
             Punted::Ike(..) if succession.keep_for_successor(&mut cx.out, side, frame) => {}
-            Punted::Ike(datagram, mac) if side == Side::Outside => {
-                self.on_ike(now, &datagram, mac);
+            Punted::Ike(datagram, station) if side == Side::Outside => {
+                self.on_ike(now, &datagram, station);
             }
             Punted::TooNarrow(report) if side == Side::Outside => {
                 networks.on_packet_too_big(cx, tables, ike, now, &report)
@@ -107,12 +111,7 @@ impl Networks {
             return self.on_foreign_claim(cx, now, side, address, mac);
         }
         if is_own_address(cx, side, address) {
-            // Perhaps two members are configured with the same address.
-            if now >= self.next_conflict_report {
-                self.next_conflict_report = now.plus_ms(limits::DUPLICATE_ADDRESS_REPORT_MS);
-                cx.out.event(MemberEvent::AddressClaimed { side, address, by: mac });
-            }
-            return;
+            return self.on_own_address_conflict(cx, now, side, address, mac);
         }
         let to_us = is_floating(cx, side, packet.target.into()) && cx.is_active_owner(now);
         let is_unasked =
@@ -140,22 +139,22 @@ impl Networks {
                 return;
             }
         }
-        let (address, mac, to_us) = match message {
+        let (address, station, to_us) = match message {
             ndp::Repr::Advertisement(news) => (news.target, news.target_mac, false),
             ndp::Repr::Solicitation(query) => {
                 (query.source, query.source_mac, is_floating(cx, side, query.target.into()))
             }
         };
-        let Some(mac) = mac.filter(|mac| !cx.config.is_own_mac(side, *mac)) else {
+        let Some(station) = station.filter(|station| !cx.config.is_own_mac(side, *station)) else {
             return;
         };
         if is_floating(cx, side, address.into()) {
-            self.on_foreign_claim(cx, now, side, address.into(), mac);
+            self.on_foreign_claim(cx, now, side, address.into(), station);
         } else {
             let create = side == Side::Outside && to_us && cx.is_active_owner(now);
             let is_reply = matches!(message, ndp::Repr::Advertisement(news) if news.solicited);
             let evidence = Evidence::of_packet(!is_reply);
-            let sighting = Sighting { side, address: address.into(), mac, evidence };
+            let sighting = Sighting { side, address: address.into(), mac: station, evidence };
             self.hear(cx, tables, now, sighting, create);
         }
     }
@@ -172,9 +171,29 @@ impl Networks {
         address: IpAddr,
         by: MacAddr,
     ) {
-        if cx.is_active_owner(now) && self.defence.may_answer(now) {
+        if !cx.is_active_owner(now) {
+            return;
+        }
+        if !self.defence.may_answer(now) {
+            return;
+        }
+        cx.out.event(MemberEvent::AddressClaimed { side, address, by });
+        self.defend(cx, now);
+    }
+
+    /// Reports that another host uses one of this member's own addresses, perhaps because two
+    /// members are configured with it.
+    fn on_own_address_conflict(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        side: Side,
+        address: IpAddr,
+        by: MacAddr,
+    ) {
+        if now >= self.next_conflict_report {
+            self.next_conflict_report = now.plus_ms(limits::DUPLICATE_ADDRESS_REPORT_MS);
             cx.out.event(MemberEvent::AddressClaimed { side, address, by });
-            self.defend(cx, now);
         }
     }
 
@@ -231,14 +250,14 @@ impl Networks {
         }
         // A member in a different subnet has different neighbours.
         let told = told.into_iter().filter(|neighbour| cx.config.is_on_link(neighbour.side));
-        for Neighbour { side, address, mac } in told.collect::<Vec<_>>() {
-            match mac {
-                Some(mac) => {
+        for Neighbour { side, address, mac: station } in told.collect::<Vec<_>>() {
+            match station {
+                Some(station) => {
                     if side == Side::Inside && cx.config.is_hop_inside(address) {
-                        // The next owner then already knows the host.
-                        self.inside.want(now, address, Interest::NextHop);
+                        self.keep_host(now, address);
                     }
-                    let sighting = Sighting { side, address, mac, evidence: Evidence::OwnerReport };
+                    let sighting =
+                        Sighting { side, address, mac: station, evidence: Evidence::OwnerReport };
                     self.hear(cx, tables, now, sighting, false);
                 }
                 None if self.on(side).mark_down(address) => on_silent(cx, tables, address),
@@ -281,9 +300,9 @@ impl Networks {
                 let query = match address {
                     // A router accepts ARP requests only from its own subnet.
                     IpAddr::V4(address) if speaks && cx.config.is_on_link(side) => {
-                        let [floating_mac, _] = cx.config.floating_macs(side);
+                        let [voice, _] = cx.config.floating_macs(side);
                         let source = owner_arp_source(cx, side, address);
-                        broadcast_frame(&arp::Repr::request(floating_mac, source, address))
+                        broadcast_frame(&arp::Repr::request(voice, source, address))
                     }
                     IpAddr::V4(address) => broadcast_frame(&own_arp_request(cx, side, address)),
                     // Use this member's link-local address, so that the query claims no floating
@@ -308,16 +327,16 @@ impl Networks {
         succession: &Succession,
         now: Nanos,
         datagram: &Datagram,
-        mac: MacAddr,
+        station: MacAddr,
     ) {
         let own = cx.config.addresses().and_then(|addresses| addresses.own_end(datagram));
-        let passed_on = succession.others.all_port_macs().iter().any(|known| known.outside == mac);
+        let passed_on = succession.other_port_macs().iter().any(|known| known.outside == station);
         if let Some(hop) = own.and_then(|own| cx.config.next_hop(own, datagram.remote.ip()))
             && self.outside.mac(hop).is_none()
             && !passed_on
         {
             let evidence = Evidence::Reply;
-            let sighting = Sighting { side: Side::Outside, address: hop, mac, evidence };
+            let sighting = Sighting { side: Side::Outside, address: hop, mac: station, evidence };
             self.hear(cx, tables, now, sighting, true);
             // The source address may be spoofed, or another host may have replayed the datagram.
             self.outside.confirm(now, hop);
@@ -360,18 +379,21 @@ impl Networks {
     fn send_mld_reports(&mut self, cx: &mut Context, now: Nanos) {
         self.groups_due = now.plus_ms(limits::MLD_REPORT_MS);
         let Some(traffic) = &cx.config.traffic else { return };
-        for side in Side::ALL {
-            let mac = traffic.port_macs.on(side);
+        let reports = Side::ALL.map(|side| {
+            let station = traffic.port_macs.on(side);
             let moving = traffic.addresses.floating(side);
             let v6 =
                 moving.filter_map(|own| if let IpAddr::V6(own) = own { Some(own) } else { None });
             let mut own: Vec<Ipv6Addr> = v6.chain(traffic.own.v6_on(side)).collect();
-            if own.is_empty() {
-                continue;
+            if !own.is_empty() {
+                own.push(ndp::link_local(station));
             }
-            own.push(ndp::link_local(mac));
             let groups: BTreeSet<_> = own.into_iter().map(ndp::solicited_node).collect();
-            cx.out.transmit(side, mld::report(mac, &Vec::from_iter(groups)).into_boxed_slice());
+            (side, station, groups.into_iter().collect::<Vec<_>>())
+        });
+        for (side, station, groups) in reports.into_iter().filter(|(.., groups)| !groups.is_empty())
+        {
+            cx.out.transmit(side, mld::report(station, &groups).into_boxed_slice());
         }
     }
 
@@ -424,7 +446,7 @@ fn on_silent(cx: &mut Context, tables: &mut TablesKeeper, address: IpAddr) {
 /// query too.
 fn query_rate(cx: &Context, succession: &Succession, now: Nanos, side: Side) -> QueryRate {
     let owner = cx.replica.state().owner();
-    let tells = |member| !succession.others.is_of_earlier_release(member);
+    let tells = |member| !succession.is_of_earlier_release(member);
     if cx.is_active_owner(now) {
         QueryRate::Often
     } else if owner.is_none_or(|owner| tells(owner.member)) && cx.config.is_on_link(side) {
@@ -450,13 +472,16 @@ fn announce_addresses(cx: &mut Context) {
         return;
     }
     let Some(traffic) = &cx.config.traffic else { return };
-    for side in Side::ALL {
-        let [floating_mac, floating_mac_v6] = traffic.floating_macs(side);
+    let frames = Side::ALL.into_iter().flat_map(|side| {
+        let [voice, voice_v6] = traffic.floating_macs(side);
         let frames = traffic.addresses.floating(side).flat_map(move |own| match own {
-            IpAddr::V4(own) => announce::frames(floating_mac, own).to_vec(),
-            IpAddr::V6(own) => vec![announce::frame_v6(floating_mac_v6, own, side == Side::Inside)],
+            IpAddr::V4(own) => announce::frames(voice, own).to_vec(),
+            IpAddr::V6(own) => vec![announce::frame_v6(voice_v6, own, side == Side::Inside)],
         });
-        frames.for_each(|frame| cx.out.transmit(side, frame));
+        frames.map(move |frame| (side, frame))
+    });
+    for (side, frame) in frames {
+        cx.out.transmit(side, frame);
     }
 }
 

@@ -11,7 +11,7 @@ use crate::succession::Succession;
 use crate::targets::Targets;
 use crate::targets::announcements::{QUARTERS, mark_key};
 use crate::targets::retention::{Condition, Retention};
-use holdfast_cluster::{ChildRecord, IkeSpi, State, TargetId};
+use holdfast_cluster::{ChildRecord, IkeSpi, Owner, State, TargetId};
 use holdfast_datapath::{
     ConnectionCount, IkeSpis, MARK_OVERHEAD, Marker, Nested, Placement, SaRef, Siblings,
     TCP_IDLE_S, Tables, TargetDelivery, TargetEntry, TargetTable, VirtualRouter, mark_overhead,
@@ -274,11 +274,11 @@ impl TablesKeeper {
     pub(crate) fn begin_ownership(
         &mut self,
         now: Nanos,
-        cx: &Context,
+        config: &MemberConfig,
+        state: &State,
         weights: &[(u64, u32)],
         inherited: Arc<Placement>,
     ) {
-        let (config, state) = (&cx.config, cx.replica.state());
         self.connections.clear();
         self.retention.begin_ownership();
         self.opened = weights.iter().map(|(id, _)| (TargetId(*id), Nanos::ZERO)).collect();
@@ -370,23 +370,30 @@ impl TablesKeeper {
 
     /// Returns how packets are delivered to a target: locally if it runs on this member's host,
     /// otherwise plain or marked with the current epoch's key, as configured.
-    fn delivery_method(&mut self, cx: &Context, target: &TargetConfig) -> TargetDelivery {
-        if target.member == Some(cx.config.id) {
+    fn delivery_method(
+        &mut self,
+        config: &MemberConfig,
+        state: &State,
+        target: &TargetConfig,
+        owner: Option<Owner>,
+    ) -> TargetDelivery {
+        if target.member == Some(config.id) {
             return TargetDelivery::Local;
         }
         if target.delivery == Delivery::Clear {
             return TargetDelivery::Clear;
         }
-        let (Some(owner), Some(secret)) = (cx.ownership.owner(), cx.replica.state().mark_secret())
-        else {
+        let (Some(owner), Some(secret)) = (owner, state.mark_secret()) else {
             return TargetDelivery::KeyMissing;
         };
         let kept = self.markers.get(&target.id).filter(|marker| marker.epoch == owner.epoch.0);
         if let Some(marker) = kept {
             return TargetDelivery::Marked(Arc::clone(marker));
         }
-        let ends = cx.config.addresses().and_then(|own| own.mark_ends(target.address));
-        let Some((key, ends)) = mark_key(secret, owner.epoch, target.id).zip(ends) else {
+        let Some(key) = mark_key(secret, owner.epoch, target.id) else {
+            return TargetDelivery::KeyMissing;
+        };
+        let Some(ends) = config.addresses().and_then(|own| own.mark_ends(target.address)) else {
             return TargetDelivery::KeyMissing;
         };
         let marker = Arc::new(Marker { epoch: owner.epoch.0, key, ends });
@@ -501,6 +508,8 @@ impl TablesKeeper {
             if let Some(selectors) = self.selectors.remove(spi) {
                 self.policies.remove(&selectors, |sa| sa.spi == *spi);
             }
+        }
+        for spi in gone {
             self.spread.remove(spi);
             self.wide.remove(spi);
             self.identities.remove(*spi);
@@ -640,7 +649,7 @@ impl TablesKeeper {
         (self.dirty, self.has_unpublished_sas) = (false, false);
         self.published = Some(now);
         self.generation = self.generation.saturating_add(1);
-        let Traffic { addresses, port_macs, own, ike, tunnel, .. } = traffic;
+        let Traffic { addresses, port_macs: stations, own, ike, tunnel, .. } = traffic;
         Some(Arc::new(Tables {
             generation: self.generation,
             common: addresses.common,
@@ -654,7 +663,7 @@ impl TablesKeeper {
             inside_mac: traffic.floating_macs(Side::Inside)[0],
             virtual_router: traffic.virtual_router.map(|id| {
                 let [_, v6] = VirtualRouter::macs(id);
-                VirtualRouter { ports: *port_macs, v6 }
+                VirtualRouter { ports: *stations, v6 }
             }),
             outside_prefix: addresses.outside_prefix,
             gateway: addresses.gateway,
@@ -671,7 +680,7 @@ impl TablesKeeper {
             path_mtus: networks.paths.mtus(),
             flow_seed: config.flow_seed,
             tunnel: *tunnel,
-            members: succession.others.all_port_macs(),
+            members: succession.other_port_macs(),
             member: *own,
             ike_spis: self.ike_spis.clone(),
         }))
@@ -696,13 +705,13 @@ impl TablesKeeper {
         now: Nanos,
         unix_s: u64,
     ) -> TargetTable {
-        let (config, state) = (&cx.config, cx.replica.state());
+        let (config, state, owner) = (&cx.config, cx.replica.state(), cx.ownership.owner());
         let conditions = config.targets().iter().map(|target| Condition {
             target,
             // A router's answer says nothing about the target behind it.
             is_up: inside.is_up(target.hop())
-                && (target.behind.is_none() || targets.announcements.has_joined(target.id)),
-            standing: targets.announcements.standing(target.id),
+                && (target.behind.is_none() || targets.has_joined(target.id)),
+            standing: targets.standing(target.id),
             draining: state.is_draining(target.id),
             deadline_in_s: state.drain_deadline(target.id).map(|at| at.saturating_sub(unix_s)),
         });
@@ -719,7 +728,7 @@ impl TablesKeeper {
                 mac: inside.mac(target.hop()),
                 draining,
                 keeps: self.retention.keeps(target.id),
-                delivery: self.delivery_method(cx, target),
+                delivery: self.delivery_method(config, state, target, owner),
                 connections: self.connections.entry(target.id).or_default().clone(),
             };
             by_id.insert(id, entry);

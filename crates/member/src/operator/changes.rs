@@ -30,8 +30,12 @@ impl Operations {
         let change = changes.swap_remove(at);
         if refused {
             let message = format!("the cluster refused the change \"{}\"", change.text);
-            let next_action = "see this member's log for the reason";
-            out.refuse(change.operator, FailureKind::Failed, &message, next_action);
+            out.refuse(
+                change.operator,
+                FailureKind::Failed,
+                &message,
+                "see this member's log for the reason",
+            );
         } else {
             let done = Done { operation: id.index, text: change.text };
             out.reply(change.operator, OperatorReply::Done(done));
@@ -46,8 +50,12 @@ impl Operations {
         for change in std::mem::take(&mut self.changes) {
             let message =
                 format!("the leader changed before the change \"{}\" was committed", change.text);
-            let next_action = "check whether the change took effect; if not, run the command again on the new owner";
-            out.refuse(change.operator, FailureKind::Failed, &message, next_action);
+            out.refuse(
+                change.operator,
+                FailureKind::Failed,
+                &message,
+                "check whether the change took effect; if not, run the command again on the new owner",
+            );
         }
     }
 

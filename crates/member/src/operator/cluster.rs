@@ -28,8 +28,10 @@ impl Member {
             return Err(degraded(message, "wait for the switchover to finish"));
         }
         let next_action = "check `holdfast cluster status`, and try again when the standby is connected, up to date and healthy";
-        let successor = self.succession.successor(&self.cx, now, to);
-        let to = successor.map_err(|message| degraded(&message, next_action))?;
+        let to = self
+            .succession
+            .successor(&self.cx, now, to)
+            .map_err(|message| degraded(&message, next_action))?;
         self.begin_handover(now, to, HandoverCause::Operator, Some(operator));
         Ok(())
     }

@@ -30,8 +30,10 @@ struct FlowName {
 impl FlowName {
     /// Parses the flow that a request names.
     fn parse(request: &ExplainRequest) -> Result<Self, &'static str> {
-        let port = |port: Option<u32>| {
-            port.map(u16::try_from).transpose().map_err(|_| "a port number must not exceed 65535")
+        let port = |port: Option<u32>| match port.map(u16::try_from) {
+            None => Ok(None),
+            Some(Ok(port)) => Ok(Some(port)),
+            Some(Err(_)) => Err("a port number must not exceed 65535"),
         };
         let address = |text: &str| {
             text.parse::<IpAddr>().map_err(|_| "the source or destination is not an IP address")
@@ -147,8 +149,10 @@ impl Operations {
         };
         let serves = |address| addresses.services().any(|service| service == address);
         let Some((flow, ports_known)) = name.resolve(service, serves) else {
-            let message = "the source and the destination have different IP versions";
-            let next_action = "specify two IPv4 addresses or two IPv6 addresses";
+            let (message, next_action) = (
+                "the source and the destination have different IP versions",
+                "specify two IPv4 addresses or two IPv6 addresses",
+            );
             return Err(Failure::new(FailureKind::Usage, message, next_action));
         };
         let sa = tables.policy(&flow.reversed());

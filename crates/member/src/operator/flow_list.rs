@@ -101,8 +101,9 @@ impl Operations {
             return page.finish(cx);
         }
         page.until = now.plus_ms(limits::WORKER_QUERY_TIMEOUT_MS);
-        cx.out.command(worker, WorkerCommand::list_flows(page.operator, place));
+        let question = page.operator;
         self.flow_pages.push(page);
+        cx.out.command(worker, WorkerCommand::list_flows(question, place));
     }
 
     /// Handles part of a worker's flow table. `next` is the position of the next part.

@@ -112,8 +112,8 @@ impl Operations {
         for (worker, sas) in by_worker {
             for sas in sas.chunks(limits::COUNTED_SAS_MAX) {
                 missing += 1;
-                let command = WorkerCommand::CountSas { request_id: operator, sas: sas.into() };
-                cx.out.command(worker, command);
+                let (question, sas) = (operator, sas.into());
+                cx.out.command(worker, WorkerCommand::CountSas { request_id: question, sas });
             }
         }
         if missing == 0 {
@@ -210,10 +210,7 @@ fn ike_sas(
             sa.identity = running.identity.to_string();
             sa.state = running.state.to_string();
             sa.lease = running.lease.iter().map(ToString::to_string).collect();
-            sa.refused = exchanges
-                .refused_peers
-                .of_established(running.peer, &sa.identity)
-                .unwrap_or_default();
+            sa.refused = exchanges.refused_to(running.peer, &sa.identity).unwrap_or_default();
         }
     }
     listed
@@ -222,7 +219,8 @@ fn ike_sas(
 /// Derives a peer's pool addresses from its Child SAs, for members on which IKE does not run.
 fn recorded_lease(cx: &Context, spi: IkeSpi, connection: &str) -> Vec<String> {
     let state = cx.replica.state();
-    if cx.config.connection(connection).is_none_or(|connection| connection.pool.is_none()) {
+    let connection = cx.config.connections().iter().find(|known| known.name == connection);
+    if connection.is_none_or(|connection| connection.pool.is_none()) {
         return Vec::new();
     }
     let children = state.children_of(spi).filter_map(|child| state.child(child));
@@ -244,8 +242,7 @@ pub(super) fn child_sa(
         Encapsulation::Esp => "",
         Encapsulation::Udp { .. } => ", in UDP",
     };
-    let continuity =
-        if cx.is_owner() { sas.renewals.continuity(parameters.inbound_spi).name() } else { "" };
+    let continuity = if cx.is_owner() { sas.continuity(parameters.inbound_spi).name() } else { "" };
     ChildSa {
         inbound_spi: parameters.inbound_spi.get(),
         outbound_spi: parameters.outbound_spi.get(),

@@ -163,8 +163,8 @@ impl Member {
             common: self.cx.config.address(Side::Outside),
             further_commons: addresses.into_iter().flat_map(|own| own.commons().skip(1)).collect(),
             inside: self.cx.config.address(Side::Inside),
-            outside_up: self.succession.health.is_up(Side::Outside),
-            inside_up: self.succession.health.is_up(Side::Inside),
+            outside_up: self.succession.is_port_up(Side::Outside),
+            inside_up: self.succession.is_port_up(Side::Inside),
             problems: self.problems(now),
             cluster: self.cluster_status(now),
             ike_sas: state.ike_sas().len(),
@@ -181,11 +181,11 @@ impl Member {
     }
 
     pub(crate) fn cluster_status(&self, now: Nanos) -> ClusterStatusReply {
-        let Self { cx, succession, .. } = self;
-        let (status, state) = (cx.replica.status(), cx.replica.state());
-        let members = cx.replica.configuration().members().into_iter().map(|id| {
+        let status = self.cx.replica.status();
+        let state = self.cx.replica.state();
+        let members = self.cx.replica.configuration().members().into_iter().map(|id| {
             let progress = status.members.iter().find(|member| member.id == id);
-            let this = id == cx.config.id;
+            let this = id == self.cx.config.id;
             let leads = status.leader == Some(id);
             MemberReply {
                 id,
@@ -194,45 +194,54 @@ impl Member {
                 // A follower hears only from its leader.
                 reachable: progress.map_or(this || leads, |member| member.active),
                 matched_index: progress.map(|member| member.matched),
-                witness: cx.replica.is_witness(id),
-                standing: standing(cx, id),
+                witness: self.cx.replica.is_witness(id),
+                standing: standing(&self.cx, id),
                 address: state.membership().record(id).map(|record| record.address.clone()),
                 fitness: if this {
-                    (!cx.config.is_witness()).then(|| self.own_fitness())
+                    (!self.cx.config.is_witness()).then(|| self.own_fitness())
                 } else {
-                    succession.others.fitness(now, id)
+                    self.succession.fitness_of(now, id)
                 },
                 unready_sas: if this {
-                    self.sas.warming.left() as u64
+                    self.sas.left_to_warm() as u64
                 } else {
-                    succession.others.unready_sas(id)
+                    self.succession.unready_sas_of(id)
                 },
-                version: cx
+                version: self
+                    .cx
                     .replica
                     .advertised_version(id)
                     .map(|(release, level)| (release.to_owned(), level)),
-                round_trip_ns: succession.round_trip_between_ns(cx, now, cx.config.id, id),
+                round_trip_ns: self.succession.round_trip_between_ns(
+                    &self.cx,
+                    now,
+                    self.cx.config.id,
+                    id,
+                ),
             }
         });
         ClusterStatusReply {
-            succession: cx.config.succession.clone(),
-            member: cx.config.id,
-            incarnation: cx.config.incarnation,
+            succession: self.cx.config.succession.clone(),
+            member: self.cx.config.id,
+            incarnation: self.cx.config.incarnation,
             term: status.term,
             leader: status.leader,
             commit_index: status.commit,
             applied_index: status.applied,
             owner: state.owner(),
-            owner_since: cx.ownership.since(),
+            owner_since: self.cx.ownership.since(),
             members: members.collect(),
-            successors_ready: succession.successors(cx, now).map(|successors| successors.ready),
+            successors_ready: self
+                .succession
+                .successors(&self.cx, now)
+                .map(|successors| successors.ready),
             level: state.membership().level(),
-            level_held_back: cx.replica.level_held_back(),
+            level_held_back: self.cx.replica.level_held_back(),
             generation: state.membership().generation(),
-            change: member_change(cx),
+            change: member_change(&self.cx),
             retired: state.membership().retired().collect(),
             state_hash: state.hash(),
-            refusals: self.operations.refusals.clone().into_iter().collect(),
+            refusals: self.operations.refusals(),
         }
     }
 
@@ -243,13 +252,13 @@ impl Member {
             problems.push(Problem { what, next_action: next_action.to_owned() });
         };
         lease_problems(&self.cx, &self.succession, now, &mut add);
-        for side in Side::ALL.into_iter().filter(|side| !self.succession.health.is_up(*side)) {
+        for side in Side::ALL.into_iter().filter(|side| !self.succession.is_port_up(*side)) {
             add(
                 format!("the {} port has no link", side.name()),
                 "check the cable, the switch port and the NIC driver",
             );
         }
-        for worker in self.succession.health.stalled() {
+        for worker in self.succession.stalled_workers() {
             add(
                 format!("worker {worker} has stopped polling"),
                 "check whether another process uses the worker's CPU, then restart this member",
@@ -280,8 +289,8 @@ impl Member {
         }
         settings_problems(&self.cx, &self.settings, &mut add);
         self.target_problems(now, &mut add);
-        if !self.sas.loading.is_done() {
-            let left = counted(self.sas.loading.left(), "SA");
+        if !self.sas.are_loaded() {
+            let left = counted(self.sas.left_to_load(), "SA");
             add(
                 format!("the new owner still has {left} to load from the replicated state"),
                 "no action is needed; wait for loading to finish",
@@ -425,7 +434,7 @@ fn settings_problems(cx: &Context, keeper: &Keeper, add: &mut impl FnMut(String,
 }
 
 fn renewal_problems(sas: &Sas, add: &mut impl FnMut(String, &str)) {
-    let census = sas.renewals.counts();
+    let census = sas.renewal_counts();
     if census.failed > 0 {
         add(
             format!(

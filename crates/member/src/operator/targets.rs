@@ -57,8 +57,8 @@ impl Member {
     pub(crate) fn target_replies(&self, now: Nanos) -> Vec<TargetReply> {
         let state = self.cx.replica.state();
         let reply = |target: &crate::TargetConfig| {
-            let news = self.targets.announcements.status(now, target.id);
-            let standing = self.targets.announcements.standing(target.id);
+            let news = self.targets.status(now, target.id);
+            let standing = self.targets.standing(target.id);
             let deadline = state.drain_deadline(target.id);
             TargetReply {
                 id: target.id,
@@ -67,10 +67,9 @@ impl Member {
                 weight: target.weight,
                 draining: state.is_draining(target.id),
                 drain_deadline_s: deadline.map(|at| at.saturating_sub(self.ike.unix_s(now))),
-                mac: self.networks.inside.mac(target.hop()),
-                up: self.networks.inside.is_up(target.hop())
-                    && (target.behind.is_none()
-                        || self.targets.announcements.has_joined(target.id)),
+                mac: self.networks.target(target.hop()),
+                up: self.networks.is_target_up(target.hop())
+                    && (target.behind.is_none() || self.targets.has_joined(target.id)),
                 delivery: target.delivery,
                 member: target.member,
                 notice: news.map_or(NoticeState::Absent, |news| news.state),

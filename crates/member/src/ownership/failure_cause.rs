@@ -21,7 +21,7 @@ pub(crate) struct Suspicion {
 
 impl Suspicion {
     /// Records that the connection to a member was lost.
-    pub(crate) fn connection_lost(&mut self, now: Nanos, member: MemberId) {
+    pub(super) fn connection_lost(&mut self, now: Nanos, member: MemberId) {
         self.lost = Some((member, now));
     }
 

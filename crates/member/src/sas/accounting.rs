@@ -44,8 +44,8 @@ struct Waiting {
 }
 
 /// Returns whether a query ID belongs to an accounting query.
-pub(crate) const fn is_accounting_query(request_id: u64) -> bool {
-    request_id >> 62 == 1
+pub(crate) const fn is_accounting_query(question: u64) -> bool {
+    question >> 62 == 1
 }
 
 fn sum(one: Traffic, other: Traffic) -> Traffic {
@@ -85,13 +85,16 @@ impl Accounts {
             return self.conclude_session(cx, engine, now, waiting);
         }
         self.last = self.last.wrapping_add(1) % QUERY_TAG;
-        let request_id = QUERY_TAG | self.last;
-        self.waiting.insert(request_id, waiting);
+        let question = QUERY_TAG | self.last;
+        self.waiting.insert(question, waiting);
         // An unresponsive worker must not block accounting forever.
-        let is_full = self.waiting.len() > limits::SESSIONS_COUNTED_MAX;
-        let late = if is_full { self.waiting.pop_first() } else { None };
+        let late = match self.waiting.len() > limits::SESSIONS_COUNTED_MAX {
+            true => self.waiting.pop_first(),
+            false => None,
+        };
         for (worker, sas) in by_worker {
-            cx.out.command(worker, WorkerCommand::CountSas { request_id, sas: sas.into() });
+            cx.out
+                .command(worker, WorkerCommand::CountSas { request_id: question, sas: sas.into() });
         }
         if let Some((_, late)) = late {
             self.conclude_session(cx, engine, now, late);
@@ -155,15 +158,15 @@ impl Sas {
         cx: &mut Context,
         engine: &mut Ike,
         now: Nanos,
-        request_id: u64,
+        question: u64,
         sas: &[SaInfo],
     ) {
         let accounts = &mut self.accounts;
-        let Some(waiting) = accounts.waiting.get_mut(&request_id) else { return };
+        let Some(waiting) = accounts.waiting.get_mut(&question) else { return };
         waiting.counted = sas.iter().map(of_pair).fold(waiting.counted, sum);
         waiting.missing = waiting.missing.saturating_sub(1);
         if waiting.missing == 0
-            && let Some(waiting) = accounts.waiting.remove(&request_id)
+            && let Some(waiting) = accounts.waiting.remove(&question)
         {
             self.accounts.conclude_session(cx, engine, now, waiting);
         }

@@ -101,21 +101,41 @@ impl Adoption {
         // applied.
         let mut put = BTreeSet::new();
         for change in changes {
-            let record = record_of(change);
             match change {
-                StateChange::PutIkeSa { .. }
-                | StateChange::PutChildSa { .. }
-                | StateChange::RedirectChildSa { .. } => {
-                    put.insert(record);
+                StateChange::PutIkeSa { spi, .. } => {
+                    put.insert(RecordName::Ike(*spi));
+                }
+                StateChange::PutChildSa { parameters, .. } => {
+                    put.insert(RecordName::Child(parameters.inbound_spi));
+                }
+                StateChange::RedirectChildSa { inbound_spi, .. } => {
+                    put.insert(RecordName::Child(*inbound_spi));
                 }
                 StateChange::ReserveNumbers { .. } => {}
-                StateChange::DeleteIkeSa { expected_owner, .. }
-                | StateChange::DeleteChildSa { expected_owner, .. } => {
-                    let pending = self.pending_owner(record, owner, state);
-                    *expected_owner = Some(if put.contains(&record) { owner } else { pending });
+                StateChange::DeleteIkeSa { spi, expected_owner } => {
+                    *expected_owner =
+                        Some(self.expected_owner(RecordName::Ike(*spi), &put, owner, state));
+                }
+                StateChange::DeleteChildSa { inbound_spi, expected_owner } => {
+                    *expected_owner = Some(self.expected_owner(
+                        RecordName::Child(*inbound_spi),
+                        &put,
+                        owner,
+                        state,
+                    ));
                 }
             }
         }
+    }
+
+    fn expected_owner(
+        &self,
+        record: RecordName,
+        put: &BTreeSet<RecordName>,
+        owner: Owner,
+        state: &State,
+    ) -> Owner {
+        if put.contains(&record) { owner } else { self.pending_owner(record, owner, state) }
     }
 
     /// Notes that a proposed entry of this owner changes `records`.
@@ -221,9 +241,8 @@ impl Sas {
             && let Some((record, reason)) = self.adoption.failed.pop_front()
         {
             *left -= 1;
-            let expected_owner = self.adoption.pending_owner(record, owner, cx.replica.state());
-            if !self.propose(cx, now, record, &mark_failed(owner, record, expected_owner, &reason))
-            {
+            let under = self.adoption.pending_owner(record, owner, cx.replica.state());
+            if !self.propose(cx, now, record, &mark_failed(owner, record, under, &reason)) {
                 self.adoption.failed.push_front((record, reason));
                 return;
             }
@@ -259,12 +278,10 @@ impl Sas {
                 continue;
             };
             *left -= 1;
-            let expected_owner = self.adoption.pending_owner(record, owner, state);
+            let under = self.adoption.pending_owner(record, owner, state);
             let command = match hold.kind {
-                HoldKind::Pending => mark_failed(owner, record, expected_owner, &hold.reason),
-                HoldKind::Failed => {
-                    Command::Ike { owner, changes: vec![deletion(record, expected_owner)] }
-                }
+                HoldKind::Pending => mark_failed(owner, record, under, &hold.reason),
+                HoldKind::Failed => Command::Ike { owner, changes: vec![deletion(record, under)] },
             };
             if !self.propose(cx, now, record, &command) {
                 self.adoption.expire_at(record, now.plus_ms(limits::PROPOSE_RETRY_MS));
@@ -275,30 +292,30 @@ impl Sas {
     /// Emits an event, once, when no record of an earlier ownership remains.
     fn note_store_current(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
         let state = cx.replica.state();
-        if let Some(begun) = self.adoption.begun
-            && self.loading.is_done()
-            && state.inherited() == 0
-        {
-            self.adoption.begun = None;
-            let (records, after_ms) = (state.records(), now.ms_since(begun));
+        if self.adoption.begun.is_none() || !self.loading.is_done() || state.inherited() > 0 {
+            return;
+        }
+        let records = state.records();
+        if let Some(begun) = self.adoption.begun.take() {
+            let after_ms = now.ms_since(begun);
             cx.out.event(MemberEvent::StoreCurrent { owner, records, after_ms });
         }
     }
 }
 
-/// Returns the command that puts a record of the ownership `expected_owner` on hold as failed.
-fn mark_failed(owner: Owner, record: RecordName, expected_owner: Owner, reason: &str) -> Command {
+/// Returns the command that puts a record of the ownership `under` on hold as failed.
+fn mark_failed(owner: Owner, record: RecordName, under: Owner, reason: &str) -> Command {
     let hold = Some(Hold::new(HoldKind::Failed, reason, limits::HOLD_FAILED_MS));
-    Command::Hold { owner, record, expected_owner, hold }
+    Command::Hold { owner, record, expected_owner: under, hold }
 }
 
-/// Returns the change that deletes a record of the ownership `expected_owner`.
-fn deletion(record: RecordName, expected_owner: Owner) -> StateChange {
-    let expected_owner = Some(expected_owner);
+/// Returns the change that deletes a record of the ownership `under`.
+fn deletion(record: RecordName, under: Owner) -> StateChange {
+    let under = Some(under);
     match record {
-        RecordName::Ike(spi) => StateChange::DeleteIkeSa { spi, expected_owner },
+        RecordName::Ike(spi) => StateChange::DeleteIkeSa { spi, expected_owner: under },
         RecordName::Child(inbound_spi) => {
-            StateChange::DeleteChildSa { inbound_spi, expected_owner }
+            StateChange::DeleteChildSa { inbound_spi, expected_owner: under }
         }
     }
 }

@@ -99,32 +99,46 @@ impl Loading {
     /// Returns the Child SAs of the next slice. No SA is returned twice.
     pub(crate) fn next_children(&mut self) -> Vec<Spi> {
         let most = small(limits::LOAD_CHILDREN_PER_ROUND, limits::LOAD_CHILDREN_SMALL);
-        let busy = pop_all(&mut self.busy).filter(|spi| self.loaded.insert(*spi));
-        let mut slice: Vec<Spi> = busy.take(most).collect();
-        let rest = pop_all(&mut self.children).filter(|spi| !self.loaded.remove(spi));
-        slice.extend(rest.take(most - slice.len()));
+        let mut slice = Vec::with_capacity(most);
+        while slice.len() < most
+            && let Some(spi) = self.busy.pop_front()
+        {
+            if self.loaded.insert(spi) {
+                slice.push(spi);
+            }
+        }
+        while slice.len() < most
+            && let Some(spi) = self.children.pop_front()
+        {
+            if !self.loaded.remove(&spi) {
+                slice.push(spi);
+            }
+        }
         slice
     }
 
     /// Returns the IKE SAs of the next slice. Those of active Child SAs follow the last active
     /// Child SA, and the rest follow the last Child SA. No SA is returned twice.
     pub(crate) fn next_ike_sas(&mut self) -> Vec<IkeSpi> {
-        let (mut slice, loaded) = (Vec::new(), &mut self.loaded_ike_sas);
-        if self.busy.is_empty() {
-            let busy = pop_all(&mut self.busy_ike_sas).filter(|spi| loaded.insert(*spi));
-            slice.extend(busy.take(limits::LOAD_IKE_SAS_PER_ROUND));
+        let mut slice = Vec::new();
+        while self.busy.is_empty()
+            && slice.len() < limits::LOAD_IKE_SAS_PER_ROUND
+            && let Some(spi) = self.busy_ike_sas.pop_front()
+        {
+            if self.loaded_ike_sas.insert(spi) {
+                slice.push(spi);
+            }
         }
-        if self.children.is_empty() {
-            let rest = pop_all(&mut self.ike_sas).filter(|spi| !loaded.remove(spi));
-            slice.extend(rest.take(limits::LOAD_IKE_SAS_PER_ROUND - slice.len()));
+        while self.children.is_empty()
+            && slice.len() < limits::LOAD_IKE_SAS_PER_ROUND
+            && let Some(spi) = self.ike_sas.pop_front()
+        {
+            if !self.loaded_ike_sas.remove(&spi) {
+                slice.push(spi);
+            }
         }
         slice
     }
-}
-
-/// Returns an iterator that pops from the front of a queue. Items that are not requested stay.
-fn pop_all<T>(queue: &mut VecDeque<T>) -> impl Iterator<Item = T> {
-    std::iter::from_fn(|| queue.pop_front())
 }
 
 #[cfg(test)]

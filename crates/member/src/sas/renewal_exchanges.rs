@@ -19,7 +19,8 @@ impl Sas {
     /// is impossible.
     fn synchronise(&mut self, cx: &mut Context, engine: &mut Ike, now: Nanos, ike: IkeSpi) {
         let delta = self.renewals.delta(cx, ike);
-        match engine.synchronise(now, holdfast_ike::IkeSpi(ike.0), delta) {
+        let begun = engine.synchronise(now, holdfast_ike::IkeSpi(ike.0), delta);
+        match begun {
             Ok(()) => {
                 self.expect_jump(cx, now, ike, delta);
                 cx.out.event(MemberEvent::IkeSynchronising { ike, delta });
@@ -31,7 +32,8 @@ impl Sas {
     /// Moves the horizons of Child SAs that have been silent since the takeover. Their position is
     /// unknown, so their next packet may be up to `delta` above the floor and must be accepted.
     fn expect_jump(&mut self, cx: &Context, now: Nanos, ike: IkeSpi, delta: u64) {
-        for spi in cx.replica.state().children_of(ike) {
+        let children: Vec<Spi> = cx.replica.state().children_of(ike).collect();
+        for spi in children {
             if self.renewals.heard(spi).is_none() {
                 let packets = u32::try_from(delta).unwrap_or(u32::MAX);
                 self.grants.want(now, spi, Direction::Inbound, packets.max(1));
@@ -169,7 +171,7 @@ impl Member {
                     }
                 }
                 Outcome::Session(event) => sas.accounts.on_session(cx, engine, now, *event),
-                Outcome::NoCommonGroup(ike) | Outcome::MessageIdsLost(ike) => {
+                Outcome::NoCommonGroup(ike) => {
                     sas.renewals.reestablish(cx, engine, now, IkeSpi(ike.0))
                 }
                 Outcome::Silent(ike) => silent.push(IkeSpi(ike.0)),
@@ -186,7 +188,9 @@ impl Member {
                         self.close_child(now, spi);
                     }
                 }
-
+                Outcome::MessageIdsLost(ike) => {
+                    sas.renewals.reestablish(cx, engine, now, IkeSpi(ike.0))
+                }
                 Outcome::Synchronised { ike, counters: true } => {
                     sas.renewals.synchronised(now, Subject::Ike(IkeSpi(ike.0)))
                 }
@@ -236,12 +240,14 @@ impl Member {
     /// Starts rekeying a Child SA, if IKE may do so now.
     pub(crate) fn rekey(&mut self, now: Nanos, spi: Spi) {
         // An SA whose IKE SA is not loaded yet keeps its scheduled renewal.
-        // An error means that the SA is already being replaced or is deleted.
-        if self.cx.is_active_owner(now)
-            && self.ike_serves()
-            && self.is_ike_sa_loaded(Subject::Child(spi))
-            && self.ike.rekey_child(now, spi).is_err()
+        if !self.cx.is_active_owner(now)
+            || !self.ike_serves()
+            || !self.is_ike_sa_loaded(Subject::Child(spi))
         {
+            return;
+        }
+        // An error means that the SA is already being replaced or is deleted.
+        if self.ike.rekey_child(now, spi).is_err() {
             self.sas.renewals.finished(Subject::Child(spi));
         }
     }

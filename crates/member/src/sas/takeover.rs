@@ -40,6 +40,18 @@ impl Sas {
         self.load_slice(cx, engine, tables, now);
     }
 
+    /// Continues loading SAs after a takeover.
+    pub(crate) fn load(
+        &mut self,
+        cx: &mut Context,
+        engine: &mut Ike,
+        tables: &TablesKeeper,
+        now: Nanos,
+    ) {
+        self.load_slice(cx, engine, tables, now);
+        self.serve_when_filled(&mut cx.out);
+    }
+
     /// Tells the workers to drop frames for unknown SAs, once all Child SAs are loaded.
     pub(crate) fn serve_when_filled(&mut self, out: &mut Outputs) {
         if self.filling && self.loading.has_all_children() {
@@ -70,8 +82,8 @@ impl Sas {
         }
     }
 
-    /// Loads the next batch of SAs into the workers and IKE after a failover, if it is due.
-    pub(crate) fn load_slice(
+    /// Loads the next SAs.
+    fn load_slice(
         &mut self,
         cx: &mut Context,
         engine: &mut Ike,

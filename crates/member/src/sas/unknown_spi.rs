@@ -54,6 +54,11 @@ impl UnknownSpis {
         }
     }
 
+    /// Returns when the Child SA with this SPI was deleted, if that is still remembered.
+    fn gone_since(&self, spi: Spi) -> Option<Nanos> {
+        self.gone.get(&spi).copied()
+    }
+
     /// Returns whether the rate limit allows notifying a peer now, and if so counts the
     /// notification.
     fn may_notify(&mut self, now: Nanos, ike: IkeSpi) -> bool {
@@ -92,7 +97,7 @@ impl Sas {
         if engine.uses_child_spi(spi) {
             return engine.retransmit_abandoned_auth(now, spi);
         }
-        let gone = self.unknown_spis.gone.get(&spi).copied();
+        let gone = self.unknown_spis.gone_since(spi);
         if gone.is_some_and(|at| now.ms_since(at) < limits::LATE_PACKETS_MS) {
             return;
         }
@@ -121,8 +126,7 @@ mod tests {
         assert_eq!(unknown_spis.gone.len(), limits::DELETED_SPIS_MAX);
         assert_eq!(unknown_spis.order.len(), limits::DELETED_SPIS_MAX);
         assert!(
-            unknown_spis.gone.get(&spi(9)).copied().is_none()
-                && unknown_spis.gone.get(&spi(10)).copied().is_some()
+            unknown_spis.gone_since(spi(9)).is_none() && unknown_spis.gone_since(spi(10)).is_some()
         );
     }
 

@@ -202,9 +202,9 @@ impl Member {
         self.cx.config.succession = shared.succession;
         self.initiator.follow(now, self.cx.config.connections());
         self.networks.set_targets(now, self.cx.config.targets());
-        self.targets.announcements.set_targets(now, self.cx.config.targets());
+        self.targets.set_targets(now, self.cx.config.targets());
         self.tables.follow(&self.cx.config, self.cx.replica.state());
-        self.succession.configs.update(&self.cx.config, shared.connection_digests);
+        self.succession.update_digests(&self.cx.config, shared.connection_digests);
         self.settings.used = generation;
         self.settings.unusable = None;
         self.settings.at_next_start = shared.at_next_start;

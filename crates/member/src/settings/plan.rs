@@ -32,6 +32,12 @@ pub(super) struct Plans {
     due: Nanos,
 }
 
+impl Plans {
+    pub(super) fn due(&self) -> Option<Nanos> {
+        (!self.counting.is_empty()).then_some(self.due)
+    }
+}
+
 /// The count of the SAs that one plan would end.
 #[derive(Debug)]
 struct Count {
@@ -117,10 +123,6 @@ impl Keeper {
 }
 
 impl Plans {
-    pub(super) fn due(&self) -> Option<Nanos> {
-        (!self.counting.is_empty()).then_some(self.due)
-    }
-
     /// Begins to count SAs once the daemon has parsed the resulting configuration.
     pub(super) fn on_read(
         &mut self,

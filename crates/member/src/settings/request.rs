@@ -1,7 +1,7 @@
 //! Handles operators' requests to change the shared configuration. Any member accepts a request and
 //! forwards it to the owner.
 
-use super::{Change, Keeper, MAKE_SMALLER, Requester, SettingsReply, pieces, too_large};
+use super::{Keeper, Requester, SettingsReply, in_parts, too_large};
 use crate::context::{Context, Outputs};
 use crate::limits;
 use crate::operator::OperatorReply;
@@ -17,8 +17,6 @@ use std::collections::BTreeMap;
 /// The name prefixes of the settings that are entries of ordered lists.
 const LISTS: [&str; 7] =
     ["pool.", "credential.", "authority.", "connection.", "user.", "radius.", "target."];
-/// The refusal of a forwarded configuration change that is malformed.
-const UNDECODABLE: &str = "the owner cannot decode the forwarded configuration change";
 
 /// An operator's request to change the shared configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,7 +135,7 @@ impl Keeper {
             return Ok(());
         }
         let remark = effect_on_trial(&settings, &request, cx.level()).unwrap_or_default();
-        let metadata = ChangeMetadata {
+        let occasion = ChangeMetadata {
             note: request.note,
             unix_s: self.unix_s(cx, now),
             confirm_within_s: request.confirm_within_s,
@@ -145,7 +143,8 @@ impl Keeper {
             is_tracked: false,
         };
         let (generation, edits) = (generation.saturating_add(1), prepared);
-        let command = SettingsCommand::Propose { generation, edits, is_last: true, metadata };
+        let command =
+            SettingsCommand::Propose { generation, edits, is_last: true, metadata: occasion };
         self.submit(cx, now, operator, command, remark)
     }
 
@@ -190,7 +189,11 @@ impl Keeper {
         let encoded = commands.map(|command| Command::Settings { owner, command }.encode());
         let Ok(pieces) = encoded.collect::<Result<Vec<_>, _>>() else {
             let message = "an entry of the configuration is too large to replicate";
-            return Err(Failure::new(FailureKind::Usage, message, MAKE_SMALLER));
+            return Err(Failure::new(
+                FailureKind::Usage,
+                message,
+                "make the configuration smaller; docs/requirements.md lists the limits",
+            ));
         };
         let forwarded = &mut self.forwarded;
         // Do not restart from 0 after a restart, or a late answer could be matched to a new
@@ -212,23 +215,18 @@ impl Keeper {
         Ok(())
     }
 
-    /// Begins a configuration change or confirmation on the owner, or refuses it to `requester`.
-    pub(super) fn execute(
+    fn execute(
         &mut self,
         cx: &mut Context,
         now: Nanos,
         requester: Requester,
         command: SettingsCommand,
     ) {
-        let begun = match command {
+        match command {
             SettingsCommand::Propose { generation, edits, metadata, .. } => {
-                self.begin_change(cx, now, generation, &edits, metadata)
+                self.begin_change(cx, now, requester, generation, &edits, metadata);
             }
-            other => self.begin_confirmation(cx, now, other),
-        };
-        match begun {
-            Ok(generation) => self.change = Some(Change { requester, generation, reason: None }),
-            Err(failure) => requester.answer(&mut cx.out, Err(failure)),
+            other => self.begin_confirmation(cx, now, requester, other),
         }
     }
 
@@ -244,7 +242,12 @@ impl Keeper {
         let requester = Requester::Member(from, number);
         match Command::decode(request.as_bytes()) {
             Ok(Command::Settings { command, .. }) => self.execute(cx, now, requester, command),
-            _ => requester.refuse(&mut cx.out, UNDECODABLE),
+            _ => requester.answer(
+                &mut cx.out,
+                Err(Failure::temporary(
+                    "the owner cannot decode the forwarded configuration change",
+                )),
+            ),
         }
     }
 
@@ -264,11 +267,20 @@ impl Keeper {
             ..
         }) = Command::decode(part.as_bytes())
         else {
-            return requester.refuse(&mut cx.out, UNDECODABLE);
+            return requester.answer(
+                &mut cx.out,
+                Err(Failure::temporary(
+                    "the owner cannot decode the forwarded configuration change",
+                )),
+            );
         };
         if place as usize >= limits::SETTINGS_PARTS_MAX {
-            let why = "the configuration change is too large to forward to the owner";
-            return requester.refuse(&mut cx.out, why);
+            return requester.answer(
+                &mut cx.out,
+                Err(Failure::temporary(
+                    "the configuration change is too large to forward to the owner",
+                )),
+            );
         }
         let partial = &mut self.forwarded.partial;
         if partial.get(&from).is_some_and(|newer| newer.number > number) {
@@ -283,8 +295,7 @@ impl Keeper {
         partial.last = if is_last { Some(place) } else { partial.last };
         if partial.last.is_some_and(|last| partial.pieces.len() > last as usize) {
             let edits: Vec<_> = partial.pieces.into_values().flatten().collect();
-            let command = SettingsCommand::Propose { generation, edits, is_last: true, metadata };
-            self.execute(cx, now, requester, command);
+            self.begin_change(cx, now, requester, generation, &edits, metadata);
         } else {
             self.forwarded.partial.insert(from, partial);
         }
@@ -385,4 +396,18 @@ fn effect_on_trial(settings: &Settings, request: &SettingsRequest, level: u32) -
             "; this change ends the trial (the wait for `holdfast config confirm`) and confirms {all} ({note})"
         ),
     })
+}
+
+/// Splits a command into parts that each fit into one message.
+fn pieces(command: SettingsCommand) -> Vec<SettingsCommand> {
+    let SettingsCommand::Propose { generation, edits, metadata: occasion, .. } = command else {
+        return vec![command];
+    };
+    let parts = in_parts(edits);
+    let last = parts.len().saturating_sub(1);
+    let piece = |(place, edits)| {
+        let (is_last, occasion) = (place == last, occasion.clone());
+        SettingsCommand::Propose { generation, edits, is_last, metadata: occasion }
+    };
+    parts.into_iter().enumerate().map(piece).collect()
 }

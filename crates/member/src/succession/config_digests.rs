@@ -320,7 +320,7 @@ impl Succession {
         let others = cx.replica.configuration().members().into_iter();
         let others = others.filter(|id| *id != cx.config.id && !cx.replica.is_witness(*id));
         let lacking = others.map(|id| {
-            self.others.fitness(now, id)?;
+            self.fitness_of(now, id)?;
             self.configs.lacking(id)
         });
         let lacking: Option<Vec<Vec<String>>> = lacking.collect();

@@ -33,9 +33,9 @@
 
 use crate::context::{Context, Outputs};
 use crate::event::{HandoverCause, MemberEvent};
+use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
-use crate::operator::OperatorReply;
 use crate::plural::counted;
 use crate::sas::Sas;
 use crate::succession::Succession;
@@ -87,12 +87,17 @@ pub(crate) struct Handover {
     moved: Option<Nanos>,
     phase: Phase,
     /// The deadline of the current phase.
-    pub(super) until: Nanos,
+    until: Nanos,
     /// The IKE frames that arrived after the switchover began and before the workers stopped.
     punted: VecDeque<(Side, Box<[u8]>)>,
 }
 
 impl Handover {
+    /// Returns the deadline of the current phase.
+    pub(crate) fn due(&self) -> Nanos {
+        self.until
+    }
+
     /// Returns whether the sequence numbers are settled or about to be. No more grants are
     /// requested then.
     pub(crate) fn is_settling(&self) -> bool {
@@ -153,7 +158,8 @@ impl Succession {
     fn offer(&mut self, out: &mut Outputs, now: Nanos) {
         let Some(handover) = &mut self.handover else { return };
         handover.enter(Phase::Offered, now.plus_ms(limits::HANDOVER_OFFER_MS));
-        out.send(handover.to, &MemberMessage::Offer { number: handover.number });
+        let (to, number) = (handover.to, handover.number);
+        out.send(to, &MemberMessage::Offer { number });
     }
 
     /// Handles the successor's acceptance or refusal of the offer.
@@ -180,18 +186,18 @@ impl Succession {
 
     /// Tells the workers to stop encrypting and decrypting, and to relay frames to the successor.
     fn suspend(&mut self, cx: &mut Context, now: Nanos) {
+        let workers = 0..cx.config.workers();
         let Some(handover) = &mut self.handover else { return };
         let Some(to) = self.others.port_macs(handover.to) else { return };
         let number = handover.number;
-        let phase =
-            Phase::Suspending { missing: (0..cx.config.workers()).collect(), items: Vec::new() };
+        let phase = Phase::Suspending { missing: workers.collect(), items: Vec::new() };
         handover.enter(phase, now.plus_ms(limits::HANDOVER_SUSPEND_MS));
         handover.suspended = Some(now);
         self.relaying_since = Some(now);
-
+        let punted = std::mem::take(&mut handover.punted);
         let until = now.plus_ms(limits::RELAY_MS);
         cx.out.command_all(|| WorkerCommand::Suspend { number, to, until });
-        for (side, frame) in handover.punted.drain(..) {
+        for (side, frame) in punted {
             cx.out.command(0, WorkerCommand::Pass { side, frame });
         }
     }
@@ -294,7 +300,8 @@ impl Succession {
         let Some(handover) = &mut self.handover else { return Ok(()) };
         let settling = handover.is_settling();
         handover.enter(Phase::Transferring, until);
-        match cx.replica.transfer_to(now, handover.to) {
+        let to = handover.to;
+        match cx.replica.transfer_to(now, to) {
             // Frames that arrive here after the successor has taken over are relayed to it, even by
             // workers that were not told to stop.
             Ok(()) => self.relaying_since = self.relaying_since.or(Some(now)),
@@ -374,7 +381,7 @@ impl Succession {
         owner: Owner,
     ) -> Result<(), Abort> {
         self.relay_late_frames(cx, now, owner);
-
+        let workers = 0..cx.config.workers();
         let Some(handover) = &mut self.handover else { return Ok(()) };
         if owner.member == cx.config.id {
             let text = "the chosen standby did not become the owner; this member remains the owner";
@@ -385,11 +392,11 @@ impl Succession {
             return Err(Abort::Fail(text));
         }
         handover.moved = Some(now);
-
-        let missing = (0..cx.config.workers()).collect();
+        let punted = std::mem::take(&mut handover.punted);
+        let missing = workers.collect();
         let until = now.plus_ms(limits::WORKER_QUERY_TIMEOUT_MS);
         handover.enter(Phase::Counting { owner, missing, frames: 0 }, until);
-        for (side, frame) in handover.punted.drain(..) {
+        for (side, frame) in punted {
             cx.out.command(0, WorkerCommand::Pass { side, frame });
         }
         cx.out.command_all(|| WorkerCommand::CountForwarded);
@@ -448,7 +455,10 @@ impl Succession {
                     passed_on_us.div_ceil(1_000),
                 ),
             };
-            out.reply(operator, OperatorReply::Done(done));
+            out.push(Output::Operator {
+                id: operator,
+                reply: crate::operator::OperatorReply::Done(done),
+            });
         }
     }
 }
@@ -478,7 +488,7 @@ impl Member {
         // on demand, entries that cannot be stored are not applied here, and without a lease there
         // is nothing to relay.
         let stalled = self.succession.health.stalled().next().is_some()
-            || self.succession.health.storage_failed;
+            || self.succession.health.storage_failed();
         let unreadable = !all_can_read_a_settlement(&self.cx);
         if stalled
             || unreadable

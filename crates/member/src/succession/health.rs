@@ -77,8 +77,7 @@ struct Leading {
 pub(crate) struct Health {
     up: [bool; 2],
     stalled: BTreeSet<u32>,
-    /// Whether the replicated log can no longer be written to disk. This is permanent.
-    pub(super) storage_failed: bool,
+    storage_failed: bool,
     resources: Resources,
     had_bgp: bool,
     reach: [Reach; 2],
@@ -94,7 +93,7 @@ pub(crate) struct Health {
     /// The present faults, and when each was found.
     found: BTreeMap<Fault, Nanos>,
     faults: Faults,
-    pub(super) next_review: Nanos,
+    next_review: Nanos,
     pub(super) losses: Losses,
 }
 
@@ -136,9 +135,12 @@ impl Health {
         }
     }
 
-    /// Records that more frames arrive than the workers can process, so lost probes say nothing
-    /// about the network.
-    pub(crate) const fn note_overload(&mut self, now: Nanos, side: Side) {
+    /// Records that the log can no longer be written. This is permanent.
+    pub(crate) fn set_storage_failed(&mut self) {
+        self.storage_failed = true;
+    }
+
+    pub(super) const fn note_overload(&mut self, now: Nanos, side: Side) {
         self.reach_mut(side).note_overload(now);
     }
 
@@ -161,7 +163,7 @@ impl Health {
         self.is_up(side) && self.stalled.is_empty()
     }
 
-    pub(super) const fn reach(&self, side: Side) -> &Reach {
+    const fn reach(&self, side: Side) -> &Reach {
         match (side, &self.reach) {
             (Side::Outside, [reach, _]) | (Side::Inside, [_, reach]) => reach,
         }
@@ -177,9 +179,28 @@ impl Health {
         self.reach.iter().any(Reach::is_in_doubt)
     }
 
+    /// Returns whether anything has answered a probe on a side since this process started.
+    pub(super) fn is_verified(&self, side: Side) -> bool {
+        self.reach(side).is_verified()
+    }
+
+    /// Returns whether there are hosts to ask on a side and none has ever answered a probe.
+    pub(super) fn hosts_never_answered(&self, side: Side) -> bool {
+        self.reach(side).hosts_never_answered()
+    }
+
+    /// Returns whether a port has sent enough probes to say that nothing answers it.
+    pub(super) fn was_never_answered(&self, side: Side) -> bool {
+        self.reach(side).was_never_answered()
+    }
+
     /// Returns whether a port that used to work has yet to show that it still does.
     pub(super) fn is_being_verified(&self) -> bool {
         self.reach.iter().any(Reach::is_being_verified)
+    }
+
+    pub(super) const fn next_review(&self) -> Nanos {
+        self.next_review
     }
 
     pub(super) const fn faults(&self) -> Faults {
@@ -232,6 +253,11 @@ impl Health {
     /// Returns whether a follower's log has stopped following this leader's.
     pub(super) fn is_lagging(&self, member: MemberId) -> bool {
         self.leading.followers.get(&member).is_some_and(Lag::is_stuck)
+    }
+
+    /// Returns whether the log can no longer be written.
+    pub(crate) fn storage_failed(&self) -> bool {
+        self.storage_failed
     }
 
     /// Returns the workers that have stopped polling.
@@ -397,10 +423,7 @@ impl Succession {
         let Self { health, others, first_checks_until, .. } = self;
         let has_no_result = |target: &TargetConfig| {
             target.check.is_some()
-                && targets
-                    .announcements
-                    .status(now, target.id)
-                    .is_some_and(|it| it.serves.is_none())
+                && targets.status(now, target.id).is_some_and(|it| it.serves.is_none())
         };
         let awaits = now < *first_checks_until
             && !health.cannot_run_checks()
@@ -433,5 +456,5 @@ fn check_results(
     targets: &Targets,
     now: Nanos,
 ) -> impl Iterator<Item = Option<bool>> {
-    undrained_targets(cx).map(move |it| targets.announcements.status(now, it.id)?.serves)
+    undrained_targets(cx).map(move |it| targets.status(now, it.id)?.serves)
 }

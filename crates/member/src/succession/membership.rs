@@ -24,7 +24,7 @@ impl Succession {
             return;
         }
         out.event(MemberEvent::StorageFailed { reason: reason.clone() });
-        self.health.storage_failed = true;
+        self.health.set_storage_failed();
         let until = now.plus_ms(limits::DISK_FAILURE_HANDOVER_MS);
         self.storage_failure = Some(StorageFailure { reason, until });
     }

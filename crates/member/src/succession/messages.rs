@@ -179,6 +179,18 @@ pub struct Fitness {
 }
 
 impl Fitness {
+    #[cfg(test)]
+    pub(crate) const FIT: Self = Self {
+        outside_up: true,
+        inside_up: true,
+        stalled_workers: 0,
+        warm: true,
+        addresses_differ: false,
+        faults: Faults::NONE,
+        verified: [true; 2],
+        hosts_unverified: [false; 2],
+    };
+
     /// Returns whether the member is fully healthy and eligible to be the owner.
     #[must_use]
     pub fn is_fit(&self) -> bool {

@@ -51,25 +51,25 @@ impl OtherMembers {
     /// Records a member's status message. Returns true if its MAC addresses are new.
     pub(crate) fn heard(&mut self, now: Nanos, from: MemberId, bulletin: StatusMessage) -> bool {
         let before = self.known.get(&from).copied();
-        let same_boot = |latest: &LatestStatus| latest.bulletin.incarnation == bulletin.incarnation;
-        let unbroken = before.filter(|latest| same_boot(latest) && !latest.is_silent(now));
+        let same_boot = |fellow: &LatestStatus| fellow.bulletin.incarnation == bulletin.incarnation;
+        let unbroken = before.filter(|fellow| same_boot(fellow) && !fellow.is_silent(now));
         let fit_since = bulletin
             .fitness
             .is_fit()
-            .then(|| unbroken.and_then(|latest| latest.fit_since).unwrap_or(now));
+            .then(|| unbroken.and_then(|fellow| fellow.fit_since).unwrap_or(now));
         self.faults_seen.extend(bulletin.fitness.faults.iter().map(|fault| ((from, fault), now)));
         let is_new =
             |fault: &Fault| before.is_none_or(|it| !it.bulletin.fitness.faults.contains(*fault));
         let began = bulletin.fitness.faults.iter().filter(is_new);
         self.faults_began.extend(began.map(|fault| ((from, fault), now)));
         self.known.insert(from, LatestStatus { bulletin, heard: now, fit_since });
-        before.is_none_or(|latest| latest.bulletin.port_macs != bulletin.port_macs)
+        before.is_none_or(|fellow| fellow.bulletin.port_macs != bulletin.port_macs)
     }
 
     /// Returns a member's health, unless its last report is too old.
     pub(crate) fn fitness(&self, now: Nanos, member: MemberId) -> Option<Fitness> {
-        let latest = self.known.get(&member).filter(|latest| !latest.is_silent(now))?;
-        Some(latest.bulletin.fitness)
+        let fellow = self.known.get(&member).filter(|fellow| !fellow.is_silent(now))?;
+        Some(fellow.bulletin.fitness)
     }
 
     /// Returns the fitness of each member that was heard recently.
@@ -89,18 +89,18 @@ impl OtherMembers {
 
     /// Returns whether `status message` is the first from this member since it started.
     pub(crate) fn is_new(&self, member: MemberId, bulletin: &StatusMessage) -> bool {
-        let known = self.known.get(&member).map(|latest| latest.bulletin.incarnation);
+        let known = self.known.get(&member).map(|fellow| fellow.bulletin.incarnation);
         known != Some(bulletin.incarnation)
     }
 
     /// Returns whether the member that is being heard now had gone silent.
     pub(crate) fn is_back(&self, now: Nanos, member: MemberId) -> bool {
-        self.known.get(&member).is_some_and(|latest| latest.is_silent(now))
+        self.known.get(&member).is_some_and(|fellow| fellow.is_silent(now))
     }
 
     /// Returns the time since which a member has been healthy.
     pub(crate) fn fit_since(&self, now: Nanos, member: MemberId) -> Option<Nanos> {
-        self.known.get(&member).filter(|latest| !latest.is_silent(now))?.fit_since
+        self.known.get(&member).filter(|fellow| !fellow.is_silent(now))?.fit_since
     }
 
     /// Records a member's echo of a status message that was sent at `sent`.
@@ -172,7 +172,7 @@ impl OtherMembers {
     /// last one heard counts.
     pub(crate) fn member_at(&self, side: Side, station: MacAddr) -> Option<MemberId> {
         let at = self.known.iter().filter(|(_, it)| it.bulletin.port_macs.on(side) == station);
-        at.max_by_key(|(_, latest)| latest.heard).map(|(id, _)| *id)
+        at.max_by_key(|(_, fellow)| fellow.heard).map(|(id, _)| *id)
     }
 
     /// Returns whether a member's release supports echoes, and therefore also neighbour reports.
@@ -204,7 +204,7 @@ impl OtherMembers {
         other: MemberId,
     ) -> Option<u64> {
         let told = |by: MemberId, to: MemberId| {
-            self.known.get(&by).filter(|latest| !latest.is_silent(now))?;
+            self.known.get(&by).filter(|fellow| !fellow.is_silent(now))?;
             self.reported_round_trips.get(&by)?.get(&to).copied()
         };
         told(one, other).or_else(|| told(other, one))
@@ -212,12 +212,12 @@ impl OtherMembers {
 
     /// Returns the MAC addresses of a member's ports.
     pub(crate) fn port_macs(&self, member: MemberId) -> Option<PortMacs> {
-        self.known.get(&member).map(|latest| latest.bulletin.port_macs)
+        self.known.get(&member).map(|fellow| fellow.bulletin.port_macs)
     }
 
     /// Returns the MAC addresses of all other members' ports.
     pub(crate) fn all_port_macs(&self) -> Vec<PortMacs> {
-        self.known.values().map(|latest| latest.bulletin.port_macs).collect()
+        self.known.values().map(|fellow| fellow.bulletin.port_macs).collect()
     }
 }
 

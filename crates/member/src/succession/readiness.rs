@@ -76,7 +76,11 @@ impl Succession {
     pub(crate) fn readiness_problem(&self, cx: &Context, now: Nanos) -> Option<String> {
         let successors = self.successors(cx, now).filter(|_| cx.is_owner())?;
         let address = cx.config.address(Side::Outside);
-        let missing = successors.are_missing().then(|| successors.missing.join("; "))?;
-        Some(format!("no standby is ready to take over {address} ({missing})"))
+        successors.are_missing().then(|| {
+            format!(
+                "no standby is ready to take over {address} ({})",
+                successors.missing.join("; ")
+            )
+        })
     }
 }

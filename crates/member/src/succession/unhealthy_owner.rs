@@ -40,7 +40,7 @@ impl Succession {
                 return None;
             }
             let is_better = |id: &MemberId| {
-                let fitness = self.others.fitness(now, *id);
+                let fitness = self.fitness_of(now, *id);
                 let is_fit = fitness.is_some_and(|it| it.is_fit());
                 self.unable_reason(cx, now, *id).is_none()
                     && (is_fit || !fault.is_partial())
@@ -51,11 +51,11 @@ impl Succession {
         };
         let for_silence = |side: Side| {
             // An owner whose neighbours answer it is working, even if its probes are lost.
-            if !health.reach(side).was_never_answered() || networks.any_answers(side) {
+            if !health.was_never_answered(side) || networks.any_answers(side) {
                 return None;
             }
             let is_better = |id: &MemberId| {
-                let fitness = self.others.fitness(now, *id);
+                let fitness = self.fitness_of(now, *id);
                 fitness.is_some_and(|it| {
                     it.is_fit() && it.covers(&own_fitness()) && it.is_verified(side)
                 }) && self.unable_reason(cx, now, *id).is_none()
@@ -75,7 +75,7 @@ impl Succession {
     pub(super) fn candidates(&self, cx: &Context, now: Nanos) -> Vec<MemberId> {
         let mut others: Vec<_> = by_preference(cx).filter(|id| *id != cx.config.id).collect();
         others.sort_by_key(|id| {
-            let fitness = self.others.fitness(now, *id);
+            let fitness = self.fitness_of(now, *id);
             let unverified = |side| !fitness.is_some_and(|it| it.is_verified(side));
             (
                 !fitness.is_some_and(|it| it.is_fit()),

@@ -248,14 +248,16 @@ impl Announcements {
                 entry.joined = true;
                 // The agent may have restarted and forgotten what it acknowledged.
                 if owning.is_some() {
-                    entry.notice = Notice::Pending(Pending { attempts: 0, since: now, next: now });
+                    let next = Pending { attempts: 0, since: now, next: now };
+                    entry.notice = Notice::Pending(next);
                 }
             }
             TargetEvent::Left => {
                 entry.joined = false;
                 entry.report = None;
                 if owning.is_some() && entry.notice == Notice::Acknowledged {
-                    entry.notice = Notice::Pending(Pending { attempts: 0, since: now, next: now });
+                    let next = Pending { attempts: 0, since: now, next: now };
+                    entry.notice = Notice::Pending(next);
                 }
             }
             TargetEvent::Acknowledged { epoch } if current(epoch) => {
@@ -432,7 +434,7 @@ pub(crate) fn mark_key(secret: &SecretBytes, epoch: Epoch, target: TargetId) -> 
 pub(crate) struct MarkSecret {
     drawn: SecretBytes,
     /// The earliest time of the next proposal.
-    pub(super) next: Nanos,
+    next: Nanos,
 }
 
 impl MarkSecret {
@@ -440,6 +442,12 @@ impl MarkSecret {
     pub(crate) fn draw(seed: &[u8; 32]) -> Self {
         let drawn = PrfAlgorithm::HmacSha256.prf(seed, &[b"holdfast mark secret"]);
         Self { drawn, next: Nanos::ZERO }
+    }
+
+    /// Allows an immediate proposal, because a proposal from an earlier ownership may have been
+    /// lost.
+    pub(crate) fn forget_proposal(&mut self) {
+        self.next = Nanos::ZERO;
     }
 }
 
@@ -452,7 +460,7 @@ impl Targets {
         target: TargetId,
         event: TargetEvent,
     ) {
-        if !self.announcements.hear(now, target, event) {
+        if !self.notices.hear(now, target, event) {
             return;
         }
         match event {
@@ -478,12 +486,12 @@ impl Targets {
         tables: &mut TablesKeeper,
         now: Nanos,
     ) {
-        if self.announcements.due().is_none_or(|due| now < due) {
+        if self.notices.due().is_none_or(|due| now < due) {
             return;
         }
         let speaks = cx.is_active_owner(now);
         if let Some(owner) = cx.ownership.owner() {
-            for target in self.announcements.due_notices(now) {
+            for target in self.notices.due_notices(now) {
                 // Without the lease this attempt is skipped, and the next retry is already
                 // scheduled.
                 if speaks {
@@ -496,7 +504,7 @@ impl Targets {
     }
 
     fn review(&mut self, cx: &mut Context, tables: &mut TablesKeeper, now: Nanos) {
-        for Change { target, standing } in self.announcements.review(now) {
+        for Change { target, standing } in self.notices.review(now) {
             let (open, quarters) = (standing.is_open(), standing.quarters);
             tables.mark_changed();
             let name = cx.config.target_name(target);
@@ -509,7 +517,7 @@ impl Targets {
     pub(crate) fn on_mark_secret(&mut self, cx: &Context, tables: &mut TablesKeeper, now: Nanos) {
         tables.mark_changed();
         if let Some(owner) = cx.ownership.owner() {
-            self.announcements.begin(now, owner.epoch);
+            self.notices.begin(now, owner.epoch);
         }
     }
 
@@ -529,8 +537,11 @@ impl Targets {
 }
 
 fn announcement(cx: &Context, owner: Owner, target: TargetId) -> OwnerAnnouncement {
-    let is_marked = |it: &TargetConfig| it.id == target && it.delivery == Delivery::Marked;
-    let marked = cx.config.targets().iter().any(is_marked);
+    let marked = cx
+        .config
+        .targets()
+        .iter()
+        .any(|config| config.id == target && config.delivery == Delivery::Marked);
     let secret = cx.replica.state().mark_secret().filter(|_| marked);
     let services = cx.config.addresses().into_iter().flat_map(Addresses::services);
     OwnerAnnouncement {

@@ -223,7 +223,12 @@ impl Targets {
             elsewhere: Vec::new(),
             short_lived: Vec::new(),
             left_out: 0,
-            unseen: inherited.iter().flat_map(|it| it.exceptions()).copied().collect(),
+            unseen: inherited
+                .map(Placement::exceptions)
+                .unwrap_or_default()
+                .iter()
+                .copied()
+                .collect(),
         });
         self.query_worker(cx, now, 0, 0);
     }
@@ -231,13 +236,17 @@ impl Targets {
     fn query_worker(&mut self, cx: &mut Context, now: Nanos, worker: u32, place: u32) {
         let Some(scan) = &mut self.placements.scan else { return };
         (scan.worker, scan.until) = (worker, now.plus_ms(limits::WORKER_QUERY_TIMEOUT_MS));
-        cx.out.command(worker, WorkerCommand::list_flows(scan.query, place));
+        let query = scan.query;
+        cx.out.command(worker, WorkerCommand::list_flows(query, place));
     }
 
     /// Returns whether the scan in progress waits for this worker's answer to this query. An answer
     /// may also belong to a scan that was abandoned.
     pub(crate) fn awaits_flows(&self, worker: u32, query: u64) -> bool {
-        self.placements.scan.as_ref().is_some_and(|it| (it.worker, it.query) == (worker, query))
+        self.placements
+            .scan
+            .as_ref()
+            .is_some_and(|scan| (scan.worker, scan.query) == (worker, query))
     }
 
     /// Handles the part of a worker's flow table that the scan [waits for](Self::awaits_flows).
@@ -280,7 +289,8 @@ impl Targets {
         now: Nanos,
     ) {
         let placements = &mut self.placements;
-        let Some(mut scan) = placements.scan.take().filter(|_| cx.is_owner()) else {
+        let Some(mut scan) = placements.scan.take().filter(|_| cx.ownership.owner().is_some())
+        else {
             return;
         };
         for (flow, target) in std::mem::take(&mut scan.unseen) {

@@ -33,9 +33,9 @@ impl Fixture {
     fn add(&mut self, spi: u32, replaces: Option<Spi>) -> Spi {
         let inbound_spi = Spi::new(spi).unwrap();
         let parameters = ChildSaParameters { inbound_spi, ..(*self.child.parameters).clone() };
-        let (ike, unknown_fields) = (self.child.ike, UnknownFields::NONE);
+        let (ike, later) = (self.child.ike, UnknownFields::NONE);
         let parameters = Box::new(parameters);
-        self.change(StateChange::PutChildSa { ike, parameters, replaces, unknown_fields });
+        self.change(StateChange::PutChildSa { ike, parameters, replaces, unknown_fields: later });
         let child = self.state.child(inbound_spi).unwrap().clone();
         self.tables.add(&child, &self.state, 0);
         inbound_spi

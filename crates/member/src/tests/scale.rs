@@ -31,13 +31,13 @@ fn standby_prepares_every_sa_before_owning_and_again_after_losing_ownership() {
     let mut now = Nanos::from_secs(1);
     let mut member = Member::new(config(), full_disk(), [3; 32], now).unwrap();
     // A member cannot own during its boot quarantine, but it can prepare its SAs.
-    assert!(!member.sas.warming.is_warm() && !member.own_fitness().warm);
-    while let Some(due) = member.sas.warming.due() {
+    assert!(!member.sas.are_warm() && !member.own_fitness().warm);
+    while let Some(due) = member.sas.warming_due() {
         now = now.max(due);
         member.handle_timeout(now);
     }
-    assert!(member.sas.warming.is_warm() && now < Nanos::from_ms(1_400), "{now:?}");
-    assert_eq!(member.sas.warming.prepared(), SAS as usize);
+    assert!(member.sas.are_warm() && now < Nanos::from_ms(1_400), "{now:?}");
+    assert_eq!(member.sas.prepared(), SAS as usize);
     assert_eq!(member.state().owner().unwrap().member, MemberId(9), "not the owner yet");
 
     let end = now.plus_ms(1_000);
@@ -47,15 +47,15 @@ fn standby_prepares_every_sa_before_owning_and_again_after_losing_ownership() {
         member.handle_timeout(now);
     }
     assert!(member.is_active_owner(now));
-    assert_eq!(member.sas.warming.prepared(), 0, "all of them went to the workers");
+    assert_eq!(member.sas.prepared(), 0, "all of them went to the workers");
 
     member.relinquish(now, crate::LossCause::Leadership);
-    assert!(!member.sas.warming.is_warm());
-    while let Some(due) = member.sas.warming.due() {
+    assert!(!member.sas.are_warm());
+    while let Some(due) = member.sas.warming_due() {
         now = now.max(due);
-        member.sas.warming.step(now, member.cx.replica.state());
+        member.sas.warm_some(now, member.cx.replica.state());
     }
-    assert_eq!(member.sas.warming.prepared(), SAS as usize);
+    assert_eq!(member.sas.prepared(), SAS as usize);
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn handed_over_while_filling() -> [Vec<Output>; 2] {
     let mut member = new_owner(&mut now);
     let port_macs = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
     let bulletin = StatusMessage { incarnation: Incarnation(1), port_macs, fitness: Fitness::FIT };
-    member.succession.others.heard(now, MemberId(2), bulletin);
+    member.succession.note_status(now, MemberId(2), bulletin);
     member.begin_handover(now, MemberId(2), HandoverCause::Operator, None);
     let mut phases = [Vec::new(), Vec::new()];
     for _ in 0..8 {
@@ -257,8 +257,7 @@ fn handed_over_while_filling() -> [Vec<Output>; 2] {
         let phase = if member.sas.are_filling() { &mut phases[0] } else { &mut phases[1] };
         phase.extend(std::iter::from_fn(|| member.poll_output()));
         now = now.plus_ms(limits::LOAD_PAUSE_MS_MAX);
-        member.sas.load_slice(&mut member.cx, &mut member.ike, &member.tables, now);
-        member.sas.serve_when_filled(&mut member.cx.out);
+        member.sas.load(&mut member.cx, &mut member.ike, &member.tables, now);
     }
     assert!(!member.sas.are_filling());
     phases
@@ -358,7 +357,7 @@ fn log_and_queues_of_a_hundred_thousand_sas_under_load_stay_within_their_bounds(
         member.handle_timeout(now);
         now
     };
-    while member.cx.ownership.owner().is_none() || !member.sas.loading.is_done() {
+    while member.cx.ownership.owner().is_none() || !member.sas.are_loaded() {
         step(&mut member, &mut asked);
     }
     let spis: Vec<Spi> = member.state().children().map(|c| c.parameters.inbound_spi).collect();
@@ -485,7 +484,7 @@ fn record_adoption_pauses_so_that_grants_are_committed_promptly() {
                 _ => {}
             }
         }
-        let carries = member.state().inherited() > 0 && member.sas.loading.is_done();
+        let carries = member.state().inherited() > 0 && member.sas.are_loaded();
         if carries && asked.is_none() && !proposed.carried.is_empty() {
             let id = Spi::new(1_000 + waits_ms.len() as u32).unwrap();
             let event =

@@ -14,7 +14,7 @@ pub(super) struct Queue {
     planned: BTreeSet<(Nanos, Subject)>,
     planned_at: BTreeMap<Subject, Nanos>,
     /// The renewals in progress, with the time at which each stops counting against the limit.
-    pub(super) outstanding: BTreeMap<Subject, Nanos>,
+    outstanding: BTreeMap<Subject, Nanos>,
     next_round: Nanos,
 }
 
@@ -103,5 +103,11 @@ impl Queue {
         if let Some(at) = self.planned_at.remove(&subject) {
             self.planned.remove(&(at, subject));
         }
+    }
+
+    /// Returns the number of renewals in progress.
+    #[cfg(test)]
+    pub(super) fn outstanding(&self) -> usize {
+        self.outstanding.len()
     }
 }

@@ -198,7 +198,7 @@ impl Crowd {
             self.begun.entry(renewal.subject).or_insert(now);
             *self.per_100_ms.entry(now.ms() / 100).or_default() += 1;
         }
-        self.outstanding_max = self.outstanding_max.max(self.renewals.queue.outstanding.len());
+        self.outstanding_max = self.outstanding_max.max(self.renewals.queue.outstanding());
     }
 }
 

@@ -25,7 +25,7 @@ impl Succession {
         let mut explained = BTreeSet::new();
         for member in cx.replica.configuration().members() {
             let own = (member == cx.config.id).then_some(own);
-            let Some(fitness) = own.or_else(|| self.others.fitness(now, member)) else {
+            let Some(fitness) = own.or_else(|| self.fitness_of(now, member)) else {
                 continue;
             };
             member_problems(cx, member, fitness, add);
@@ -104,7 +104,7 @@ impl Succession {
         let has_gateway = side == Side::Outside
             && cx.config.addresses().is_some_and(|own| own.gateways().next().is_some());
         let is_blamed = |member| {
-            let faults = self.others.fitness(now, member).map(|it| it.faults);
+            let faults = self.fitness_of(now, member).map(|it| it.faults);
             faults.is_some_and(|faults| faults.contains(Fault::Silent(side)))
         };
         if reach.faults().next().is_some() || reach.answered_by().any(is_blamed) {

@@ -56,7 +56,7 @@ pub(crate) type Answers = [Option<Streak>; 3];
 
 /// The probes of one port, and the faults that they have shown.
 #[derive(Debug, Clone)]
-pub(crate) struct Reach {
+pub(super) struct Reach {
     side: Side,
     tracks: BTreeMap<Path, Track>,
     /// The scopes in which other members remember this port being answered.
@@ -145,7 +145,7 @@ impl Reach {
     }
 
     /// Returns whether anything has answered since this process started.
-    pub(crate) fn is_verified(&self) -> bool {
+    pub(super) fn is_verified(&self) -> bool {
         self.was_answered(Scope::All)
     }
 
@@ -162,12 +162,12 @@ impl Reach {
     }
 
     /// Returns whether there are hosts to ask and none has answered since this process started.
-    pub(crate) fn hosts_never_answered(&self) -> bool {
+    pub(super) fn hosts_never_answered(&self) -> bool {
         self.tracks(Scope::Hosts).any(Track::is_active) && !self.was_answered(Scope::Hosts)
     }
 
     /// Returns whether enough probes have gone unanswered to say that nothing answers this port.
-    pub(crate) fn was_never_answered(&self) -> bool {
+    pub(super) fn was_never_answered(&self) -> bool {
         let lost = |track: &Track| track.tally(Nanos::ZERO).lost >= limits::HEALTH_PROBES_LOST;
         !self.is_verified() && self.tracks.values().any(lost)
     }
@@ -245,13 +245,13 @@ impl Reach {
 
     fn judge_silence(&mut self, scope: Scope, others: &[Streak]) {
         let fault = scope.fault(self.side);
-
+        let mut streaks = self.tracks(scope).filter_map(Track::streak);
         let needed = match scope {
             Scope::Hosts => limits::HEALTH_HOST_PROBES_RECOVERED,
             Scope::All | Scope::Large => limits::HEALTH_PROBES_RECOVERED,
         };
-        let has_recovered =
-            self.tracks(scope).filter_map(Track::streak).any(|it| it.count >= needed);
+        let has_recovered = streaks.any(|streak| streak.count >= needed);
+        drop(streaks);
         if has_recovered || !self.tracks(scope).any(Track::is_active) {
             return self.faults.set(fault, false);
         }

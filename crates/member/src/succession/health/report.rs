@@ -40,7 +40,7 @@ impl HealthReport {
             let Streak { since, latest, count } = (*streak)?;
             Some(StreakWire { place, since_ns: since.0, latest_ns: latest.0, count })
         });
-
+        let ids = |members: &Vec<MemberId>| members.iter().map(|id| id.0).collect();
         let worked = self
             .worked
             .iter()
@@ -51,7 +51,7 @@ impl HealthReport {
             is_in_doubt: self.is_in_doubt,
             has_bgp: self.has_bgp,
             checks_pass: self.checks_pass,
-            lagging: self.lagging.iter().map(|id| id.0).collect(),
+            lagging: ids(&self.lagging),
             lost: self
                 .lost
                 .iter()
@@ -68,7 +68,7 @@ impl HealthReport {
                 *streak = Some(Streak { since, latest, count: it.count });
             }
         }
-
+        let ids = |members: &Vec<u64>| members.iter().copied().map(MemberId).collect();
         let worked = |it: &WorkedWire| {
             let mut scopes = it.scopes.iter().copied();
             (
@@ -82,7 +82,7 @@ impl HealthReport {
             is_in_doubt: wire.is_in_doubt,
             has_bgp: wire.has_bgp,
             checks_pass: wire.checks_pass,
-            lagging: wire.lagging.iter().copied().map(MemberId).collect(),
+            lagging: ids(&wire.lagging),
             lost: wire.lost.iter().map(|it| (MemberId(it.member), it.times)).collect(),
         }
     }
