@@ -4,8 +4,7 @@ use clap::Parser;
 use holdfast::common::log::Log;
 use holdfast::common::os::forbid_core_dumps;
 use holdfast::common::programs::{DaemonArguments, FAILURE, USAGE};
-use holdfast::daemon::settings;
-use holdfast::daemon::start;
+use holdfast::daemon::{settings, start};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -23,14 +22,10 @@ fn main() -> ExitCode {
     };
     let log = Log::start(&config.log);
     for warning in &config.warnings {
-        tracing::warn!(
-            event = "configuration",
-            "{}:{}",
-            arguments.config.display(),
-            warning.problem
-        );
+        let (file, problem) = (arguments.config.display(), &warning.problem);
+        tracing::warn!(event = "configuration", "{file}:{problem}");
     }
-    match start::run(config, &arguments.config, log.control()) {
+    match start::run(config, &arguments.config, log.control.clone()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}");

@@ -147,7 +147,7 @@ pub(crate) fn install(
 ) -> Result<Entry, SystemError> {
     may_install(boot)?;
     report("verifying the system image");
-    let label = check(file)?;
+    let trailer = check(file)?;
     let new = Mounted::new(file)?;
     let slot = boot.running.other();
     if !partition(slot).exists() {
@@ -157,11 +157,10 @@ pub(crate) fn install(
     boot.record_level(running_level)?;
     boot.remove_entries(slot)?;
     report("writing the new system");
-    copy(file, label.length, &partition(slot))?;
-    if digest(&partition(slot), label.length)? != label.digest {
-        return Err(SystemError::Disk(
-            "the data read back from the partition differs from what was written".to_owned(),
-        ));
+    copy(file, trailer.length, &partition(slot))?;
+    if digest(&partition(slot), trailer.length)? != trailer.digest {
+        let detail = "the data read back from the partition differs from what was written";
+        return Err(SystemError::Disk(detail.to_owned()));
     }
     let kernel = boot.kernel(slot);
     fs::create_dir_all(&kernel).map_err(|error| SystemError::file(&kernel, error))?;
@@ -173,7 +172,7 @@ pub(crate) fn install(
     }
     sync_dir(&kernel)?;
     boot.enable_both_slots()?;
-    let entry = boot.current()?.successor(&label.release, &boot.entries()?);
+    let entry = boot.current()?.successor(&trailer.release, &boot.entries()?);
     boot.write_entry(&entry)?;
     Ok(entry)
 }
@@ -218,18 +217,17 @@ fn check(path: &Path) -> Result<Trailer, SystemError> {
         Ok((tail, total))
     };
     let (tail, total) = read().map_err(|error| SystemError::file(path, error))?;
-    let label =
+    let trailer =
         Trailer::parse(&tail, total).map_err(|detail| SystemError::invalid_image(path, detail))?;
-    if system_bytes(path)? > label.length {
+    if system_bytes(path)? > trailer.length {
         return Err(SystemError::invalid_image(path, "the system image is incomplete"));
     }
-    if digest(path, label.length)? != label.digest {
-        return Err(SystemError::invalid_image(
-            path,
-            "the system image is corrupt: its SHA-256 digest differs from the recorded one",
-        ));
+    if digest(path, trailer.length)? != trailer.digest {
+        let detail =
+            "the system image is corrupt: its SHA-256 digest differs from the recorded one";
+        return Err(SystemError::invalid_image(path, detail));
     }
-    Ok(label)
+    Ok(trailer)
 }
 
 /// Returns the length of the squashfs at the start of a file or partition.

@@ -11,7 +11,17 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// controller and the workers compare only times of this clock. Reading it needs no system call.
 #[must_use]
 pub fn now() -> Nanos {
-    let time = clock_gettime(ClockId::Boottime);
+    read(ClockId::Boottime)
+}
+
+/// Returns the CPU time of the calling thread.
+pub(crate) fn thread_cpu_time() -> Nanos {
+    read(ClockId::ThreadCPUTime)
+}
+
+#[inline]
+fn read(clock: ClockId) -> Nanos {
+    let time = clock_gettime(clock);
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     let nanoseconds = u64::try_from(time.tv_nsec).unwrap_or(0);
     Nanos(seconds.saturating_mul(1_000_000_000).saturating_add(nanoseconds))

@@ -72,7 +72,8 @@ pub(crate) fn lock_file_path(socket: &Path) -> PathBuf {
     sibling_path(socket, "life")
 }
 
-fn sibling_path(socket: &Path, kind: &str) -> PathBuf {
+/// Returns the path of the file next to the control socket whose name ends in `.kind`.
+pub(super) fn sibling_path(socket: &Path, kind: &str) -> PathBuf {
     let mut path = OsString::from(socket);
     path.push(".");
     path.push(kind);

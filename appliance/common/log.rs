@@ -52,7 +52,8 @@ const POLL_INTERVAL: Duration = Duration::from_micros(100);
 #[must_use = "the last lines leave when it is dropped"]
 pub struct Log {
     queue: LineQueue,
-    control: Control,
+    /// The handle for changing the log level at run time and for collecting events.
+    pub control: Control,
 }
 
 /// A handle for changing the log level at run time and for collecting events.
@@ -109,12 +110,6 @@ impl Log {
             last_lines.wait(PANIC_FLUSH_TIMEOUT);
         }));
         Self { queue, control }
-    }
-
-    /// Returns a handle for controlling the log at run time.
-    #[must_use]
-    pub fn control(&self) -> Control {
-        self.control.clone()
     }
 
     /// Queues an unformatted line after all log lines so far.

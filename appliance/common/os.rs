@@ -18,15 +18,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// threads.
 pub(crate) const CONTROLLER_PRIORITY: i32 = 10;
 
-/// Maps a whole file for reading.
-///
-/// # Errors
-/// Returns the error of `mmap`.
-fn map_for_reading(file: &File) -> io::Result<Mmap> {
-    // SAFETY: the file mapped here is the statistics segment, which never changes its length.
-    unsafe { Mmap::map(file) }
-}
-
 /// Returns the user id of the process at the other end of a Unix socket.
 ///
 /// rustix's `socket_peercred` cannot represent the process id 0 that a peer outside our PID
@@ -47,33 +38,28 @@ pub(crate) fn peer_user(socket: &impl AsRawFd) -> io::Result<u32> {
 
 /// Counters in a memory-mapped file that other processes can read.
 #[derive(Debug)]
-pub struct MappedCounters {
-    mapping: MmapMut,
-    offset_words: usize,
-}
+pub struct MappedCounters(MmapMut);
 
 impl MappedCounters {
-    /// Maps `file` and treats its 64-bit words from `offset_words` on as counters.
+    /// Maps `file` and treats its 64-bit words as counters.
     ///
     /// # Errors
     /// Returns the error of `mmap`.
-    pub fn map(file: &File, offset_words: usize) -> io::Result<Self> {
+    pub fn map(file: &File) -> io::Result<Self> {
         // SAFETY: the file was created for this purpose, has its final length, and every access
         // through this mapping after its header was written is an atomic one.
-        let mapping = unsafe { MmapMut::map_mut(file)? };
-        Ok(Self { mapping, offset_words })
+        unsafe { MmapMut::map_mut(file) }.map(Self)
     }
 
     /// Returns the counters.
     #[must_use]
     pub fn counters(&self) -> &[AtomicU64] {
-        let words = self.mapping.len() / size_of::<AtomicU64>();
-        let start = self.mapping.as_ptr().cast::<AtomicU64>();
+        let words = self.0.len() / size_of::<AtomicU64>();
+        let start = self.0.as_ptr().cast::<AtomicU64>();
         // SAFETY: a mapping starts on a page boundary, so it is aligned for AtomicU64, which has
         // the layout of u64 and accepts every bit pattern; `words` whole words lie inside the
         // mapping; the slice borrows from it; nobody forms a `&mut` to these bytes.
-        let all = unsafe { std::slice::from_raw_parts(start, words) };
-        all.get(self.offset_words..).unwrap_or_default()
+        unsafe { std::slice::from_raw_parts(start, words) }
     }
 }
 
@@ -82,7 +68,8 @@ impl MappedCounters {
 /// # Errors
 /// Returns the error of `mmap`.
 pub fn load_words(file: &File) -> io::Result<Vec<u64>> {
-    let mapping = map_for_reading(file)?;
+    // SAFETY: the file mapped here is the statistics segment, which never changes its length.
+    let mapping = unsafe { Mmap::map(file) }?;
     let words = mapping.len() / size_of::<AtomicU64>();
     let start = mapping.as_ptr().cast::<AtomicU64>();
     // SAFETY: as in `MappedCounters::counters`; the pages may be read-only, and relaxed loads of a
@@ -107,16 +94,9 @@ pub fn allow_zero_udp6_checksum(socket: &impl AsRawFd) -> io::Result<()> {
     /// `UDP_NO_CHECK6_RX` of `linux/udp.h`.
     const NO_CHECKSUM_NEEDED: libc::c_int = 102;
     let (yes, length) = (1 as libc::c_int, size_of::<libc::c_int>() as libc::socklen_t);
+    let (fd, value) = (socket.as_raw_fd(), (&raw const yes).cast());
     // SAFETY: the option is read from `yes`, which has the given length and outlives the call.
-    let outcome = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            libc::SOL_UDP,
-            NO_CHECKSUM_NEEDED,
-            (&raw const yes).cast(),
-            length,
-        )
-    };
+    let outcome = unsafe { libc::setsockopt(fd, libc::SOL_UDP, NO_CHECKSUM_NEEDED, value, length) };
     if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
@@ -130,9 +110,6 @@ fn create_tun_or_tap(name: &str, kind: libc::c_int) -> io::Result<File> {
     let outcome = unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) };
     if outcome == 0 { Ok(file) } else { Err(io::Error::last_os_error()) }
 }
-
-/// The non-blocking file of a TAP interface, which carries Ethernet frames.
-pub type Tap = File;
 
 /// The settings of an interface created by [`open_tap`].
 #[derive(Debug, Clone, Copy)]
@@ -152,15 +129,15 @@ pub struct TapAddress {
 ///
 /// # Errors
 /// Fails if the kernel lacks TAP support, the process lacks `CAP_NET_ADMIN`, or the name is in use.
-pub fn open_tap(name: &str, address: &TapAddress) -> io::Result<Tap> {
+pub fn open_tap(name: &str, address: &TapAddress) -> io::Result<File> {
     let file = create_tun_or_tap(name, libc::IFF_TAP)?;
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let change = |order: libc::Ioctl, value: libc::__c_anonymous_ifr_ifru| {
+    let change = |ioctl: libc::Ioctl, value: libc::__c_anonymous_ifr_ifru| {
         let mut request = ifreq_for(name)?;
         request.ifr_ifru = value;
         // SAFETY: the descriptor is open, and each of these ioctls reads one `ifreq`, which is
         // alive.
-        let outcome = unsafe { libc::ioctl(socket.as_raw_fd(), order, &raw mut request) };
+        let outcome = unsafe { libc::ioctl(socket.as_raw_fd(), ioctl, &raw mut request) };
         if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     };
     let mut mac = libc::sockaddr { sa_family: libc::ARPHRD_ETHER, sa_data: [0; 14] };

@@ -24,8 +24,8 @@ pub use rotation::CredentialFiles;
 use files::read;
 use holdfast_pki::ItemKind;
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, SanType, date_time_ymd,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, SanType, date_time_ymd,
 };
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
@@ -97,10 +97,14 @@ fn create_ca_and_certificates(
         return Err(PkiError::NoMembers);
     }
     fs::create_dir_all(dir).map_err(|source| PkiError::File { path: dir.to_owned(), source })?;
-    let ca = CertificateAuthority::new(cluster)?;
-    let mut files = ca.save(dir, more)?;
+    let key = KeyPair::generate()?;
+    let mut parameters = long_lived_params(&format!("Holdfast cluster {cluster}"));
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    let mut files = save_pair(dir, "ca", &(parameters.self_signed(&key)?.pem() + more), &key)?;
+    let issuer = Issuer::new(parameters, key);
     for member in members {
-        files.extend(ca.issue_member(*member)?.save(dir, &format!("member-{member}"))?);
+        files.extend(issue_member(dir, &issuer, Some(cluster), *member)?);
     }
     Ok(files)
 }
@@ -112,26 +116,13 @@ fn create_ca_and_certificates(
 /// Fails if the CA's files are missing or the target's files already exist.
 pub fn issue_target(dir: &Path, cluster: &str, name: &str) -> Result<Vec<PathBuf>, PkiError> {
     let issuer = load_issuer(dir)?;
-    let stem = format!("target-{name}");
-    issue_target_pair(cluster, &issuer, name)?.save(dir, &stem)
-}
-
-fn issue_target_pair(
-    cluster: &str,
-    issuer: &Issuer<'_, KeyPair>,
-    name: &str,
-) -> Result<CertifiedKeyPair, PkiError> {
-    let key = KeyPair::generate()?;
     let mut parameters = long_lived_params(&format!("Holdfast target {name}"));
     let dns = target_dns_name(name);
     let uri = format!("holdfast://{cluster}/{}", dns.trim_end_matches(".holdfast"));
     parameters.subject_alt_names =
         vec![SanType::DnsName(dns.try_into()?), SanType::URI(uri.try_into()?)];
-    parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    parameters.use_authority_key_identifier_extension = true;
-    let certificate = parameters.signed_by(&key, issuer)?;
-    Ok(CertifiedKeyPair { certificate, key_pem: key.serialize_pem() })
+    sign_and_save(dir, &format!("target-{name}"), parameters, &issuer)
 }
 
 /// Issues a certificate for an additional member from the CA in `dir`.
@@ -139,7 +130,7 @@ fn issue_target_pair(
 /// # Errors
 /// Fails if the CA's files are missing or the member's files already exist.
 pub fn issue(dir: &Path, member: u64) -> Result<Vec<PathBuf>, PkiError> {
-    issue_member_pair(&load_issuer(dir)?, None, member)?.save(dir, &format!("member-{member}"))
+    issue_member(dir, &load_issuer(dir)?, None, member)
 }
 
 /// Loads the CA that [`init`] left in `dir`.
@@ -148,73 +139,43 @@ fn load_issuer(dir: &Path) -> Result<Issuer<'static, KeyPair>, PkiError> {
     Ok(Issuer::from_ca_cert_pem(&read(&dir.join("ca.pem"), ItemKind::Certificates)?, key)?)
 }
 
-struct CertificateAuthority {
-    cluster: String,
-    own: CertifiedKeyPair,
-    issuer: Issuer<'static, KeyPair>,
-}
-
-struct CertifiedKeyPair {
-    certificate: Certificate,
-    key_pem: String,
-}
-
-impl CertificateAuthority {
-    fn new(cluster: &str) -> Result<Self, PkiError> {
-        let key = KeyPair::generate()?;
-        let mut parameters = long_lived_params(&format!("Holdfast cluster {cluster}"));
-        parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let own = CertifiedKeyPair {
-            certificate: parameters.self_signed(&key)?,
-            key_pem: key.serialize_pem(),
-        };
-        Ok(Self { cluster: cluster.to_owned(), own, issuer: Issuer::new(parameters, key) })
-    }
-
-    fn issue_member(&self, member: u64) -> Result<CertifiedKeyPair, PkiError> {
-        issue_member_pair(&self.issuer, Some(&self.cluster), member)
-    }
-
-    fn save(&self, dir: &Path, more: &str) -> Result<Vec<PathBuf>, PkiError> {
-        self.own.save_with(dir, "ca", more)
-    }
-}
-
 /// Issues a certificate for `member`. The cluster name in the certificate is only informational.
-fn issue_member_pair(
+fn issue_member(
+    dir: &Path,
     issuer: &Issuer<'_, KeyPair>,
     cluster: Option<&str>,
     member: u64,
-) -> Result<CertifiedKeyPair, PkiError> {
-    let key = KeyPair::generate()?;
+) -> Result<Vec<PathBuf>, PkiError> {
     let mut parameters = long_lived_params(&format!("Holdfast member {member}"));
     parameters.subject_alt_names = vec![SanType::DnsName(member_dns_name(member).try_into()?)];
     if let Some(cluster) = cluster {
         let uri = format!("holdfast://{cluster}/member/{member}");
         parameters.subject_alt_names.push(SanType::URI(uri.try_into()?));
     }
-    parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     parameters.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    parameters.use_authority_key_identifier_extension = true;
-    let certificate = parameters.signed_by(&key, issuer)?;
-    Ok(CertifiedKeyPair { certificate, key_pem: key.serialize_pem() })
+    sign_and_save(dir, &format!("member-{member}"), parameters, issuer)
 }
 
-impl CertifiedKeyPair {
-    fn save(&self, dir: &Path, stem: &str) -> Result<Vec<PathBuf>, PkiError> {
-        self.save_with(dir, stem, "")
-    }
+/// Generates a key, has `issuer` sign an end-entity certificate for the key, and saves both.
+fn sign_and_save(
+    dir: &Path,
+    stem: &str,
+    mut parameters: CertificateParams,
+    issuer: &Issuer<'_, KeyPair>,
+) -> Result<Vec<PathBuf>, PkiError> {
+    let key = KeyPair::generate()?;
+    parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    parameters.use_authority_key_identifier_extension = true;
+    save_pair(dir, stem, &parameters.signed_by(&key, issuer)?.pem(), &key)
+}
 
-    /// Saves the certificate, followed by `more`, and the key.
-    fn save_with(&self, dir: &Path, stem: &str, more: &str) -> Result<Vec<PathBuf>, PkiError> {
-        let certificate = dir.join(format!("{stem}.pem"));
-        let key = dir.join(format!("{stem}.key"));
-        write_private(&certificate, format!("{}{more}", self.certificate.pem()).as_bytes())?;
-        write_private(&key, self.key_pem.as_bytes())?;
-        Ok(vec![certificate, key])
-    }
+/// Writes PEM certificates to `STEM.pem` and a private key to `STEM.key`, and returns both paths.
+fn save_pair(dir: &Path, stem: &str, pem: &str, key: &KeyPair) -> Result<Vec<PathBuf>, PkiError> {
+    let paths = ["pem", "key"].map(|extension| dir.join(format!("{stem}.{extension}")));
+    write_private(&paths[0], pem.as_bytes())?;
+    write_private(&paths[1], key.serialize_pem().as_bytes())?;
+    Ok(paths.into())
 }
 
 fn long_lived_params(common_name: &str) -> CertificateParams {
@@ -266,8 +227,7 @@ pub fn expected_name(member: u64) -> Option<ServerName<'static>> {
 /// signature.
 #[must_use]
 pub fn belongs_to(certificate: &CertificateDer<'_>, member: u64) -> bool {
-    let Some(name) = expected_name(member) else { return false };
-    names(certificate, &name)
+    expected_name(member).is_some_and(|name| names(certificate, &name))
 }
 
 /// Returns whether a certificate names the target `name`. The caller must already have verified the

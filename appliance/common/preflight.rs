@@ -8,7 +8,7 @@
 use crate::common::os;
 use crate::common::pki::{self, Credentials, PkiError};
 use crate::common::socket_access::find_group;
-use crate::common::store;
+use crate::common::store::{self, StoreError};
 use crate::config::packet_memory::Demand;
 use crate::config::shared::Document;
 use crate::config::{self, AgentConfig, Config, ConfigError, Problems, Traffic, Warning};
@@ -191,11 +191,8 @@ impl<'t> Preflight<'t> {
         }
         if outside.kernel.is_some() && outside.kernel == inside.kernel {
             let what = "outside.kernel and inside.kernel name the same interface";
-            self.fault(
-                ["inside", "kernel"],
-                what,
-                "use a different interface name in each section",
-            );
+            let remedy = "use a different interface name in each section";
+            self.fault(["inside", "kernel"], what, remedy);
         }
         if local.as_ref().is_some_and(|it| [&outside.device, &inside.device].contains(&&it.device))
         {
@@ -207,18 +204,12 @@ impl<'t> Preflight<'t> {
     fn machine(&mut self, config: &Config) {
         let member = &config.member;
         if let Err(error) = store::expect_member(&member.data_dir, member.id) {
-            let place = ["member", "data_dir"];
+            let remedy = "set data_dir to this member's own directory";
             match &error {
-                store::StoreError::Io { source, .. }
-                    if source.kind() == ErrorKind::PermissionDenied =>
-                {
+                StoreError::Io { source, .. } if source.kind() == ErrorKind::PermissionDenied => {
                     self.unchecked.push(format!("member.data_dir: {error}"));
                 }
-                _ => self.lacks(
-                    place,
-                    &error.to_string(),
-                    "set data_dir to this member's own directory",
-                ),
+                _ => self.lacks(["member", "data_dir"], &error.to_string(), remedy),
             }
         }
         for (option, group) in
@@ -267,9 +258,9 @@ impl<'t> Preflight<'t> {
             self.interface(place, interface);
         }
         // A port that is named without a PCI address may be one that `dpdk.devices` creates.
-        for card in device.nics().filter(|card| card.matches(':').count() == 2) {
-            if !Path::new("/sys/bus/pci/devices").join(&card).exists() {
-                let what = format!("this machine has no PCI device {card}");
+        for nic in device.nics().filter(|nic| nic.matches(':').count() == 2) {
+            if !Path::new("/sys/bus/pci/devices").join(&nic).exists() {
+                let what = format!("this machine has no PCI device {nic}");
                 self.lacks(place, &what, "`lspci -D` lists the devices");
             }
         }

@@ -88,7 +88,7 @@ impl Sample {
 }
 
 /// A client that samples the daemon and accumulates the traffic counters of its SAs.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Sampler {
     socket: PathBuf,
     /// The last traffic counters of each Child SA, by inbound SPI.
@@ -106,15 +106,7 @@ pub(crate) struct Sampler {
 
 impl Sampler {
     pub(crate) fn new(socket: &Path) -> Self {
-        Self {
-            socket: socket.to_owned(),
-            seen: BTreeMap::new(),
-            sums: BTreeMap::new(),
-            cursor: EventCursor::default(),
-            configured: None,
-            started_unix_ms: 0,
-            events: Vec::new(),
-        }
+        Self { socket: socket.to_owned(), ..Self::default() }
     }
 
     /// Returns a new sample of the member.
@@ -204,8 +196,8 @@ fn status(client: &mut Client) -> Result<Status, ClientError> {
 
 /// Returns the names of the configured connections.
 fn configured(client: &mut Client) -> Result<BTreeSet<String>, ClientError> {
-    let question = RequestKind::Settings(SettingsRequest { with_keys: false });
-    let ResponseKind::Settings(settings) = client.call(question)? else {
+    let request = RequestKind::Settings(SettingsRequest { with_keys: false });
+    let ResponseKind::Settings(settings) = client.call(request)? else {
         return Ok(BTreeSet::new());
     };
     let names = settings.settings.iter().filter_map(|it| it.name.strip_prefix("connection."));

@@ -32,10 +32,9 @@ impl Signals {
 }
 
 fn watch(registry: &Registry, token: Token, signals: &[i32]) -> io::Result<UnixStream> {
-    let (mut here, there) = std::os::unix::net::UnixStream::pair().and_then(|(here, there)| {
-        here.set_nonblocking(true)?;
-        Ok((UnixStream::from_std(here), there))
-    })?;
+    let (here, there) = std::os::unix::net::UnixStream::pair()?;
+    here.set_nonblocking(true)?;
+    let mut here = UnixStream::from_std(here);
     for signal in signals {
         pipe::register(*signal, there.try_clone()?)?;
     }
@@ -48,10 +47,9 @@ fn take(stream: &mut UnixStream) -> bool {
     let mut any = false;
     loop {
         match stream.read(&mut bytes) {
-            Ok(0) => return any,
-            Ok(_) => any = true,
+            Ok(1..) => any = true,
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(_) => return any,
+            Ok(0) | Err(_) => return any,
         }
     }
 }

@@ -36,7 +36,7 @@ mod write;
 pub use read::{Counter, Kind, Segment, StatsError};
 pub use write::Writer;
 
-use std::ffi::OsString;
+use crate::common::guardian_files::sibling_path;
 use std::path::{Path, PathBuf};
 
 const MAGIC: u64 = u64::from_ne_bytes(*b"HFSTATS\0");
@@ -62,9 +62,7 @@ const NAMES_BYTES_MAX: usize = 1 << 20;
 /// Returns the path of the statistics segment of the daemon with this control socket.
 #[must_use]
 pub fn path_beside(socket: &Path) -> PathBuf {
-    let mut path = OsString::from(socket);
-    path.push(".stats");
-    path.into()
+    sibling_path(socket, "stats")
 }
 
 #[cfg(test)]

@@ -33,6 +33,7 @@ pub mod vote_promise;
 pub use thread::{DiskMetrics, StorageReport, StorageThread};
 
 use crate::common::durable;
+use crate::common::socket_access::create_private_dir;
 use crate::config::files::{BULK_BYTES_MAX, STATE_BYTES_MAX, read_plain, read_text};
 use files::Files;
 use holdfast_cluster::State;
@@ -43,7 +44,7 @@ use holdfast_replica::{Config, Recovered, ReplicaError, WriteBatch};
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
@@ -132,6 +133,15 @@ impl StoreError {
         let path = path.to_owned();
         move |source| Self::Io { path, source }
     }
+
+    /// Returns the error for a missing or corrupt file, after which the member must be replaced.
+    const fn damaged(path: PathBuf, what: &'static str) -> Self {
+        Self::Unusable { path, what, remedy: REPLACE_MEMBER_HINT }
+    }
+
+    fn foreign(dir: &Path, found: &str, wanted: String) -> Self {
+        Self::Foreign { folder: dir.display().to_string(), found: found.trim_end().into(), wanted }
+    }
 }
 
 /// An opened data directory.
@@ -155,11 +165,7 @@ impl Store {
     /// # Errors
     /// Returns a [`StoreError`] if the directory is unusable. A refused log is left unchanged.
     pub fn open(dir: &Path, member: &str) -> Result<Self, StoreError> {
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)
-            .map_err(StoreError::io(dir))?;
+        create_private_dir(dir).map_err(StoreError::io(dir))?;
         let lock = lock(dir)?;
         remove_unfinished(dir)?;
         claim_directory(dir, member)?;
@@ -183,8 +189,8 @@ impl Store {
         self,
         wake: impl Fn() + Send + 'static,
     ) -> io::Result<(Recovered, StorageThread)> {
-        let thread = StorageThread::start(self.files, self.writer, self.lock, wake)?;
-        Ok((self.recovered, thread))
+        let Self { recovered, files, writer, lock, .. } = self;
+        Ok((recovered, StorageThread::start(files, writer, lock, wake, thread::store_snapshot)?))
     }
 }
 
@@ -300,13 +306,10 @@ fn lock(dir: &Path) -> Result<File, StoreError> {
 fn remove_unfinished(dir: &Path) -> Result<(), StoreError> {
     for entry in fs::read_dir(dir).map_err(StoreError::io(dir))? {
         let path = entry.map_err(StoreError::io(dir))?.path();
-        let unfinished = path.file_name().and_then(|name| name.to_str()).is_some_and(|name| {
-            let whole = name.strip_suffix(files::TEMPORARY_SUFFIX);
-            whole.is_some_and(|whole| {
-                is_wal_file(whole) || [INCARNATION, SEAL_KEY, MEMBER, CACHE_TAG.0].contains(&whole)
-            })
-        });
-        if unfinished {
+        let name =
+            path.file_name().and_then(|name| name.to_str()?.strip_suffix(files::TEMPORARY_SUFFIX));
+        let others = [INCARNATION, SEAL_KEY, MEMBER, CACHE_TAG.0];
+        if name.is_some_and(|name| is_wal_file(name) || others.contains(&name)) {
             fs::remove_file(&path).map_err(StoreError::io(&path))?;
         }
     }
@@ -316,17 +319,10 @@ fn remove_unfinished(dir: &Path) -> Result<(), StoreError> {
 /// Refuses another member's directory, claims an unclaimed directory for `member`, and writes the
 /// cache tag.
 fn claim_directory(dir: &Path, member: &str) -> Result<(), StoreError> {
-    let path = dir.join(MEMBER);
-    match read_text(&path, STATE_BYTES_MAX) {
-        Ok(found) if found.trim_end() == member => {}
-        Ok(found) => {
-            let (dir, found) = (dir.display().to_string(), found.trim_end().to_owned());
-            return Err(StoreError::Foreign { folder: dir, found, wanted: member.to_owned() });
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            write_durably(dir, MEMBER, format!("{member}\n").as_bytes())?;
-        }
-        Err(source) => return Err(StoreError::Io { path, source }),
+    match read_optional(dir, MEMBER)? {
+        Some(found) if found.trim_end() == member => {}
+        Some(found) => return Err(StoreError::foreign(dir, &found, member.to_owned())),
+        None => write_durably(dir, MEMBER, format!("{member}\n").as_bytes())?,
     }
     let (tag, text) = CACHE_TAG;
     if dir.join(tag).exists() { Ok(()) } else { write_durably(dir, tag, text.as_bytes()) }
@@ -334,17 +330,21 @@ fn claim_directory(dir: &Path, member: &str) -> Result<(), StoreError> {
 
 /// Refuses a directory that belongs to another member ID. The cluster is not compared here.
 pub(crate) fn expect_member(dir: &Path, id: u64) -> Result<(), StoreError> {
-    let path = dir.join(MEMBER);
     let wanted = format!("member {id}");
-    match read_text(&path, STATE_BYTES_MAX) {
-        Ok(found) if found.starts_with(&format!("{wanted} ")) => Ok(()),
-        Ok(found) => {
-            let (dir, found) = (dir.display().to_string(), found.trim_end().to_owned());
-            Err(StoreError::Foreign { folder: dir, found, wanted })
-        }
+    match read_optional(dir, MEMBER)? {
+        Some(found) if found.starts_with(&format!("{wanted} ")) => Ok(()),
+        Some(found) => Err(StoreError::foreign(dir, &found, wanted)),
         // Earlier releases did not write this file.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(source) => Err(StoreError::Io { path, source }),
+        None => Ok(()),
+    }
+}
+
+/// Reads a small text file in the data directory. Returns `None` if the file does not exist.
+fn read_optional(dir: &Path, name: &str) -> Result<Option<String>, StoreError> {
+    let path = dir.join(name);
+    match read_text(&path, STATE_BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => text.map(Some).map_err(StoreError::io(&path)),
     }
 }
 
@@ -353,11 +353,7 @@ fn log_files(dir: &Path) -> Result<Vec<String>, StoreError> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir).map_err(StoreError::io(dir))? {
         let entry = entry.map_err(StoreError::io(dir))?;
-        if let Ok(name) = entry.file_name().into_string()
-            && is_wal_file(&name)
-        {
-            names.push(name);
-        }
+        names.extend(entry.file_name().into_string().ok().filter(|name| is_wal_file(name)));
     }
     names.sort();
     Ok(names)
@@ -377,30 +373,17 @@ fn read_log(dir: &Path, key: &WalKey, names: &[String]) -> Result<Recovery, Stor
 }
 
 fn read_incarnation(dir: &Path) -> Result<Option<u64>, StoreError> {
-    let path = dir.join(INCARNATION);
-    let text = match read_text(&path, STATE_BYTES_MAX) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(StoreError::Io { path, source }),
-    };
-    let number = text.trim_end().parse().ok();
-    number.map(Some).ok_or(StoreError::Unusable {
-        path,
-        what: "the file is corrupt (expected a number)",
-        remedy: REPLACE_MEMBER_HINT,
-    })
+    let Some(text) = read_optional(dir, INCARNATION)? else { return Ok(None) };
+    let what = "the file is corrupt (expected a number)";
+    text.trim_end().parse().map(Some).map_err(|_| StoreError::damaged(dir.join(INCARNATION), what))
 }
 
 /// Increments the boot counter, syncs it to disk and returns it.
 fn increment_incarnation(dir: &Path, log_exists: bool) -> Result<u64, StoreError> {
-    let path = dir.join(INCARNATION);
     let earlier = read_incarnation(dir)?;
     if earlier.is_none() && log_exists {
-        return Err(StoreError::Unusable {
-            path,
-            what: "the file is missing, although the directory contains a replicated log",
-            remedy: REPLACE_MEMBER_HINT,
-        });
+        let what = "the file is missing, although the directory contains a replicated log";
+        return Err(StoreError::damaged(dir.join(INCARNATION), what));
     }
     let incarnation = earlier.unwrap_or(0).saturating_add(1);
     write_durably(dir, INCARNATION, format!("{incarnation}\n").as_bytes())?;
@@ -417,20 +400,13 @@ fn seal_key(dir: &Path, log_exists: bool) -> Result<Zeroizing<[u8; 32]>, StoreEr
             return Ok(key);
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(StoreError::Unusable {
-                path,
-                what: "the key that decrypts the replicated log is missing",
-                remedy: REPLACE_MEMBER_HINT,
-            });
+            let what = "the key that decrypts the replicated log is missing";
+            return Err(StoreError::damaged(path, what));
         }
         Err(source) => return Err(StoreError::Io { path, source }),
     };
-    let key = <[u8; 32]>::try_from(bytes.as_slice()).map_err(|_| StoreError::Unusable {
-        path,
-        what: "the key file is corrupt (expected 32 bytes)",
-        remedy: REPLACE_MEMBER_HINT,
-    })?;
-    Ok(Zeroizing::new(key))
+    let key = <[u8; 32]>::try_from(bytes.as_slice()).map(Zeroizing::new);
+    key.map_err(|_| StoreError::damaged(path, "the key file is corrupt (expected 32 bytes)"))
 }
 
 /// Writes a file so that a crash leaves either the old content or the new.

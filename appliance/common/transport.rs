@@ -135,6 +135,7 @@ pub struct Transport {
     /// Connections to read from, by member and lane.
     incoming: IncomingConnections<(u64, Purpose)>,
     events: VecDeque<TransportEvent>,
+    /// The number of messages dropped because their connection was down or its queue was full.
     dropped_messages: u64,
 }
 
@@ -231,7 +232,7 @@ impl Transport {
             credentials.clone(),
             registry.try_clone()?,
         )?;
-        incoming.set_members(members.values().map(SocketAddr::ip).collect());
+        incoming.handshakes.set_members(members.values().map(SocketAddr::ip).collect());
         let lanes = members.keys().flat_map(|member| LANES.map(|lane| (*member, lane)));
         let outgoing = lanes.enumerate().map(|(number, (member, lane))| {
             let token = Token(first_token.saturating_add(1).saturating_add(number));
@@ -261,7 +262,7 @@ impl Transport {
         let moved = |id: &u64| self.members.get(id) != members.get(id);
         let stale: BTreeSet<u64> = self.members.keys().copied().filter(moved).collect();
         self.outgoing.retain(|_, outgoing| !stale.contains(&outgoing.member));
-        self.incoming.set_members(members.values().map(SocketAddr::ip).collect());
+        self.incoming.handshakes.set_members(members.values().map(SocketAddr::ip).collect());
         self.incoming.retain(|(from, _)| !retired.contains(&from));
         let known: BTreeSet<u64> = self.outgoing.values().map(|outgoing| outgoing.member).collect();
         for member in members.keys().copied().filter(|member| !known.contains(member)) {
@@ -290,14 +291,6 @@ impl Transport {
         known.filter(|(_, purpose)| *purpose == Purpose::Guardian).map(|(member, _)| member)
     }
 
-    /// Returns the listening address.
-    ///
-    /// # Errors
-    /// Returns the error of `getsockname`.
-    pub fn local_address(&self) -> io::Result<SocketAddr> {
-        self.incoming.local_address()
-    }
-
     /// Returns the days until the certificates of this member and the connected members expire.
     #[must_use]
     pub fn certificate_days(&self, now_unix_ms: u64) -> BTreeMap<u64, i64> {
@@ -310,29 +303,16 @@ impl Transport {
         own.into_iter().chain(others).collect()
     }
 
-    /// Returns the days until the first of the trusted CAs expires.
-    #[must_use]
-    pub fn ca_days_left(&self, now_unix_ms: u64) -> Option<i64> {
-        self.credentials.ca_days_left(now_unix_ms)
-    }
-
     /// Returns the numbers of refused connections, by reason.
     #[must_use]
     pub fn refusals(&self) -> &RefusalCounters {
         self.incoming.refusals()
     }
 
-    /// Returns the number of messages dropped because their connection was down or its queue was
-    /// full.
-    #[must_use]
-    pub const fn dropped_messages(&self) -> u64 {
-        self.dropped_messages
-    }
-
     /// Returns whether all connections (lanes) to `member` are established.
     #[must_use]
     pub fn connected(&self, member: u64) -> bool {
-        let serves = |dialled: &&Outgoing| dialled.member == member && dialled.is_current();
+        let serves = |outgoing: &&Outgoing| outgoing.member == member && outgoing.is_current();
         let mut lanes = self.outgoing.values().filter(serves).peekable();
         lanes.peek().is_some() && lanes.all(|lane| matches!(lane.state, OutgoingState::Up { .. }))
     }
@@ -340,9 +320,9 @@ impl Transport {
     /// Sends a message, or drops it if the lane is down. A [`Lane::Heartbeat`] message is sent
     /// twice; see [`Transport::send_heartbeat_copy`].
     pub fn send(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
-        let beside = (lane == Lane::Heartbeat).then(|| bytes.clone());
+        let copy = (lane == Lane::Heartbeat).then(|| bytes.clone());
         self.send_on_lane(now, to, lane, bytes);
-        if let Some(bytes) = beside {
+        if let Some(bytes) = copy {
             self.send_heartbeat_copy(now, to, bytes);
         }
     }
@@ -417,7 +397,7 @@ impl Transport {
     /// Returns whether [`Transport::handle_unfinished`] has work that no poll event will signal.
     #[must_use]
     pub fn has_unfinished(&self) -> bool {
-        self.incoming.has_unread() || !self.unsent.is_empty()
+        !self.incoming.unread.is_empty() || !self.unsent.is_empty()
     }
 
     /// Continues the socket reads and writes that stopped at their per-call byte limit.
@@ -425,7 +405,7 @@ impl Transport {
         for token in std::mem::take(&mut self.unsent) {
             self.pump_outgoing(now, token);
         }
-        for token in self.incoming.take_unread() {
+        for token in std::mem::take(&mut self.incoming.unread) {
             self.read_incoming(now, token);
         }
     }
@@ -456,11 +436,8 @@ impl Transport {
                 | OutgoingState::Handshaking { deadline, .. }
                     if deadline <= now =>
                 {
-                    self.close_outgoing(
-                        now,
-                        token,
-                        CloseReason::Lost(io::ErrorKind::TimedOut.into()),
-                    );
+                    let reason = CloseReason::Lost(io::ErrorKind::TimedOut.into());
+                    self.close_outgoing(now, token, reason);
                 }
                 _ => {}
             }
@@ -535,9 +512,9 @@ impl Transport {
             return;
         };
         let outcome = channel.read().and_then(|_| channel.flush());
-        let stands = outcome.is_ok() && !channel.handshaking();
+        let is_established = outcome.is_ok() && !channel.handshaking();
         let waiting = OutgoingState::Waiting { until: Nanos::MAX };
-        if stands && matches!(outgoing.state, OutgoingState::Handshaking { .. }) {
+        if is_established && matches!(outgoing.state, OutgoingState::Handshaking { .. }) {
             if let OutgoingState::Handshaking { mut channel, .. } =
                 std::mem::replace(&mut outgoing.state, waiting)
             {
@@ -618,11 +595,11 @@ impl Transport {
     }
 
     fn read_incoming(&mut self, now: Nanos, token: Token) {
-        let outcome = self.incoming.pump(token);
+        let outcome = self.incoming.pump(token, channel::READ_BUDGET_BYTES);
         // Process the messages that arrived before the connection ended.
         match self.handle_messages(now, token).and(outcome) {
             Ok(Drained::Wholly) => {}
-            Ok(Drained::Partly) => self.incoming.mark_unread(token),
+            Ok(Drained::Partly) => drop(self.incoming.unread.insert(token)),
             Err(end) => self.close_incoming(token, &end),
         }
     }
@@ -652,8 +629,8 @@ impl Transport {
         }
         let greeting = Greeting::decode(&bytes).ok_or(Refusal::GreetingMalformed)?;
         let certificate = connection.channel.certificate().ok_or(Refusal::NoCertificate)?.clone();
-        let other = greeting.to == self.own && greeting.from != self.own;
-        if !other || !belongs_to(&certificate, greeting.from) {
+        let is_for_us = greeting.to == self.own && greeting.from != self.own;
+        if !is_for_us || !belongs_to(&certificate, greeting.from) {
             return Err(Refusal::WrongMember);
         }
         if self.retired.contains(&greeting.from) {

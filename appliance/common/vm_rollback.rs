@@ -4,6 +4,7 @@
 //! hypervisor signals the event by changing the VM generation ID. Linux does not expose the ID, but
 //! it reseeds its random number generator and logs that, so this module reads the kernel log.
 
+use crate::common::os::{CONTROLLER_PRIORITY, set_realtime_priority};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
@@ -42,8 +43,7 @@ impl RollbackDetector {
         let listen = move || {
             // This thread ends the lease, so it needs the controller's priority. The controller
             // logs it if that priority is refused.
-            let _refused =
-                crate::common::os::set_realtime_priority(crate::common::os::CONTROLLER_PRIORITY);
+            let _refused = set_realtime_priority(CONTROLLER_PRIORITY);
             if wait_for_rollback(log).is_ok() {
                 reported.store(true, Ordering::Release);
                 then();
@@ -151,10 +151,9 @@ fn is_rollback_record(record: &[u8]) -> bool {
     let mut parts = record.splitn(2, |byte| *byte == b';');
     let (head, text) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let priority = std::str::from_utf8(head).ok().and_then(|head| head.split(',').next());
-    let is_kernels = priority
-        .and_then(|priority| priority.parse().ok())
-        .is_some_and(|priority: u32| priority < USER_SPACE_PRIORITY_MIN);
-    is_kernels && text.starts_with(RESEEDED)
+    let priority = priority.and_then(|priority| priority.parse::<u32>().ok());
+    priority.is_some_and(|priority| priority < USER_SPACE_PRIORITY_MIN)
+        && text.starts_with(RESEEDED)
 }
 
 #[cfg(test)]

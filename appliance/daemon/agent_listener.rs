@@ -106,7 +106,7 @@ impl AgentListener {
 
     /// Uses `credentials` for all new connections.
     pub fn set_credentials(&mut self, credentials: Credentials) {
-        self.incoming.set_credentials(credentials);
+        self.incoming.handshakes.set_tls_config(credentials.server());
     }
 
     /// Returns the connected targets whose certificates are from a CA that `credentials` is
@@ -121,14 +121,6 @@ impl AgentListener {
             let named = self.targets.iter().find(|(_, id)| **id == target.0);
             named.map(|(name, _)| name.as_str())
         })
-    }
-
-    /// Returns the listening address.
-    ///
-    /// # Errors
-    /// Returns the system's error if the address cannot be determined.
-    pub fn local_address(&self) -> io::Result<SocketAddr> {
-        self.incoming.local_address()
     }
 
     /// Returns the numbers of refused connections, by reason.
@@ -242,7 +234,7 @@ impl AgentListener {
         if budget == 0 {
             return Ok(Drained::Partly);
         }
-        let outcome = self.incoming.pump_some(token, READ_BYTES_PER_STEP);
+        let outcome = self.incoming.pump(token, READ_BYTES_PER_STEP);
         // Process the messages that arrived before the connection ended.
         self.handle_messages(token, &mut budget)?;
         if outcome? == Drained::Partly || budget == 0 {

@@ -107,8 +107,8 @@ impl Server {
     /// # Errors
     /// Fails if another daemon listens on `path` or the socket cannot be created.
     pub fn new(path: &Path, registry: Registry, first_token: usize) -> io::Result<Self> {
-        if let Some(folder) = path.parent() {
-            create_private_dir(folder)?;
+        if let Some(dir) = path.parent() {
+            create_private_dir(dir)?;
         }
         remove_stale(path)?;
         let mut listener = UnixListener::bind(path)?;
@@ -143,8 +143,8 @@ impl Server {
     /// cannot be created.
     pub fn admit(&mut self, group: &str, access: Access) -> io::Result<()> {
         let id = find_group(group)?;
-        if let Some(folder) = self.path.parent() {
-            allow_group_in_dir(folder, &self.path, id)?;
+        if let Some(dir) = self.path.parent() {
+            allow_group_in_dir(dir, &self.path, id)?;
         }
         let (path, token) = match access {
             Access::Full => (self.path.clone(), Token(self.first_token)),
@@ -206,16 +206,16 @@ impl Server {
     /// Returns the number of the client that waits for the response to `request`.
     #[must_use]
     pub fn client_of_request(&self, request: u64) -> Option<u64> {
-        let asker = self.clients.values().find(|client| client.open_request() == Some(request));
-        asker.map(|client| client.number)
+        let client = self.clients.values().find(|client| client.open_request() == Some(request));
+        client.map(|client| client.number)
     }
 
     /// Returns the rights of the client that waits for the answer to a request, or `None` if that
     /// client was closed.
     #[must_use]
     pub fn access_of_request(&self, request: u64) -> Option<Access> {
-        let asker = self.clients.values().find(|client| client.open_request() == Some(request));
-        asker.map(|client| client.access)
+        let client = self.clients.values().find(|client| client.open_request() == Some(request));
+        client.map(|client| client.access)
     }
 
     /// Returns whether a client is still connected.
@@ -227,8 +227,8 @@ impl Server {
     /// Answers a request, unless its client has gone. `now` is the time at which the controller
     /// began to build the answer.
     pub fn answer(&mut self, now: Nanos, request: u64, kind: ResponseKind) {
-        let asker = self.clients.iter().find(|(_, it)| it.open_request() == Some(request));
-        let Some((&token, &Connection { access, .. })) = asker else { return };
+        let client = self.clients.iter().find(|(_, it)| it.open_request() == Some(request));
+        let Some((&token, &Connection { access, .. })) = client else { return };
         self.send(now, token, kind);
         // An answer that had to wait for workers or other members is not part of a step.
         if self.step.is_none() {
@@ -422,10 +422,8 @@ impl Drop for Server {
 
 fn remove_stale(path: &Path) -> io::Result<()> {
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        return Err(io::Error::new(
-            ErrorKind::AddrInUse,
-            "another holdfastd is already listening on this socket",
-        ));
+        let message = "another holdfastd is already listening on this socket";
+        return Err(io::Error::new(ErrorKind::AddrInUse, message));
     }
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -443,20 +441,14 @@ fn frame(kind: ResponseKind) -> Vec<u8> {
 }
 
 fn only_for_readers() -> ResponseKind {
-    ResponseKind::Failure(Failure {
-        kind: FailureKind::Usage.into(),
-        message: "this user has read-only access, which does not allow making changes, showing keys or capturing packets"
-            .into(),
-        next_action: "run the command as root, or as a user in the group `holdfast`".into(),
-    })
+    let message = "this user has read-only access, which does not allow making changes, showing keys or capturing packets";
+    let next_action = "run the command as root, or as a user in the group `holdfast`";
+    refusal(FailureKind::Usage, message, next_action)
 }
 
 fn not_understood() -> ResponseKind {
-    ResponseKind::Failure(Failure {
-        kind: FailureKind::Usage.into(),
-        message: "holdfastd does not support this request".into(),
-        next_action: "use `holdfast` from the same release as holdfastd".into(),
-    })
+    let next_action = "use `holdfast` from the same release as holdfastd";
+    refusal(FailureKind::Usage, "holdfastd does not support this request", next_action)
 }
 
 #[cfg(test)]

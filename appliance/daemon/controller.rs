@@ -39,6 +39,7 @@ use crate::common::clock::{self, UnixTimeConverter};
 use crate::common::event_log::EventHistory;
 use crate::common::guardian_files::GuardianHandle;
 use crate::common::log::Control;
+use crate::common::os::{CONTROLLER_PRIORITY, set_realtime_priority};
 use crate::common::signals::Signals;
 use crate::common::store::{StorageReport, StorageThread};
 use crate::common::transport::{RedundantTransport, Refusal, TransportEvent};
@@ -269,21 +270,19 @@ impl Controller {
     /// Returns a [`ControllerError`] if the controller cannot continue. In every case, the workers
     /// no longer hold the lease when this returns.
     pub fn run(mut self) -> Result<(), ControllerError> {
-        if let Err(error) =
-            crate::common::os::set_realtime_priority(crate::common::os::CONTROLLER_PRIORITY)
-        {
+        if let Err(error) = set_realtime_priority(CONTROLLER_PRIORITY) {
             tracing::info!(%error, "cannot use real-time scheduling; high CPU load on this machine may delay a failover");
         }
         let (lease, wake) = (self.parts.lease.clone(), self.parts.event_loop.wake());
         let locks = self.parts.guardian.as_ref().map(GuardianHandle::locks);
-        let silence = move || {
+        let end_lease = move || {
             if let Some(locks) = locks {
                 locks.invalidate();
             }
             lease.set(Nanos::ZERO);
             wake();
         };
-        if let Err(error) = self.rollback.listen(silence) {
+        if let Err(error) = self.rollback.listen(end_lease) {
             tracing::info!(%error, "cannot read the kernel log, so a rollback of this virtual machine will not be detected while holdfastd runs");
         }
         let outcome = self.run_loop();
@@ -312,8 +311,8 @@ impl Controller {
             if self.parts.transport.has_unfinished() {
                 self.parts.transport.handle_unfinished(clock::now());
             }
-            if let Some(notices) = self.parts.agents.as_mut().filter(|n| n.has_unread()) {
-                notices.handle_unread();
+            if let Some(agents) = self.parts.agents.as_mut().filter(|n| n.has_unread()) {
+                agents.handle_unread();
             }
             if self.parts.radius.has_unread() {
                 self.parts.radius.handle_unread();
@@ -324,7 +323,7 @@ impl Controller {
             self.handle_inputs()?;
             self.handle_timeouts(was_due)?;
             stopwatch.stop(LONG_TURN_TICKS * tick_ns);
-            if self.has_ended() {
+            if self.exit_at.is_some_and(|exit_at| exit_at <= clock::now()) {
                 return if self.port_lost { Err(ControllerError::PortLost) } else { Ok(()) };
             }
         }
@@ -374,8 +373,8 @@ impl Controller {
             }
             Token(number) if number >= RADIUS_FIRST => self.parts.radius.handle_event(token),
             Token(number) if number >= AGENTS_FIRST => {
-                if let Some(notices) = &mut self.parts.agents {
-                    notices.handle_event(clock::now(), token);
+                if let Some(agents) = &mut self.parts.agents {
+                    agents.handle_event(clock::now(), token);
                 }
             }
             Token(number) if number >= TRANSPORT_FIRST => {
@@ -417,7 +416,6 @@ impl Controller {
         self.handle_member_messages()?;
         self.handle_worker_events()?;
         self.handle_target_events()?;
-        self.handle_health_checks()?;
         self.handle_radius_answers()?;
         self.handle_public_key_results()?;
         self.handle_settings_result()?;
@@ -426,15 +424,15 @@ impl Controller {
     }
 
     fn handle_storage_reports(&mut self) -> Result<(), ControllerError> {
-        while let Some(stored) = self.parts.storage.poll_report() {
-            match stored {
+        while let Some(report) = self.parts.storage.poll_report() {
+            match report {
                 StorageReport::Persisted(number) => self.handle(Input::Persisted(number))?,
                 // The member switches over if it is the owner, and then ends the process.
                 StorageReport::Failed(error) => {
                     self.storage_failed = true;
                     self.handle(Input::StorageFailed(error))?;
                 }
-                StorageReport::DiskSpace(room) => self.handle_disk_space(room.err()),
+                StorageReport::DiskSpace(space) => self.handle_disk_space(space.err()),
             }
         }
         Ok(())
@@ -475,15 +473,12 @@ impl Controller {
         Ok(())
     }
 
+    /// Passes the messages of target agents and the results of health checks to the member.
     fn handle_target_events(&mut self) -> Result<(), ControllerError> {
-        while let Some(output) = self.parts.agents.as_mut().and_then(AgentListener::poll_event) {
-            let (target, event) = output;
+        while let Some((target, event)) = self.parts.agents.as_mut().and_then(|it| it.poll_event())
+        {
             self.handle(Input::Target { target, event })?;
         }
-        Ok(())
-    }
-
-    fn handle_health_checks(&mut self) -> Result<(), ControllerError> {
         while let Some((target, serves)) = self.parts.checker.poll() {
             self.handle(Input::Target { target, event: TargetEvent::Checked { serves } })?;
         }
@@ -523,17 +518,17 @@ impl Controller {
                     let answer = self.next_captured(id);
                     self.parts.server.answer(clock::now(), id, answer);
                 }
-                RequestKind::Events(wanted) => {
+                RequestKind::Events(filter) => {
                     self.record_events();
-                    let page = self.history.page(&wanted, self.started_unix_ms);
+                    let page = self.history.page(&filter, self.started_unix_ms);
                     self.parts.server.answer(clock::now(), id, ResponseKind::Events(page));
                 }
                 RequestKind::ServiceReport(report) => {
                     let answer = self.reports.store(clock::now(), report);
                     self.parts.server.answer(clock::now(), id, answer);
                 }
-                RequestKind::SetLogLevel(wish) => {
-                    let answer = self.set_log_level(&wish);
+                RequestKind::SetLogLevel(level) => {
+                    let answer = self.set_log_level(&level);
                     self.parts.server.answer(clock::now(), id, answer);
                 }
                 RequestKind::DropReasons(_) => {
@@ -560,8 +555,8 @@ impl Controller {
         self.parts.server.handle_timeout(now);
         self.parts.radius.handle_timeout(now);
         self.handle_radius_answers()?;
-        if let Some(notices) = &mut self.parts.agents {
-            notices.handle_timeout(now);
+        if let Some(agents) = &mut self.parts.agents {
+            agents.handle_timeout(now);
         }
         self.check_ports()?;
         let tick_ns = self.parts.config.cluster.timing.election_timing().tick_ns();
@@ -594,7 +589,7 @@ impl Controller {
 
     fn notify_service_manager(&mut self, now: Nanos) {
         self.service.keep_alive(now);
-        if self.service.reported_ready() {
+        if self.service.reported_ready {
             return;
         }
         let member = &self.parts.member;
@@ -623,13 +618,8 @@ impl Controller {
         for (at, side) in [Side::Outside, Side::Inside].into_iter().enumerate() {
             let up = self.parts.workers.link_up(side);
             let links = self.parts.workers.bond_links_up(side);
-            let (Some(known), Some(known_links)) =
-                (self.ports_up.get_mut(at), self.links_up.get_mut(at))
-            else {
-                continue;
-            };
-            let has_moved = std::mem::replace(known_links, links) != links;
-            if known.replace(up) != Some(up) {
+            let has_moved = std::mem::replace(&mut self.links_up[at], links) != links;
+            if self.ports_up[at].replace(up) != Some(up) {
                 let state = if up { "up" } else { "down" };
                 tracing::info!(side = side.name(), up, "the {} link is {state}", side.name());
                 self.handle(Input::PortState { side, up })?;
@@ -707,8 +697,8 @@ impl Controller {
                     self.backlog.push(PendingCommand::Command(worker, command));
                 }
                 Output::NotifyTarget { target, notice } => {
-                    if let Some(notices) = &mut self.parts.agents {
-                        notices.send(target, &notice);
+                    if let Some(agents) = &mut self.parts.agents {
+                        agents.send(target, &notice);
                     }
                 }
                 Output::PublishTables(tables) => self.backlog.push(PendingCommand::Tables(tables)),
@@ -802,9 +792,9 @@ impl Controller {
     }
 
     fn flush_backlog(&mut self) -> Result<(), ControllerError> {
-        let (parts, rewound) = (&mut self.parts, &self.rollback);
+        let (parts, rollback) = (&mut self.parts, &self.rollback);
         parts.tables.catch_up();
-        let give = |order| match order {
+        let give = |pending| match pending {
             PendingCommand::Command(worker, command) => parts
                 .workers
                 .send(worker, command)
@@ -814,7 +804,7 @@ impl Controller {
                 Ok(())
             }
             PendingCommand::Lease(end) => {
-                if !rewound.is_detected() {
+                if !rollback.is_detected() {
                     parts.lease.set(end);
                     parts.workers.wake();
                 }
@@ -822,7 +812,7 @@ impl Controller {
             }
         };
         self.backlog.flush(|worker| parts.workers.queued_commands(worker), give);
-        parts.workers.set_unsent_frames(self.backlog.dropped_frames());
+        parts.workers.unsent_frames = self.backlog.dropped_frames;
         if self.backlog.has_overflowed() { Err(ControllerError::Backlog) } else { Ok(()) }
     }
 
@@ -834,10 +824,6 @@ impl Controller {
         tracing::info!(outcome = ?reply, "shutting down {how} a switchover");
         let forwarding_ms = if handed_over { SHUTDOWN_FORWARDING_MS } else { 0 };
         self.exit_at = Some(clock::now().plus_ms(forwarding_ms));
-    }
-
-    fn has_ended(&self) -> bool {
-        self.exit_at.is_some_and(|ends| ends <= clock::now())
     }
 
     /// Sums up the workers' counters.
@@ -873,17 +859,15 @@ impl Controller {
     }
 
     fn context(&self, now: Nanos) -> Context<'_> {
-        let transport = &self.parts.transport;
+        let (transport, now_unix_ms) = (&self.parts.transport, clock::unix_ms());
+        let ca_days_left = transport.credentials().ca_days_left(now_unix_ms);
         Context {
             config: &self.parts.config,
             now,
             calendar: self.unix_time,
             started_unix_ms: self.started_unix_ms,
             refusals: self.refusals(),
-            certificate_days: {
-                let now_unix_ms = clock::unix_ms();
-                (transport.certificate_days(now_unix_ms), transport.ca_days_left(now_unix_ms))
-            },
+            certificate_days: (transport.certificate_days(now_unix_ms), ca_days_left),
             using_previous_ca: self.holders_of_previous_ca(),
             connected: transport.connected_members(),
             failed_links: transport.failed_links(),

@@ -23,13 +23,12 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme};
 use socket2::{Domain, Socket, Type};
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fmt, thread};
 
 /// The pause between two health checks of a target. `IO_TIMEOUT` is the timeout for connecting and for
 /// each read or write.
@@ -105,7 +104,7 @@ impl From<io::Error> for Failure {
 
 impl fmt::Debug for Checker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Checker").field("asked", &self.checks.keys()).finish_non_exhaustive()
+        f.debug_struct("Checker").field("checks", &self.checks.keys()).finish_non_exhaustive()
     }
 }
 
@@ -145,12 +144,12 @@ impl Checker {
     /// Returns the next change in a target's health. Call this in every iteration of the event
     /// loop: it also updates [`Self::local_fault`] and restarts threads.
     pub fn poll(&mut self) -> Option<HealthChange> {
-        while let Ok((id, token, reports)) = self.reports.1.try_recv() {
+        while let Ok((id, token, report)) = self.reports.1.try_recv() {
             // A report from a check that has been changed or removed is out of date.
             if token.strong_count() == 0 {
                 continue;
             }
-            match reports {
+            match report {
                 CheckReport::Healthy(serves) => return Some((id, serves)),
                 CheckReport::LocalFault(reason) => self.set_fault(id, reason),
                 CheckReport::Ended => {
@@ -192,18 +191,12 @@ impl Checker {
                 holdfastd";
             return self.set_fault(id, Some(reason.into()));
         };
-        let reporter = Reporter {
-            id,
-            token: weak,
-            reports: self.reports.0.clone(),
-            wake: Arc::clone(&self.wake),
-        };
+        let (reports, wake) = (self.reports.0.clone(), Arc::clone(&self.wake));
+        let reporter = Reporter { id, token: weak, reports, wake };
         let body = move || {
             let mut watch = TargetMonitor::default();
             while reporter.token.strong_count() > 0 {
-                watch.record(&name, run_check(own, address, &check), |reports| {
-                    reporter.send(reports)
-                });
+                watch.record(&name, run_check(own, address, &check), |it| reporter.send(it));
                 thread::sleep(CHECK_INTERVAL);
             }
         };

@@ -20,8 +20,7 @@ mod applied_file;
 mod translator;
 
 use crate::common::pki::Credentials;
-use crate::config::shared::needs_restart;
-use crate::config::shared::{Document, shown_name};
+use crate::config::shared::{Document, needs_restart, shown_name};
 use crate::config::{Config, ConfigError, Problem, Warning};
 use crate::daemon::start::{open_store, shared_config};
 use applied_file::AppliedFile;
@@ -165,17 +164,17 @@ impl SettingsReader {
     /// # Errors
     /// Fails if a thread cannot be started or the system provides no random numbers.
     pub fn start(
-        origin: StartupState,
+        startup: StartupState,
         wake: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let wake = Arc::new(wake);
-        let translator = SecretRedactor::start(origin.seed, wake.clone())?;
+        let translator = SecretRedactor::start(startup.seed, wake.clone())?;
         let (tasks, received) = bounded(TASKS_MAX);
         // The channel holds at most two results per task.
-        let (report, reports) = unbounded();
+        let (report, results) = unbounded();
         let thread = Builder::new().name("holdfast-settings".into());
-        thread.spawn(move || work(origin, &received, &report, &*wake))?;
-        Ok(Self { tasks, results: reports, overruns: VecDeque::new(), translator })
+        thread.spawn(move || work(startup, &received, &report, &*wake))?;
+        Ok(Self { tasks, results, overruns: VecDeque::new(), translator })
     }
 
     /// Queues a task for the settings thread. Never blocks.
@@ -197,52 +196,49 @@ impl SettingsReader {
 }
 
 fn work(
-    mut origin: StartupState,
+    mut startup: StartupState,
     tasks: &Receiver<Task>,
     report: &Sender<TaskResult>,
     wake: &impl Fn(),
 ) {
-    let mut taken = AppliedFile::load(&origin.started.member.data_dir, origin.seed);
-    let Config { cluster, traffic, .. } = &origin.started;
+    let mut applied = AppliedFile::load(&startup.started.member.data_dir, startup.seed);
+    let Config { cluster, traffic, .. } = &startup.started;
     let mut used = traffic.as_ref().map(|traffic| shared_config(cluster, traffic, Vec::new()));
     // The send fails only if the daemon is shutting down.
     let send = |result| {
         let _ended = report.send(result);
         wake();
     };
-    let unshared = origin.document.excess().filter(|_| origin.in_force.is_none());
+    let unshared = startup.document.excess().filter(|_| startup.in_force.is_none());
     send(TaskResult::Faults(
-        unshared.into_iter().chain(faults(&origin.started.warnings)).collect(),
+        unshared.into_iter().chain(faults(&startup.started.warnings)).collect(),
     ));
     while let Ok(task) = tasks.recv() {
-        let result = match task {
+        match task {
             Task::Read(purpose, settings) => {
-                let config = origin.document.config(&settings);
+                let config = startup.document.config(&settings);
                 let found = config.as_ref().map(|it| faults(&it.warnings)).unwrap_or_default();
-                let config = config.map_err(|problems| summarize_problems(&problems));
-                let mut outcome = read(&origin, used.as_ref(), &settings, config);
+                // The problems' positions are left out, because they refer to a generated text.
+                let config = config.map_err(|all| in_one_line(all.iter().map(|it| &*it.what)));
+                let mut outcome = read(&startup, used.as_ref(), &settings, config);
                 if let ReadingPurpose::InForce(_) = purpose {
                     send(TaskResult::Faults(found));
                     if let Ok(shared) = &mut outcome {
                         let digests =
-                            connection_digests(origin.connection_seeds, &shared.connections);
+                            connection_digests(startup.connection_seeds, &shared.connections);
                         shared.connection_digests = Some(digests);
                         used = Some(shared.clone());
                     }
-                    follow(&mut origin, &mut taken, settings);
+                    follow(&mut startup, &mut applied, settings);
                 }
-                Some(TaskResult::Read(purpose, outcome.map(Box::new)))
+                send(TaskResult::Read(purpose, outcome.map(Box::new)));
             }
             Task::FindFileEdits(allowed) => {
-                Some(TaskResult::File(find_file_edits(&mut origin, &mut taken, &allowed)))
+                send(TaskResult::File(find_file_edits(&mut startup, &mut applied, &allowed)));
             }
             Task::FileApplied(Version { settings, held }) => {
-                note(taken.mark_applied(&settings, origin.in_force.as_ref(), &held));
-                None
+                note(applied.mark_applied(&settings, startup.in_force.as_ref(), &held));
             }
-        };
-        if let Some(result) = result {
-            send(result);
         }
     }
 }
@@ -253,35 +249,35 @@ fn faults(findings: &[Warning]) -> Vec<Problem> {
 }
 
 /// Records that `settings` are now in force.
-fn follow(origin: &mut StartupState, taken: &mut AppliedFile, settings: SettingMap) {
+fn follow(startup: &mut StartupState, applied: &mut AppliedFile, settings: SettingMap) {
     // Reread the file, so that changes that `config apply` took from it do not count as new edits.
-    if let Ok(file) = Document::load(&origin.path) {
-        note(taken.follow(file.settings(), &settings));
+    if let Ok(file) = Document::load(&startup.path) {
+        note(applied.follow(file.settings(), &settings));
     }
-    origin.in_force = Some(settings);
+    startup.in_force = Some(settings);
 }
 
 fn find_file_edits(
-    origin: &mut StartupState,
-    taken: &mut AppliedFile,
+    startup: &mut StartupState,
+    applied: &mut AppliedFile,
     allowed: &Removals,
 ) -> Result<Findings, String> {
     let load =
-        Config::load(&origin.path).and_then(|config| Ok((config, Document::load(&origin.path)?)));
+        Config::load(&startup.path).and_then(|config| Ok((config, Document::load(&startup.path)?)));
     let (config, document) = load.map_err(|error| in_one_line(error.to_string().lines()))?;
-    note(Document::save_own_sections(&origin.path, &origin.started.member.data_dir));
-    let at_next_start = origin.document.follow(&document);
+    note(Document::save_own_sections(&startup.path, &startup.started.member.data_dir));
+    let at_next_start = startup.document.follow(&document);
     // The file of a witness has no shared sections, which is not a request to remove them.
-    if origin.started.is_witness() || config.is_witness() {
+    if startup.started.is_witness() || config.is_witness() {
         return Ok(Findings { at_next_start, ..Findings::default() });
     }
-    let (file, in_force) = (document.settings(), origin.in_force.as_ref());
+    let (file, in_force) = (document.settings(), startup.in_force.as_ref());
     let (removals, held) =
-        taken.removals(file, in_force).into_iter().partition(|name| match allowed {
+        applied.removals(file, in_force).into_iter().partition(|name| match allowed {
             Removals::All => true,
             Removals::Only(names) => names.contains(name),
         });
-    let edits = taken.edits_of(file, in_force, &held).map_err(|names| {
+    let edits = applied.edits_of(file, in_force, &held).map_err(|names| {
         let names: Vec<String> = names.iter().map(|name| shown_name(name)).collect();
         format!(
             "this member's configuration file changes settings that were also changed cluster-wide since the daemon \
@@ -290,7 +286,7 @@ fn find_file_edits(
         )
     })?;
     if edits.is_empty() {
-        note(taken.mark_applied(file, in_force, &held));
+        note(applied.mark_applied(file, in_force, &held));
     }
     let version = Version { settings: file.clone(), held };
     Ok(Findings { edits, removals, version, at_next_start })
@@ -306,14 +302,14 @@ fn note(outcome: io::Result<()>) {
 /// Returns the parts of `config` that a running member applies. `config` was parsed from
 /// `settings`, and `used` is the configuration that the member has applied so far.
 fn read(
-    origin: &StartupState,
+    startup: &StartupState,
     used: Option<&SharedConfig>,
     settings: &SettingMap,
     config: Result<Config, String>,
 ) -> Result<SharedConfig, String> {
     const WITNESS: &str =
         "this member is a witness, which does not use the cluster-wide configuration";
-    let (started, used) = origin.started.traffic.as_ref().zip(used).ok_or(WITNESS)?;
+    let (started, used) = startup.started.traffic.as_ref().zip(used).ok_or(WITNESS)?;
     let Config { cluster, traffic, .. } = config?;
     let config = traffic.ok_or(WITNESS)?;
     let sections = [
@@ -327,26 +323,17 @@ fn read(
     }
     // Until the next start, the other settings must fit the addresses and identities that this
     // process uses.
-    let mut present: SettingMap = settings
-        .iter()
-        .filter(|(name, _)| !needs_restart(name))
-        .map(|(n, s)| (n.clone(), s.clone()))
-        .collect();
-    let before = origin.started_settings.iter().filter(|(name, _)| needs_restart(name));
+    let mut present = settings.clone();
+    present.retain(|name, _| !needs_restart(name));
+    let before = startup.started_settings.iter().filter(|(name, _)| needs_restart(name));
     present.extend(before.map(|(name, setting)| (name.clone(), setting.clone())));
-    let now = origin.document.config(&present).ok().and_then(|config| config.traffic);
+    let now = startup.document.config(&present).ok().and_then(|config| config.traffic);
     let Some(now) = now else {
         // The other settings fit only the new addresses, so they also wait for the restart.
         later.extend(["[connection]", "[target]", "[tunnel]", "[takeover]"].map(str::to_owned));
         return Ok(SharedConfig { at_next_start: later, ..used.clone() });
     };
     Ok(shared_config(&cluster, &now, later))
-}
-
-/// Returns the first problems in one line, without their positions, which refer to a generated
-/// text.
-fn summarize_problems(problems: &[Problem]) -> String {
-    in_one_line(problems.iter().map(|problem| problem.what.as_str()))
 }
 
 /// Returns the first few items of a list in one line, with the number of the others.

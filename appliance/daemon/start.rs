@@ -1,14 +1,13 @@
 //! Startup of the daemon. Each step runs only if the previous step succeeded.
 
-use crate::common::clock;
 use crate::common::guardian_files::{CredentialPaths, GuardianHandle};
 use crate::common::life_locks::LifeLocks;
 use crate::common::log::Control;
 use crate::common::os::lock_memory;
 use crate::common::pki::{Credentials, PkiError};
 use crate::common::replica::replica_config;
-use crate::common::stats;
 use crate::common::store::{Store, StoreError, vote_promise};
+use crate::common::{clock, stats};
 use crate::config;
 use crate::config::shared::Document;
 use crate::config::{Config, ConfigError, Finalize};
@@ -19,10 +18,9 @@ use crate::daemon::health_checks::Checker;
 use crate::daemon::platform::host_monitor::HostMonitor;
 use crate::daemon::settings::{SettingsReader, StartupState};
 use crate::daemon::worker::{self, WorkerError, WorkerOptions, WorkerSet};
-use holdfast_cluster::MemberId;
-use holdfast_cluster::SettingMap;
+use holdfast_cluster::{MemberId, SettingMap};
 use holdfast_crypto::{CryptoError, Level};
-use holdfast_datapath::{LeaseCell, MemberAddresses, PortMacs, Prefix, TablesPublisher};
+use holdfast_datapath::{LeaseCell, MemberAddresses, Prefix, TablesPublisher};
 use holdfast_ike::IkeConfig;
 use holdfast_member::{
     Addresses, Member, MemberConfig, MemberError, SharedConfig, SuccessionPolicy, Traffic,
@@ -145,12 +143,9 @@ fn choose_aead(configured: Option<Level>) -> Result<(), CryptoError> {
 pub(crate) fn open_store(config: &Config, credentials: &Credentials) -> Result<Store, StoreError> {
     let cluster = credentials.cluster_seed("data directory");
     let member = format!("member {} of cluster {cluster:016x}", config.member.id);
-    let store = Store::open(&config.member.data_dir, &member)?;
-    vote_promise::wait_for_previous_promise(
-        &config.member.data_dir,
-        &config.cluster.timing.election_timing(),
-        store.incarnation,
-    )?;
+    let (dir, timing) = (&config.member.data_dir, config.cluster.timing.election_timing());
+    let store = Store::open(dir, &member)?;
+    vote_promise::wait_for_previous_promise(dir, &timing, store.incarnation)?;
     if let Some(torn) = &store.torn_tail {
         tracing::warn!(
             segment = torn.segment,
@@ -180,26 +175,21 @@ impl StartupConfig {
         let logged = store.recovered.settings().unwrap_or_default();
         let generation = logged.generation();
         let path = path.to_owned();
-        let of_file = |config, document: Document| {
-            let settings = document.settings().clone();
-            Self { path: path.clone(), config, generation: 0, settings, document }
-        };
-        if generation == 0 || config.is_witness() {
-            return Ok(of_file(config, document));
+        if generation > 0
+            && !config.is_witness()
+            && let Ok(config) = document.config(logged.active())
+        {
+            tracing::info!(
+                revision = generation,
+                "starting with revision {generation} of the cluster-wide configuration"
+            );
+            let settings = logged.active().clone();
+            return Ok(Self { path, config, document, generation, settings });
         }
-        match document.config(logged.active()) {
-            Ok(config) => {
-                tracing::info!(
-                    revision = generation,
-                    "starting with revision {generation} of the cluster-wide configuration"
-                );
-                let settings = logged.active().clone();
-                Ok(Self { path, config, document, generation, settings })
-            }
-            // With the file's configuration the member can still vote, and reports why it cannot
-            // take over.
-            Err(_) => Ok(of_file(config, document)),
-        }
+        // If the logged revision is unusable, the member can still vote with the file's
+        // configuration, and reports why it cannot take over.
+        let settings = document.settings().clone();
+        Ok(Self { path, config, document, generation: 0, settings })
     }
 }
 
@@ -215,15 +205,16 @@ fn assemble(
     let lease = LeaseCell::new();
     let mut tables = TablesPublisher::new();
     let seed = fresh_seed()?;
-    let mut ward = create_guardian_handle(&config, Member::process_of(&seed));
-    let locks = ward.as_ref().map(GuardianHandle::locks);
+    let mut guardian = create_guardian_handle(&config, Member::process_of(&seed));
+    let locks = guardian.as_ref().map(GuardianHandle::locks);
     let workers = start_workers(&config, &event_loop, &lease, locks, &mut tables)?;
-    if let Some(ward) = &mut ward {
-        ward.expect_threads(workers.count());
+    if let Some(guardian) = &mut guardian {
+        guardian.expect_threads(workers.count());
     }
-    let macs = PortMacs { outside: workers.outside_mac(), inside: workers.inside_mac() };
-    let kernel_ports =
-        event_loop.kernel_ports(&config, macs).map_err(io("cannot create a kernel interface"))?;
+
+    let kernel_ports = event_loop
+        .kernel_ports(&config, workers.macs())
+        .map_err(io("cannot create a kernel interface"))?;
     let checker = Checker::new(config.traffic.as_ref(), Arc::new(event_loop.wake()));
     let (recovered, storage) =
         store.start_thread(event_loop.wake()).map_err(io("cannot start the storage thread"))?;
@@ -248,7 +239,7 @@ fn assemble(
     let tls = tls.unwrap_or_else(|| TlsServer::new(&[], &[], Vec::new()));
     let public_key = PublicKeyThreads::start(tls, event_loop.wake())
         .map_err(io("cannot start the threads for public-key operations"))?;
-    let notices = event_loop
+    let agents = event_loop
         .agent_listener(&config, credentials.clone())
         .map_err(io(agent_listener.unwrap_or_default()))?;
     let transport =
@@ -258,7 +249,7 @@ fn assemble(
         .server(&config)
         .map_err(io(format!("cannot create the control socket {}", socket.display())))?;
     let statistics = statistics(&config, &workers)?;
-    let origin = StartupState {
+    let startup = StartupState {
         path: shared.path,
         document: shared.document,
         started: shared.config,
@@ -267,12 +258,12 @@ fn assemble(
         seed: settings_seed,
         connection_seeds: seeds,
     };
-    let settings = SettingsReader::start(origin, event_loop.wake())
+    let settings = SettingsReader::start(startup, event_loop.wake())
         .map_err(io("cannot start the configuration thread"))?;
     // A routing daemon can reach the outside network only through that port's kernel interface.
     let outside = config.traffic.as_ref().map(|traffic| &traffic.outside);
     let speaker = outside.filter(|port| port.kernel.is_some()).and_then(|port| port.address);
-    let host_watch =
+    let host_monitor =
         HostMonitor::start(speaker).map_err(io("cannot start the host monitoring thread"))?;
     tracing::info!(
         version = env!("HOLDFAST_VERSION"),
@@ -287,21 +278,21 @@ fn assemble(
         event_loop,
         member,
         transport,
-        agents: notices,
+        agents,
         radius,
         public_key,
         server,
         storage,
         workers,
         checker,
-        host_monitor: host_watch,
+        host_monitor,
         kernel_ports,
         tables,
         lease,
         statistics,
         settings,
         settings_seed,
-        guardian: ward,
+        guardian,
         log,
     })
 }
@@ -310,12 +301,8 @@ fn assemble(
 /// when the lease expires.
 fn create_guardian_handle(config: &Config, process: u64) -> Option<GuardianHandle> {
     let config::Cluster { ca, certificate, key, .. } = config.cluster.clone();
-    let guardian = GuardianHandle::new(
-        &config.member.socket,
-        config.member.id,
-        process,
-        CredentialPaths { ca, certificate, key },
-    );
+    let (member, credentials) = (&config.member, CredentialPaths { ca, certificate, key });
+    let guardian = GuardianHandle::new(&member.socket, member.id, process, credentials);
     guardian.inspect_err(|error| tracing::warn!(%error, "the guardian (crash monitor) cannot watch this daemon; the other members will take longer to detect a crash")).ok()
 }
 
@@ -341,8 +328,8 @@ fn start_workers(
     locks: Option<&'static LifeLocks>,
     tables: &mut TablesPublisher,
 ) -> Result<WorkerSet, WorkerError> {
-    let Some(traffic) = &config.traffic else { return Ok(WorkerSet::none()) };
-    let plan = WorkerOptions {
+    let Some(traffic) = &config.traffic else { return Ok(WorkerSet::default()) };
+    let options = WorkerOptions {
         outside: traffic.outside.clone(),
         inside: traffic.inside.clone(),
         local: traffic.local.clone(),
@@ -354,7 +341,7 @@ fn start_workers(
         timing: config.cluster.timing.election_timing(),
         wake: Arc::new(event_loop.wake()),
     };
-    worker::start(&plan, tables)
+    worker::start(&options, tables)
 }
 
 /// Converts the operator's configuration to a [`MemberConfig`].
@@ -365,24 +352,21 @@ fn member_config(
     credentials: &Credentials,
 ) -> MemberConfig {
     let replica = replica_config(config, incarnation);
-    let holdfast_replica::Config { id, members, witnesses, addresses, join, .. } = replica;
-    let (release, timing, incarnation) = (replica.release, replica.timing, replica.incarnation);
-    let (member_addresses, level_max) = (addresses, replica.level_max);
     MemberConfig {
-        id,
-        incarnation,
-        members,
-        witnesses,
-        member_addresses,
-        join,
-        release,
-        level_max,
+        id: replica.id,
+        incarnation: replica.incarnation,
+        members: replica.members,
+        witnesses: replica.witnesses,
+        member_addresses: replica.addresses,
+        join: replica.join,
+        release: replica.release,
+        level_max: replica.level_max,
         level_by_hand: config.cluster.finalize == Finalize::Manual,
         epoch_floor: clock::unix_ms() / 1_000,
-        timing,
+        timing: replica.timing,
         traffic: config.traffic.as_ref().map(|traffic| Traffic {
             addresses: addresses_of(traffic),
-            port_macs: PortMacs { outside: workers.outside_mac(), inside: workers.inside_mac() },
+            port_macs: workers.macs(),
             virtual_router: traffic.addresses.virtual_router,
             own: MemberAddresses {
                 v4: [traffic.outside.address, traffic.inside.address],
@@ -447,11 +431,11 @@ fn addresses_of(traffic: &config::Traffic) -> Addresses {
     // subnet.
     let outside_prefix = network(own.network.unwrap_or(addresses.outside_prefix));
     let gateway = own.gateway.or(addresses.outside_gateway);
-    let way_v6 = addresses.outside_ipv6.map(|own| (own.prefix, own.gateway.map(IpAddr::from)));
+    let network_v6 = addresses.outside_ipv6.map(|own| (own.prefix, own.gateway.map(IpAddr::from)));
     let additional =
         addresses.additional_vips.iter().filter_map(|additional| match additional.address {
             IpAddr::V4(_) => Some(additional.resolve((outside_prefix, gateway.map(IpAddr::from)))),
-            IpAddr::V6(_) => Some(additional.resolve(way_v6?)),
+            IpAddr::V6(_) => Some(additional.resolve(network_v6?)),
         });
     Addresses {
         common: addresses.common,

@@ -40,7 +40,7 @@ mod thread;
 
 pub(crate) use affinity::vacate;
 
-use crate::common::port_losses::PORT_LOSSES_LEN;
+use crate::common::port_losses::{PORT_LOSSES_LEN, port_losses};
 pub use crate::config::packet_memory::TooLittleMemory;
 pub use idle::IdlePolicy;
 pub use steering::MovingAddresses;
@@ -49,8 +49,8 @@ use crate::common::life_locks::LifeLocks;
 use crate::config;
 use builder::{ControllerRings, WorkerBuilder};
 use holdfast_datapath::{
-    Counters, DropReason, Handoff, LeaseCell, Metric, PuntClass, TablesPublisher, WorkerCommand,
-    WorkerEvent,
+    Counters, DropReason, Handoff, LeaseCell, Metric, PortMacs, PuntClass, TablesPublisher,
+    WorkerCommand, WorkerEvent,
 };
 use holdfast_dpdk_wrap::{DpdkError, Eal, Mbuf, Mempool, PortStatistics};
 use holdfast_ike::EspKinds;
@@ -60,9 +60,8 @@ use holdfast_replica::Timing;
 use port_monitor::PortMonitor;
 use ports::Ports;
 use queues::{QueueCounts, QueueWatch, Sample};
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 use thread::{ThreadOptions, WakeSignals, WorkerThread};
 
 /// The configuration for starting the workers.
@@ -140,8 +139,9 @@ pub enum WorkerError {
     },
 }
 
-/// The controller's handle to the running workers.
-#[derive(Debug)]
+/// The controller's handle to the running workers. The default is an empty set without ports or
+/// DPDK, for a witness.
+#[derive(Debug, Default)]
 pub struct WorkerSet {
     /// The worker threads. They are declared before the port monitor, which owns the ports, so that
     /// the threads end before their ports stop.
@@ -158,7 +158,8 @@ pub struct WorkerSet {
     dpdk: Option<(Eal, Mempool)>,
     /// The dead-queue detectors of the outside and inside ports.
     queue_watches: [QueueWatch; 2],
-    unsent_frames: u64,
+    /// The number of frames that the controller has dropped on their way to the ports.
+    pub(crate) unsent_frames: u64,
 }
 
 /// The controller's state for one worker.
@@ -182,7 +183,8 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
     let count = u32::try_from(queues.len()).unwrap_or(u32::MAX);
     let macs = [outside.mac, inside.as_ref().map_or(outside.mac, |inside| inside.mac)];
     let inside_port = usize::from(inside.is_some());
-    let hashed_esp = outside.steer(u16::try_from(count).unwrap_or(0), plan.nat_traversal_port);
+    let hashed_esp =
+        steering::steer_esp(&outside.handle, plan.outside.queues, plan.nat_traversal_port);
     let ports = [Some(outside), inside, local.map(|(port, _)| port)];
     // With several workers, packets also arrive from other workers, which no port signals.
     let mut sockets = if count == 1 { ports::sockets(&ports) } else { Vec::new() };
@@ -193,7 +195,7 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
         hashed_esp,
         port_monitor: Some(monitor),
         dpdk: Some((eal, pool)),
-        ..WorkerSet::none()
+        ..WorkerSet::default()
     };
     let vlans = [plan.outside.vlan, plan.inside.vlan];
     let is_plain =
@@ -201,8 +203,8 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
     for (number, (queues, handoff)) in
         (0..count).zip(queues.into_iter().zip(Handoff::<Mbuf>::mesh(count)))
     {
-        let signals = Arc::new(WakeSignals::new(&plan.wake));
-        let supplies = WorkerBuilder {
+        let wake_signals = Arc::new(WakeSignals::new(&plan.wake));
+        let builder = WorkerBuilder {
             local: local_queues.next().zip(mac),
             handoff,
             tables: tables.reader(),
@@ -219,20 +221,16 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
         };
         let (thread, rings) = match queues {
             (outside, Some(inside)) if is_plain => {
-                let build = move || supplies.on_ports(outside, inside);
-                WorkerThread::start(eal, options, Arc::clone(&signals), build)
+                let build = move || builder.on_ports(outside, inside);
+                WorkerThread::start(eal, options, Arc::clone(&wake_signals), build)
             }
             (outside, inside) => {
-                let build = move || supplies.on_trunks(outside, inside, vlans);
-                WorkerThread::start(eal, options, Arc::clone(&signals), build)
+                let build = move || builder.on_trunks(outside, inside, vlans);
+                WorkerThread::start(eal, options, Arc::clone(&wake_signals), build)
             }
         }?;
         set.threads.push(thread);
-        set.workers.push(Controls {
-            rings,
-            wake_signals: signals,
-            watch: WorkerWatchdog::new(plan.timing),
-        });
+        set.workers.push(Controls { rings, wake_signals, watch: WorkerWatchdog::new(plan.timing) });
     }
     Ok(set)
 }
@@ -245,22 +243,6 @@ const fn idle_policy(idle: config::Idle) -> IdlePolicy {
 }
 
 impl WorkerSet {
-    /// Returns an empty set without ports or DPDK, for a witness.
-    pub const fn none() -> Self {
-        let macs = [MacAddr::ZERO; 2];
-        Self {
-            threads: Vec::new(),
-            workers: Vec::new(),
-            macs,
-            inside_port: 1,
-            hashed_esp: EspKinds { plain: [false; 2], in_udp: [false; 2] },
-            port_monitor: None,
-            dpdk: None,
-            queue_watches: [QueueWatch::new(), QueueWatch::new()],
-            unsent_frames: 0,
-        }
-    }
-
     /// Returns the number of workers. They are numbered from 0.
     pub fn count(&self) -> u32 {
         u32::try_from(self.workers.len()).unwrap_or(u32::MAX)
@@ -272,16 +254,9 @@ impl WorkerSet {
         self.hashed_esp
     }
 
-    /// Returns the outside port's MAC address.
-    pub const fn outside_mac(&self) -> MacAddr {
-        let [outside, _] = self.macs;
-        outside
-    }
-
-    /// Returns the inside port's MAC address.
-    pub const fn inside_mac(&self) -> MacAddr {
-        let [_, inside] = self.macs;
-        inside
+    /// Returns the MAC addresses of the outside and inside ports.
+    pub const fn macs(&self) -> PortMacs {
+        PortMacs { outside: self.macs[0], inside: self.macs[1] }
     }
 
     /// Wakes all workers, so that they notice a new lease immediately.
@@ -404,8 +379,7 @@ impl WorkerSet {
 
     /// Returns a bit mask of the member links that are up, if the side's port is a bond.
     pub fn bond_links_up(&self, side: Side) -> u32 {
-        let seen = self.port_monitor.as_ref().map(PortMonitor::last);
-        seen.and_then(|seen| seen.bond_links.get(self.port_of(side)).copied()).unwrap_or(0)
+        self.port_monitor.as_ref().map_or(0, |it| it.last().bond_links[self.port_of(side)])
     }
 
     /// Returns the index of a side's port among the monitored ports.
@@ -418,8 +392,7 @@ impl WorkerSet {
 
     /// Returns whether the link of a side's port is up.
     pub fn link_up(&self, side: Side) -> bool {
-        let seen = self.port_monitor.as_ref().map(PortMonitor::last);
-        seen.is_some_and(|seen| seen.up.get(self.port_of(side)) == Some(&true))
+        self.port_monitor.as_ref().is_some_and(|monitor| monitor.last().up[self.port_of(side)])
     }
 
     /// Returns whether a port was removed, or reset by the host that provides it. Only a new
@@ -431,32 +404,21 @@ impl WorkerSet {
     /// Returns the counters of a side's port, which are up to 100 ms old. They are zero if the
     /// device is gone.
     pub fn port_statistics(&self, side: Side) -> PortStatistics {
-        let seen = self.port_monitor.as_ref().map(PortMonitor::last);
-        seen.and_then(|seen| seen.statistics.get(side.index())).copied().unwrap_or_default()
+        self.port_monitor.as_ref().map(|it| it.last().statistics[side.index()]).unwrap_or_default()
     }
 
-    /// Returns the frames lost at the ports since the start, in the order of [`port_loss_names`].
+    /// Returns the frames lost at the ports since the start, in the order of
+    /// [`port_loss_names`](crate::common::port_losses::port_loss_names).
     /// The counts are up to 100 ms old.
     pub fn port_losses(&self) -> [u64; PORT_LOSSES_LEN] {
-        let seen = self.port_monitor.as_ref().map(PortMonitor::last);
-        seen.map_or([0; PORT_LOSSES_LEN], |seen| {
-            crate::common::port_losses::port_losses(&seen.statistics, self.unsent_frames)
-        })
+        let Some(monitor) = &self.port_monitor else { return [0; PORT_LOSSES_LEN] };
+        port_losses(&monitor.last().statistics, self.unsent_frames)
     }
-
-    /// Sets the number of frames that the controller has dropped on their way to the ports, for
-    /// [`Self::port_losses`].
-    pub const fn set_unsent_frames(&mut self, frames: u64) {
-        self.unsent_frames = frames;
-    }
-
-    /// Stops the workers and closes the ports.
-    pub fn stop(self) {}
 }
 
 impl fmt::Debug for WorkerOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WorkerPlan")
+        f.debug_struct("WorkerOptions")
             .field("outside", &self.outside)
             .field("inside", &self.inside)
             .field("dpdk", &self.dpdk)

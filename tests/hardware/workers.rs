@@ -89,7 +89,7 @@ fn two_workers_run_on_the_queues_of_the_same_ports() {
         assert!((0..2).all(|worker| !set.is_stuck(worker, clock::now())));
         let unknown = set.send(7, WorkerCommand::Clear);
         assert!(matches!(unknown, Err(WorkerCommand::Clear)), "there is no worker 7");
-        set.stop();
+        drop(set);
     });
 }
 
@@ -113,7 +113,7 @@ fn sleeping_idle_worker_is_not_reported_as_stuck() {
         wait_for("more polls than come before the first sleep", &mut set, |set| polls(set) > 110);
         // Two seconds' worth of checks, all with timestamps before the end of the worker's sleep.
         assert!((1..=1_000).all(|tick| !set.is_stuck(0, Nanos::from_ms(2 * tick))));
-        set.stop();
+        drop(set);
     });
 }
 
@@ -137,7 +137,7 @@ fn two_af_xdp_ports_have_enough_buffers_to_start() {
         };
         let set = worker::start(&plan, &mut TablesPublisher::new()).unwrap();
         assert!(Side::ALL.iter().all(|&side| set.link_up(side)));
-        set.stop();
+        drop(set);
     });
 }
 
@@ -187,7 +187,7 @@ fn assert_replies_only_with_lease() {
     assert!(succeeds(&["ip", "link", "set", "peer-in", "down"]));
     wait_for("a lost link", &mut set, |set| !set.link_up(Side::Inside));
     assert!(set.link_up(Side::Outside));
-    set.stop();
+    drop(set);
 }
 
 /// Sends a burst that fits the queue to a sleeping worker, and checks that all of it is received.
@@ -271,8 +271,8 @@ fn tables(set: &WorkerSet) -> Tables {
         common: COMMON,
         service: COMMON,
         inside: INSIDE,
-        outside_mac: set.outside_mac(),
-        inside_mac: set.inside_mac(),
+        outside_mac: set.macs().outside,
+        inside_mac: set.macs().inside,
         outside_prefix: Prefix { address: [198, 51, 100, 0].into(), length: 24 },
         ..Tables::empty()
     }

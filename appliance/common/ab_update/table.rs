@@ -19,23 +19,20 @@ pub(crate) struct PartitionSplit {
 /// Splits the running system's partition into two halves. Fails if `system_bytes` do not fit into
 /// one half.
 pub(crate) fn split_partition(dump: &str, system_bytes: u64) -> Result<PartitionSplit, String> {
+    const UNPARSABLE: &str = "the output of `sfdisk --dump` cannot be parsed";
     let name = format!("name=\"{}\"", Slot::First.label());
     let lines: Vec<&str> = dump.lines().collect();
     if lines.iter().any(|line| line.contains("sector-size: ") && !line.ends_with(" 512")) {
         return Err("the disk's sector size is not 512 bytes".to_owned());
     }
     let at = lines.iter().position(|line| line.contains(&name));
-    let line =
-        at.and_then(|at| lines.get(at)).ok_or("the disk has no partition named holdfast-system")?;
-    let (device, fields) =
-        line.split_once(" : ").ok_or("the output of `sfdisk --dump` cannot be parsed")?;
+    let at = at.ok_or("the disk has no partition named holdfast-system")?;
+    let (device, fields) = lines[at].split_once(" : ").ok_or(UNPARSABLE)?;
     let field = |key: &str| {
         let values = fields.split(',').filter_map(|field| field.trim().strip_prefix(key));
         values.filter_map(|value| value.trim().parse::<u64>().ok()).next()
     };
-    let (Some(start), Some(size)) = (field("start="), field("size=")) else {
-        return Err("the output of `sfdisk --dump` cannot be parsed".to_owned());
-    };
+    let (start, size) = field("start=").zip(field("size=")).ok_or(UNPARSABLE)?;
     let half = size / 2 / MIB * MIB;
     if half == 0 || system_bytes > half.saturating_mul(512) {
         return Err(format!(
@@ -44,23 +41,18 @@ pub(crate) fn split_partition(dump: &str, system_bytes: u64) -> Result<Partition
     }
     let numbers = lines.iter().filter_map(|line| number(line.split_once(" : ")?.0));
     let new = numbers.max().unwrap_or(0).saturating_add(1);
-    let old = number(device).ok_or("the output of `sfdisk --dump` cannot be parsed")?;
+    let old = number(device).ok_or(UNPARSABLE)?;
     let disk = device.trim().trim_end_matches(|c: char| c.is_ascii_digit());
-    let second = (start.saturating_add(half), size.saturating_sub(half));
-    let smaller =
-        line.replacen(&format!("size={}", padded_size(fields, size)), &format!("size={half}"), 1);
+    let (new_start, new_size) = (start.saturating_add(half), size.saturating_sub(half));
     let mut table: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
-    if let Some(line) = at.and_then(|at| table.get_mut(at)) {
-        *line = smaller;
-    }
+    let old_size = format!("size={}", padded_size(fields, size));
+    table[at] = lines[at].replacen(&old_size, &format!("size={half}"), 1);
+    let label = Slot::Second.label();
     table.push(format!(
-        "{disk}{new} : start={}, size={}, type=linux, name=\"{}\"",
-        second.0,
-        second.1,
-        Slot::Second.label()
+        "{disk}{new} : start={new_start}, size={new_size}, type=linux, name=\"{label}\""
     ));
     let table = table.join("\n") + "\n";
-    Ok(PartitionSplit { table, first: (old, half), second: (new, second.0, second.1) })
+    Ok(PartitionSplit { table, first: (old, half), second: (new, new_start, new_size) })
 }
 
 /// Returns a partition's size as it appears in the output of `sfdisk --dump`, where sfdisk

@@ -1,7 +1,7 @@
 //! Helpers that write files durably and run external programs.
 
 use super::SystemError;
-use crate::common::durable;
+use crate::common::{child_output, durable};
 use rustix::fs::{Advice, fadvise};
 use sha2::{Digest, Sha256};
 use std::ffi::OsStr;
@@ -15,8 +15,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// Runs a program to completion, and returns its standard output.
 pub(super) fn run<A: AsRef<OsStr>>(program: &str, arguments: &[A]) -> Result<String, SystemError> {
-    let mut command = Command::new(program);
-    run_with_input(command.args(arguments), b"")
+    run_with_input(Command::new(program).args(arguments), b"")
 }
 
 /// Runs a command with `input` on its standard input, and returns its standard output.
@@ -28,11 +27,10 @@ pub(super) fn run_with_input(command: &mut Command, input: &[u8]) -> Result<Stri
     if let Some(mut stdin) = child.stdin.take() {
         stdin.write_all(input).map_err(|error| failed(error.to_string()))?;
     }
-    let output =
-        crate::common::child_output::collect(child).map_err(|error| failed(error.to_string()))?;
+    let output = child_output::collect(child).map_err(|error| failed(error.to_string()))?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        return Err(failed(format!("{}: {}", output.status, said.trim())));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(failed(format!("{}: {}", output.status, stderr.trim())));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -128,9 +128,9 @@ impl OwnCertificates {
 
     /// Returns the newest certificate whose CA the peer trusts. If no hint matches, as with a
     /// release that sends none, returns the oldest, which the peer has trusted longest.
-    fn choose(&self, believed: &[&[u8]]) -> Option<Arc<CertifiedKey>> {
+    fn choose(&self, hints: &[&[u8]]) -> Option<Arc<CertifiedKey>> {
         let fits = |own: &&OwnCertificate| {
-            own.ca_hint.as_ref().is_some_and(|name| believed.contains(&name.as_ref()))
+            own.ca_hint.as_ref().is_some_and(|name| hints.contains(&name.as_ref()))
         };
         let own = self.0.iter().find(fits).or_else(|| self.0.last());
         own.map(|own| Arc::clone(&own.key))
@@ -164,13 +164,11 @@ fn is_signed_by(certificate: &CertificateDer<'_>, ca: &CertificateDer<'static>) 
     let Some(from) = begin(certificate).max(begin(ca)) else { return false };
     let mut roots = RootCertStore::empty();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let at = UnixTime::since_unix_epoch(Duration::from_secs(from));
     roots.add(ca.clone()).is_ok()
-        && WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build().is_ok_and(
-            |verifier| {
-                let at = UnixTime::since_unix_epoch(Duration::from_secs(from));
-                verifier.verify_client_cert(certificate, &[], at).is_ok()
-            },
-        )
+        && WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
+            .build()
+            .is_ok_and(|verifier| verifier.verify_client_cert(certificate, &[], at).is_ok())
 }
 
 /// A wrapper around a standard rustls verifier that advertises our CA hints.
@@ -184,12 +182,12 @@ impl ServerCertVerifier for HintingVerifier<WebPkiServerVerifier> {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.verifier.verify_server_cert(certificate, between, name, ocsp, now)
+        self.verifier.verify_server_cert(certificate, intermediates, name, ocsp, now)
     }
 
     fn verify_tls12_signature(
@@ -227,10 +225,10 @@ impl ClientCertVerifier for HintingVerifier<dyn ClientCertVerifier> {
     fn verify_client_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.verifier.verify_client_cert(certificate, between, now)
+        self.verifier.verify_client_cert(certificate, intermediates, now)
     }
 
     fn verify_tls12_signature(
@@ -296,16 +294,9 @@ impl Credentials {
             what: format!("the file does not contain {what}"),
         };
         let cas = CaSet::read(ca_pem).map_err(|_| not(ca, "an X.509 certificate"))?;
-        let own: Vec<_> = CertificateDer::pem_slice_iter(certificate_pem)
-            .collect::<Result<_, _>>()
-            .ok()
-            .filter(|own: &Vec<_>| !own.is_empty())
+        let own = all_sections(certificate_pem)
             .ok_or_else(|| not(certificate, "an X.509 certificate"))?;
-        let keys: Vec<_> = PrivateKeyDer::pem_slice_iter(key_pem)
-            .collect::<Result<_, _>>()
-            .ok()
-            .filter(|keys: &Vec<_>| !keys.is_empty())
-            .ok_or_else(|| not(key, "a private key"))?;
+        let keys = all_sections(key_pem).ok_or_else(|| not(key, "a private key"))?;
         Self::new(cas, own, &keys)
     }
 
@@ -336,19 +327,14 @@ impl Credentials {
         server.send_tls13_tickets = 0;
 
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider));
-        let verifier = verifier.build().map_err(tls)?;
-        let mut client =
-            ClientConfig::builder_with_provider(provider)
-                .with_protocol_versions(versions)
-                .map_err(tls)?
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(HintingVerifier {
-                    hints: cas.hints(),
-                    verifier,
-                }))
-                .with_client_cert_resolver(
-                    Arc::clone(&own_certificates) as Arc<dyn ResolvesClientCert>
-                );
+        let verifier =
+            HintingVerifier { hints: cas.hints(), verifier: verifier.build().map_err(tls)? };
+        let mut client = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(versions)
+            .map_err(tls)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier))
+            .with_client_cert_resolver(own_certificates.clone());
         client.resumption = Resumption::disabled();
         Ok(Self { cas, own_certificates, server: Arc::new(server), client: Arc::new(client) })
     }
@@ -370,7 +356,7 @@ impl Credentials {
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         let own = |it: &Self| -> Vec<_> {
-            it.own_certificates.0.iter().map(|proof| proof.certificate.clone()).collect()
+            it.own_certificates.0.iter().map(|own| own.certificate.clone()).collect()
         };
         self.cas == other.cas && own(self) == own(other)
     }
@@ -392,10 +378,7 @@ impl Credentials {
     /// Returns the days until our newest certificate expires; see [`days_left`].
     #[must_use]
     pub fn own_days_left(&self, now_unix_ms: u64) -> Option<i64> {
-        self.own_certificates
-            .0
-            .first()
-            .and_then(|newest| days_left(&newest.certificate, now_unix_ms))
+        days_left(&self.own_certificates.0.first()?.certificate, now_unix_ms)
     }
 
     /// Returns the days until the first of the trusted CAs expires; see [`days_left`].
@@ -413,6 +396,11 @@ impl Credentials {
             .prf(self.cas.origin.as_ref(), &[purpose.as_bytes()]);
         digest.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
     }
+}
+
+/// Parses every PEM section of one type. Returns `None` if there is none or one is malformed.
+fn all_sections<T: PemObject>(pem: &[u8]) -> Option<Vec<T>> {
+    T::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok().filter(|all| !all.is_empty())
 }
 
 fn tls(error: impl std::fmt::Display) -> PkiError {

@@ -79,7 +79,7 @@ impl CredentialFiles {
         };
         let after = [ca, beside(certificate, &present[1]), beside(key, &present[2])];
         self.check(&after)?;
-        let is_new = after.iter().zip(&present).any(|(after, present)| !same(after, present));
+        let is_new = after.iter().zip(&present).any(|(new, old)| sections(new) != sections(old));
         if is_new {
             let [ca, certificate, key] = &after;
             replace(&self.ca, ca)?;
@@ -116,7 +116,7 @@ impl CredentialFiles {
         let ca = joined(cas.iter().map(String::as_str));
         let after = [ca, newest(&present[1]), newest(&present[2])];
         self.check(&after)?;
-        let is_new = after.iter().zip(&present).any(|(after, present)| !same(after, present));
+        let is_new = after.iter().zip(&present).any(|(new, old)| sections(new) != sections(old));
         if is_new {
             let [ca, certificate, key] = &after;
             replace(&self.certificate, certificate)?;
@@ -138,12 +138,10 @@ pub(super) fn seed_certificate(dir: &Path) -> Result<String, PkiError> {
         path,
         what: "the file does not contain an X.509 certificate".to_owned(),
     })?;
-    let origin = if label(origin) == PREVIOUS_CA_LABEL {
-        (*origin).to_owned()
-    } else {
-        origin.replace(CERTIFICATE, PREVIOUS_CA_LABEL)
-    };
-    Ok(format!("{origin}\n"))
+    if label(origin) == PREVIOUS_CA_LABEL {
+        return Ok(format!("{origin}\n"));
+    }
+    Ok(origin.replace(CERTIFICATE, PREVIOUS_CA_LABEL) + "\n")
 }
 
 /// Returns the PEM sections of `text`, from BEGIN to END, without any text between them.
@@ -175,10 +173,6 @@ fn joined<'a>(sections: impl Iterator<Item = &'a str>) -> Zeroizing<String> {
         text.push('\n');
     }
     text
-}
-
-fn same(one: &str, other: &str) -> bool {
-    sections(one) == sections(other)
 }
 
 /// Atomically replaces a file's content, and keeps its owner, group and permissions.

@@ -40,10 +40,8 @@ impl Writer {
     /// allows.
     pub fn create(path: &Path, workers: usize) -> io::Result<Self> {
         if workers > WORKERS_MAX {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidInput,
-                "there are more workers than the statistics file can hold",
-            ));
+            let message = "there are more workers than the statistics file can hold";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         let mut words = header(workers);
         let first_value = words.len();
@@ -57,7 +55,7 @@ impl Writer {
                 // The umask applies to the mode above, and the packaged unit sets it to 0077.
                 file.set_permissions(Permissions::from_mode(MODE))?;
                 file.write_all(&bytes)?;
-                MappedCounters::map(file, 0)
+                MappedCounters::map(file)
             })?;
         Ok(Self { mapping, workers, first_value })
     }
@@ -65,10 +63,9 @@ impl Writer {
     /// Writes the current counters of `worker` to the statistics file. The call is cheap, and a few
     /// calls per second are enough.
     pub fn update(&self, worker: usize, values: &[u64; COUNTERS_LEN]) {
-        if worker >= self.workers {
-            return;
+        if worker < self.workers {
+            self.store(worker.saturating_mul(ROW_LEN), values);
         }
-        self.store(worker.saturating_mul(ROW_LEN), values);
     }
 
     /// Writes the ports' frame loss counters to the statistics file.
@@ -107,29 +104,21 @@ fn header(workers: usize) -> Vec<u64> {
         (WORD_PROCESS, u64::from(std::process::id())),
     ];
     for (at, value) in fields {
-        if let Some(word) = words.get_mut(at) {
-            *word = value;
-        }
+        words[at] = value;
     }
     words.extend(names.as_bytes().chunks(WORD_BYTES).map(|chunk| {
         let mut word = [0; WORD_BYTES];
-        for (to, from) in word.iter_mut().zip(chunk) {
-            *to = *from;
-        }
+        word[..chunk.len()].copy_from_slice(chunk);
         u64::from_ne_bytes(word)
     }));
     words
 }
 
 fn names_table() -> String {
-    let metrics = Metric::ALL
-        .iter()
-        .map(|metric| format!("metric\t{}\t{}\n", metric.name(), metric.description()));
-    let drops = DropReason::ALL
-        .iter()
-        .map(|reason| format!("drop\t{}\t{}\n", reason.name(), reason.description()));
-    let losses =
-        port_loss_names().map(|(name, description)| format!("drop\t{name}\t{description}\n"));
+    let line = |kind, name: &str, description: &str| format!("{kind}\t{name}\t{description}\n");
+    let metrics = Metric::ALL.iter().map(|it| line("metric", it.name(), it.description()));
+    let drops = DropReason::ALL.iter().map(|it| line("drop", it.name(), it.description()));
+    let losses = port_loss_names().map(|(name, description)| line("drop", &name, description));
     metrics.chain(drops).chain(losses).collect()
 }
 

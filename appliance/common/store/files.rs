@@ -46,8 +46,8 @@ pub(super) struct DiskSpace {
 
 impl Files {
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
-        let dir = DataDir { path: dir.to_owned(), directory: File::open(dir)? };
-        Ok(Self { data_dir: dir, current: None })
+        let data_dir = DataDir { path: dir.to_owned(), directory: File::open(dir)? };
+        Ok(Self { data_dir, current: None })
     }
 
     /// Returns a handle to the directory for another thread.
@@ -119,12 +119,8 @@ impl Files {
     }
 
     fn create(&mut self, name: String, bytes: &[u8]) -> io::Result<()> {
-        let mut options = OpenOptions::new();
-        let mut file = options
-            .append(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(self.data_dir.path.join(&name))?;
+        let path = self.data_dir.path.join(&name);
+        let mut file = OpenOptions::new().append(true).create_new(true).mode(0o600).open(path)?;
         file.write_all(bytes)?;
         file.sync_all()?;
         self.data_dir.directory.sync_all()?;

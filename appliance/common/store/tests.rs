@@ -373,7 +373,7 @@ fn a_snapshot_is_postponed_on_a_full_disk_while_appends_continue() {
         Err(_) => Err(io::ErrorKind::StorageFull.into()),
     };
     let wake = move || signal.send(()).unwrap();
-    let thread = StorageThread::start_with(files, writer, lock, wake, full).unwrap();
+    let thread = StorageThread::start(files, writer, lock, wake, full).unwrap();
     let wait_for = |wanted: fn(&StorageReport) -> bool| loop {
         match thread.poll_report() {
             Some(StorageReport::Failed(reason)) => panic!("{reason}"),
@@ -405,7 +405,7 @@ fn a_snapshot_encoder_panic_is_reported_and_loses_no_acknowledged_entry() {
     let (signal, rings) = mpsc::channel();
     let wake = move || signal.send(()).unwrap();
     let panics = |_: &files::DataDir, _: &SnapshotTask| panic!("on purpose, by a test");
-    let thread = StorageThread::start_with(files, writer, lock, wake, panics).unwrap();
+    let thread = StorageThread::start(files, writer, lock, wake, panics).unwrap();
     three_entries_and_a_checkpoint().into_iter().for_each(|batch| thread.write(batch));
     // These batches may arrive before or after the panic is noticed.
     for number in 5..9 {
@@ -462,7 +462,7 @@ fn entries_after_a_received_snapshot_are_acknowledged_only_once_it_is_stored() {
         thread::store_snapshot(dir, task)
     };
     let wake = move || signal.send(()).unwrap();
-    let thread = StorageThread::start_with(files, writer, lock, wake, slow).unwrap();
+    let thread = StorageThread::start(files, writer, lock, wake, slow).unwrap();
     let batches = one_entry_and_a_received_checkpoint(snapshot_of_entry_nine());
     let data = batches[1].checkpoint.as_ref().unwrap().snapshot.data.clone();
     batches.into_iter().for_each(|batch| thread.write(batch));

@@ -18,9 +18,7 @@
 
 use super::files::{DataDir, DiskSpace, Files};
 use crate::common::os::set_realtime_priority;
-use crossbeam::channel::{
-    Receiver, Sender, TryRecvError, TrySendError, bounded, select, tick, unbounded,
-};
+use crossbeam::channel::{Receiver, Sender, TrySendError, bounded, select, tick, unbounded};
 use holdfast_datapath::{RingReceiver, RingSender, ring};
 use holdfast_member::Discarded;
 use holdfast_packet::Nanos;
@@ -141,18 +139,9 @@ enum Overrun {
 }
 
 impl StorageThread {
-    pub(super) fn start(
-        files: Files,
-        writer: WalWriter,
-        lock: File,
-        wake: impl Fn() + Send + 'static,
-    ) -> io::Result<Self> {
-        Self::start_with(files, writer, lock, wake, store_snapshot)
-    }
-
     /// Starts the storage thread, which calls `wake` whenever it has a report. `store` encodes and
     /// writes snapshots.
-    pub(super) fn start_with(
+    pub(super) fn start(
         files: Files,
         writer: WalWriter,
         lock: File,
@@ -341,14 +330,14 @@ impl<W: Fn()> Storage<W> {
             tracing::debug!(%error, "cannot enable real-time scheduling for the storage thread");
         }
         let mut outcome = self.check_disk_space();
-        let looks = tick(SPACE_CHECK_INTERVAL);
+        let space_checks = tick(SPACE_CHECK_INTERVAL);
         while outcome.is_ok() {
             outcome = select! {
                 recv(self.channels.received) -> batch => match batch {
                     Ok(first) => self.store_group(first),
                     Err(_) => break,
                 },
-                recv(looks) -> _ => self.probe_idle_disk().and_then(|()| self.check_disk_space()),
+                recv(space_checks) -> _ => self.probe_idle_disk().and_then(|()| self.check_disk_space()),
                 recv(self.channels.encoded) -> done => match done {
                     Ok(done) => self.handle_encoded(done),
                     // The encoder has panicked. Its closed channel would make this loop spin.
@@ -389,12 +378,7 @@ impl<W: Fn()> Storage<W> {
     /// Stores a batch of log writes together with the batches queued behind it, up to a limit.
     fn store_group(&mut self, first: WriteBatch) -> io::Result<()> {
         let mut group = vec![first];
-        while group.len() < GROUP_BATCHES_MAX {
-            match self.channels.received.try_recv() {
-                Ok(batch) => group.push(batch),
-                Err(TryRecvError::Empty | TryRecvError::Disconnected) => break,
-            }
-        }
+        group.extend(self.channels.received.try_iter().take(GROUP_BATCHES_MAX - 1));
         let mut steps = Vec::new();
         let mut last = None;
         for mut batch in group {
@@ -502,23 +486,16 @@ impl<W: Fn()> Storage<W> {
     /// Stores the checkpoint that was waiting for the snapshot at `index`, which is now on disk.
     fn store_checkpoint(&mut self, index: u64) -> io::Result<()> {
         let waits = |checkpoint: &mut Checkpoint| checkpoint.snapshot.index == index;
-        match self.checkpoint.take_if(waits) {
-            Some(checkpoint) => {
-                let steps = self
-                    .writer
-                    .write_checkpoint_after_snapshot(&checkpoint)
-                    .map_err(io::Error::other)?;
-                self.files.execute(steps)?;
-                if let Some(number) = self.waiting.take() {
-                    self.send_report(StorageReport::Persisted(number));
-                }
-                Ok(())
-            }
-            None => {
-                self.writer.supersede(index);
-                Ok(())
-            }
+        let Some(checkpoint) = self.checkpoint.take_if(waits) else {
+            self.writer.supersede(index);
+            return Ok(());
+        };
+        let steps = self.writer.write_checkpoint_after_snapshot(&checkpoint);
+        self.files.execute(steps.map_err(io::Error::other)?)?;
+        if let Some(number) = self.waiting.take() {
+            self.send_report(StorageReport::Persisted(number));
         }
+        Ok(())
     }
 
     /// Waits for a pending checkpoint on shutdown.

@@ -5,10 +5,10 @@
 //! timing, a leader may rely on its promise for longer, so the daemon first waits for that promise
 //! to expire.
 
-use super::{StoreError, write_durably};
-use crate::config::files::{STATE_BYTES_MAX, read_text};
+use super::{StoreError, read_optional, write_durably};
+
 use holdfast_replica::Timing;
-use std::io;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -44,13 +44,8 @@ fn remaining_ns(noted: Option<u64>, incarnation: u64, timing: &Timing) -> u64 {
 }
 
 fn recorded_ns(dir: &Path) -> Result<Option<u64>, StoreError> {
-    let path = dir.join(PROMISE_FILE);
-    match read_text(&path, STATE_BYTES_MAX) {
-        // If the file is corrupt, assume the longest promise.
-        Ok(text) => Ok(Some(text.trim_end().parse().unwrap_or(u64::MAX))),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(StoreError::Io { path, source }),
-    }
+    // If the file is corrupt, assume the longest promise.
+    Ok(read_optional(dir, PROMISE_FILE)?.map(|text| text.trim_end().parse().unwrap_or(u64::MAX)))
 }
 
 #[cfg(test)]

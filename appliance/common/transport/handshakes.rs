@@ -79,7 +79,7 @@ struct Shared {
 /// The controller's handle to the thread that accepts connections and does their TLS handshakes.
 /// Dropping it closes the listener and ends the thread.
 #[derive(Debug)]
-pub(super) struct Handshakes(Arc<Shared>);
+pub(crate) struct Handshakes(Arc<Shared>);
 
 impl Handshakes {
     /// Listens on `address`. `token` becomes ready in `registry` when [`Self::pop`] has a
@@ -99,7 +99,8 @@ impl Handshakes {
         Ok(Self(shared))
     }
 
-    pub(super) fn local_address(&self) -> io::Result<SocketAddr> {
+    #[cfg(test)]
+    pub(crate) fn local_address(&self) -> io::Result<SocketAddr> {
         self.0.listener.local_addr()
     }
 
@@ -108,7 +109,7 @@ impl Handshakes {
     }
 
     /// Uses `tls` for the connections that are accepted from now on.
-    pub(super) fn set_tls_config(&self, tls: Arc<ServerConfig>) {
+    pub(crate) fn set_tls_config(&self, tls: Arc<ServerConfig>) {
         self.0.tls.force_push(tls);
     }
 

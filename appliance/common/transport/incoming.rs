@@ -6,7 +6,7 @@
 //!                     +--> late, refused or lost: closed; refusals are counted <----+
 //! ```
 
-use super::channel::{Channel, CloseReason, Drained, QueueLimits, READ_BUDGET_BYTES};
+use super::channel::{Channel, CloseReason, Drained, QueueLimits};
 use super::handshakes::{Handshakes, Incoming, eviction_candidate};
 use super::refusal::{Refusal, RefusalCounters};
 use crate::common::pki::Credentials;
@@ -15,7 +15,7 @@ use mio::{Interest, Registry, Token};
 use rustls::pki_types::CertificateDer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 /// The limits for incoming connections.
 #[derive(Debug, Clone, Copy)]
@@ -48,11 +48,13 @@ pub(crate) struct IncomingConnections<W> {
     kind: &'static str,
     limits: IncomingLimits,
     registry: Registry,
-    handshakes: Handshakes,
+    /// The thread that accepts connections and does their TLS handshakes.
+    pub(crate) handshakes: Handshakes,
     first_token: usize,
     next_token: usize,
     connections: BTreeMap<Token, IncomingConnection<W>>,
-    unread: BTreeSet<Token>,
+    /// The connections with unread data that no poll event will signal.
+    pub(super) unread: BTreeSet<Token>,
 }
 
 impl<W: Copy + Eq> IncomingConnections<W> {
@@ -82,24 +84,6 @@ impl<W: Copy + Eq> IncomingConnections<W> {
             connections: BTreeMap::new(),
             unread: BTreeSet::new(),
         })
-    }
-
-    /// Returns the listening address.
-    ///
-    /// # Errors
-    /// Returns the error of `getsockname`.
-    pub(crate) fn local_address(&self) -> io::Result<SocketAddr> {
-        self.handshakes.local_address()
-    }
-
-    /// Uses `credentials` for all new connections.
-    pub(crate) fn set_credentials(&mut self, credentials: Credentials) {
-        self.handshakes.set_tls_config(credentials.server());
-    }
-
-    /// Sets the members' addresses, whose TLS handshakes are served before those of other clients.
-    pub(crate) fn set_members(&self, members: BTreeSet<IpAddr>) {
-        self.handshakes.set_members(members);
     }
 
     /// Returns the refused connections by reason.
@@ -151,28 +135,18 @@ impl<W: Copy + Eq> IncomingConnections<W> {
     /// Returns each identified client with its certificate.
     pub(crate) fn certificates(&self) -> impl Iterator<Item = (W, &CertificateDer<'static>)> {
         let known = self.connections.values();
-        known.filter_map(|connection| {
-            Some((connection.identity?, connection.channel.certificate()?))
-        })
+        known.filter_map(|it| Some((it.identity?, it.channel.certificate()?)))
     }
 
     /// Returns the connection of `identity`, if there is one.
     pub(crate) fn find_mut(&mut self, identity: W) -> Option<(Token, &mut IncomingConnection<W>)> {
-        let found = self
-            .connections
-            .iter_mut()
-            .find(|(_, connection)| connection.identity == Some(identity));
+        let found = self.connections.iter_mut().find(|(_, it)| it.identity == Some(identity));
         found.map(|(token, connection)| (*token, connection))
     }
 
-    /// Reads and writes pending data. Received messages are then available from
-    /// [`Self::next_message`].
-    pub(crate) fn pump(&mut self, token: Token) -> Result<Drained, CloseReason> {
-        self.pump_some(token, READ_BUDGET_BYTES)
-    }
-
-    /// Like [`Self::pump`], but stops reading after `bytes`.
-    pub(crate) fn pump_some(&mut self, token: Token, bytes: usize) -> Result<Drained, CloseReason> {
+    /// Reads up to about `bytes` from a connection, and writes its pending data. Received messages
+    /// are then available from [`Self::next_message`].
+    pub(crate) fn pump(&mut self, token: Token, bytes: usize) -> Result<Drained, CloseReason> {
         let Some(connection) = self.connections.get_mut(&token) else { return Ok(Drained::Wholly) };
         let read = connection.channel.read_some(bytes)?;
         let written = connection.channel.flush()?;
@@ -183,21 +157,6 @@ impl<W: Copy + Eq> IncomingConnections<W> {
     pub(crate) fn next_message(&mut self, token: Token) -> Result<Option<Vec<u8>>, CloseReason> {
         let Some(connection) = self.connections.get_mut(&token) else { return Ok(None) };
         connection.channel.next_message()
-    }
-
-    /// Records that a connection has unread data that no poll event will signal.
-    pub(crate) fn mark_unread(&mut self, token: Token) {
-        self.unread.insert(token);
-    }
-
-    /// Returns whether any connection has unread data that no poll event will signal.
-    pub(crate) fn has_unread(&self) -> bool {
-        !self.unread.is_empty()
-    }
-
-    /// Returns and forgets the connections that have unread data that no poll event will signal.
-    pub(crate) fn take_unread(&mut self) -> BTreeSet<Token> {
-        std::mem::take(&mut self.unread)
     }
 
     /// Identifies a connection as `identity`, and closes any earlier connection of `identity`.
@@ -227,12 +186,8 @@ impl<W: Copy + Eq> IncomingConnections<W> {
 
     /// Closes the connections that have not identified themselves in time.
     pub(crate) fn handle_timeout(&mut self, now: Nanos) {
-        let late: Vec<Token> = self
-            .unidentified()
-            .filter(|(_, connection)| connection.deadline <= now)
-            .map(|(token, _)| *token)
-            .collect();
-        for token in late {
+        let late = self.unidentified().filter(|(_, connection)| connection.deadline <= now);
+        for token in late.map(|(token, _)| *token).collect::<Vec<_>>() {
             self.end(token, &CloseReason::Refused(Refusal::GreetingLate));
         }
     }

@@ -67,9 +67,9 @@ impl RedundantTransport {
         let no_address = || io::Error::other("this member has no cluster address to listen on");
         let second = second.own.and_then(|address| {
             let (others, keys) = (second.others, credentials.clone());
-            let listeners = registry.try_clone().ok()?;
+let registry = registry.try_clone().ok()?;
             let created =
-                Transport::new(own, address, others.clone(), keys, listeners, SECOND_TOKENS_FROM);
+                Transport::new(own, address, others.clone(), keys, registry, SECOND_TOKENS_FROM);
             match created {
                 Ok(transport) => {
                     Some(SecondLink { transport, addresses: others, connected: BTreeSet::new() })
@@ -133,17 +133,10 @@ impl RedundantTransport {
     pub fn certificate_days(&self, now_unix_ms: u64) -> BTreeMap<u64, i64> {
         let mut days = BTreeMap::new();
         for (member, left) in self.all().flat_map(|link| link.certificate_days(now_unix_ms)) {
-            days.entry(member)
-                .and_modify(|known: &mut i64| *known = left.min(*known))
-                .or_insert(left);
+            let known = days.entry(member).or_insert(left);
+            *known = left.min(*known);
         }
         days
-    }
-
-    /// Returns the days until the first of the trusted CAs expires.
-    #[must_use]
-    pub fn ca_days_left(&self, now_unix_ms: u64) -> Option<i64> {
-        self.first.ca_days_left(now_unix_ms)
     }
 
     /// Returns the numbers of refused connections by reason, separately for each link.
@@ -159,7 +152,7 @@ impl RedundantTransport {
     /// Returns this member's credentials.
     #[must_use]
     pub const fn credentials(&self) -> &Credentials {
-        self.first.credentials()
+        &self.first.credentials
     }
 
     /// Returns the members whose certificate is from the CA that is being replaced.
@@ -210,25 +203,25 @@ impl RedundantTransport {
 
     /// Logs state changes of the second link, whose failure would otherwise go unnoticed.
     fn log_link_changes(&mut self) {
-        let Some(SecondLink { transport, connected: reached, .. }) = &mut self.second else {
+        let Some(SecondLink { transport, connected, .. }) = &mut self.second else {
             return;
         };
         let now: BTreeSet<u64> = transport.connected_members().collect();
-        for member in now.difference(reached) {
+        for member in now.difference(connected) {
             tracing::info!(
                 event = "second_way",
                 member,
                 "the second cluster link to member {member} is up"
             );
         }
-        for member in reached.difference(&now) {
+        for member in connected.difference(&now) {
             tracing::warn!(
                 event = "second_way",
                 member,
                 "the second cluster link to member {member} is down"
             );
         }
-        *reached = now;
+        *connected = now;
     }
 
     /// Returns whether [`Self::handle_unfinished`] has work that no poll event will signal.

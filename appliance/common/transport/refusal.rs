@@ -39,24 +39,21 @@ impl Refusal {
 
     /// Maps a TLS error to a refusal reason.
     pub(super) fn of(error: &rustls::Error) -> Self {
-        use rustls::AlertDescription as Alert;
+        use rustls::{AlertDescription as Alert, CertificateError as Fault, Error};
         match error {
-            rustls::Error::InvalidCertificate(rustls::CertificateError::NotValidForName)
-            | rustls::Error::InvalidCertificate(
-                rustls::CertificateError::NotValidForNameContext { .. },
+            Error::InvalidCertificate(
+                Fault::NotValidForName | Fault::NotValidForNameContext { .. },
             ) => Self::WrongMember,
-            rustls::Error::InvalidCertificate(
-                rustls::CertificateError::Expired
-                | rustls::CertificateError::ExpiredContext { .. }
-                | rustls::CertificateError::NotValidYet
-                | rustls::CertificateError::NotValidYetContext { .. },
+            Error::InvalidCertificate(
+                Fault::Expired
+                | Fault::ExpiredContext { .. }
+                | Fault::NotValidYet
+                | Fault::NotValidYetContext { .. },
             )
-            | rustls::Error::AlertReceived(Alert::CertificateExpired) => {
-                Self::CertificateNotValidNow
-            }
-            rustls::Error::InvalidCertificate(_) => Self::ForeignCertificate,
-            rustls::Error::NoCertificatesPresented => Self::NoCertificate,
-            rustls::Error::AlertReceived(
+            | Error::AlertReceived(Alert::CertificateExpired) => Self::CertificateNotValidNow,
+            Error::InvalidCertificate(_) => Self::ForeignCertificate,
+            Error::NoCertificatesPresented => Self::NoCertificate,
+            Error::AlertReceived(
                 Alert::UnknownCA
                 | Alert::CertificateRevoked
                 | Alert::UnsupportedCertificate

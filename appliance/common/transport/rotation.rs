@@ -19,17 +19,11 @@ impl Transport {
     /// Uses `credentials` from now on. Each outgoing connection stays in use until its replacement
     /// is established.
     pub fn set_credentials(&mut self, credentials: Credentials) {
-        self.incoming.set_credentials(credentials.clone());
+        self.incoming.handshakes.set_tls_config(credentials.server());
         self.credentials = credentials;
         for member in self.members.keys().copied().collect::<Vec<_>>() {
             self.replace_lanes(member);
         }
-    }
-
-    /// Returns this member's credentials.
-    #[must_use]
-    pub const fn credentials(&self) -> &Credentials {
-        &self.credentials
     }
 
     /// Returns the members whose certificate is from the CA that is being replaced.
@@ -44,13 +38,14 @@ impl Transport {
     /// Opens a replacement for each established connection to `member`.
     pub(super) fn replace_lanes(&mut self, member: u64) {
         let replaced: BTreeSet<Token> = self.outgoing.values().filter_map(|d| d.replaces).collect();
-        let standing = self.outgoing.iter().filter(|(token, outgoing)| {
+        let established = self.outgoing.iter().filter(|(token, outgoing)| {
             outgoing.member == member
                 && matches!(outgoing.state, OutgoingState::Up { .. })
                 && !replaced.contains(token)
         });
-        let standing: Vec<(Token, Lane)> = standing.map(|(token, d)| (*token, d.lane)).collect();
-        for (previous, lane) in standing {
+        let established: Vec<(Token, Lane)> =
+            established.map(|(token, d)| (*token, d.lane)).collect();
+        for (previous, lane) in established {
             let Some(token) = self.free_token() else { return };
             self.outgoing.insert(token, Outgoing::new(member, lane, Some(previous)));
         }

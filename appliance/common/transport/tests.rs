@@ -1,6 +1,5 @@
 use super::*;
-use crate::common::clock;
-use crate::common::pki;
+use crate::common::{clock, pki};
 use mio::{Events, Poll};
 use std::io::{Read, Write};
 use std::net::TcpStream as StdStream;
@@ -150,8 +149,10 @@ fn a_stopped_member_is_reported_down_and_reconnected_after_its_restart() {
     let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
-    let (address_a, address_b) =
-        (a.transport.local_address().unwrap(), b.transport.local_address().unwrap());
+    let (address_a, address_b) = (
+        a.transport.incoming.handshakes.local_address().unwrap(),
+        b.transport.incoming.handshakes.local_address().unwrap(),
+    );
     drop(b);
     run_until(&mut [&mut a], |ends| ends[0].events.contains(&TransportEvent::Down(2)));
     // The lanes close one after the other, and one that is still up would accept the snapshot.
@@ -207,7 +208,7 @@ fn a_member_that_claims_to_be_another_is_refused() {
 fn a_non_tls_client_is_refused_and_members_still_connect() {
     let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
-    let address = a.transport.local_address().unwrap();
+    let address = a.transport.incoming.handshakes.local_address().unwrap();
     let mut client = StdStream::connect(address).unwrap();
     client.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
     run_until(&mut [&mut a], |ends| ends[0].transport.refusals().count(Refusal::TlsMalformed) > 0);
@@ -219,7 +220,8 @@ fn a_non_tls_client_is_refused_and_members_still_connect() {
 fn an_authenticated_client_that_sends_no_greeting_is_closed_at_its_deadline() {
     let dir = create_ca(&[1, 2]);
     let (mut a, _) = pair(dir.path());
-    let mut silent = connect_from_other_address(1, a.transport.local_address().unwrap());
+    let mut silent =
+        connect_from_other_address(1, a.transport.incoming.handshakes.local_address().unwrap());
     let client = credentials(dir.path(), 2).client();
     let mut tls = ClientConnection::new(client, expected_name(1).unwrap()).unwrap();
     tls.complete_io(&mut silent).unwrap();
@@ -269,7 +271,7 @@ fn full_send_queue_drops_its_oldest_messages() {
     // Send more than the socket buffers and the queue can hold, while nobody reads.
     let big = vec![0u8; 512 * 1024];
     let mut sent = 0u32;
-    while a.transport.dropped_messages() == 0 {
+    while a.transport.dropped_messages == 0 {
         a.send(2, Lane::Append, &[&sent.to_be_bytes()[..], &big].concat());
         sent += 1;
         assert!(sent < 10_000);
@@ -280,7 +282,7 @@ fn full_send_queue_drops_its_oldest_messages() {
     let numbers: Vec<[u8; 4]> =
         b.received().iter().map(|message| message[..4].try_into().unwrap()).collect();
     assert!(numbers.is_sorted());
-    assert_eq!(numbers.len() as u64 + a.transport.dropped_messages(), u64::from(sent));
+    assert_eq!(numbers.len() as u64 + a.transport.dropped_messages, u64::from(sent));
 }
 
 #[test]
@@ -288,7 +290,10 @@ fn an_added_member_is_connected_and_a_removed_member_is_refused_as_retired() {
     let dir = create_ca(&[1, 2, 3]);
     let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
-    let (at_a, at_b) = (a.transport.local_address().unwrap(), b.transport.local_address().unwrap());
+    let (at_a, at_b) = (
+        a.transport.incoming.handshakes.local_address().unwrap(),
+        b.transport.incoming.handshakes.local_address().unwrap(),
+    );
     let at_c = free_address();
     let mut c = Member::new(3, at_c, &[(1, at_a), (2, at_b)], dir.path());
     // Member 1 does not know member 3 yet, but accepts its certificate.
@@ -361,8 +366,12 @@ fn ca_rotation_keeps_all_member_connections_up() {
         assert_eq!(end.transport.refusals().iter().count(), 0);
     }
     // A member without a certificate from the new CA is refused.
-    let mut left =
-        Member::new(1, free_address(), &[(2, b.transport.local_address().unwrap())], old.path());
+    let mut left = Member::new(
+        1,
+        free_address(),
+        &[(2, b.transport.incoming.handshakes.local_address().unwrap())],
+        old.path(),
+    );
     run_until(&mut [&mut left, &mut b], |ends| {
         ends[0].transport.refusals().count(Refusal::ForeignCertificate) > 0
     });
@@ -389,7 +398,7 @@ fn tls_handshakes_complete_without_the_controller_thread() {
 fn a_member_connects_while_many_addresses_fill_the_table_of_handshakes() {
     let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
-    let address = a.transport.local_address().unwrap();
+    let address = a.transport.incoming.handshakes.local_address().unwrap();
     let _silent: Vec<_> = (1..=100).map(|host| connect_from_other_address(host, address)).collect();
     connect(&mut a, &mut b);
     // The member did not have to wait until the silent connections timed out.

@@ -1,7 +1,6 @@
 //! Tests of a member and a target agent over loopback sockets.
 
-use super::AgentListener;
-use super::MESSAGES_PER_STEP;
+use super::{AgentListener, MESSAGES_PER_STEP};
 use crate::agent::Links;
 use crate::common::agent_protocol::{FromTargetBody, Report, StaleNotice};
 use crate::common::clock;
@@ -49,7 +48,7 @@ impl Fixture {
         let own = credentials(dir.path(), "member-1");
         let listener =
             AgentListener::new(1, any, targets, own, registry(), LISTENER_FIRST).unwrap();
-        let members = [(1, listener.local_address().unwrap())];
+        let members = [(1, listener.incoming.handshakes.local_address().unwrap())];
         let shown = credentials(dir.path(), stem);
         let links = Links::new(NAME, &members, shown, registry(), LINKS_FIRST);
         Self { poll, listener, links, events: Vec::new() }
@@ -148,7 +147,7 @@ impl Fixture {
     fn connect_from_other_address(&self) -> TcpStream {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, 2], 0)).into()).unwrap();
-        socket.connect(&self.listener.local_address().unwrap().into()).unwrap();
+        socket.connect(&self.listener.incoming.handshakes.local_address().unwrap().into()).unwrap();
         socket.into()
     }
 }

@@ -47,19 +47,10 @@ pub fn parse_capture(request: &CaptureRequest) -> Result<CaptureParams, &'static
             CaptureFate::DroppedFor(*reason.ok_or("the capture filter names an unknown drop reason; `holdfast drop-reasons --all` lists the valid names")?)
         }
     };
-    let port = request
-        .port
-        .map(u16::try_from)
-        .transpose()
-        .map_err(|_| "a port number must not exceed 65535")?;
-    let filter = CaptureFilter {
-        side,
-        host: network(&request.host)?,
-        protocol,
-        port,
-        spi: request.spi,
-        fate,
-    };
+    let port = request.port.map(u16::try_from).transpose();
+    let port = port.map_err(|_| "a port number must not exceed 65535")?;
+    let host = network(&request.host)?;
+    let filter = CaptureFilter { side, host, protocol, port, spi: request.spi, fate };
     let snap_len = match usize::try_from(request.snap_len).unwrap_or(usize::MAX) {
         0 => SNAP_LEN,
         wanted => wanted.min(SNAP_LEN_MAX),

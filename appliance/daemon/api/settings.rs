@@ -52,10 +52,8 @@ impl DigestKeys {
             for (_, line) in text_of(setting).lines().filter_map(key_line) {
                 let secrets = self.cluster.iter().chain([&self.own]);
                 lines.extend(secrets.map(|secret| (hidden_by(secret, name, line), line)));
-                lines.insert(
-                    hidden(line, &self.legacy_seed.to_be_bytes(), &[line.as_bytes()]),
-                    line,
-                );
+                let legacy = hidden(line, &self.legacy_seed.to_be_bytes(), &[line.as_bytes()]);
+                lines.insert(legacy, line);
             }
         }
         lines

@@ -80,9 +80,9 @@ pub fn refusal(kind: api::FailureKind, message: &str, next_action: &str) -> Resp
 pub fn reply(reply: OperatorReply, context: &Context<'_>) -> ResponseKind {
     match reply {
         OperatorReply::Status(reply) => ResponseKind::Status(Box::new(status(*reply, context))),
-        OperatorReply::TargetList(list) => {
-            ResponseKind::TargetList(api::TargetList { targets: targets(list) })
-        }
+        OperatorReply::TargetList(list) => ResponseKind::TargetList(api::TargetList {
+            targets: list.into_iter().map(target).collect(),
+        }),
         OperatorReply::ClusterStatus(reply) => {
             ResponseKind::ClusterStatus(Box::new(cluster(*reply, context)))
         }
@@ -116,21 +116,27 @@ impl Context<'_> {
     /// workers, then rejected IKE messages.
     #[must_use]
     pub fn drop_reasons(&self) -> ResponseKind {
-        let view = CountersView::new(self.counters);
-        let packets = DropReason::ALL.iter().map(|reason| drop_reason(*reason, view));
         let messages = self.ike.refusals().map(|(refusal, count)| api::DropReason {
             name: format!("ike_{}", refusal.name()),
             packets: count,
             description: format!("An IKE message was not accepted. {}", refusal.description()),
         });
         ResponseKind::DropReasons(api::DropReasons {
-            reasons: self.port_losses().chain(packets).chain(messages).collect(),
+            reasons: self.port_losses().chain(self.worker_drops()).chain(messages).collect(),
         })
     }
 
     /// Converts a time to Unix milliseconds, in which 0 stands for no time.
     fn unix_ms(&self, time: Option<Nanos>) -> u64 {
         time.map_or(0, |time| self.calendar.unix_ms(time))
+    }
+
+    fn worker_drops(&self) -> impl Iterator<Item = api::DropReason> {
+        DropReason::ALL.iter().map(|reason| api::DropReason {
+            name: reason.name().to_owned(),
+            packets: CountersView::new(self.counters).dropped(*reason),
+            description: reason.description().to_owned(),
+        })
     }
 
     fn port_losses(&self) -> impl Iterator<Item = api::DropReason> {
@@ -140,14 +146,6 @@ impl Context<'_> {
             packets,
             description: description.to_owned(),
         })
-    }
-}
-
-fn drop_reason(reason: DropReason, view: CountersView<'_>) -> api::DropReason {
-    api::DropReason {
-        name: reason.name().to_owned(),
-        packets: view.dropped(reason),
-        description: reason.description().to_owned(),
     }
 }
 
@@ -181,7 +179,7 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
         child_sas: reply.child_sas,
         child_sas_total: reply.child_sas_total as u64,
         child_sas_ready: reply.child_sas_ready as u64,
-        targets: targets(reply.targets),
+        targets: reply.targets.into_iter().map(target).collect(),
         drops: drops(context),
         now_unix_ms: clock::unix_ms(),
         started_unix_ms: context.started_unix_ms,
@@ -226,15 +224,12 @@ fn add_unconnected(reply: &mut StatusReply, context: &Context<'_>) {
         let what = "members cannot connect to each other because a certificate has expired or is not yet valid".to_owned();
         reply.problems.insert(0, Problem { what, next_action: next_action.to_owned() });
     }
-    for (id, ways) in context.failed_links.iter().filter(|(id, _)| !absent.contains(id)) {
-        let what = match ways[..] {
-            [1] => format!(
-                "the first management link to member {id} has failed; the second link is in use"
-            ),
-            _ => format!(
-                "the second management link to member {id} has failed; the first link is in use"
-            ),
-        };
+    for (id, links) in context.failed_links.iter().filter(|(id, _)| !absent.contains(id)) {
+        let (failed, used) =
+            if links[..] == [1] { ("first", "second") } else { ("second", "first") };
+        let what = format!(
+            "the {failed} management link to member {id} has failed; the {used} link is in use"
+        );
         let next_action = "check the network of the failed link between the two members".to_owned();
         reply.problems.push(Problem { what, next_action });
     }
@@ -249,11 +244,7 @@ fn add_unconnected(reply: &mut StatusReply, context: &Context<'_>) {
 /// Returns the drop reasons with a nonzero count. Losses at the ports come first, so that other
 /// drops cannot hide a lack of workers or memory.
 fn drops(context: &Context<'_>) -> Vec<api::DropReason> {
-    let view = CountersView::new(context.counters);
-    let by_workers = DropReason::ALL.iter().map(|reason| drop_reason(*reason, view));
-    let mut drops = most_frequent(context.port_losses());
-    drops.extend(most_frequent(by_workers));
-    drops
+    [most_frequent(context.port_losses()), most_frequent(context.worker_drops())].concat()
 }
 
 fn most_frequent(drops: impl Iterator<Item = api::DropReason>) -> Vec<api::DropReason> {
@@ -335,14 +326,11 @@ fn member(
         () if reply.leader => Role::Candidate,
         () => Role::Standby,
     };
-    let address = context.config.cluster.members.iter().find(|peer| peer.id == reply.id.0);
+    let configured = context.config.cluster.members.iter().find(|peer| peer.id == reply.id.0);
+    let address = reply.address.clone().or_else(|| Some(configured?.address.to_string()));
     api::MemberInfo {
         member: reply.id.0,
-        address: reply
-            .address
-            .clone()
-            .or_else(|| address.map(|peer| peer.address.to_string()))
-            .unwrap_or_default(),
+        address: address.unwrap_or_default(),
         standing: match reply.standing {
             VotingStatus::Voter => "voter",
             VotingStatus::Learner => "learner",
@@ -373,8 +361,7 @@ fn member(
         guardian_problem: context
             .own_guardian
             .filter(|_| reply.this)
-            .and_then(<[_]>::first)
-            .cloned(),
+            .and_then(|it| it.first().cloned()),
     }
 }
 
@@ -419,10 +406,6 @@ fn refused_peer(peer: RefusedPeerReply, context: &Context<'_>) -> api::RefusedPe
         first_unix_ms: context.calendar.unix_ms(peer.first),
         last_unix_ms: context.calendar.unix_ms(peer.last),
     }
-}
-
-fn targets(replies: Vec<TargetReply>) -> Vec<api::Target> {
-    replies.into_iter().map(target).collect()
 }
 
 fn target(reply: TargetReply) -> api::Target {

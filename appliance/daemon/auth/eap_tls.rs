@@ -123,11 +123,8 @@ impl TlsServer {
     /// Queues the next step of a peer's handshake; its answer comes from [`Self::poll_answer`].
     pub fn submit(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, request: &Question) {
         self.now = now;
-        let pending = PendingRequest {
-            peer,
-            request: request.clone(),
-            deadline: now.plus_ms(IDLE_TIMEOUT_MS),
-        };
+        let deadline = now.plus_ms(IDLE_TIMEOUT_MS);
+        let pending = PendingRequest { peer, request: request.clone(), deadline };
         if request.conversation.is_none() {
             self.expire(now);
             let dropped = self.waiting.push(ike, Source::verified(peer.ip()), 1, pending);
@@ -234,11 +231,11 @@ impl Handshake {
         match self.fragments.receive(&request.eap).map_err(|_| CertificateFault::Tls)? {
             Received::Empty if !self.fragments.has_more() => return self.end(request, trust),
             Received::Empty | Received::Fragment => {}
-            Received::Complete(octets) => {
+            Received::Complete(bytes) => {
                 if let Some(fault) = self.fault {
                     return Err(fault);
                 }
-                self.process(peer, &octets)?;
+                self.process(peer, &bytes)?;
             }
         }
         let eap = self.fragments.request(&request.eap);
@@ -276,8 +273,8 @@ impl Handshake {
             read.map_err(|error| Error::General(error.to_string()))?;
             self.tls.process_new_packets()?;
         }
-        let is_newest = self.tls.protocol_version() == Some(ProtocolVersion::TLSv1_3);
-        if is_newest && !self.tls.is_handshaking() && !self.has_committed {
+        let is_tls13 = self.tls.protocol_version() == Some(ProtocolVersion::TLSv1_3);
+        if is_tls13 && !self.tls.is_handshaking() && !self.has_committed {
             self.has_committed = true;
             let written = self.tls.writer().write_all(SUCCESS_INDICATION);
             written.map_err(|error| Error::General(error.to_string()))?;
@@ -300,9 +297,8 @@ impl Handshake {
         let (user_name, path) =
             user.map_err(|error| fault_of(&server_config::to_tls_error(error)))?;
         let msk = Some(self.msk().ok_or(CertificateFault::Tls)?);
-        let config =
-            Authorization { certificate_path: path.to_bytes(), ..Authorization::default() };
-        Ok(Answer::Accept { msk, user_name: Some(user_name), terms: config })
+        let terms = Authorization { certificate_path: path.to_bytes(), ..Authorization::default() };
+        Ok(Answer::Accept { msk, user_name: Some(user_name), terms })
     }
 
     fn msk(&self) -> Option<SecretBytes> {

@@ -105,8 +105,8 @@ fn serve_tls(mut server: TlsServer, inbox: &Receiver<TlsMessage>, report: impl F
     loop {
         for message in first.take().into_iter().chain(inbox.try_iter().take(UNREAD_MAX)) {
             match message {
-                TlsMessage::Request(ike, peer, question) => {
-                    server.submit(clock::now(), ike, peer, &question)
+                TlsMessage::Request(ike, peer, request) => {
+                    server.submit(clock::now(), ike, peer, &request)
                 }
                 TlsMessage::Configure(connections, own) => server.configure(&connections, &own),
             }

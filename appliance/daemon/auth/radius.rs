@@ -60,7 +60,7 @@ pub struct RadiusSockets {
     unanswerable: VecDeque<u64>,
     /// The source addresses of the logins behind the outstanding Access-Requests.
     outstanding: FairTable<IkeSpi>,
-    /// Requests that wait for room in `asking`, each with its deadline.
+    /// Requests that wait for room in `outstanding`, each with its deadline.
     waiting: FairQueue<IkeSpi, (Nanos, SocketAddr, Question)>,
     accounting: AccountingQueue,
     unread: bool,
@@ -247,10 +247,7 @@ impl RadiusSockets {
             let socket = self.open(key)?;
             self.sockets.insert(key, socket);
         }
-        if let Some(socket) = self.sockets.get(&key) {
-            socket.send_to(&datagram.payload, datagram.server)?;
-        }
-        Ok(())
+        self.sockets[&key].send_to(&datagram.payload, datagram.server).map(drop)
     }
 
     fn open(&self, (number, is_v6): SocketKey) -> io::Result<UdpSocket> {

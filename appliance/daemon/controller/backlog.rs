@@ -46,13 +46,14 @@ pub(super) struct Backlog {
     queued_frames: [usize; 3],
     /// For each worker, the frames that no longer wait for an earlier command.
     frames: BTreeMap<u32, FrameQueues>,
-    dropped_frames: u64,
+    /// The number of frames that were dropped since the start because too many waited for a worker.
+    pub(super) dropped_frames: u64,
 }
 
 impl Backlog {
     /// Appends a command for the workers to the queue.
-    pub(super) fn push(&mut self, order: PendingCommand) {
-        if let PendingCommand::Command(_, command) = &order
+    pub(super) fn push(&mut self, pending: PendingCommand) {
+        if let PendingCommand::Command(_, command) = &pending
             && let Some(lane) = lane_of(command)
         {
             let waiting = &mut self.queued_frames[lane as usize];
@@ -62,7 +63,7 @@ impl Backlog {
             }
             *waiting += 1;
         }
-        self.commands.push_back(order);
+        self.commands.push_back(pending);
     }
 
     /// Queues a frame from a kernel port. Such a frame depends on no command.
@@ -100,8 +101,8 @@ impl Backlog {
         for (worker, frames) in self.frames.iter_mut().filter(|(_, frames)| !frames.is_empty()) {
             frames.flush(untaken(*worker), |frame| send_command(&mut give, *worker, frame));
         }
-        while let Some(order) = self.commands.pop_front() {
-            let outcome = match order {
+        while let Some(pending) = self.commands.pop_front() {
+            let outcome = match pending {
                 PendingCommand::Command(worker, command) => {
                     let frames = self.frames.entry(worker).or_default();
                     if let Some(lane) = lane_of(&command) {
@@ -112,10 +113,10 @@ impl Backlog {
                     }
                     give(PendingCommand::Command(worker, command)).map(|()| frames.record_command())
                 }
-                order => give(order),
+                pending => give(pending),
             };
-            if let Err(order) = outcome {
-                return self.commands.push_front(order);
+            if let Err(pending) = outcome {
+                return self.commands.push_front(pending);
             }
         }
     }
@@ -128,11 +129,6 @@ impl Backlog {
     pub(super) fn is_ike_congested(&self) -> bool {
         let released: usize = self.frames.values().map(|frames| frames.waiting(Lane::Ike)).sum();
         released + self.queued_frames[Lane::Ike as usize] >= IKE_CONGESTED
-    }
-
-    /// Returns the number of frames that were dropped since the start because too many waited.
-    pub(super) const fn dropped_frames(&self) -> u64 {
-        self.dropped_frames
     }
 
     /// Returns whether more than [`WAITING_MAX`] commands are waiting.

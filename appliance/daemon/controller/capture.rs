@@ -6,7 +6,7 @@ use crate::common::clock;
 use crate::daemon::api::{CaptureParams, refusal};
 use holdfast_api::{CaptureInterface, CapturePage, CapturedPacket, FailureKind, ResponseKind};
 use holdfast_datapath::{CaptureReader, Captured, WorkerCommand, tap};
-use holdfast_packet::{Nanos, Side};
+use holdfast_packet::Side;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The total size of all workers' capture buffers, in bytes. It takes a millisecond to allocate,
@@ -37,26 +37,17 @@ impl Controller {
         self.end_capture_without_reader();
         let workers = self.parts.workers.count();
         let Some(client) = self.parts.server.client_of_request(request) else {
-            return refusal(
-                FailureKind::Failed,
-                "the client that requested the capture has disconnected",
-                "",
-            );
+            let message = "the client that requested the capture has disconnected";
+            return refusal(FailureKind::Failed, message, "");
         };
         if workers == 0 {
-            let (message, next_action) = (
-                "this member is a witness and has no data ports to capture on",
-                "run the capture on another member",
-            );
-            return refusal(FailureKind::Usage, message, next_action);
+            let message = "this member is a witness and has no data ports to capture on";
+            return refusal(FailureKind::Usage, message, "run the capture on another member");
         }
         if self.capture.is_some() {
             let next_action = "stop the other capture, or wait until it has finished";
-            return refusal(
-                FailureKind::Degraded,
-                "another packet capture is already running on this member",
-                next_action,
-            );
+            let message = "another packet capture is already running on this member";
+            return refusal(FailureKind::Degraded, message, next_action);
         }
         let room =
             WAITING_BYTES_MAX / params.snap_len.max(1) / usize::try_from(workers).unwrap_or(1);
@@ -77,8 +68,8 @@ impl Controller {
 
     /// Returns the next page of captured packets.
     pub(super) fn next_captured(&mut self, request: u64) -> ResponseKind {
-        let asker = self.parts.server.client_of_request(request);
-        let Some(capture) = self.capture.as_ref().filter(|capture| Some(capture.client) == asker)
+        let client = self.parts.server.client_of_request(request);
+        let Some(capture) = self.capture.as_ref().filter(|capture| Some(capture.client) == client)
         else {
             let message = "this client has no packet capture in progress";
             return refusal(FailureKind::Usage, message, "start a capture first");
@@ -93,12 +84,8 @@ impl Controller {
                 Side::Outside => traffic.outside.device.clone(),
                 Side::Inside => traffic.inside.device.clone(),
             });
-            CaptureInterface {
-                name: side.name().to_owned(),
-                device: device.unwrap_or_default(),
-                copied,
-                missed,
-            }
+            let name = side.name().to_owned();
+            CaptureInterface { name, device: device.unwrap_or_default(), copied, missed }
         };
         ResponseKind::Capture(CapturePage {
             packets,
@@ -143,9 +130,8 @@ impl Capture {
     }
 
     fn packet(&self, captured: &Captured) -> CapturedPacket {
-        let Nanos(at) = captured.at;
         CapturedPacket {
-            unix_ns: at.saturating_add(self.unix_offset_ns),
+            unix_ns: captured.at.0.saturating_add(self.unix_offset_ns),
             interface: u32::try_from(captured.side.index()).unwrap_or(0),
             sent: captured.sent,
             length: u32::try_from(captured.len).unwrap_or(u32::MAX),

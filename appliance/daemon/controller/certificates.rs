@@ -27,9 +27,9 @@ pub(super) struct CertificateReader {
 
 impl Default for CertificateReader {
     fn default() -> Self {
-        // The channel holds at most READINGS_MAX results.
-        let (report, reports) = unbounded();
-        Self { report, results: reports, in_progress: 0, problem: None }
+        // The channel holds at most RELOADS_MAX results.
+        let (report, results) = unbounded();
+        Self { report, results, in_progress: 0, problem: None }
     }
 }
 
@@ -49,11 +49,8 @@ impl Controller {
         if reader.in_progress < RELOADS_MAX && thread.spawn(read).is_ok() {
             reader.in_progress = reader.in_progress.saturating_add(1);
         } else {
-            self.report_certificates(
-                request_id,
-                Err("too many certificate reloads are in progress, or holdfastd cannot start a thread to read the certificate files"
-                    .to_owned()),
-            );
+            let problem = "too many certificate reloads are in progress, or holdfastd cannot start a thread to read the certificate files";
+            self.report_certificates(request_id, Err(problem.to_owned()));
         }
     }
 
@@ -76,8 +73,8 @@ impl Controller {
         if credentials.cluster_seed("configuration") != self.parts.settings_seed {
             return Err("the CA certificates in `cluster.ca` belong to another cluster".to_owned());
         }
-        if let Some(notices) = &mut self.parts.agents {
-            notices.set_credentials(credentials.clone());
+        if let Some(agents) = &mut self.parts.agents {
+            agents.set_credentials(credentials.clone());
         }
         self.parts.transport.set_credentials(&credentials);
         Ok("the new certificates are in use on this member")
@@ -92,13 +89,10 @@ impl Controller {
             ),
         }
         let Some(request_id) = request_id else { return };
+        let next_action = "fix the problem and try again; the previous certificates stay in use";
         let answer = match outcome {
             Ok(what) => ResponseKind::Done(Done { operation: 0, text: what.to_owned() }),
-            Err(problem) => refusal(
-                FailureKind::Failed,
-                &problem,
-                "fix the problem and try again; the previous certificates stay in use",
-            ),
+            Err(problem) => refusal(FailureKind::Failed, &problem, next_action),
         };
         self.parts.server.answer(clock::now(), request_id, answer);
     }

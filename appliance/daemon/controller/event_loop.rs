@@ -3,6 +3,7 @@
 use super::{
     AGENTS_FIRST, KERNEL_FIRST, KernelPorts, RADIUS_FIRST, SERVER_FIRST, TRANSPORT_FIRST, WAKE,
 };
+use crate::common::pki::Credentials;
 use crate::common::socket_access::group_of;
 use crate::common::transport::{Addresses, RedundantTransport};
 use crate::config::{ClusterMember, Config};
@@ -72,7 +73,7 @@ impl EventLoop {
     pub fn agent_listener(
         &self,
         config: &Config,
-        credentials: crate::common::pki::Credentials,
+        credentials: Credentials,
     ) -> io::Result<Option<AgentListener>> {
         let Some(traffic) = &config.traffic else { return Ok(None) };
         let Some(address) = traffic.agent_listen_address else { return Ok(None) };
@@ -111,19 +112,16 @@ impl EventLoop {
     pub fn transport(
         &self,
         config: &Config,
-        credentials: crate::common::pki::Credentials,
+        credentials: Credentials,
     ) -> io::Result<RedundantTransport> {
         let own = config.member.id;
-        let way = |address: fn(&ClusterMember) -> Option<SocketAddr>| {
-            let mut others: BTreeMap<u64, SocketAddr> = config
-                .cluster
-                .members
-                .iter()
-                .filter_map(|member| Some((member.id, address(member)?)))
-                .collect();
+        let link = |address: fn(&ClusterMember) -> Option<SocketAddr>| {
+            let members = config.cluster.members.iter();
+            let mut others: BTreeMap<u64, SocketAddr> =
+                members.filter_map(|member| Some((member.id, address(member)?))).collect();
             Addresses { own: others.remove(&own), others }
         };
-        let (first, second) = (way(|member| Some(member.address)), way(|it| it.second_address));
+        let (first, second) = (link(|member| Some(member.address)), link(|it| it.second_address));
         let registry = self.poll.registry().try_clone()?;
         RedundantTransport::new(own, first, second, credentials, registry, TRANSPORT_FIRST)
     }

@@ -58,9 +58,8 @@ impl EventLog {
             return;
         }
         self.period_ends = now.plus_ms(PERIOD_MS);
-        for KindCounts { omitted: left_out, last, .. } in
-            self.kinds.drain(..).filter(|kind| kind.omitted > 0)
-        {
+        let limited = self.kinds.drain(..).filter(|kind| kind.omitted > 0);
+        for KindCounts { omitted: left_out, last, .. } in limited {
             tracing::info!(
                 event = "more_of_a_kind",
                 left_out,
@@ -122,18 +121,12 @@ fn log(event: &MemberEvent) {
             detected_in_ms,
             "{event}"
         ),
-        MemberEvent::NoSuccessor { address, missing } => tracing::warn!(
-            event = "no_successor",
-            address = %address,
-            missing,
-            "{event}"
-        ),
-        MemberEvent::SuccessorReady { address, ready } => tracing::info!(
-            event = "successor_ready",
-            address = %address,
-            ready,
-            "{event}"
-        ),
+        MemberEvent::NoSuccessor { address, missing } => {
+            tracing::warn!(event = "no_successor", %address, missing, "{event}");
+        }
+        MemberEvent::SuccessorReady { address, ready } => {
+            tracing::info!(event = "successor_ready", %address, ready, "{event}");
+        }
         MemberEvent::LeaderChanged { term, leader } => tracing::info!(
             event = "leader_changed",
             term,
@@ -142,17 +135,17 @@ fn log(event: &MemberEvent) {
         ),
         MemberEvent::SaEstablished { spi, ike, connection, peer } => tracing::info!(
             event = "sa_established",
-            spi = %spi,
+            %spi,
             ike_spi = %ike,
             connection,
-            peer = %peer,
+            %peer,
             "{event}"
         ),
         MemberEvent::SaRemoved { spi } => {
-            tracing::info!(event = "sa_removed", spi = %spi, "{event}");
+            tracing::info!(event = "sa_removed", %spi, "{event}");
         }
         MemberEvent::SaRenewing { spi, urgent } => {
-            tracing::info!(event = "sa_renewing", spi = %spi, urgent, "{event}");
+            tracing::info!(event = "sa_renewing", %spi, urgent, "{event}");
         }
         MemberEvent::KeyRead { connection, reading } => {
             tracing::info!(event = "key_read", connection, reading, "{event}");
@@ -164,37 +157,31 @@ fn log(event: &MemberEvent) {
             tracing::warn!(event = "not_dialled", connection, peer = %address, reason, "{event}");
         }
         MemberEvent::SequenceEnd { spi } => {
-            tracing::warn!(event = "sequence_end", spi = %spi, "{event}");
+            tracing::warn!(event = "sequence_end", %spi, "{event}");
         }
         MemberEvent::VolumeSpent { spi } => {
-            tracing::warn!(event = "volume_spent", spi = %spi, "{event}");
+            tracing::warn!(event = "volume_spent", %spi, "{event}");
         }
-        MemberEvent::TargetUp { target, name, mac } => {
-            tracing::info!(
-                event = "target_up",
-                target_id = target.0,
-                target_name = name,
-                mac = %mac,
-                "{event}"
-            );
-        }
-        MemberEvent::TargetDown { target, name } => {
-            tracing::warn!(
-                event = "target_down",
-                target_id = target.0,
-                target_name = name,
-                "{event}"
-            );
-        }
-        MemberEvent::TargetDraining { target, name, draining } => {
-            tracing::info!(
-                event = "target_draining",
-                target_id = target.0,
-                target_name = name,
-                draining,
-                "{event}"
-            );
-        }
+        MemberEvent::TargetUp { target, name, mac } => tracing::info!(
+            event = "target_up",
+            target_id = target.0,
+            target_name = name,
+            %mac,
+            "{event}"
+        ),
+        MemberEvent::TargetDown { target, name } => tracing::warn!(
+            event = "target_down",
+            target_id = target.0,
+            target_name = name,
+            "{event}"
+        ),
+        MemberEvent::TargetDraining { target, name, draining } => tracing::info!(
+            event = "target_draining",
+            target_id = target.0,
+            target_name = name,
+            draining,
+            "{event}"
+        ),
         MemberEvent::TargetVacated { target, .. } => {
             tracing::warn!(event = "target_vacated", target, target_name = target, "{event}");
         }
@@ -234,7 +221,7 @@ fn log(event: &MemberEvent) {
             "{event}"
         ),
         MemberEvent::AddressClaimed { address, by, .. } => {
-            tracing::warn!(event = "address_claimed", address = %address, by = %by, "{event}");
+            tracing::warn!(event = "address_claimed", %address, %by, "{event}");
         }
         MemberEvent::HealthChanged { fault, present: true } => {
             tracing::warn!(event = "member_unhealthy", %fault, "{event}");
@@ -251,16 +238,14 @@ fn log(event: &MemberEvent) {
         MemberEvent::HandoverFailed { to, .. } => {
             tracing::warn!(event = "handover_failed", to = to.0, "{event}");
         }
-        MemberEvent::HandoverDone { owner, took_us, passed_on_us, frames } => {
-            tracing::info!(
-                event = "handover_done",
-                to = owner.member.0,
-                took_us,
-                passed_on_us,
-                frames,
-                "{event}"
-            );
-        }
+        MemberEvent::HandoverDone { owner, took_us, passed_on_us, frames } => tracing::info!(
+            event = "handover_done",
+            to = owner.member.0,
+            took_us,
+            passed_on_us,
+            frames,
+            "{event}"
+        ),
         MemberEvent::PeerRefused(refused) => tracing::warn!(
             event = "peer_refused",
             peer = %refused.peer,

@@ -89,7 +89,7 @@ trait Work {
 
 /// The scheduler that divides the controller's time between worker events and the frames that
 /// workers pass up.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Intake {
     /// The worker whose events are served next.
     next_worker: u32,
@@ -112,7 +112,7 @@ struct Queue {
 }
 
 /// The CPU time that the controller may still spend on frames that workers pass up to it (punts).
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct Allowance {
     share: i64,
     credit_ns: i64,
@@ -124,21 +124,9 @@ struct Allowance {
 
 impl Intake {
     pub(super) fn new() -> Self {
-        let allowance = Allowance {
-            share: SHARE_MAX,
-            credit_ns: CREDIT_MAX_NS,
-            credited_at: Nanos::ZERO,
-            paused_until: None,
-            window: (Nanos::ZERO, Nanos::ZERO),
-        };
-        Self {
-            next_worker: 0,
-            last_event_at: None,
-            poll_at: None,
-            queues: [Queue::default(); QUEUES],
-            allowance,
-            unfinished_at: None,
-        }
+        let allowance =
+            Allowance { share: SHARE_MAX, credit_ns: CREDIT_MAX_NS, ..Allowance::default() };
+        Self { allowance, ..Self::default() }
     }
 
     /// Returns the time at which the controller must run its event loop again, even if nothing

@@ -10,7 +10,7 @@
 //! address that moves with the ownership, because the kernel would then answer IPsec peers. Workers
 //! transmit only kernel frames that claim no other addresses.
 
-use crate::common::os::{Tap, TapAddress, open_tap};
+use crate::common::os::{TapAddress, open_tap};
 use crate::config::Traffic;
 use crate::daemon::platform::route::RouteKeeper;
 use holdfast_cluster::Epoch;
@@ -18,6 +18,7 @@ use holdfast_datapath::PortMacs;
 use holdfast_packet::{MacAddr, Side, arp, ethernet, ipv4};
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
@@ -36,7 +37,7 @@ pub struct KernelPorts {
 
 #[derive(Debug)]
 struct KernelPort {
-    file: Tap,
+    file: File,
     own: Ipv4Addr,
     mac: MacAddr,
     /// Whether there may be unread frames that no poll event will signal.
@@ -76,9 +77,7 @@ impl KernelPorts {
             let token = Token(first + side.index());
             registry.register(&mut SourceFd(&file.as_raw_fd()), token, Interest::READABLE)?;
             let route = RouteKeeper::start(moving, name.clone(), (own, network.length()))?;
-            if let Some(place) = ports.ports.get_mut(side.index()) {
-                *place = Some(KernelPort { file, own, mac, has_more: false, route });
-            }
+            ports.ports[side.index()] = Some(KernelPort { file, own, mac, has_more: false, route });
         }
         Ok(ports)
     }
@@ -128,14 +127,13 @@ impl KernelPorts {
     /// Reads a limited number of frames that the kernel has sent, for a worker to transmit.
     pub fn frames(&mut self) -> Vec<(Side, Box<[u8]>)> {
         let mut frames = Vec::new();
-        for side in Side::ALL {
-            let port = self.ports.get_mut(side.index()).and_then(Option::as_mut);
-            let Some(port) = port.filter(|port| port.has_more) else { continue };
-            let mut room = [0; FRAME_MAX];
+        for (side, port) in Side::ALL.into_iter().zip(&mut self.ports) {
+            let Some(port) = port.as_mut().filter(|port| port.has_more) else { continue };
+            let mut buffer = [0; FRAME_MAX];
             for _ in 0..FRAMES_PER_CALL {
-                match port.file.read(&mut room) {
+                match port.file.read(&mut buffer) {
                     Ok(len) if len > 0 => {
-                        let frame = room.get(..len).unwrap_or_default();
+                        let frame = buffer.get(..len).unwrap_or_default();
                         if ethernet::View::parse(frame).is_ok_and(|it| it.source() == port.mac) {
                             frames.push((side, Box::from(frame)));
                         }

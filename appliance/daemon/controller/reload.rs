@@ -88,17 +88,13 @@ pub(super) struct FileEdits {
     /// The settings that the configuration file lacks, and that are removed only when an operator
     /// asks for a reload.
     held: Names,
-    at_next_start: Vec<String>,
+    /// The member-specific sections of the configuration file whose edits need a restart.
+    pub(super) at_next_start: Vec<String>,
     /// The problems found in the active cluster-wide configuration.
     faults: Vec<Problem>,
 }
 
 impl FileEdits {
-    /// Returns the member-specific sections whose edits need a restart.
-    pub(super) fn at_next_start(&self) -> &[String] {
-        &self.at_next_start
-    }
-
     /// Keeps the first problems of the active configuration for `status`, and counts the others.
     pub(super) fn set_faults(&mut self, faults: Vec<crate::config::Problem>) {
         let omitted = faults.len().saturating_sub(FAULTS_SHOWN);
@@ -149,15 +145,11 @@ impl Controller {
     pub(super) fn retry_file_edits(&mut self, now: Nanos) {
         let FileEdits { waiters, refusal: problem, retry_at, .. } = &mut self.file_edits;
         for waiter in waiters.extract_if(.., |waiter| waiter.deadline <= now) {
-            let why = problem
-                .as_ref()
-                .map_or("the configuration reload has not finished in time", |it| &it.what);
+            let late = "the configuration reload has not finished in time";
+            let why = problem.as_ref().map_or(late, |problem| &problem.what);
             let next_action = "this member keeps retrying; check the result with `holdfast status`";
-            self.parts.server.answer(
-                now,
-                waiter.request_id,
-                refusal(FailureKind::Failed, why, next_action),
-            );
+            let answer = refusal(FailureKind::Failed, why, next_action);
+            self.parts.server.answer(now, waiter.request_id, answer);
         }
         if retry_at.is_some_and(|due| due <= now) {
             self.apply_file_edits();

@@ -46,15 +46,15 @@ impl Controller {
         let Some(guardian) = &mut self.parts.guardian else { return };
         let member = &self.parts.member;
         let configured = &self.parts.config.cluster.members;
-        let ways = |id: u64, first: SocketAddr| {
+        let addresses = |id: u64, first: SocketAddr| {
             let second =
                 configured.iter().find(|peer| peer.id == id).and_then(|it| it.second_address);
             [first].into_iter().chain(second).collect()
         };
-        let know = others
+        let supporting = others
             .iter()
             .filter(|(id, _)| all_accept || member.supports_crash_reports(MemberId(**id)));
-        let others = know.map(|(id, first)| (*id, ways(*id, *first))).collect();
+        let others = supporting.map(|(id, first)| (*id, addresses(*id, *first))).collect();
         if let Err(error) = guardian.write_members(others) {
             tracing::warn!(%error, "cannot pass the list of members to the guardian (crash monitor); a crash of this daemon may be detected later");
         }
@@ -75,11 +75,10 @@ impl Controller {
     }
 
     pub(super) fn restore_log_level(&mut self, now: Nanos) {
-        if self.log_level_expires.is_some_and(|until| until <= now) {
-            self.log_level_expires = None;
-            if let Err(error) = self.parts.log.set_filter(None) {
-                tracing::warn!(error, "cannot restore the configured log level");
-            }
+        if self.log_level_expires.take_if(|until| *until <= now).is_some()
+            && let Err(error) = self.parts.log.set_filter(None)
+        {
+            tracing::warn!(error, "cannot restore the configured log level");
         }
     }
 }

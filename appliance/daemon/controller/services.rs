@@ -24,11 +24,8 @@ impl ServiceReports {
         let Ok(service) = Service::try_from(report.service) else {
             let next_action =
                 "restart holdfastd, so that it runs the same release as the helper service";
-            return refusal(
-                FailureKind::Usage,
-                "holdfastd received a status report from a Holdfast helper service that this release does not know",
-                next_action,
-            );
+            let message = "holdfastd received a status report from a Holdfast helper service that this release does not know";
+            return refusal(FailureKind::Usage, message, next_action);
         };
         report.problems.truncate(PROBLEMS_MAX);
         self.0.insert(service, (now.plus_ms(REPORT_VALID_MS), report.problems));

@@ -12,15 +12,15 @@ impl Controller {
     /// Takes one result of the threads that read settings. A result may be large, so each iteration
     /// of the event loop takes only one.
     pub(super) fn handle_settings_result(&mut self) -> Result<(), ControllerError> {
-        if let Some(reports) = self.parts.settings.poll_report() {
+        if let Some(result) = self.parts.settings.poll_report() {
             self.has_pending_work = true;
-            return self.handle_parsed_settings(reports);
+            return self.handle_parsed_settings(result);
         }
         let Some((id, translated)) = self.parts.settings.translator.poll() else { return Ok(()) };
         self.has_pending_work = true;
         let answer = match translated {
-            Translated::Change(Ok(wish)) => {
-                let request = OperatorRequest::ChangeSettings(Box::new(wish));
+            Translated::Change(Ok(change)) => {
+                let request = OperatorRequest::ChangeSettings(Box::new(change));
                 return self.handle(Input::Operator { id, request });
             }
             Translated::Change(Err(why)) => refusal(
@@ -47,9 +47,9 @@ impl Controller {
             self.review_file();
         }
         if let (ReadingPurpose::InForce(_), Ok(shared)) = (purpose, &outcome) {
-            if let Some(notices) = &mut self.parts.agents {
+            if let Some(agents) = &mut self.parts.agents {
                 let targets = shared.targets.iter().map(|it| (it.name.clone(), it.id.0));
-                notices.set_targets(targets.collect());
+                agents.set_targets(targets.collect());
             }
             self.parts.radius.set_servers(shared.radius.clone());
             self.parts.checker.set_targets(&shared.targets);
@@ -71,7 +71,7 @@ impl Controller {
         mut reply: Box<SettingsReply>,
         with_keys: bool,
     ) {
-        reply.at_next_start.extend_from_slice(self.file_edits.at_next_start());
+        reply.at_next_start.extend_from_slice(&self.file_edits.at_next_start);
         self.translate(id, Job::Show { reply, with_keys });
     }
 

@@ -3,9 +3,8 @@
 //! An iteration that lasts as long as the lease causes a failover. The two times show whether the
 //! thread was busy, or was waiting for a CPU or for a paused machine.
 
-use crate::common::clock;
+use crate::common::clock::{self, thread_cpu_time};
 use holdfast_packet::Nanos;
-use rustix::time::{ClockId, clock_gettime};
 
 /// The start times of the current iteration.
 #[derive(Debug, Clone, Copy)]
@@ -33,15 +32,4 @@ impl Stopwatch {
             );
         }
     }
-}
-
-/// Returns the CPU time of the calling thread.
-pub(super) fn thread_cpu_time() -> Nanos {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
-    Nanos(
-        seconds
-            .saturating_mul(1_000_000_000)
-            .saturating_add(u64::try_from(time.tv_nsec).unwrap_or(0)),
-    )
 }

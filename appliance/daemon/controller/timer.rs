@@ -10,6 +10,7 @@ use rustix::time::{
 };
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::Duration;
 
 /// A one-shot timer that fires at an absolute time of [`crate::common::clock::now`].
 #[derive(Debug)]
@@ -33,11 +34,9 @@ impl Timer {
         }
         // Zero would disarm the timer, and 1 ns is equally in the past.
         let moment = deadline.map_or(0, |deadline| deadline.0.max(1));
-        let it_value = Timespec {
-            tv_sec: i64::try_from(moment / 1_000_000_000).unwrap_or(i64::MAX),
-            tv_nsec: i64::try_from(moment % 1_000_000_000).unwrap_or(0),
-        };
-        let it_interval = Timespec { tv_sec: 0, tv_nsec: 0 };
+        let it_value =
+            Timespec::try_from(Duration::from_nanos(moment)).map_err(io::Error::other)?;
+        let it_interval = Timespec::default();
         let flags = TimerfdTimerFlags::ABSTIME;
         timerfd_settime(&self.descriptor, flags, &Itimerspec { it_interval, it_value })?;
         self.armed = deadline;

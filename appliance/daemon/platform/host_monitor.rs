@@ -2,13 +2,11 @@
 //! a BGP session if the common address is routed. The controller only reads the results, because
 //! reading `/proc` can block.
 
-use std::fs;
-use std::io;
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::thread;
 use std::time::Duration;
+use std::{fs, io, thread};
 
 /// The interval between two checks. Listing the TCP connections of a large host takes milliseconds.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -29,12 +29,11 @@ use holdfast_cluster::Epoch;
 use rustix::net::netdevice::name_to_index;
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, recv, sendto, socket};
-use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 /// The highest metric that routing daemons pass on. FRR reserves the most significant byte.
 const METRIC_MAX: u32 = (1 << 24) - 1;
@@ -96,17 +95,17 @@ impl RouteKeeper {
         interface: String,
         own: (Ipv4Addr, u8),
     ) -> io::Result<Self> {
-        let (commands, taken) = channel();
+        let (commands, received) = channel();
         let (alive, keeper) = channel();
         let (name, routes) = (interface.clone(), commands.clone());
         thread::Builder::new()
             .name("holdfast-address".into())
             .spawn(move || maintain_address(&name, own, &keeper, &routes))?;
         let body = move || {
-            maintain_routes(&taken, SETTLING_TIME, |command, metric| {
+            maintain_routes(&received, SETTLING_TIME, |message_type, metric| {
                 for to in &moving {
                     if let Err(error) =
-                        change(&interface, |index| request(command, *to, index, metric))
+                        change(&interface, |index| request(message_type, *to, index, metric))
                     {
                         tracing::error!(event = "route", common = %to, interface, %error, "cannot update the kernel \
                             route for the common address");
@@ -182,12 +181,12 @@ fn maintain_routes(
     settling_time: Duration,
     mut apply: impl FnMut(u16, u32),
 ) {
-    let mut standing = None;
+    let mut installed = None;
     loop {
         let wanted = match commands.recv_timeout(settling_time) {
             Ok(RouteCommand::Own(epoch)) => epoch.map(metric),
-            Ok(RouteCommand::Restore) => standing,
-            Err(RecvTimeoutError::Timeout) if standing.is_some_and(|it| it != METRIC_MAX) => {
+            Ok(RouteCommand::Restore) => installed,
+            Err(RecvTimeoutError::Timeout) if installed.is_some_and(|it| it != METRIC_MAX) => {
                 Some(METRIC_MAX)
             }
             Err(RecvTimeoutError::Timeout) => continue,
@@ -197,10 +196,10 @@ fn maintain_routes(
         if let Some(metric) = wanted {
             apply(NEW_ROUTE, metric);
         }
-        if let Some(metric) = standing.filter(|it| Some(*it) != wanted) {
+        if let Some(metric) = installed.filter(|it| Some(*it) != wanted) {
             apply(DELETE_ROUTE, metric);
         }
-        standing = wanted;
+        installed = wanted;
     }
 }
 

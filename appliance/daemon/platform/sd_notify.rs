@@ -20,7 +20,8 @@ pub(crate) struct ServiceManager {
     keep_alive_interval_ms: Option<u64>,
     next_keep_alive: Nanos,
     next_extension: Option<Nanos>,
-    reported_ready: bool,
+    /// Whether `READY=1` has been sent to the service manager.
+    pub(crate) reported_ready: bool,
 }
 
 impl ServiceManager {
@@ -29,9 +30,9 @@ impl ServiceManager {
         let socket = env::var("NOTIFY_SOCKET").ok().and_then(|name| connect(&name));
         let number = |name| env::var(name).ok()?.parse::<u64>().ok();
         let is_meant = number("WATCHDOG_PID").is_none_or(|id| id == u64::from(std::process::id()));
-        let patience_us = number("WATCHDOG_USEC").filter(|_| is_meant);
+        let timeout_us = number("WATCHDOG_USEC").filter(|_| is_meant);
         // Send three keep-alives per watchdog timeout, so that one may be late.
-        let keep_alive_interval_ms = patience_us.map(|patience_us| (patience_us / 3_000).max(1));
+        let keep_alive_interval_ms = timeout_us.map(|timeout_us| (timeout_us / 3_000).max(1));
         Self { socket, keep_alive_interval_ms, ..Self::default() }
     }
 
@@ -59,18 +60,14 @@ impl ServiceManager {
         }
     }
 
-    pub(crate) const fn reported_ready(&self) -> bool {
-        self.reported_ready
-    }
-
     /// Reports that the member is shutting down.
     pub(crate) fn stopping(&self) {
         self.notify("STOPPING=1");
     }
 
-    fn notify(&self, word: &str) {
+    fn notify(&self, message: &str) {
         // The send never blocks. If a keep-alive is dropped, the next one replaces it.
-        let _sent = self.socket.as_ref().map(|socket| socket.send(word.as_bytes()));
+        let _sent = self.socket.as_ref().map(|socket| socket.send(message.as_bytes()));
     }
 }
 
@@ -99,9 +96,9 @@ mod tests {
         manager.ready();
         manager.keep_alive(Nanos::from_secs(100));
         let received = std::iter::from_fn(|| {
-            let mut word = [0; 64];
-            let length = systemd.recv(&mut word).ok()?;
-            Some(String::from_utf8_lossy(&word[..length]).into_owned())
+            let mut message = [0; 64];
+            let length = systemd.recv(&mut message).ok()?;
+            Some(String::from_utf8_lossy(&message[..length]).into_owned())
         });
         assert_eq!(received.collect::<Vec<_>>(), [EXTENSION, EXTENSION, "READY=1"]);
     }

@@ -63,11 +63,11 @@ impl AppliedFile {
     /// Returns the edits since the file was last applied that are not in force yet. There are none
     /// if it was never applied.
     fn all_edits(&self, file: &SettingMap, in_force: Option<&SettingMap>) -> Edits {
-        let Some(taken) = &self.record else { return Edits::new() };
+        let Some(record) = &self.record else { return Edits::new() };
         let of_file =
-            file.iter().filter(|(name, it)| taken.file.get(*name) != Some(&self.digest(it)));
+            file.iter().filter(|(name, it)| record.file.get(*name) != Some(&self.digest(it)));
         let of_file = of_file.map(|(name, it)| (name.clone(), Some(it.text().clone())));
-        let gone = taken.file.keys().filter(|name| !file.contains_key(*name));
+        let gone = record.file.keys().filter(|name| !file.contains_key(*name));
         let all = of_file.chain(gone.map(|name| (name.clone(), None)));
         let Some(in_force) = in_force else { return all.collect() };
         all.filter(|(name, to)| in_force.get(name).map(Setting::text) != to.as_ref()).collect()
@@ -81,11 +81,8 @@ impl AppliedFile {
             let before = in_force.and_then(|all| all.get(name)).map(options);
             before.is_some_and(|before| after.len() < before.len() && after.is_subset(&before))
         };
-        self.all_edits(file, in_force)
-            .into_iter()
-            .map(|(name, _)| name)
-            .filter(is_removal)
-            .collect()
+        let edits = self.all_edits(file, in_force);
+        edits.into_iter().map(|(name, _)| name).filter(is_removal).collect()
     }
 
     /// Returns the edits of the configuration file that the cluster has not applied yet, except
@@ -102,8 +99,8 @@ impl AppliedFile {
     ) -> Result<Edits, Vec<String>> {
         let mut all = self.all_edits(file, in_force);
         all.retain(|(name, _)| !held.contains(name));
-        let Some((taken, in_force)) = self.record.as_ref().zip(in_force) else { return Ok(all) };
-        let then = taken.in_force.as_ref();
+        let Some((record, in_force)) = self.record.as_ref().zip(in_force) else { return Ok(all) };
+        let then = record.in_force.as_ref();
         let is_overtaken = |name: &&String| {
             let now = in_force.get(*name).map(|it| self.digest(it));
             then.is_some_and(|then| then.get(*name) != now.as_ref())
@@ -211,15 +208,15 @@ mod tests {
     fn file_edits_are_the_differences_from_the_last_applied_version() {
         let dir = tempfile::tempdir().unwrap();
         let first = file(&[("connection.a \"b\"\n", "psk = \"hush\""), ("takeover.idle_s", "1")]);
-        let mut taken = AppliedFile::load(dir.path(), 7);
-        assert_eq!(taken.edits_of(&first, None, NONE), Ok(vec![]), "nothing is known yet");
-        taken.mark_applied(&first, None, NONE).unwrap();
-        taken.follow(&first, &first).unwrap();
+        let mut record = AppliedFile::load(dir.path(), 7);
+        assert_eq!(record.edits_of(&first, None, NONE), Ok(vec![]), "nothing is known yet");
+        record.mark_applied(&first, None, NONE).unwrap();
+        record.follow(&first, &first).unwrap();
 
-        let taken = AppliedFile::load(dir.path(), 7);
-        assert_eq!(taken.edits_of(&first, Some(&first), NONE), Ok(vec![]));
+        let record = AppliedFile::load(dir.path(), 7);
+        assert_eq!(record.edits_of(&first, Some(&first), NONE), Ok(vec![]));
         let second = file(&[("takeover.idle_s", "2"), ("target.new", "x")]);
-        let edits = taken.edits_of(&second, Some(&first), NONE).unwrap();
+        let edits = record.edits_of(&second, Some(&first), NONE).unwrap();
         let gone = ("connection.a \"b\"\n", false);
         assert_eq!(names(&edits), [("takeover.idle_s", true), ("target.new", true), gone]);
         let text = fs::read_to_string(dir.path().join(FILE)).unwrap();
@@ -229,36 +226,36 @@ mod tests {
     #[test]
     fn a_stale_file_does_not_undo_cluster_wide_changes() {
         let dir = tempfile::tempdir().unwrap();
-        let mut taken = AppliedFile::load(dir.path(), 7);
+        let mut record = AppliedFile::load(dir.path(), 7);
         let first = file(&[("connection.a", "old key"), ("target.x", "1")]);
-        taken.mark_applied(&first, None, NONE).unwrap();
-        taken.follow(&first, &first).unwrap();
+        record.mark_applied(&first, None, NONE).unwrap();
+        record.follow(&first, &first).unwrap();
         // An entry is added to the file and applied by a command. Another command then removes it.
         let written =
             file(&[("connection.a", "old key"), ("connection.b", "b"), ("target.x", "1")]);
-        taken.follow(&written, &written).unwrap();
-        taken.follow(&written, &first).unwrap();
-        assert_eq!(taken.edits_of(&written, Some(&first), NONE), Ok(vec![]));
+        record.follow(&written, &written).unwrap();
+        record.follow(&written, &first).unwrap();
+        assert_eq!(record.edits_of(&written, Some(&first), NONE), Ok(vec![]));
 
         // A key is replaced by a command, then another line of the same entry is edited in the old
         // file.
         let replaced = file(&[("connection.a", "new key"), ("target.x", "1")]);
-        taken.follow(&first, &replaced).unwrap();
-        assert_eq!(taken.edits_of(&first, Some(&replaced), NONE), Ok(vec![]));
+        record.follow(&first, &replaced).unwrap();
+        assert_eq!(record.edits_of(&first, Some(&replaced), NONE), Ok(vec![]));
         let edited = file(&[("connection.a", "old key, esn"), ("target.x", "2")]);
         assert_eq!(
-            taken.edits_of(&edited, Some(&replaced), NONE),
+            record.edits_of(&edited, Some(&replaced), NONE),
             Err(vec!["connection.a".to_owned()])
         );
         let edited = file(&[("connection.a", "old key"), ("target.x", "2")]);
         assert_eq!(
-            names(&taken.edits_of(&edited, Some(&replaced), NONE).unwrap()),
+            names(&record.edits_of(&edited, Some(&replaced), NONE).unwrap()),
             [("target.x", true)]
         );
-        taken.mark_applied(&edited, None, NONE).unwrap();
+        record.mark_applied(&edited, None, NONE).unwrap();
         let edited = file(&[("connection.a", "old key, esn"), ("target.x", "2")]);
         assert!(
-            taken.edits_of(&edited, Some(&replaced), NONE).is_err(),
+            record.edits_of(&edited, Some(&replaced), NONE).is_err(),
             "the file is as old as before"
         );
     }
@@ -266,33 +263,34 @@ mod tests {
     #[test]
     fn editing_a_setting_that_was_already_stale_at_first_start_is_a_conflict() {
         let dir = tempfile::tempdir().unwrap();
-        let mut taken = AppliedFile::load(dir.path(), 7);
+        let mut record = AppliedFile::load(dir.path(), 7);
         let (old, present) = (file(&[("a", "1"), ("b", "1")]), file(&[("a", "2"), ("b", "1")]));
-        taken.mark_applied(&old, Some(&present), NONE).unwrap();
-        assert!(taken.edits_of(&file(&[("a", "3"), ("b", "1")]), Some(&present), NONE).is_err());
-        let edits = taken.edits_of(&file(&[("a", "1"), ("b", "3")]), Some(&present), NONE).unwrap();
+        record.mark_applied(&old, Some(&present), NONE).unwrap();
+        assert!(record.edits_of(&file(&[("a", "3"), ("b", "1")]), Some(&present), NONE).is_err());
+        let edits =
+            record.edits_of(&file(&[("a", "1"), ("b", "3")]), Some(&present), NONE).unwrap();
         assert_eq!(names(&edits), [("b", true)]);
     }
 
     #[test]
     fn removals_in_a_truncated_file_are_held_while_other_edits_are_applied() {
         let dir = tempfile::tempdir().unwrap();
-        let mut taken = AppliedFile::load(dir.path(), 7);
+        let mut record = AppliedFile::load(dir.path(), 7);
         let whole = file(&[("a", "psk = 1"), ("b", "name = 1\nremote_id = 1"), ("c", "name = 1")]);
-        taken.mark_applied(&whole, Some(&whole), NONE).unwrap();
+        record.mark_applied(&whole, Some(&whole), NONE).unwrap();
         let cut = file(&[("a", "psk_octets = 2"), ("b", "name = 1")]);
-        let held = taken.removals(&cut, Some(&whole));
+        let held = record.removals(&cut, Some(&whole));
         assert_eq!(held, ["b", "c"].map(str::to_owned).into());
-        assert_eq!(names(&taken.edits_of(&cut, Some(&whole), &held).unwrap()), [("a", true)]);
+        assert_eq!(names(&record.edits_of(&cut, Some(&whole), &held).unwrap()), [("a", true)]);
 
         let mut in_force = whole;
         in_force.insert("a".to_owned(), cut["a"].clone());
-        taken.follow(&cut, &in_force).unwrap();
-        taken.mark_applied(&cut, Some(&in_force), &held).unwrap();
-        let taken = AppliedFile::load(dir.path(), 7);
-        assert_eq!(taken.removals(&cut, Some(&in_force)), held, "the next start holds them too");
-        let reloaded = taken.edits_of(&cut, Some(&in_force), NONE).unwrap();
+        record.follow(&cut, &in_force).unwrap();
+        record.mark_applied(&cut, Some(&in_force), &held).unwrap();
+        let record = AppliedFile::load(dir.path(), 7);
+        assert_eq!(record.removals(&cut, Some(&in_force)), held, "the next start holds them too");
+        let reloaded = record.edits_of(&cut, Some(&in_force), NONE).unwrap();
         assert_eq!(names(&reloaded), [("b", true), ("c", false)]);
-        assert_eq!(taken.edits_of(&in_force, Some(&in_force), NONE), Ok(vec![]), "restored");
+        assert_eq!(record.edits_of(&in_force, Some(&in_force), NONE), Ok(vec![]), "restored");
     }
 }

@@ -75,10 +75,10 @@ impl SecretRedactor {
         let (jobs, received) = bounded(1);
         let (report, results) = bounded(1);
         let work = move || {
-            for (question, job, cluster) in received {
+            for (request_id, job, cluster) in received {
                 let keys = DigestKeys { cluster, own: own.clone(), legacy_seed };
                 let (result, size) = translate(job, &keys);
-                if report.send((question, result)).is_err() {
+                if report.send((request_id, result)).is_err() {
                     return;
                 }
                 wake();
@@ -98,12 +98,12 @@ impl SecretRedactor {
     #[must_use]
     pub fn submit(
         &mut self,
-        question: u64,
+        request_id: u64,
         job: Job,
         secret: Option<&SecretBytes>,
         access_of: impl Fn(u64) -> Option<Access>,
     ) -> bool {
-        let queue = match access_of(question) {
+        let queue = match access_of(request_id) {
             Some(Access::Full) => &mut self.full_queue,
             Some(Access::ReadOnly) => &mut self.read_only_queue,
             None => return true,
@@ -112,7 +112,7 @@ impl SecretRedactor {
         if queue.len() >= JOBS_MAX {
             return false;
         }
-        queue.push_back((question, job, secret.cloned()));
+        queue.push_back((request_id, job, secret.cloned()));
         if !self.is_busy {
             self.start_next();
         }

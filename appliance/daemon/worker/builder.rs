@@ -106,7 +106,7 @@ impl WorkerBuilder {
         });
         worker.prefault_holding_memory();
         let worker = match local {
-            Some((queue, station)) => worker.with_local(queue, station),
+            Some((queue, host_mac)) => worker.with_local(queue, host_mac),
             None => worker,
         };
         (worker, ControllerRings { commands: command_sender, events: event_receiver, counters })

@@ -130,7 +130,7 @@ impl<P: PortQueries> MonitorState<P> {
             if self.snapshot == reported || sender.push(self.snapshot).is_err() {
                 continue;
             }
-            let link_state = |sight: &PortSnapshot| (sight.up, sight.bond_links, sight.any_lost);
+            let link_state = |it: &PortSnapshot| (it.up, it.bond_links, it.any_lost);
             if link_state(&self.snapshot) != link_state(&reported) {
                 wake();
             }
@@ -140,11 +140,11 @@ impl<P: PortQueries> MonitorState<P> {
 
     fn query(&mut self, now: Nanos) {
         let Self { ports, snapshot, statistics_due } = self;
-        for (port, (up, below)) in
+        for (port, (up, bond_links)) in
             ports.iter().zip(snapshot.up.iter_mut().zip(&mut snapshot.bond_links))
         {
             *up = port.as_ref().is_some_and(|port| !port.is_lost() && port.link_up());
-            *below = port.as_ref().map_or(0, PortQueries::bond_links_up);
+            *bond_links = port.as_ref().map_or(0, PortQueries::bond_links_up);
         }
         snapshot.any_lost = ports.iter().flatten().any(PortQueries::is_lost);
         if *statistics_due > now {

@@ -11,11 +11,9 @@ use holdfast_dpdk_wrap::{
 };
 use holdfast_packet::{MacAddr, Port as _};
 use rustix::net::netdevice::name_to_index;
-use std::fs;
-use std::io;
-use std::iter;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
+use std::{fs, io, iter};
 
 /// The started ports and their queues.
 #[derive(Debug)]
@@ -41,7 +39,7 @@ pub(super) struct Ports {
 /// A started port. Any query to its driver may block for a long time.
 #[derive(Debug)]
 pub(super) struct OpenPort {
-    handle: Port<Started>,
+    pub(super) handle: Port<Started>,
     pub(super) mac: MacAddr,
     /// The name of the underlying kernel interface.
     interface: Option<String>,
@@ -74,14 +72,6 @@ impl InterfaceIdentity {
     /// interface has the name, a restart would not help.
     fn is_replaced(&self) -> bool {
         name_to_index(&self.socket, &self.name).is_ok_and(|index| index != self.index)
-    }
-}
-
-impl OpenPort {
-    /// Makes the NIC deliver ESP packets to the workers of their SAs; see
-    /// [`super::steering::steer_esp`].
-    pub(super) fn steer(&self, workers: u16, udp_port: u16) -> holdfast_ike::EspKinds {
-        super::steering::steer_esp(&self.handle, workers, udp_port)
     }
 }
 
@@ -168,19 +158,28 @@ pub(super) fn open(plan: &WorkerOptions) -> Result<Ports, WorkerError> {
         let (port, queues) = start(port, device, &options_of(plan.inside.mtu, device), pool)?;
         (inside_open, inside_queues) = (Some(port), queues);
     }
-    let (mut way, mut local_queues) = (None, Vec::new());
+    let (mut local_open, mut local_queues) = (None, Vec::new());
     if let (Some(device), Some(config)) = (&local, &plan.local) {
         let mac = interface_mac(&config.interface)?;
         let port = open_port(eal, device)?;
         let (port, queues) = start(port, device, &options_of(None, device), pool)?;
-        (way, local_queues) = (Some((port, mac)), queues);
+        (local_open, local_queues) = (Some((port, mac)), queues);
     }
     let held = pools.holding_buffers(&demand, plan.dpdk.commit_time_ms);
     // Fragments are reassembled in buffers of the outside port.
     let outside_queues = outside_queues.into_iter().map(|queue| queue.with_long_buffers(long));
     let inside_queues = inside_queues.into_iter().map(Some).chain(iter::repeat_with(|| None));
     let queues = outside_queues.zip(inside_queues).collect();
-    Ok(Ports { eal, pool, held, outside, inside: inside_open, local: way, local_queues, queues })
+    Ok(Ports {
+        eal,
+        pool,
+        held,
+        outside,
+        inside: inside_open,
+        local: local_open,
+        local_queues,
+        queues,
+    })
 }
 
 /// Returns the MTU of a device's kernel interface if it is below 1500, as on most virtual networks.
@@ -211,7 +210,7 @@ fn start(
     options: &PortOptions,
     pool: Mempool,
 ) -> Result<(OpenPort, Vec<QueuePair>), WorkerError> {
-    let (handle, queues) = port.start(options, pool)?;
+    let (handle, mut queues) = port.start(options, pool)?;
     for refusal in handle.refusals() {
         let without = "the NIC refused promiscuous mode, all-multicast mode or a MAC filter; if it refused a filter, \
             IPv6 or the virtual MAC address may not work until the virtual function is trusted";
@@ -221,11 +220,9 @@ fn start(
     let interface = device.interface().map(str::to_owned);
     let identity = device.interface().and_then(InterfaceIdentity::of);
     let links: Vec<String> = device.bond_members().collect();
-    let queues = if links.is_empty() {
-        queues
-    } else {
-        queues.into_iter().map(QueuePair::for_bond).collect()
-    };
+    if !links.is_empty() {
+        queues = queues.into_iter().map(QueuePair::for_bond).collect();
+    }
     let socket_drops = SocketDrops::of(&handle, &links);
     Ok((OpenPort { handle, mac, interface, identity, links, socket_drops }, queues))
 }

@@ -51,7 +51,7 @@ pub(super) struct Sample {
 }
 
 /// The detector of dead receive and transmit queues on one port.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct QueueWatch {
     last: Option<Sample>,
     /// The transmit and the receive queue of each worker.
@@ -63,21 +63,12 @@ pub(super) struct QueueWatch {
 }
 
 impl QueueWatch {
-    pub(super) const fn new() -> Self {
-        Self {
-            last: None,
-            queues: Vec::new(),
-            pool: Suspicion::NONE,
-            overloaded_until: Nanos::ZERO,
-        }
-    }
-
     /// Takes the next sample, and returns the first worker with a dead queue. An empty pool is
     /// blamed on worker 0.
     pub(super) fn fault(&mut self, now: Nanos, sample: Sample) -> Option<u32> {
         if !sample.is_link_up {
             // Queues fill up without a link, and the lost link is reported by itself.
-            *self = Self::new();
+            *self = Self::default();
             return None;
         }
         if let Some(last) = self.last.take() {
@@ -89,7 +80,7 @@ impl QueueWatch {
     }
 
     fn compare(&mut self, now: Nanos, old: &Sample, new: &Sample) {
-        self.queues.resize(new.workers.len(), [Suspicion::NONE; 2]);
+        self.queues.resize(new.workers.len(), [Suspicion::default(); 2]);
         let workers = || old.workers.iter().zip(&new.workers);
         let lost = |port: &PortStatistics| port.rx_missed.saturating_add(port.rx_no_buffer);
         // Oversized frames are delivered by a queue and discarded before a worker counts them.
@@ -104,11 +95,8 @@ impl QueueWatch {
         for (queue, ((old, new), [tx, rx])) in workers().zip(&mut self.queues).enumerate() {
             tx.update(now, new.sent != old.sent, new.refused != old.refused);
             let is_missing_frames = has_lost && (has_lost_at(queue) || !is_explained);
-            rx.update(
-                now,
-                new.received != old.received,
-                is_missing_frames && new.polls != old.polls,
-            );
+            let has_polled = new.polls != old.polls;
+            rx.update(now, new.received != old.received, is_missing_frames && has_polled);
         }
         let has_received = workers().any(|(old, new)| new.received != old.received);
         self.pool.update(now, !new.is_pool_empty || has_received, true);
@@ -116,7 +104,7 @@ impl QueueWatch {
 }
 
 /// The signs that one NIC queue is dead, collected since the queue last worked.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct Suspicion {
     intervals: u32,
     first: Nanos,
@@ -124,12 +112,10 @@ struct Suspicion {
 }
 
 impl Suspicion {
-    const NONE: Self = Self { intervals: 0, first: Nanos::ZERO, last: Nanos::ZERO };
-
     fn update(&mut self, now: Nanos, has_worked: bool, has_failed: bool) {
         let expires_ms = if self.is_verdict() { VERDICT_EXPIRES_MS } else { SUSPICION_EXPIRES_MS };
         if has_worked || now.ms_since(self.last) >= expires_ms {
-            *self = Self::NONE;
+            *self = Self::default();
         }
         if has_failed && !has_worked {
             let first = if self.intervals == 0 { now } else { self.first };

@@ -29,9 +29,9 @@ impl Sleep {
     /// # Errors
     /// Returns an error if the eventfd cannot be created.
     pub(super) fn new(ports: Vec<OwnedFd>) -> io::Result<Self> {
-        let call = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        let eventfd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let ports = if ports.len() <= PORTS { ports } else { Vec::new() };
-        Ok(Self { state: AtomicU8::new(AWAKE), eventfd: call, ports })
+        Ok(Self { state: AtomicU8::new(AWAKE), eventfd, ports })
     }
 
     /// Returns whether incoming frames can interrupt the sleep.
@@ -62,11 +62,11 @@ impl Sleep {
             let _ = poll(watched, Some(&Timespec::try_from(time).unwrap_or_default()));
         }
         self.state.swap(AWAKE, Ordering::AcqRel);
-        let mut spoke = watched.iter().map(|fd| !fd.revents().is_empty());
-        if spoke.next() == Some(true) {
+        let mut readable = watched.iter().map(|fd| !fd.revents().is_empty());
+        if readable.next() == Some(true) {
             let _ = rustix::io::read(&self.eventfd, &mut [0; 8]);
         }
-        spoke.any(|port| port)
+        readable.any(|port| port)
     }
 }
 

@@ -10,15 +10,13 @@ use holdfast_dpdk_wrap::{Eal, RegisteredThread};
 use holdfast_member::ThreadState;
 use holdfast_packet::Nanos;
 use rustix::thread::{CpuSet, Pid, gettid, sched_setaffinity, set_current_timer_slack};
-use std::fmt;
-use std::fs;
 use std::mem::replace;
 use std::num::NonZeroU64;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
+use std::{fmt, fs};
 
 /// The settings of a worker thread.
 #[derive(Debug)]
@@ -116,8 +114,8 @@ impl WorkerThread {
         let of_thread = Arc::clone(&shared);
         let worker = options.worker;
         let body = move || {
-            let identity = match set_up_this_thread(eal, &options) {
-                Ok(identity) => identity,
+            let registration = match set_up_this_thread(eal, &options) {
+                Ok(registration) => registration,
                 Err(error) => {
                     let _ = report.send(Err(error));
                     return;
@@ -128,7 +126,7 @@ impl WorkerThread {
             run(&mut polled, options.idle, &of_thread, &signals);
             // Return the buffers while the thread still has its mempool cache.
             drop(polled);
-            drop(identity);
+            drop(registration);
         };
         let thread = thread::Builder::new()
             .name(format!("worker-{worker}"))
@@ -203,7 +201,7 @@ impl WakeSignal {
 
 impl fmt::Debug for WakeSignal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Bell").field("rung", &self.raised).finish_non_exhaustive()
+        f.debug_struct("WakeSignal").field("raised", &self.raised).finish_non_exhaustive()
     }
 }
 
@@ -231,7 +229,7 @@ fn run(
     worker: &mut impl Polled,
     policy: IdlePolicy,
     Shared { stop, wakes_at, sleep }: &Shared,
-    bells: &WakeSignals,
+    signals: &WakeSignals,
 ) {
     let mut idle = Idle::new(policy, clock::now());
     let usual = if sleep.has_ports() { PortWakeup::Supported } else { PortWakeup::Unsupported };
@@ -241,10 +239,10 @@ fn run(
         let now = recent.take().unwrap_or_else(clock::now);
         let result = worker.poll(now);
         if result.events_pushed {
-            bells.events.raise();
+            signals.events.raise();
         }
         if result.punts_pushed {
-            bells.punts.raise();
+            signals.punts.raise();
         }
         let (time, watching) = match idle.after_poll(now, result, replace(&mut ports, usual)) {
             Pause::None => {

@@ -23,7 +23,7 @@ pub(super) fn build(
 ) -> Result<ServerConfig, Error> {
     let provider = Arc::new(ring::default_provider());
     let subjects = trust.subjects().map(|subject| DistinguishedName::from(subject.to_vec()));
-    let peers = Arc::new(ClientVerifier {
+    let verifier = Arc::new(ClientVerifier {
         trust: Arc::clone(trust),
         subjects: subjects.collect(),
         provider: Arc::clone(&provider),
@@ -31,11 +31,11 @@ pub(super) fn build(
     let versions = &[&rustls::version::TLS13, &rustls::version::TLS12];
     let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
     let own = CertResolver::new(credentials, identities);
-    let mut terms = builder.with_client_cert_verifier(peers).with_cert_resolver(Arc::new(own));
+    let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(own));
     // Disable resumption, so that every login checks whether the certificate has been revoked.
-    terms.session_storage = Arc::new(NoServerSessionStorage {});
-    terms.send_tls13_tickets = 0;
-    Ok(terms)
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(config)
 }
 
 /// The gateway's certificates for EAP-TLS. Certificates that match an earlier gateway identity come
@@ -59,12 +59,13 @@ impl ResolvesServerCert for CertResolver {
     /// Chooses the gateway's certificate by the same ranking as IKE: the name that the client asks
     /// for comes first, then validity, then our own identities.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let pending = hello.server_name().map(|name| Name::Dns(name.to_owned()));
+        let requested_name = hello.server_name().map(|name| Name::Dns(name.to_owned()));
         let unix_s = crate::common::clock::unix_ms() / 1_000;
         let schemes = hello.signature_schemes();
         let usable = self.0.iter().filter(|(_, it)| it.key.choose_scheme(schemes).is_some());
         let best = usable.min_by_key(|(credential, _)| {
-            let is_asked_for = pending.as_ref().is_some_and(|it| credential.names().contains(it));
+            let is_asked_for =
+                requested_name.as_ref().is_some_and(|it| credential.names().contains(it));
             let (since, until) = credential.validity();
             (!is_asked_for, !(since..=until).contains(&unix_s))
         });

@@ -99,7 +99,7 @@ fn frames_for_a_slow_worker_are_bounded_and_delay_neither_grants_nor_arp() {
         transmit(&mut backlog, &[0; IKE_LEN]);
         rings.fill_from(&mut backlog);
     }
-    assert_eq!(backlog.dropped_frames(), 7);
+    assert_eq!(backlog.dropped_frames, 7);
     assert!(backlog.is_ike_congested());
     let probe = arp::Repr::probe(MacAddr::ZERO, Ipv4Addr::LOCALHOST).frame(MacAddr::BROADCAST);
     transmit(&mut backlog, &probe);
@@ -135,5 +135,5 @@ fn frames_behind_a_stuck_worker_never_end_the_daemon() {
     clear(&mut backlog, 1);
     (0..=WAITING_MAX).for_each(|_| transmit(&mut backlog, &[]));
     assert!(!backlog.has_overflowed());
-    assert_eq!(backlog.dropped_frames(), (WAITING_MAX + 1 - LANE_MAX) as u64);
+    assert_eq!(backlog.dropped_frames, (WAITING_MAX + 1 - LANE_MAX) as u64);
 }

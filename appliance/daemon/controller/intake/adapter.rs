@@ -3,7 +3,7 @@
 
 use super::Work;
 use crate::common::clock;
-use crate::daemon::controller::stopwatch::thread_cpu_time;
+
 use crate::daemon::controller::{Controller, ControllerError};
 use holdfast_datapath::{PuntClass, Retired, WorkerEvent};
 use holdfast_member::{Discarded, Input};
@@ -22,9 +22,9 @@ impl Controller {
         &mut self,
     ) -> Result<(), ControllerError> {
         let mut intake = self.intake;
-        let mut shell = Adapter { controller: self, retired: Vec::new() };
-        intake.turn(&mut shell)?;
-        let retired = shell.retired;
+        let mut adapter = Adapter { controller: self, retired: Vec::new() };
+        intake.turn(&mut adapter)?;
+        let retired = adapter.retired;
         self.intake = intake;
         if !retired.is_empty() {
             self.parts.storage.discard(Discarded::new("SAs of a worker", retired));
@@ -41,7 +41,7 @@ impl Work for Adapter<'_> {
     }
 
     fn cpu_time(&self) -> Nanos {
-        thread_cpu_time()
+        clock::thread_cpu_time()
     }
 
     fn workers(&self) -> u32 {

@@ -13,7 +13,7 @@ impl Port {
     fn new() -> Self {
         let workers = vec![QueueCounts::default(); 3];
         let sample = Sample { is_link_up: true, workers, ..Sample::default() };
-        let mut port = Self { now: Nanos::from_secs(1), sample, watch: QueueWatch::new() };
+        let mut port = Self { now: Nanos::from_secs(1), sample, watch: QueueWatch::default() };
         port.step(|_| {});
         port
     }
