@@ -42,18 +42,18 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 use tools::{copy, digest, run, sync_dir, write_synced};
 
-/// The mount point of the new system image.
+/// The directory on which a new appliance system image is mounted during an upgrade.
 const MOUNT: &str = "/run/holdfast-system";
 /// The directory in which udev lists partitions by label.
 const PARTITIONS: &str = "/dev/disk/by-partlabel";
 
-/// The reason why an upgrade or a rollback failed.
+/// The reason why an upgrade or a rollback of the appliance's system image failed.
 #[derive(Debug, Error)]
 pub(crate) enum SystemError {
     /// The machine was not booted from an appliance disk.
     #[error("this machine does not run the Holdfast appliance image")]
     NoAppliance,
-    /// The running system has no boot entry.
+    /// The boot loader has no entry for the running appliance system.
     #[error("{} has no boot entry for the running system", .0.display())]
     NoEntry(PathBuf),
     /// The file is not a system image, or is incomplete or corrupt.
@@ -103,7 +103,7 @@ impl SystemError {
         Self::InvalidImage { path: path.to_owned(), detail: detail.into() }
     }
 
-    /// Returns the suggested fix for the operator.
+    /// Returns the fix to suggest to the operator for a failed appliance upgrade or rollback.
     pub(crate) const fn next_action(&self) -> &'static str {
         match self {
             Self::NoAppliance => {

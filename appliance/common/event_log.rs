@@ -2,7 +2,7 @@
 //! `holdfast events`.
 //!
 //! ```text
-//!   any thread --tracing--> Recorder --> queue --> Chronicle (the controller's) --> `holdfast events`
+//!   any thread --tracing--> Recorder --> queue --> EventHistory --> `holdfast events`
 //! ```
 //!
 //! Logging never blocks. If the queue is full, the event is omitted here but still goes to the
@@ -29,7 +29,7 @@ const SPARE_SLOTS: usize = 64;
 /// The number of events that are kept in memory for `holdfast events`: enough for days of a quiet
 /// cluster, or for a burst from start to end.
 const HISTORY_LEN: usize = 8_192;
-/// The maximum number of events in one response.
+/// The maximum number of logged events in one response to `holdfast events`.
 const PAGE_LEN: usize = 512;
 
 /// A `tracing` layer that queues every log line with an `event` field.
@@ -122,7 +122,7 @@ impl EventHistory {
         }
     }
 
-    /// Returns one page of the events that match `request`.
+    /// Returns one page of the logged events that match `request`.
     #[must_use]
     pub fn page(&self, request: &EventsRequest, started_unix_ms: u64) -> Events {
         // A number beyond the last event is from before a restart, so all events are new to the

@@ -25,7 +25,8 @@ pub(crate) const TURN_STEPS_MAX: usize = 16;
 /// overhead of the surrounding event loop iteration.
 const STEP_COST_MIN_NS: u64 = 25_000;
 
-/// An idle queue saves up its share of this much time, so that occasional work is not delayed.
+/// The period for which an idle socket queue saves up its share of CPU time, so that occasional
+/// work is not delayed.
 const SAVINGS_MS: u64 = 500;
 
 /// The longest time for which a queue is paused after serving one socket. Serving only seems to
@@ -48,7 +49,8 @@ impl Turn {
     }
 }
 
-/// Sockets that wait for the controller, grouped by their source `S`.
+/// A queue of ready sockets that wait for the controller thread, served in rotation by their source
+/// `S`, such as a client address.
 #[derive(Debug)]
 pub(crate) struct FairQueue<S> {
     percent: u64,
@@ -67,7 +69,7 @@ impl<S: PartialEq> FairQueue<S> {
         Self { percent, paid_at: Nanos::ZERO, sources: VecDeque::new(), queued: BTreeSet::new() }
     }
 
-    /// Adds a socket, unless it is waiting already.
+    /// Queues a ready socket for service, unless the socket is already queued.
     pub(crate) fn push(&mut self, source: S, token: Token) {
         if !self.queued.insert(token) {
             return;
@@ -78,12 +80,12 @@ impl<S: PartialEq> FairQueue<S> {
         }
     }
 
-    /// Returns whether a socket is waiting.
+    /// Returns whether a socket is queued for service.
     pub(crate) fn contains(&self, token: Token) -> bool {
         self.queued.contains(&token)
     }
 
-    /// Removes the sockets for which `keep` returns false.
+    /// Removes the queued sockets for which `keep` returns false.
     pub(crate) fn retain(&mut self, keep: impl Fn(Token) -> bool) {
         self.queued.retain(|token| keep(*token));
         self.sources.retain_mut(|(_, tokens)| {

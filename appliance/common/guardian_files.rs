@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 /// A daemon process to watch, and the members to notify if it dies. Fields may only be added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WatchInfo {
-    /// The member ID.
+    /// The ID of the cluster member whose daemon the crash monitor watches.
     pub(crate) member: u64,
     /// The random number that identifies this run of the daemon, in hexadecimal because not every
     /// JSON parser supports 64-bit integers.
@@ -93,8 +93,8 @@ pub struct GuardianHandle {
 }
 
 impl GuardianHandle {
-    /// Creates the locks for the process with the random number `process`, and takes the calling
-    /// thread's lock.
+    /// Creates the locks through which the crash monitor detects a crash, for the process with the
+    /// random number `process`, and takes the calling thread's lock.
     ///
     /// # Errors
     /// Returns any I/O error. The daemon can run without a guardian; a crash is then detected by
@@ -123,7 +123,7 @@ impl GuardianHandle {
     }
 
     /// Sets the number of threads, other than the first, that can send packets and so must hold a
-    /// lock.
+    /// lock whose release proves their death to the crash monitor.
     pub const fn expect_threads(&mut self, others: u32) {
         self.threads = others.saturating_add(1);
     }

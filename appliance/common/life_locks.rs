@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   8 bytes       8         4       44           64 each
-//!   magic         process   void    (unused)     pthread_mutex_t, robust and process-shared
+//!   magic         process   invalid (unused)     pthread_mutex_t, robust and process-shared
 //! ```
 //!
 //! Each thread that can send packets takes its own lock before it sends anything, and never
@@ -27,8 +27,8 @@ use std::mem::MaybeUninit;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The maximum number of locks per process: one for the controller, and more workers than any NIC
-/// has queues for.
+/// The maximum number of crash detection locks (one per thread) in a process: one for the
+/// controller, and more workers than any NIC has queues for.
 pub const LOCKS_MAX: u32 = 254;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"HFLOCKS1");
@@ -48,7 +48,8 @@ impl MappedLockFile {
         MmapOptions::new().len(FILE_BYTES).map_raw(file).map(Self)
     }
 
-    /// Returns the lock with this number, or `None` if the number is out of range.
+    /// Returns the robust mutex with this number in the mapped lock file, or `None` if the number
+    /// is out of range.
     fn lock(&self, number: u32) -> Option<*mut libc::pthread_mutex_t> {
         let at = LOCK_BYTES.checked_mul(usize::try_from(number).ok()?)?;
         let fits = number < LOCKS_MAX;
@@ -118,14 +119,14 @@ impl LifeLocks {
         Ok(())
     }
 
-    /// Returns the number of threads that have taken a lock.
+    /// Returns the number of daemon threads that hold a crash detection lock.
     #[must_use]
     pub fn held(&self) -> u32 {
         self.held.load(Ordering::Acquire)
     }
 
-    /// Invalidates the locks, so that their release no longer proves a crash. Used when a clone of
-    /// this process may be running elsewhere.
+    /// Invalidates the daemon's crash detection locks, so that their release no longer proves a
+    /// crash. Used when a clone of this process may be running elsewhere.
     pub fn invalidate(&self) {
         self.mapped.invalid_flag().store(1, Ordering::SeqCst);
     }
@@ -166,7 +167,7 @@ impl WatchedLocks {
         all_dead && self.mapped.invalid_flag().load(Ordering::SeqCst) == 0
     }
 
-    /// Waits for one lock, and returns whether its holder has died.
+    /// Waits for one robust mutex, and returns whether the thread that held the mutex has died.
     fn is_dead(&self, number: u32) -> bool {
         let Some(lock) = self.mapped.lock(number) else { return false };
         // SAFETY: `lock` is inside the mapping and aligned. The daemon initialised it before it
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn an_untaken_lock_or_invalidated_lock_file_does_not_prove_a_crash() {
+    fn crash_monitor_reports_no_crash_for_an_untaken_lock_or_invalidated_lock_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("m.life");
         let locks = LifeLocks::create(&path, PROCESS).unwrap();

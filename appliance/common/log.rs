@@ -145,9 +145,9 @@ struct LineQueue {
 #[derive(Debug)]
 struct Shared {
     lines: ArrayQueue<Vec<u8>>,
-    /// The number of lines queued so far.
+    /// The number of log lines queued so far.
     queued: AtomicU64,
-    /// The number of lines whose write has finished or failed.
+    /// The number of log lines whose write has finished or failed.
     written: AtomicU64,
     dropped: AtomicU64,
 }
@@ -175,7 +175,7 @@ impl LineQueue {
         Self { shared, writer, with_priority }
     }
 
-    /// Queues a line, or drops it if the queue is full. Never blocks.
+    /// Queues a log line, or drops the line if the queue is full. Never blocks.
     fn push(&self, level: &Level, text: &[u8]) {
         let shared = &*self.shared;
         let priority = if self.with_priority { priority(level) } else { "" };
@@ -188,7 +188,7 @@ impl LineQueue {
         self.writer.unpark();
     }
 
-    /// Waits at most `timeout` until all lines queued so far are written.
+    /// Waits at most `timeout` until all log lines queued so far are written.
     fn wait(&self, timeout: Duration) {
         let taken = self.shared.queued.load(Ordering::Acquire);
         let started = Instant::now();

@@ -51,7 +51,7 @@ impl MappedCounters {
         unsafe { MmapMut::map_mut(file) }.map(Self)
     }
 
-    /// Returns the counters.
+    /// Returns the memory-mapped file's content as atomic 64-bit counters.
     #[must_use]
     pub fn counters(&self) -> &[AtomicU64] {
         let words = self.0.len() / size_of::<AtomicU64>();
@@ -114,9 +114,9 @@ fn create_tun_or_tap(name: &str, kind: libc::c_int) -> io::Result<File> {
 /// The settings of an interface created by [`open_tap`].
 #[derive(Debug, Clone, Copy)]
 pub struct TapAddress {
-    /// The MAC address.
+    /// The MAC address of the TAP interface.
     pub mac: MacAddr,
-    /// The IPv4 address.
+    /// The IPv4 address of the TAP interface.
     pub address: Ipv4Addr,
     /// The prefix length of the attached subnet.
     pub prefix_len: u8,

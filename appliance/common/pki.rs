@@ -40,7 +40,7 @@ pub enum PkiError {
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
     File {
-        /// The path of the file.
+        /// The path of the file that caused the error.
         path: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
@@ -48,15 +48,15 @@ pub enum PkiError {
     /// A file does not have the expected content.
     #[error("{path}: {what}")]
     Content {
-        /// The path of the file.
+        /// The path of the file that caused the error.
         path: PathBuf,
-        /// A description of the problem.
+        /// A description of what is wrong with the file.
         what: String,
     },
     /// A certificate could not be generated.
     #[error("cannot create certificates: {0}")]
     Generate(#[from] rcgen::Error),
-    /// The list of members is empty.
+    /// Certificates were requested for a cluster without any members.
     #[error("a cluster needs at least one member")]
     NoMembers,
     /// The loaded certificates or key cannot be used for TLS.
@@ -73,7 +73,8 @@ pub fn init(dir: &Path, cluster: &str, members: &[u64]) -> Result<Vec<PathBuf>, 
     create_ca_and_certificates(dir, cluster, members, "")
 }
 
-/// Like [`init`], but creates a CA that is to replace the CA in `before` in a running cluster.
+/// Creates a CA and member certificates like [`init`]. The new CA is to replace the CA in `before`
+/// in a running cluster.
 ///
 /// # Errors
 /// Fails like [`init`], and if there is no `ca.pem` in `before`.
@@ -86,7 +87,8 @@ pub fn init_successor(
     create_ca_and_certificates(dir, cluster, members, &rotation::seed_certificate(before)?)
 }
 
-/// Creates the files of [`init`], and appends `more` to `ca.pem`.
+/// Creates the cluster's CA and a certificate for each member in `dir`, and appends `more` to
+/// `ca.pem`.
 fn create_ca_and_certificates(
     dir: &Path,
     cluster: &str,

@@ -1,6 +1,6 @@
-//! Checks what a start needs besides a valid text: the cluster's certificate files, room in the
-//! replicated configuration, memory for packets, and the devices, addresses and groups of the
-//! machine.
+//! Checks what a program needs at startup besides a valid configuration file: the cluster's
+//! certificate files, room in the replicated configuration, memory for packets, and the devices,
+//! addresses and groups of the machine.
 //!
 //! A file is often checked on another machine than its member's. Whatever is missing there is not a
 //! fault, but is reported as not checked.
@@ -28,9 +28,9 @@ use zeroize::Zeroizing;
 /// A valid configuration with the results of the startup checks.
 #[derive(Debug)]
 pub struct Checked<T> {
-    /// The configuration.
+    /// The parsed configuration file.
     pub config: T,
-    /// All faults and warnings, in file order.
+    /// All errors and warnings about the configuration file, in file order.
     pub findings: Vec<Warning>,
     /// One sentence for each thing that could not be checked on this machine.
     pub unchecked: Vec<String>,
@@ -83,7 +83,7 @@ pub fn check_agent(path: &Path) -> Result<Checked<AgentConfig>, ConfigError> {
     Ok(checks.finish(config.warnings.clone(), config))
 }
 
-/// A section and one of its options.
+/// The names of a configuration file's section and of one option in that section.
 type Place = [&'static str; 2];
 
 struct Preflight<'t> {
@@ -91,7 +91,7 @@ struct Preflight<'t> {
     table: DeTable<'t>,
     problems: Problems<'t>,
     unchecked: Vec<String>,
-    /// Whether this is certainly the machine that the file is for.
+    /// Whether the check certainly runs on the machine that the configuration file is meant for.
     is_home: bool,
 }
 
@@ -108,7 +108,8 @@ impl<'t> Preflight<'t> {
         Checked { config, findings, unchecked: self.unchecked }
     }
 
-    /// Records a fault at an option or, if the option has its default, at its section.
+    /// Records a configuration error at the position of an option or, if the option has its
+    /// default, at its section.
     fn fault(&self, [section, option]: Place, what: impl Into<String>, remedy: &str) {
         let section = config::spellings("", section).find_map(|name| self.table.get(name));
         let value = section.and_then(|section| section.get_ref().get(option)).or(section);
@@ -167,7 +168,8 @@ impl<'t> Preflight<'t> {
         }
     }
 
-    /// Checks the shared sections in the form in which the members store and read them.
+    /// Checks the cluster-wide sections of a configuration file in the form in which the members
+    /// store and read them.
     fn shared_settings(&self, text: &str) {
         let errors = match Document::parse(text, self.dir) {
             Err(error) => vec![error],

@@ -109,7 +109,7 @@ impl Sampler {
         Self { socket: socket.to_owned(), ..Self::default() }
     }
 
-    /// Returns a new sample of the member.
+    /// Queries the daemon, and returns its current status, counters and recent events.
     ///
     /// # Errors
     /// Fails if the daemon does not answer.

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// terminated.
 pub type RunService = fn(&Path, ServiceCommand) -> Result<(), ServiceError>;
 
-/// A service with its arguments.
+/// A long-running service that the `holdfast` command starts, with its command-line arguments.
 #[derive(Debug)]
 pub enum ServiceCommand {
     /// Serves Prometheus metrics, health checks for load balancers, and a status page.
@@ -25,7 +25,7 @@ pub enum ServiceCommand {
 pub struct ServiceError {
     /// The error message.
     pub message: String,
-    /// The suggested fix.
+    /// The fix to suggest to the operator.
     pub next_action: &'static str,
 }
 

@@ -20,18 +20,19 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// The access level of a socket's clients.
+/// The access level of the clients of a control socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// All requests are allowed.
+    /// A client of the control socket may make all requests, including changes.
     Full,
-    /// Only queries are allowed, and they cannot reveal keys or captured packets.
+    /// A client of the control socket may only make queries, which cannot reveal keys or captured
+    /// packets.
     ReadOnly,
 }
 
 impl Access {
-    /// Returns the group that gets this access unless the configuration names another. The packages
-    /// create this group.
+    /// Returns the Unix group that gets this level of access to the control socket unless the
+    /// configuration names another. The packages create this group.
     #[must_use]
     pub const fn default_group(self) -> &'static str {
         match self {
@@ -41,14 +42,16 @@ impl Access {
     }
 }
 
-/// The longest time for which a directory service can delay the start, for each group.
+/// The timeout for looking up one Unix group in a directory service such as LDAP, which delays the
+/// daemon's start.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The maximum number of bytes read from a group's `getent` entry. The group ID comes before the
 /// list of users, which can be long.
 const ENTRY_BYTES_MAX: u64 = 1_024;
 
-/// Returns the group that gets `access`, and whether it is configured rather than the default.
+/// Returns the Unix group that gets `access` to the control socket, and whether the group is
+/// configured rather than the default.
 pub(crate) fn group_of(member: &Member, access: Access) -> (&str, bool) {
     let requested = match access {
         Access::Full => &member.socket_group,

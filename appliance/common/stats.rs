@@ -40,7 +40,8 @@ use crate::common::guardian_files::sibling_path;
 use std::path::{Path, PathBuf};
 
 const MAGIC: u64 = u64::from_ne_bytes(*b"HFSTATS\0");
-/// The layout version. Increment it for any change that an older reader would misread.
+/// The layout version of the memory-mapped statistics file. Increment it for any change that an
+/// older reader would misread.
 const VERSION: u64 = 1;
 
 const WORD_BYTES: usize = size_of::<u64>();
@@ -52,11 +53,11 @@ const WORD_CREATED: usize = 6;
 const WORD_PROCESS: usize = 7;
 const HEADER_WORDS: usize = 8;
 
-/// The maximum number of workers: more than any machine has queues.
+/// The maximum number of worker threads in the statistics file: more than any machine has queues.
 const WORKERS_MAX: usize = 1_024;
 /// The maximum number of counters per worker, which leaves ample room for growth.
 const COUNTERS_MAX: usize = 4_096;
-/// The maximum size of the names table.
+/// The maximum size in bytes of the table of counter names in the statistics file.
 const NAMES_BYTES_MAX: usize = 1 << 20;
 
 /// Returns the path of the statistics segment of the daemon with this control socket.

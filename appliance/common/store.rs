@@ -5,7 +5,7 @@
 //!   data_dir/  lock          held while a daemon runs
 //!              incarnation   the boot counter, incremented and synced at startup
 //!              seal.key      256 random bits, 0600; needed to decrypt the log
-//!              promise       the duration of this member's vote promises, see `promise`
+//!              promise       the duration of this member's vote promises, see `vote_promise`
 //!              member        the member and cluster that own this directory
 //!              CACHEDIR.TAG  tells backup programs to skip this directory
 //!              log-*.hfl, snapshot-*.hfs       see holdfast_replica::wal
@@ -73,23 +73,23 @@ pub enum StoreError {
     /// An I/O operation failed.
     #[error("{path}: {source}")]
     Io {
-        /// The path of the file.
+        /// The path of the file that caused the error.
         path: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// Another daemon uses the directory.
+    /// Another daemon has locked the data directory.
     #[error(
         "the data directory {0} is in use by another process; stop the holdfastd that uses this directory first"
     )]
     Locked(PathBuf),
-    /// The directory belongs to another member.
+    /// The data directory belongs to another cluster member.
     #[error(
         "the data directory {folder} belongs to {found}, but this daemon runs as {wanted}; set `data_dir` to this member's own \
          directory, or, if you only replaced the cluster CA, delete {folder}/{MEMBER}"
     )]
     Foreign {
-        /// The data directory.
+        /// The data directory, which holds the member's replicated log.
         folder: String,
         /// The member that owns the directory.
         found: String,
@@ -99,29 +99,30 @@ pub enum StoreError {
     /// A required file is missing or corrupt.
     #[error("{path}: {what}; {remedy}")]
     Unusable {
-        /// The path of the file.
+        /// The path of the file that caused the error.
         path: PathBuf,
-        /// A description of the problem.
+        /// A description of what is wrong with the file.
         what: &'static str,
-        /// The suggested fix.
+        /// The fix to suggest to the operator.
         remedy: &'static str,
     },
-    /// A quorum cannot be forced with this log.
+    /// The surviving member cannot be made the only member (a forced quorum) with its replicated
+    /// log.
     #[error(
         "cannot force a quorum with the replicated log in {folder}: {source}; nothing was changed"
     )]
     Force {
-        /// The data directory.
+        /// The data directory, which holds the member's replicated log.
         folder: PathBuf,
         /// The underlying error.
         source: ReplicaError,
     },
-    /// The log is corrupt or cannot be used.
+    /// The replicated log in the data directory is corrupt or cannot be used.
     #[error(
         "cannot use the replicated log in {folder}: {source}; nothing was changed. To recover, {REPLACE_MEMBER_HINT}"
     )]
     Log {
-        /// The data directory.
+        /// The data directory, which holds the member's replicated log.
         folder: PathBuf,
         /// The underlying error, with the file and offset.
         source: WalError,
@@ -149,7 +150,7 @@ impl StoreError {
 pub struct Store {
     /// The boot counter of this process.
     pub incarnation: u64,
-    /// The state recovered from the log.
+    /// The Raft state that was recovered from the write-ahead log.
     pub recovered: Recovered,
     /// The incomplete last write that was dropped from the log, if any.
     pub torn_tail: Option<TornTail>,
@@ -194,16 +195,16 @@ impl Store {
     }
 }
 
-/// The result of [`check`].
+/// The result of verifying the write-ahead log of a stopped member with [`check`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct CheckReport {
-    /// The boot counter of the last process.
+    /// The boot counter of the last daemon process that used the data directory.
     pub incarnation: u64,
-    /// The number of log files.
+    /// The number of files of the write-ahead log.
     pub files: usize,
     /// The log index of the newest snapshot, or 0 if there is none.
     pub snapshot_index: u64,
-    /// The number of entries after the snapshot.
+    /// The number of Raft log entries after the newest snapshot.
     pub entries: usize,
     /// The last write to the log, if it is incomplete. The next start drops that write.
     pub torn_tail: Option<TornTail>,
@@ -233,7 +234,7 @@ pub fn check(dir: &Path) -> Result<CheckReport, StoreError> {
     })
 }
 
-/// The result of [`force_quorum`].
+/// The result of making a surviving member the only member of its cluster with [`force_quorum`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct ForcedQuorum {
     /// The log index from which the surviving member is the only member.

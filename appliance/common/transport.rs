@@ -92,11 +92,11 @@ const USER_TIMEOUT: Duration = Duration::from_millis(500);
 /// An event on the connections between members.
 #[derive(Debug, PartialEq, Eq)]
 pub enum TransportEvent {
-    /// A message arrived.
+    /// A message from another cluster member arrived.
     Message {
         /// The sender, as authenticated by its certificate.
         from: u64,
-        /// The serialized message.
+        /// The serialized message from the other member.
         bytes: Vec<u8>,
     },
     /// A member's guardian (crash monitor) has proved that a daemon process of that member is dead.
@@ -112,9 +112,9 @@ pub enum TransportEvent {
     Down(u64),
     /// A Raft snapshot was sent completely, or was lost.
     SnapshotSent {
-        /// The receiving member.
+        /// The ID of the member to which the Raft snapshot was addressed.
         to: u64,
-        /// Whether the message was sent completely.
+        /// Whether the Raft snapshot was sent completely.
         delivered: bool,
     },
 }
@@ -181,7 +181,8 @@ enum OutgoingState {
     Up {
         channel: Box<Channel>,
     },
-    /// Another connection has replaced this connection.
+    /// A connection that was replaced after a certificate change, and stays open briefly before it
+    /// is closed.
     Replaced {
         channel: Box<Channel>,
         until: Nanos,
@@ -317,8 +318,8 @@ impl Transport {
         lanes.peek().is_some() && lanes.all(|lane| matches!(lane.state, OutgoingState::Up { .. }))
     }
 
-    /// Sends a message, or drops it if the lane is down. A [`Lane::Heartbeat`] message is sent
-    /// twice; see [`Transport::send_heartbeat_copy`].
+    /// Sends a message to a member, or drops the message if the connection for its class (lane) is
+    /// down. A [`Lane::Heartbeat`] message is sent twice; see [`Transport::send_heartbeat_copy`].
     pub fn send(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
         let copy = (lane == Lane::Heartbeat).then(|| bytes.clone());
         self.send_on_lane(now, to, lane, bytes);
@@ -368,13 +369,13 @@ impl Transport {
         }
     }
 
-    /// Returns the next event, if there is one.
+    /// Returns the next received message or connection change, if there is one.
     pub fn poll_event(&mut self) -> Option<TransportEvent> {
         self.events.pop_front()
     }
 
-    /// Like [`Self::poll_event`], but drops a duplicate that directly follows a message, because
-    /// each copy would again be answered on two lanes.
+    /// Returns the next transport event like [`Self::poll_event`], but drops a duplicate that
+    /// directly follows a message, because each copy would again be answered on two lanes.
     fn poll_event_once(&mut self) -> Option<TransportEvent> {
         let event = self.poll_event()?;
         if matches!(event, TransportEvent::Message { .. }) && self.events.front() == Some(&event) {
@@ -383,7 +384,7 @@ impl Transport {
         Some(event)
     }
 
-    /// Handles a poll event.
+    /// Handles a readiness event of one of the sockets between members.
     pub fn handle_event(&mut self, now: Nanos, token: Token) {
         if token.0 == self.first_token {
             while self.incoming.accept_one(now) {}

@@ -66,7 +66,7 @@ pub(crate) struct KernelLog {
 }
 
 impl KernelLog {
-    /// Opens the log at the record with the sequence number `first`, or else at its end.
+    /// Opens the kernel log at the record with the sequence number `first`, or else at its end.
     pub(crate) fn open(first: Option<u64>) -> io::Result<Self> {
         let mut file =
             File::options().read(true).custom_flags(libc::O_NONBLOCK).open(KERNEL_LOG)?;
@@ -83,8 +83,8 @@ impl KernelLog {
         Ok(log.next)
     }
 
-    /// Reads all new records, and returns whether one of them says that the machine was cloned or
-    /// restored.
+    /// Reads all new kernel log records, and returns whether one of them says that the machine was
+    /// cloned or restored.
     ///
     /// Fails if there was no such record but some were overwritten before they could be read.
     pub(crate) fn reports_rollback(&mut self) -> io::Result<bool> {
@@ -126,7 +126,7 @@ impl KernelLog {
     }
 }
 
-/// Blocks until the log reports a rollback or clone.
+/// Blocks until the kernel log reports that this virtual machine was rolled back or cloned.
 fn wait_for_rollback(mut log: impl Read) -> io::Result<()> {
     let mut record = [0; RECORD_LEN_MAX];
     loop {

@@ -42,7 +42,7 @@ const READ_BYTES_PER_STEP: usize = 4_096;
 /// identified themselves yet get a separate share of the same size.
 const SHARE_PERCENT: u64 = 10;
 
-/// The listening socket and the targets that are connected.
+/// A member's listener for the agents on targets (backend servers), with the agents' connections.
 #[derive(Debug)]
 pub struct AgentListener {
     own: u64,
@@ -144,7 +144,7 @@ impl AgentListener {
         }
     }
 
-    /// Notes that a socket is ready. [`Self::handle_unread`] does the work.
+    /// Queues a socket that the poll has reported as ready. [`Self::handle_unread`] does the work.
     pub fn handle_event(&mut self, _now: Nanos, token: Token) {
         let is_queued =
             self.target_queue.contains(token) || self.unidentified_queue.contains(token);

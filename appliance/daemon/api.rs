@@ -62,7 +62,8 @@ const FULL_PERCENT: u64 = 20;
 /// The share of the controller's time for read-only clients.
 const READING_PERCENT: u64 = 10;
 
-/// The most connections that one step accepts.
+/// The maximum number of control socket connections that are accepted before other sockets are
+/// served.
 const ACCEPTS_PER_STEP: usize = 8;
 
 /// The pause after `accept` has failed, for example for lack of file descriptors.
@@ -71,7 +72,7 @@ const ACCEPT_RETRY_MS: u64 = 100;
 /// The time after which a client that neither sends nor reads is disconnected.
 const IDLE_TIMEOUT_MS: u64 = 60_000;
 
-/// The listening sockets and their clients.
+/// The server of the daemon's Unix control sockets, with its connected clients.
 #[derive(Debug)]
 pub struct Server {
     path: PathBuf,
@@ -81,12 +82,13 @@ pub struct Server {
     registry: Registry,
     first_token: usize,
     clients: BTreeMap<Token, Connection>,
-    /// The sockets that are ready, by user. A listening socket has no user.
+    /// The ready sockets of clients with full access, by Unix user ID. A listening socket has no
+    /// user.
     full_queue: FairQueue<Option<u32>>,
     reading_queue: FairQueue<Option<u32>>,
     turn: Turn,
-    /// The queue and the start of the step that is not charged yet. A step includes the
-    /// controller's work on its request.
+    /// The access level and start time of the client work whose CPU time has not been charged to a
+    /// queue yet. That time includes the controller's work on the client's request.
     step: Option<(Access, Nanos)>,
     accept_again: Option<Nanos>,
     reserve: Reserve,
@@ -96,7 +98,8 @@ pub struct Server {
     evictions: u64,
     next_request: u64,
     next_client: u64,
-    /// Measures the work. Tests replace it with virtual time.
+    /// The clock that measures the time spent on clients. Tests replace the clock with virtual
+    /// time.
     clock: fn() -> Nanos,
 }
 
@@ -164,7 +167,7 @@ impl Server {
     /// The number of poll tokens that the server uses: two for the sockets and one for each client.
     pub const TOKENS: usize = SOCKETS + SOCKETS * CLIENTS_MAX;
 
-    /// Notes that a socket is ready. [`Server::poll_request`] does the work.
+    /// Queues a socket that the poll has reported as ready. [`Server::poll_request`] does the work.
     pub fn handle_event(&mut self, _now: Nanos, token: Token) {
         // Deregistering fails only for a socket that is not registered, which is the aim.
         if let Some(client) = self.clients.get_mut(&token) {
@@ -350,8 +353,8 @@ impl Server {
         victim.map(|(token, _)| self.close(token)).is_some()
     }
 
-    /// Takes one step for a client, and returns its request if that step completed one for the
-    /// controller.
+    /// Reads from or writes to a control socket client once, and returns the client's request if a
+    /// complete request for the controller has arrived.
     fn serve(&mut self, now: Nanos, token: Token) -> Option<(u64, RequestKind)> {
         let client = self.clients.get_mut(&token)?;
         let refusal = match client.step(now) {
@@ -376,7 +379,8 @@ impl Server {
         None
     }
 
-    /// Writes the beginning of an answer at once. The rest of a long answer follows in later steps.
+    /// Starts writing a response to a control socket client. The rest of a long response is written
+    /// later.
     fn send(&mut self, now: Nanos, token: Token, kind: ResponseKind) {
         let Some(client) = self.clients.get_mut(&token) else { return };
         client.state = State::Sending { frame: frame(kind), sent: 0 };
@@ -385,7 +389,8 @@ impl Server {
         self.proceed(token, progress);
     }
 
-    /// Queues a client for its next step, waits for its socket, or closes it.
+    /// Queues a control socket client for its next read or write, waits for its socket to become
+    /// ready, or closes the connection.
     fn proceed(&mut self, token: Token, progress: io::Result<Progress>) {
         let Some(client) = self.clients.get_mut(&token) else { return };
         let (access, user) = (client.access, client.user);

@@ -104,8 +104,8 @@ const HOUSEKEEPING_MS: u64 = 100;
 /// logged. Two more ticks may let the lease expire.
 const LONG_TURN_TICKS: u64 = 2;
 
-/// The maximum number of ticks between two checks of the workers. A longer gap would not count
-/// fully towards detecting a stalled worker.
+/// The maximum number of heartbeat ticks between two checks for stalled worker threads. A longer
+/// gap would not count fully towards detecting a stalled worker.
 const WORKER_CHECK_TICKS_MAX: u64 = 2;
 
 /// The delay before retrying a worker's full command ring.
@@ -122,13 +122,14 @@ const SHUTDOWN_TIMEOUT_MS: u64 = 1_000;
 /// switchover. By then, the new owner's announcements have reached the neighbours.
 const SHUTDOWN_FORWARDING_MS: u64 = 250;
 
-/// The request ID of the switchover on shutdown. The control server numbers its requests from 1.
+/// The request ID with which a stopping daemon asks itself for a switchover. The control server
+/// numbers its requests from 1.
 const SHUTDOWN_REQUEST: u64 = 0;
 
-/// The components of the controller.
+/// The sockets, threads and state that the daemon's controller thread owns.
 #[derive(Debug)]
 pub struct Parts {
-    /// The configuration.
+    /// The member's parsed configuration.
     pub config: Config,
     /// The poll instance with which the sockets are registered.
     pub event_loop: EventLoop,

@@ -2,7 +2,7 @@
 //! reports.
 //!
 //! ```text
-//!   thread for each target: connect from this member's inside address --> Judge --> changed? --> channel, wake
+//!   thread per target: connect from the inside address --> debounce --> changed? --> channel, wake
 //! ```
 //!
 //! Checks are sent through the kernel interface of the inside port, which has this member's inside
@@ -30,12 +30,12 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
-/// The pause between two health checks of a target. `IO_TIMEOUT` is the timeout for connecting and for
-/// each read or write.
+/// The pause between two health checks of a target. `IO_TIMEOUT` is a health check's timeout for
+/// connecting and for each read or write.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const IO_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time for the whole exchange after connecting, so that a target cannot keep its check open by
-/// answering slowly.
+/// The time limit for a health check's whole exchange after connecting, so that a target cannot
+/// keep its check open by answering slowly.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of health check threads that the controller restarts in one iteration of its
 /// event loop.
@@ -63,9 +63,10 @@ pub struct Checker {
     own: Option<Ipv4Addr>,
     /// The targets that have a check. A thread ends when its token is dropped.
     checks: BTreeMap<TargetId, (TargetConfig, Arc<()>)>,
-    /// The reason for each check that cannot be run at present.
+    /// The reason for each target's health check that cannot be run at present.
     faults: BTreeMap<TargetId, String>,
-    /// The targets whose thread has ended or did not start, with the time of the next attempt.
+    /// The targets whose health check thread has ended or did not start, with the time of the next
+    /// attempt.
     restarts: VecDeque<(Instant, TargetId)>,
     reports: (Sender<Message>, Receiver<Message>),
     wake: Wake,
@@ -79,15 +80,15 @@ type Message = (TargetId, Weak<()>, CheckReport);
 #[derive(Debug, PartialEq, Eq)]
 enum CheckReport {
     Healthy(bool),
-    /// The reason why the check cannot be run, or `None` if it can be run.
+    /// The reason why this member cannot run the health check, or `None` if the check can be run.
     LocalFault(Option<String>),
     Ended,
 }
 
-/// The reason why a check failed.
+/// The reason why a health check of a target failed.
 #[derive(Debug)]
 enum Failure {
-    /// This member could not run the check.
+    /// This member could not run the health check, so the result says nothing about the target.
     Local(io::Error),
     /// The target did not answer, or answered wrongly.
     Target(io::Error),
@@ -249,12 +250,12 @@ impl Drop for Reporter {
 #[derive(Debug, Default)]
 struct TargetMonitor {
     debouncer: HealthDebouncer,
-    /// Whether the previous check could be run; `None` before the first one.
+    /// Whether the previous health check could be run; `None` before the first check.
     could_run: Option<bool>,
 }
 
 impl TargetMonitor {
-    /// Takes the outcome of a check and reports what has changed.
+    /// Takes the outcome of a target's health check and reports what has changed.
     fn record(
         &mut self,
         name: &str,
@@ -570,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn interim_responses_are_skipped_only_up_to_a_limit() {
+    fn http_health_check_skips_1xx_responses_only_up_to_a_size_limit() {
         for (count, status) in [(10, Some(200)), (10_000, None)] {
             let answer = "HTTP/1.1 103 Early Hints\r\n\r\n".repeat(count) + "HTTP/1.1 200 OK";
             assert_eq!(final_status(answer.as_bytes()).ok(), status);
@@ -578,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn a_local_failure_is_reported_and_does_not_mark_the_target_down() {
+    fn local_health_check_failure_is_reported_and_does_not_mark_the_target_down() {
         for errno in [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS] {
             let (mut watch, mut reports) = (TargetMonitor::default(), Vec::new());
             let mut hear = |errno: Option<Errno>| {
@@ -650,7 +651,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_does_not_start_or_dies_is_a_local_fault_and_is_started_again() {
+    fn failed_health_check_thread_is_reported_as_a_local_fault_and_restarted() {
         let failures: [(Spawn, &str); 2] = [
             (|_| Err(Errno::AGAIN.into()), "cannot start a thread"),
             (|_| Ok(()), "the health check thread has exited"),
@@ -669,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hung_check_does_not_hold_up_another_target() {
+    fn hung_health_check_does_not_delay_the_check_of_another_target() {
         let silent = TcpListener::bind((HERE, 0)).unwrap();
         let page = |port| Check::Http { port, path: "/".into() };
         let (mut checker, wait) = checker(Some(HERE));
@@ -682,7 +683,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_that_answers_byte_by_byte_fails_at_the_deadline() {
+    fn health_check_of_a_target_that_answers_byte_by_byte_fails_at_the_deadline() {
         let listener = TcpListener::bind((HERE, 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
         thread::spawn(move || {

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   controller --Task--> thread: the file's own sections + the log's settings --> Config
-//!              <--News-- the settings that the member uses, or the reason why it cannot
+//!              <--result-- the settings that the member uses, or the reason why it cannot
 //! ```
 //!
 //! Guarantees:
@@ -45,13 +45,13 @@ const PROBLEMS_SHOWN: usize = 5;
 /// Edited settings, each with its name and new text. `None` removes the setting.
 pub type Edits = Vec<(String, Option<SecretBytes>)>;
 
-/// Names of settings.
+/// A set of names of cluster-wide configuration settings.
 pub type Names = BTreeSet<String>;
 
 /// A task for the settings thread.
 #[derive(Debug)]
 pub enum Task {
-    /// Parse and validate these settings.
+    /// Parse and validate a set of cluster-wide configuration settings.
     Read(ReadingPurpose, SettingMap),
     /// Find the edits in the member's configuration file since it was last applied.
     FindFileEdits(Removals),
@@ -120,7 +120,7 @@ pub struct SettingsReader {
 pub struct StartupState {
     /// The path of the member's configuration file.
     pub path: PathBuf,
-    /// The file's content when this process started.
+    /// The content of the member's configuration file when this process started.
     pub document: Document,
     /// The configuration with which this process started.
     pub started: Config,
@@ -131,7 +131,8 @@ pub struct StartupState {
     /// The HMAC key for the digests of settings that are stored in the data directory, and for the
     /// digests that earlier releases showed in place of secrets.
     pub seed: u64,
-    /// The seeds for [`connection_digests`].
+    /// The hash seeds for [`connection_digests`], which computes a digest of each IKE connection's
+    /// settings.
     pub connection_seeds: [u64; 2],
 }
 
@@ -248,7 +249,7 @@ fn faults(findings: &[Warning]) -> Vec<Problem> {
     findings.iter().filter(|it| it.is_in_status).map(|it| it.problem.clone()).collect()
 }
 
-/// Records that `settings` are now in force.
+/// Records that `settings` are now the active cluster-wide configuration.
 fn follow(startup: &mut StartupState, applied: &mut AppliedFile, settings: SettingMap) {
     // Reread the file, so that changes that `config apply` took from it do not count as new edits.
     if let Ok(file) = Document::load(&startup.path) {

@@ -8,9 +8,9 @@
 //!   WorkerSet::send     ── command ring ──────────────>  ┌─> clock::now
 //!   WorkerSet::receive  <─ event ring ─────────────────  │   Worker::poll(now)
 //!   ..::receive_punt    <─ punt rings, one per class ──  │
-//!   wake()              <─ Bell, when events are new ──  │   idle? sleep
+//!   wake()              <─ signal, for new events ─────  │   idle? sleep
 //!   TablesPublisher, LeaseCell, Counters  ── shared ──>  └── stop?
-//!   WorkerSet::look     <─ ring ── port monitor thread: reads link state and statistics
+//!   ..::poll_ports      <─ ring ── port monitor thread: reads link state and statistics
 //!
 //!   outside port ══ queue N ══╗
 //!                             ╠═ Worker N     one memory pool for both ports
@@ -64,11 +64,11 @@ use std::sync::Arc;
 use std::{fmt, io};
 use thread::{ThreadOptions, WakeSignals, WorkerThread};
 
-/// The configuration for starting the workers.
+/// The configuration for starting DPDK and the packet-processing worker threads.
 pub struct WorkerOptions {
-    /// The port towards the peers.
+    /// The configuration of the outside port, which leads to the IPsec peers.
     pub outside: config::Port,
-    /// The port towards the targets.
+    /// The configuration of the inside port, which leads to the targets (backend servers).
     pub inside: config::Port,
     /// The link to the target on this host, if there is one.
     pub local: Option<config::Local>,
@@ -103,16 +103,16 @@ pub enum WorkerError {
         "outside.queues is {outside} and inside.queues is {inside}; set both to the same number, at least 1"
     )]
     QueuesDiffer {
-        /// Queues of the outside port.
+        /// The number of queues that is configured for the outside port.
         outside: u16,
-        /// Queues of the inside port.
+        /// The number of queues that is configured for the inside port.
         inside: u16,
     },
     /// The MAC address of the kernel interface that leads to the target on this host cannot be
     /// read.
     #[error("cannot read the MAC address of {interface} (local.interface): {source}")]
     LocalInterface {
-        /// The interface.
+        /// The name of the kernel interface whose MAC address cannot be read.
         interface: String,
         /// The underlying error.
         source: io::Error,
@@ -125,7 +125,7 @@ pub enum WorkerError {
         "dpdk.cpus lists CPU {cpu}, which does not exist or is not available to this process; choose another CPU"
     )]
     NoSuchCpu {
-        /// The CPU.
+        /// The number of the CPU that is not available.
         cpu: usize,
     },
     /// A thread cannot be started.
@@ -134,7 +134,7 @@ pub enum WorkerError {
     /// A worker thread ended before it polled.
     #[error("worker thread {worker} exited during startup")]
     Died {
-        /// The worker.
+        /// The number of the worker thread that ended.
         worker: u32,
     },
 }
@@ -152,9 +152,11 @@ pub struct WorkerSet {
     /// The index of the inside port among the monitored ports. It is 0 if both sides share a port.
     inside_port: usize,
     hashed_esp: EspKinds,
-    /// `None` for a witness.
+    /// The monitor of the ports' link state and statistics, or `None` for a witness (a member
+    /// without data ports).
     port_monitor: Option<PortMonitor>,
-    /// `None` for a witness.
+    /// The DPDK environment and the packet buffer pool, or `None` for a witness (a member without
+    /// data ports).
     dpdk: Option<(Eal, Mempool)>,
     /// The dead-queue detectors of the outside and inside ports.
     queue_watches: [QueueWatch; 2],
@@ -333,8 +335,9 @@ impl WorkerSet {
     }
 
     /// Returns a worker whose queue on `side` is dead although the link is up, or worker 0 if the
-    /// buffer pool stays empty. Call this about every 100 ms, after [`Self::poll_ports`]. The verdict
-    /// ends when the queue works again, or after ten seconds in which nothing has tested the queue.
+    /// buffer pool stays empty. Call this about every 100 ms, after [`Self::poll_ports`]. The
+    /// verdict ends when the queue works again, or after ten seconds in which nothing has tested
+    /// the queue.
     pub fn queue_fault(&mut self, side: Side, now: Nanos) -> Option<u32> {
         let (_, pool) = self.dpdk?;
         let port = self.port_of(side);

@@ -7,7 +7,7 @@ use crate::config::files::{STATE_BYTES_MAX, read_text};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The directory of the boot entries.
+/// The directory of systemd-boot's entry files, relative to the boot partition.
 const ENTRIES: &str = "loader/entries";
 /// The content of `loader.conf`. The pattern makes the entries of both slots candidates for the
 /// default.
@@ -21,8 +21,8 @@ pub(crate) struct Boot {
 }
 
 impl Boot {
-    /// Returns this machine's boot files, and mounts them if needed: appliances of release 0.1 do
-    /// not.
+    /// Returns this machine's boot loader files, and mounts the boot partition if needed, because
+    /// appliances of release 0.1 do not mount it.
     pub(crate) fn of_this_machine() -> Result<Self, SystemError> {
         let boot = Self::without_mounting().ok_or(SystemError::NoAppliance)?;
         if !boot.dir.join(ENTRIES).exists() {
@@ -114,7 +114,8 @@ impl Boot {
         sync_dir(&self.dir.join(ENTRIES))
     }
 
-    /// Sets the boot counters of the running system. `None` marks the system as good.
+    /// Sets systemd-boot's counters of remaining and past boot attempts for the running system.
+    /// `None` marks the system as good.
     pub(crate) fn set_tries(&self, tries: Option<(u32, u32)>) -> Result<(), SystemError> {
         let entry = self.current()?;
         let path = self.path(&entry);

@@ -19,7 +19,7 @@ pub(crate) const SUPERBLOCK_BYTES: usize = 96;
 /// The content of the trailer, the last line of a system image file, which describes the image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Trailer {
-    /// The Holdfast release in the image.
+    /// The Holdfast release in a system image file.
     pub(crate) release: String,
     /// The length of the system image in bytes, without its trailer line.
     pub(crate) length: u64,

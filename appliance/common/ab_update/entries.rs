@@ -12,14 +12,14 @@
 pub(crate) enum Slot {
     /// The original system partition, which every appliance has.
     First,
-    /// The second system partition.
+    /// The second (B) system partition of the appliance, which A/B upgrades use.
     Second,
 }
 
 impl Slot {
     pub(crate) const ALL: [Self; 2] = [Self::First, Self::Second];
 
-    /// Returns the partition label.
+    /// Returns the GPT label of an A/B system partition.
     pub(crate) const fn label(self) -> &'static str {
         match self {
             Self::First => "holdfast-system",
@@ -58,9 +58,10 @@ pub(crate) struct Entry {
     /// The remaining and the past boot attempts, or `None` once the system is kept (marked as
     /// good).
     pub(crate) tries: Option<(u32, u32)>,
-    /// The installation counter. The latest installation boots, even if it is an older release.
+    /// A counter that increases with each system installed on the appliance. The latest
+    /// installation boots, even if it is an older release.
     pub(crate) version: u64,
-    /// The Holdfast release of the system.
+    /// The Holdfast release that a boot entry starts.
     pub(crate) release: String,
     /// The kernel's command line.
     pub(crate) options: String,

@@ -204,7 +204,8 @@ fn rollback_requires_a_system_that_passed_its_trial() {
     assert_eq!(after.entries().unwrap(), [release_0_1_entry()]);
 }
 
-/// Returns a machine that runs its second system for the first time.
+/// Returns the boot partition of a test appliance that has just been upgraded and is in its trial
+/// boot.
 fn machine_on_trial() -> (tempfile::TempDir, Boot, Boot) {
     let (dir, before) = machine();
     before

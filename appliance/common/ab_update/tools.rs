@@ -10,7 +10,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// The size of each read and write.
+/// The number of bytes in each read and write while a system image is hashed or copied.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Runs a program to completion, and returns its standard output.

@@ -11,9 +11,10 @@ const MIN_READY_TIME: Duration = Duration::from_secs(10);
 pub(crate) enum Verdict {
     /// The trial boot is not decided yet, so the caller must check again later.
     Wait,
-    /// Keep the new system.
+    /// The newly installed system has passed its trial boot and is kept.
     Keep,
-    /// Roll back to the previous system.
+    /// The newly installed system has failed its trial boot, so the previous system must boot
+    /// again.
     RollBack,
 }
 
@@ -37,7 +38,8 @@ impl Trial {
         self.ready_since = if is_ready { self.ready_since.or(Some(at)) } else { None };
         match self.ready_since {
             Some(since) if at.saturating_sub(since) >= MIN_READY_TIME => Verdict::Keep,
-            // A member that became ready before the limit may still complete its `MIN_READY_TIME` period.
+            // A member that became ready before the limit may still complete its `MIN_READY_TIME`
+            // period.
             Some(since) if since < self.limit => Verdict::Wait,
             _ if at >= self.limit => Verdict::RollBack,
             _ => Verdict::Wait,

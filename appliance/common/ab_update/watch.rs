@@ -6,7 +6,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
-/// The pause between two reads of the boot entries.
+/// The interval at which the boot loader's entries are read to see whether an upgraded system is
+/// still in its trial boot.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A handle on a thread that polls the boot entries and ends once the upgraded system is no longer

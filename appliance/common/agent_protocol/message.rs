@@ -6,8 +6,8 @@ use prost::{Message, Oneof};
 use std::net::IpAddr;
 use zeroize::Zeroize;
 
-/// The major protocol version. It is raised for changes that an older implementation must not
-/// ignore.
+/// The major version of the protocol between members and target agents. It is raised for changes
+/// that an older implementation must not ignore.
 pub(crate) const VERSION_MAJOR: u32 = 1;
 
 /// The maximum length in bytes of a message between a member and a target agent.
@@ -92,7 +92,7 @@ impl From<FromTargetBody> for FromTarget {
 pub(crate) enum FromTargetBody {
     #[prost(message, tag = "1")]
     Hello(Hello),
-    /// The epoch of the owner that the target now accepts.
+    /// A target's acknowledgement of a new owner (active member), with that owner's epoch number.
     #[prost(uint64, tag = "2")]
     Acknowledged(u64),
     #[prost(message, tag = "3")]

@@ -369,7 +369,7 @@ fn the_events_reference_page_is_current_and_complete() {
 }
 
 #[test]
-fn the_scan_finds_the_levels_and_fields_of_an_event() {
+fn source_scan_finds_the_log_levels_and_fields_of_a_tracing_event() {
     let source = r#"
         tracing::warn!(event = "new", %error, size = f(a, b), "a \"text\", (with {}", extra);
         tracing::info!(member, "not an event");

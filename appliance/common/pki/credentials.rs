@@ -36,7 +36,7 @@ pub(super) const PREVIOUS_CA_LABEL: &str = "FORMER CERTIFICATE";
 /// The length in bytes of the digest that identifies a CA in the TLS handshake.
 const HINT_BYTES: usize = 16;
 
-/// The CAs of a cluster.
+/// The CA certificates that a cluster's members trust for mutual TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct CaSet {
     /// The trusted CAs; at least one.
@@ -68,8 +68,8 @@ impl CaSet {
     }
 }
 
-/// Returns the hint for a CA: a distinguished name that contains only a digest, and so reveals
-/// nothing to outsiders.
+/// Returns the hint that identifies a CA in the TLS handshake: a distinguished name that contains
+/// only a digest, and so reveals nothing to outsiders.
 fn hint(ca: &CertificateDer<'_>) -> DistinguishedName {
     const COMMON_NAME: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x03];
     let digest = holdfast_crypto::PrfAlgorithm::HmacSha256.prf(ca.as_ref(), &[b"authority hint"]);
@@ -284,7 +284,8 @@ impl Credentials {
         Self::from_pem([ca, certificate, key], files.each_ref().map(|file| file.as_bytes()))
     }
 
-    /// Parses the contents of the three files. The paths are used only in errors.
+    /// Parses the PEM contents of the CA, certificate and key files. The paths are used only in
+    /// errors.
     pub(super) fn from_pem(
         [ca, certificate, key]: [&Path; 3],
         [ca_pem, certificate_pem, key_pem]: [&[u8]; 3],

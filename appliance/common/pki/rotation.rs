@@ -4,8 +4,8 @@
 //! ```text
 //!             ca.pem           certificate   key
 //!             old              old           old
-//!   take      old, new         new, old      new, old      each peer gets a certificate it trusts
-//!   conclude  former old, new  new           new
+//!   begin     old, new         new, old      new, old      each peer gets a certificate it trusts
+//!   finish    former old, new  new           new
 //! ```
 
 use super::PkiError;

@@ -24,7 +24,7 @@ fn assert_found(found: &[String], kind: &str, words: &str) {
     assert!(found.iter().any(fits), "no {kind} with {words:?} in {found:#?}");
 }
 
-/// Returns a directory with the certificates of two clusters.
+/// Returns a temporary directory with the certificates of two clusters.
 fn machine() -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     for name in ["pki", "other"] {
@@ -33,7 +33,8 @@ fn machine() -> TempDir {
     folder
 }
 
-/// Replaces `from` with `to` in a valid file, and returns the findings and the skipped checks.
+/// Replaces `from` with `to` in a valid configuration file, checks the file, and returns the
+/// findings and the skipped checks.
 fn check_after(folder: &TempDir, from: &str, to: &str) -> (Vec<String>, Vec<String>) {
     let file = folder.path().join("holdfast.toml");
     let text = format!("{MEMBER}{SITE}");
@@ -90,7 +91,7 @@ fn resources_that_may_exist_on_another_machine_are_reported_as_not_checked() {
 }
 
 #[test]
-fn the_check_of_a_target_loads_its_certificate_files() {
+fn config_check_of_a_target_agent_loads_its_certificate_files() {
     let folder = machine();
     pki::issue_target(&folder.path().join("pki"), "pki", "web1").unwrap();
     let check = |name: &str, stem: &str| {

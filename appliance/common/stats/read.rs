@@ -1,4 +1,4 @@
-//! Reads the statistics segment.
+//! Reads the statistics segment, the memory-mapped file with the daemon's counters.
 
 use super::{
     COUNTERS_MAX, HEADER_WORDS, MAGIC, NAMES_BYTES_MAX, VERSION, WORD_BYTES, WORD_COUNTERS,
@@ -13,39 +13,39 @@ use std::path::{Path, PathBuf};
 /// An error in reading a statistics segment.
 #[derive(Debug, thiserror::Error)]
 pub enum StatsError {
-    /// The file cannot be opened or mapped.
+    /// The statistics file cannot be opened or mapped.
     #[error("cannot read the statistics file {path}: {source}")]
     Unreadable {
-        /// The path of the file.
+        /// The path of the file that caused the error.
         path: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The file is not a statistics segment.
+    /// The file is not a Holdfast statistics file.
     #[error("{0} is not a Holdfast statistics file")]
     NotASegment(PathBuf),
-    /// The file has an unsupported layout version.
+    /// The statistics file has an unsupported layout version.
     #[error(
         "the statistics file {path} has layout version {found}, but this program reads version {VERSION}; \
          use `holdfast` from the same release as holdfastd"
     )]
     Version {
-        /// The path of the file.
+        /// The path of the file that caused the error.
         path: PathBuf,
-        /// The file's layout version.
+        /// The layout version that was found in the statistics file.
         found: u64,
     },
-    /// The file's header, names and length are inconsistent.
+    /// The statistics file's header, counter names and length are inconsistent.
     #[error("the statistics file {path} is damaged: {what}")]
     Damaged {
-        /// The path of the file.
+        /// The path of the file that caused the error.
         path: PathBuf,
         /// A description of the inconsistency.
         what: &'static str,
     },
 }
 
-/// The kind of a counter.
+/// The kind of a counter in the statistics file: a general metric or a drop reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A general counter, such as received packets.
@@ -59,13 +59,13 @@ pub enum Kind {
 /// One counter, summed over the workers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Counter {
-    /// The kind of the counter.
+    /// Whether the counter is a general metric or counts dropped packets.
     pub kind: Kind,
     /// The counter's name.
     pub name: String,
-    /// A one-sentence description, which may be empty.
+    /// A one-sentence description of the counter, which may be empty.
     pub description: String,
-    /// The sum over all workers.
+    /// The counter's value, summed over all worker threads.
     pub value: u64,
 }
 
@@ -74,9 +74,9 @@ pub struct Counter {
 pub struct Segment {
     /// The number of packet-processing worker threads.
     pub workers: usize,
-    /// The time of the last update, in Unix milliseconds.
+    /// The time at which the daemon last updated the statistics file, in Unix milliseconds.
     pub updated_unix_ms: u64,
-    /// The creation time, in Unix milliseconds.
+    /// The time at which the daemon created the statistics file, in Unix milliseconds.
     pub created_unix_ms: u64,
     /// The daemon's process id.
     pub process: u64,

@@ -1,4 +1,4 @@
-//! Writes the statistics segment.
+//! Writes the statistics segment, the memory-mapped file with the daemon's counters.
 
 use super::{
     HEADER_WORDS, MAGIC, VERSION, WORD_BYTES, WORD_COUNTERS, WORD_CREATED, WORD_NAMES_BYTES,
@@ -88,7 +88,7 @@ impl Writer {
     }
 }
 
-/// Returns the words of the header and the names table.
+/// Returns the statistics file's header and table of counter names as 64-bit words.
 fn header(workers: usize) -> Vec<u64> {
     let number = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
     let names = names_table();

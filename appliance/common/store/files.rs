@@ -20,7 +20,7 @@ pub(super) struct Files {
     current: Option<OpenSegment>,
 }
 
-/// The data directory.
+/// The data directory, which holds the member's replicated log.
 #[derive(Debug)]
 pub(super) struct DataDir {
     path: PathBuf,
@@ -31,7 +31,7 @@ pub(super) struct DataDir {
 struct OpenSegment {
     name: String,
     file: File,
-    /// Whether a requested sync is still pending.
+    /// Whether an fsync of the log segment was requested and has not been done yet.
     sync_pending: bool,
 }
 
@@ -70,7 +70,8 @@ impl Files {
         })
     }
 
-    /// Performs the steps in order. Consecutive syncs of one segment are merged (group commit).
+    /// Performs file operations of the write-ahead log in order. Consecutive syncs of one segment
+    /// are merged (group commit).
     pub(super) fn execute(&mut self, steps: impl IntoIterator<Item = FileOp>) -> io::Result<()> {
         for step in steps {
             self.step(step)?;
@@ -179,5 +180,6 @@ fn write_throttled(file: &mut File, bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// The maximum pause, so that a disk stall does not delay the snapshot twice.
+/// The maximum pause between two pieces of a throttled snapshot write, so that a disk stall does
+/// not delay the snapshot twice.
 const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(10);

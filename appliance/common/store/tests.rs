@@ -25,7 +25,8 @@ fn batch(number: u64, text: &'static str) -> WriteBatch {
     }
 }
 
-/// Opens the store, writes `batches`, closes it and returns its incarnation.
+/// Opens a data directory, writes `batches` to its log, closes the directory and returns the boot
+/// counter.
 fn store(dir: &Path, batches: Vec<WriteBatch>) -> u64 {
     let store = Store::open(dir, ONE).unwrap();
     let incarnation = store.incarnation;
@@ -324,7 +325,8 @@ fn temporary_files_left_by_a_crash_are_removed_at_the_next_start() {
     assert!(!half.exists());
 }
 
-/// Returns three entries and a checkpoint at the second, whose snapshot is not encoded yet.
+/// Returns write batches with three Raft log entries and a checkpoint at the second entry, whose
+/// snapshot is not encoded yet.
 fn three_entries_and_a_checkpoint() -> Vec<WriteBatch> {
     let mut state = State::new();
     state.apply(1, &Command::Noop);
@@ -431,7 +433,8 @@ fn a_snapshot_encoder_panic_is_reported_and_loses_no_acknowledged_entry() {
     assert!(recovered.entries.iter().map(|entry| entry.index).eq(1..=last));
 }
 
-/// Returns one entry, a checkpoint with a snapshot from the leader, and two later entries.
+/// Returns write batches with one Raft log entry, a checkpoint with a snapshot from the leader, and
+/// two later entries.
 fn one_entry_and_a_received_checkpoint(snapshot: Bytes) -> Vec<WriteBatch> {
     let checkpoint = Checkpoint {
         snapshot: SnapshotImage { index: 9, term: 1, data: SnapshotData::received(snapshot) },

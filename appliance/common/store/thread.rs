@@ -83,13 +83,13 @@ pub struct DiskMetrics {
 }
 
 impl DiskMetrics {
-    /// Returns the number of batch groups that were written and synced.
+    /// Returns the number of group commits (batches of log writes that share one fsync) so far.
     #[must_use]
     pub fn writes(&self) -> u64 {
         self.writes.load(Ordering::Relaxed)
     }
 
-    /// Returns the total duration of all writes, in microseconds.
+    /// Returns the total duration of all writes to the replicated log, in microseconds.
     #[must_use]
     pub fn writes_us(&self) -> u64 {
         self.writes_us.load(Ordering::Relaxed)
@@ -227,7 +227,8 @@ impl Drop for StorageThread {
 enum Task {
     /// Encode and write a snapshot file.
     Store(SnapshotTask),
-    /// Free a large value.
+    /// Free a large value on the snapshot thread, so that the controller thread does not spend time
+    /// on it.
     Discard(Discarded),
 }
 
@@ -318,7 +319,8 @@ struct Storage<W> {
     /// The last reported state of the disk space.
     disk_space: Result<(), String>,
     metrics: Arc<DiskMetrics>,
-    /// The number of writes at the last check of the disk.
+    /// The number of log writes at the last periodic check of the disk, which shows whether the
+    /// disk has been idle since.
     writes_seen: u64,
     lock: File,
 }

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn each_start_records_the_duration_of_its_vote_promises() {
+    fn each_start_records_how_long_the_member_promises_not_to_vote_for_another_leader() {
         let dir = tempfile::tempdir().unwrap();
         for (incarnation, timing) in (1..).zip([Timing::RELAXED, Timing::DEFAULT, Timing::FAST]) {
             wait_for_previous_promise(dir.path(), &timing, incarnation).unwrap();

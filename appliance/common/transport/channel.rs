@@ -35,9 +35,10 @@ impl From<io::Error> for CloseReason {
 /// possible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Drained {
-    /// No work is left. The next poll event signals more.
+    /// The socket has no more data to read or write for now. The next poll event signals more.
     Wholly,
-    /// Work is left. Call again without waiting for an event.
+    /// The socket has more data to read or write, so the caller must continue without waiting for
+    /// an event.
     Partly,
 }
 
@@ -113,7 +114,7 @@ impl Channel {
         std::mem::replace(&mut self.completed, 0)
     }
 
-    /// Puts a message at the end of the queue.
+    /// Appends a message to the TLS connection's send queue.
     pub(crate) fn enqueue(&mut self, message: impl Into<MessageBytes>) {
         let message = message.into();
         self.queued_bytes = self.queued_bytes.saturating_add(message.len());
@@ -191,7 +192,8 @@ impl Channel {
         self.read_some(READ_BUDGET_BYTES)
     }
 
-    /// Like [`Channel::read`], but stops once `budget` bytes have been read.
+    /// Reads from the TLS connection like [`Channel::read`], but stops once `budget` bytes have
+    /// been read.
     pub(crate) fn read_some(&mut self, mut budget: usize) -> Result<Drained, CloseReason> {
         while budget > 0 {
             match self.tls.read_tls(&mut self.stream) {

@@ -66,12 +66,12 @@ impl FrameEncoder {
         self.started |= taken > 0;
     }
 
-    /// Returns whether any part of the message has been consumed.
+    /// Returns whether any part of the message that is being framed has been sent.
     pub(super) fn has_started(&self) -> bool {
         self.started
     }
 
-    /// Resets the encoder for the next message.
+    /// Resets the frame encoder for the next message.
     pub(super) fn reset(&mut self) {
         *self = Self::default();
     }

@@ -6,7 +6,7 @@ const MAGIC: [u8; 4] = *b"HFT1";
 /// The length of a greeting: magic, sender, receiver and purpose.
 pub(super) const GREETING_BYTES: usize = 21;
 
-/// The purpose of a connection.
+/// The kind of traffic that a TLS connection between members carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// The connection carries one class (lane) of a member's messages, such as heartbeats.
@@ -15,7 +15,8 @@ pub(super) enum Purpose {
     Guardian,
 }
 
-/// The first message of a connection.
+/// The first message on a connection between members, which names the sender, the receiver and the
+/// kind of traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Greeting {
     pub(super) from: u64,
@@ -62,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_greeting_round_trips_and_malformed_greetings_are_rejected() {
+    fn member_connection_greeting_round_trips_and_malformed_ones_are_rejected() {
         let greeting = Greeting { from: 3, to: 1, purpose: Purpose::Guardian };
         assert_eq!(Greeting::decode(&greeting.encode()), Some(greeting));
         let greeting = Greeting { purpose: Purpose::Lane(Lane::Append), ..greeting };

@@ -218,7 +218,8 @@ impl Acceptor {
         }
     }
 
-    /// Returns when [`Self::turn`] has work without a further event.
+    /// Returns the time at which the TLS handshake thread must run again even without a socket
+    /// event.
     fn due(&self) -> Option<Nanos> {
         let oldest = self.table.values().next().map(|incoming| incoming.deadline);
         let times = [oldest, self.accept_at, self.member_queue.due(), self.other_queue.due()];
@@ -353,7 +354,7 @@ mod tests {
 
     const START: Nanos = Nanos::from_secs(100);
 
-    /// Returns an acceptor without a thread, for which 127.0.1.1 is a member's address.
+    /// Returns a TLS listener without its thread, for which 127.0.1.1 is a member's address.
     fn acceptor() -> Acceptor {
         let tls = credentials(create_ca(&[1]).path(), 1).server();
         let acceptor =
@@ -362,7 +363,7 @@ mod tests {
         acceptor
     }
 
-    /// Connects from 127.0.1.`host` and has the acceptor take the connection.
+    /// Connects from 127.0.1.`host` and has the TLS listener accept the connection.
     fn arrive(acceptor: &mut Acceptor, host: u8) -> std::net::TcpStream {
         let client =
             connect_from_other_address(host, acceptor.shared.listener.local_addr().unwrap());

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
-/// The limits for incoming connections.
+/// The limits on the number, timeouts and buffers of a listener's incoming TLS connections.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct IncomingLimits {
     /// The maximum number of unfinished TLS handshakes, and also of authenticated connections
@@ -31,7 +31,7 @@ pub(crate) struct IncomingLimits {
     pub(crate) message_bytes: usize,
 }
 
-/// An incoming connection.
+/// An accepted TLS connection from another member or a target agent.
 #[derive(Debug)]
 pub(crate) struct IncomingConnection<W> {
     pub(crate) channel: Box<Channel>,

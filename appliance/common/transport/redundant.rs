@@ -26,7 +26,7 @@ const SECOND_TOKENS_FROM: usize = 1 << 39;
 /// The members' listening addresses on one of the redundant cluster networks (links).
 #[derive(Debug, Clone, Default)]
 pub struct Addresses {
-    /// This member's address.
+    /// The address on which this member listens for other members on this network.
     pub own: Option<SocketAddr>,
     /// The other members' addresses, by member ID.
     pub others: BTreeMap<u64, SocketAddr>,
@@ -50,8 +50,8 @@ struct SecondLink {
 }
 
 impl RedundantTransport {
-    /// Listens and connects like [`Transport::new`], also on the second link if this member has
-    /// one.
+    /// Listens for the other members and connects to them like [`Transport::new`], also on the
+    /// second (redundant) link if this member has one.
     ///
     /// # Errors
     /// Fails if the first address cannot be bound. A failure on the second link is only logged,
@@ -149,7 +149,7 @@ let registry = registry.try_clone().ok()?;
         self.all_mut().for_each(|link| link.set_credentials(credentials.clone()));
     }
 
-    /// Returns this member's credentials.
+    /// Returns this member's TLS certificates, keys and trusted CAs.
     #[must_use]
     pub const fn credentials(&self) -> &Credentials {
         &self.first.credentials
@@ -175,8 +175,8 @@ let registry = registry.try_clone().ok()?;
         }
     }
 
-    /// Returns the next event, if there is one. A member is reported as down only if no link to it
-    /// is left.
+    /// Returns the next received message or connection change, if there is one. A member is
+    /// reported as down only if no link to it is left.
     pub fn poll_event(&mut self) -> Option<TransportEvent> {
         loop {
             let event = self.all_mut().find_map(Transport::poll_event_once)?;
@@ -190,7 +190,7 @@ let registry = registry.try_clone().ok()?;
         self.second.is_some() && self.all().any(|link| link.connected(member))
     }
 
-    /// Handles a poll event.
+    /// Handles a readiness event of one of the sockets between members.
     pub fn handle_event(&mut self, now: Nanos, token: Token) {
         match &mut self.second {
             Some(second) if token.0 >= SECOND_TOKENS_FROM => {

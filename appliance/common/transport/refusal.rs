@@ -68,15 +68,16 @@ impl Refusal {
     }
 }
 
-/// The number of refusals for each reason. The controller and the handshake thread both count.
+/// The number of refused connections for each reason. The controller and the handshake thread both
+/// count.
 #[derive(Debug, Default)]
 pub struct RefusalCounters {
     counts: [AtomicU64; Refusal::ALL.len()],
 }
 
 impl RefusalCounters {
-    /// Counts a refusal. Returns the new count if it should be logged, which is at powers of two,
-    /// so that a client that retries forever cannot fill the disk.
+    /// Counts a refused connection. Returns the new count if it should be logged, which is at
+    /// powers of two, so that a client that retries forever cannot fill the disk.
     pub fn add(&self, refusal: Refusal) -> Option<u64> {
         let before = self.counts.get(refusal as usize)?.fetch_add(1, Ordering::Relaxed);
         Some(before.saturating_add(1)).filter(|count| count.is_power_of_two())
@@ -90,13 +91,13 @@ impl RefusalCounters {
         }
     }
 
-    /// Returns the number of times that `refusal` occurred.
+    /// Returns the number of connections that were refused for the reason `refusal`.
     #[must_use]
     pub fn count(&self, refusal: Refusal) -> u64 {
         self.counts.get(refusal as usize).map_or(0, |count| count.load(Ordering::Relaxed))
     }
 
-    /// Returns each reason that has occurred, with its count.
+    /// Returns each reason for which a connection has been refused, with its count.
     pub fn iter(&self) -> impl Iterator<Item = (Refusal, u64)> {
         let counts = Refusal::ALL.iter().map(|refusal| (*refusal, self.count(*refusal)));
         counts.filter(|(_, count)| *count > 0)
@@ -108,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_is_counted_but_only_powers_of_two_are_logged() {
+    fn every_refused_connection_is_counted_but_only_powers_of_two_are_logged() {
         let counters = RefusalCounters::default();
         let lines: Vec<u64> =
             (0..10).filter_map(|_| counters.add(Refusal::ForeignCertificate)).collect();

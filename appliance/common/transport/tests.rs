@@ -116,7 +116,7 @@ fn member_messages_arrive_in_order_with_the_authenticated_sender() {
 }
 
 #[test]
-fn large_messages_directly_after_the_greeting_are_accepted() {
+fn large_member_messages_are_accepted_directly_after_connection_setup() {
     let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
     // With this order, the sender writes as soon as it can, and the receiver reads the greeting and
@@ -234,7 +234,7 @@ fn an_authenticated_client_that_sends_no_greeting_is_closed_at_its_deadline() {
 }
 
 #[test]
-fn a_heartbeat_is_duplicated_on_the_append_lane_unless_that_lane_is_busy() {
+fn heartbeat_is_duplicated_on_the_raft_append_connection_unless_that_is_busy() {
     let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);

@@ -54,7 +54,7 @@ impl Fixture {
         Self { poll, listener, links, events: Vec::new() }
     }
 
-    /// Runs both ends until `done`.
+    /// Runs the member's listener and the target agent until `done` returns true.
     fn run_until(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
         let start = Instant::now();
         let mut events = Events::with_capacity(16);

@@ -6,17 +6,17 @@ use holdfast_packet::Nanos;
 use mio::net::UnixStream;
 use std::io::{self, ErrorKind, Read, Write};
 
-/// The most bytes that one step reads.
+/// The maximum number of bytes that are read from a control socket client at a time.
 const READ_BYTES_MAX: usize = 16 * 1024;
 
-/// The most bytes that one step writes.
+/// The maximum number of bytes that are written to a control socket client at a time.
 const WRITE_BYTES_MAX: usize = 256 * 1024;
 
 /// The longest request that is decoded for a read-only client. Only changes, which it may not make,
 /// are longer.
 pub(super) const READER_REQUEST_BYTES_MAX: usize = 16 * 1024;
 
-/// A connected client.
+/// A client that is connected to the daemon's control socket.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) number: u64,
@@ -33,7 +33,7 @@ pub(super) struct Connection {
 #[derive(Debug)]
 pub(super) enum State {
     Receiving,
-    /// The controller works on the request with this id.
+    /// The client waits while the controller handles its request with this ID.
     Asking(u64),
     Sending {
         frame: Vec<u8>,
@@ -41,14 +41,14 @@ pub(super) enum State {
     },
 }
 
-/// The result of one step.
+/// The result of one read from or write to a control socket client.
 #[derive(Debug)]
 pub(super) enum Progress {
-    /// The socket is not ready.
+    /// The client's socket would block.
     Blocked,
-    /// Another step can follow at once.
+    /// The client's socket can be read or written again at once.
     More,
-    /// A whole request has arrived.
+    /// A complete request has arrived from the control socket client.
     Request(Vec<u8>),
     /// A read-only client has begun a request beyond its limit, which is being discarded.
     TooLong,
@@ -71,7 +71,7 @@ impl Connection {
         if let State::Asking(id) = self.state { Some(id) } else { None }
     }
 
-    /// Makes at most one read or write.
+    /// Makes at most one read from or write to a control socket client.
     ///
     /// # Errors
     /// When the connection has ended, or the client does not speak the protocol.

@@ -8,13 +8,15 @@ use rustix::io::{DupFlags, dup3};
 use std::io;
 use std::os::fd::OwnedFd;
 
-/// The size of the reserve. Some clients stay connected, so one descriptor is not enough.
+/// The number of file descriptors that are reserved for control socket clients. Some clients stay
+/// connected, so one descriptor is not enough.
 const DESCRIPTORS: usize = 4;
 
-/// The part of the reserve that read-only clients cannot use.
+/// The number of reserved file descriptors that read-only clients cannot use.
 const FULL_ACCESS_DESCRIPTORS: usize = 2;
 
-/// Placeholders that are closed to make room for a client.
+/// Placeholder file descriptors that are closed to make room for a control socket client when the
+/// process has reached its limit.
 #[derive(Debug)]
 pub(super) struct Reserve(Vec<OwnedFd>);
 

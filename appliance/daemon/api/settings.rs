@@ -23,15 +23,16 @@ const KEYS: [(&str, &str); 5] = [
 /// The prefix of an option that holds a previous key, which is valid in addition to the current
 /// key.
 const PREVIOUS_PREFIX: &str = "former_";
-/// The number of bytes of a digest that are shown.
+/// The number of bytes of the digest that is shown in place of a secret in the configuration.
 const DIGEST_BYTES: usize = 12;
 
-/// The secrets that digests are keyed with.
+/// The HMAC keys for the digests that are shown in place of secrets in the configuration.
 #[derive(Debug)]
 pub struct DigestKeys {
-    /// The random secret in the log. An owner of an earlier release may not have written one.
+    /// The cluster's random HMAC key from the replicated log. An owner of an earlier release may
+    /// not have written one.
     pub cluster: Option<SecretBytes>,
-    /// A random secret of this process, which is used while the log has none.
+    /// A random HMAC key of this process, which is used while the replicated log has no key.
     pub own: SecretBytes,
     /// The key of the digests that earlier releases showed. It follows from `ca.pem`, so these
     /// digests are only read.
@@ -103,12 +104,13 @@ pub fn settings_request(
     })
 }
 
-/// Splits a line into its optional `former_` prefix and the rest.
+/// Splits a configuration line into its optional `former_` prefix and the rest.
 fn split_prefix(line: &str) -> (&str, &str) {
     line.split_at(if line.starts_with(PREVIOUS_PREFIX) { PREVIOUS_PREFIX.len() } else { 0 })
 }
 
-/// Splits a line like [`split_prefix`] if it contains a key, and returns `None` otherwise.
+/// Splits a configuration line like [`split_prefix`] if the line contains a secret, and returns
+/// `None` otherwise.
 fn key_line(line: &str) -> Option<(&str, &str)> {
     let (prefix, line) = split_prefix(line);
     KEYS.iter().any(|(key, _)| line.starts_with(key)).then_some((prefix, line))
@@ -236,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_depends_on_a_secret_and_on_the_name_of_its_setting() {
+    fn digest_shown_for_a_psk_depends_on_an_hmac_key_and_the_setting_name() {
         let text = "password = \"hush\"\n";
         let alice = only("user.alice", text);
         let of_earlier_release =

@@ -29,9 +29,9 @@ const EXPIRY_WARNING_DAYS: i64 = 30;
 /// The daemon's state that responses include but the member's state machine does not know.
 #[derive(Debug)]
 pub struct Context<'a> {
-    /// The configuration.
+    /// The member's parsed configuration.
     pub config: &'a Config,
-    /// The time of the response.
+    /// The time at which the response to the operator is built.
     pub now: Nanos,
     /// The converter from monotonic time to Unix time.
     pub calendar: UnixTimeConverter,
@@ -44,7 +44,7 @@ pub struct Context<'a> {
     pub certificate_days: (BTreeMap<u64, i64>, Option<i64>),
     /// The members and targets that still present a certificate from the CA that is being replaced.
     pub using_previous_ca: Vec<String>,
-    /// The connected members.
+    /// The IDs of the other members to which this member is connected.
     pub connected: BTreeSet<u64>,
     /// The failed links, numbered from 1, to each member that has two links.
     pub failed_links: BTreeMap<u64, Vec<u32>>,
@@ -52,7 +52,8 @@ pub struct Context<'a> {
     pub guardians: BTreeSet<u64>,
     /// The problems of this member's guardian; `None` when no guardian reports.
     pub own_guardian: Option<&'a [Problem]>,
-    /// The ownership hooks that fail.
+    /// The problems with the operator's hook scripts, which run when the owner (active member)
+    /// changes.
     pub failing_hooks: &'a [Problem],
     /// The sum of the workers' counters, in the layout of [`CountersView`].
     pub counters: &'a [u64],
@@ -75,7 +76,8 @@ pub fn refusal(kind: api::FailureKind, message: &str, next_action: &str) -> Resp
     ResponseKind::Failure(api::Failure::new(kind, message, next_action))
 }
 
-/// Completes the member's reply, and returns the response for the operator.
+/// Adds the daemon's own state to a reply from the member's state machine, and returns the API
+/// response for the operator.
 #[must_use]
 pub fn reply(reply: OperatorReply, context: &Context<'_>) -> ResponseKind {
     match reply {

@@ -222,7 +222,7 @@ fn read_only_clients_can_query_but_cannot_read_keys_or_make_changes() {
 }
 
 #[test]
-fn a_silent_client_is_closed_in_time() {
+fn idle_control_socket_client_is_disconnected_after_the_timeout() {
     let mut daemon = Daemon::new();
     let _silent = BlockingStream::connect(daemon.path()).unwrap();
     while daemon.server.clients.is_empty() {
@@ -278,7 +278,7 @@ fn done(operation: u64) -> ResponseKind {
     ResponseKind::Done(Done { operation, text: String::new() })
 }
 
-/// Returns the answers that have arrived.
+/// Returns the responses that have arrived on a control socket connection.
 fn answers(stream: &mut BlockingStream) -> Vec<ResponseKind> {
     let (mut bytes, mut reader) = (Vec::new(), FrameReader::default());
     let _blocked = stream.read_to_end(&mut bytes);
@@ -301,7 +301,7 @@ impl Daemon {
         daemon
     }
 
-    /// Connects a client of any user, which has sent `bytes`.
+    /// Connects a control socket client with a given user ID, which has sent `bytes`.
     fn client(&mut self, access: Access, user: u32, bytes: &[u8]) -> BlockingStream {
         let (ours, theirs) = UnixStream::pair().unwrap();
         self.server.add_client(virtual_now(), theirs, access, user);
@@ -310,8 +310,8 @@ impl Daemon {
         stream
     }
 
-    /// Waits as the controller does, in virtual time, and runs one turn. Returns the number of
-    /// requests in it.
+    /// Waits in virtual time as the controller does, and runs one event loop iteration of the
+    /// control socket server. Returns the number of requests handled.
     fn virtual_turn(&mut self, mut handle: impl FnMut(&mut Server, u64, RequestKind)) -> usize {
         let mut events = Events::with_capacity(Server::TOKENS);
         self.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
@@ -328,7 +328,8 @@ impl Daemon {
     }
 }
 
-/// Returns a handler that works for `us` on each request and answers it.
+/// Returns a request handler that spends `us` microseconds of virtual time on each request before
+/// it answers.
 fn working(us: u64) -> impl FnMut(&mut Server, u64, RequestKind) {
     move |server, id, kind| {
         VIRTUAL_TIME.set(virtual_now().plus_us(us));
@@ -338,7 +339,7 @@ fn working(us: u64) -> impl FnMut(&mut Server, u64, RequestKind) {
 }
 
 #[test]
-fn pipelined_requests_are_answered_in_order_and_a_turn_takes_only_a_few() {
+fn pipelined_control_requests_are_answered_in_order_and_a_few_per_iteration() {
     let mut daemon = Daemon::in_virtual_time();
     let requests: Vec<u8> = (0..10_000).flat_map(|to| request(handover(to))).collect();
     let mut client = daemon.client(Access::Full, 0, &requests);
@@ -353,7 +354,7 @@ fn pipelined_requests_are_answered_in_order_and_a_turn_takes_only_a_few() {
 }
 
 #[test]
-fn empty_frames_are_refused_a_few_in_each_turn() {
+fn empty_control_requests_are_refused_a_few_per_event_loop_iteration() {
     let mut daemon = Daemon::in_virtual_time();
     let mut client = daemon.client(Access::ReadOnly, 1, &vec![0; 100_000]);
     daemon.virtual_turn(working(0));
@@ -361,7 +362,7 @@ fn empty_frames_are_refused_a_few_in_each_turn() {
 }
 
 #[test]
-fn clients_get_their_share_of_the_controllers_time_and_no_more() {
+fn control_socket_clients_are_limited_to_their_share_of_cpu_time() {
     for (access, percent) in [(Access::ReadOnly, READING_PERCENT), (Access::Full, FULL_PERCENT)] {
         let mut daemon = Daemon::in_virtual_time();
         let requests = request(STATUS).repeat(1_000);
@@ -377,7 +378,7 @@ fn clients_get_their_share_of_the_controllers_time_and_no_more() {
 }
 
 #[test]
-fn a_late_answer_is_charged_to_its_client() {
+fn cpu_time_of_a_delayed_control_response_counts_against_the_clients_share() {
     let mut daemon = Daemon::in_virtual_time();
     let _client = daemon.client(Access::ReadOnly, 1, &request(STATUS).repeat(2));
     let mut open = 0;
@@ -390,7 +391,7 @@ fn a_late_answer_is_charged_to_its_client() {
 }
 
 #[test]
-fn a_client_is_not_read_while_its_request_is_open_or_its_answer_is_unsent() {
+fn control_client_is_not_read_until_its_previous_response_is_sent() {
     let mut daemon = Daemon::in_virtual_time();
     let mut client = daemon.client(Access::ReadOnly, 1, &request(STATUS));
     let mut open = 0;
@@ -414,7 +415,7 @@ fn a_client_is_not_read_while_its_request_is_open_or_its_answer_is_unsent() {
 }
 
 #[test]
-fn a_long_request_of_a_reader_is_refused_and_the_next_one_is_answered() {
+fn oversized_request_of_a_read_only_client_is_refused_and_the_next_is_answered() {
     let mut daemon = Daemon::in_virtual_time();
     let note = "x".repeat(4 * READER_REQUEST_BYTES_MAX);
     let change = RequestKind::ChangeSettings(ChangeSettings { note, ..ChangeSettings::default() });

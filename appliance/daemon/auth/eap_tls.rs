@@ -1,7 +1,7 @@
 //! The EAP-TLS server (RFC 5216, RFC 9190): runs rustls over the fragments that EAP carries.
 //!
 //! ```text
-//!   Output::AskServer --ask--> Pieces --> rustls --> Pieces --> Input::ServerAnswered
+//!   Output::AskServer --> reassembly --> rustls --> fragments --> Input::ServerAnswered
 //! ```
 //!
 //! TLS 1.2 and 1.3 are supported, without resumption. A login succeeds only with a certificate that
@@ -65,7 +65,7 @@ pub struct TlsServer {
     now: Nanos,
 }
 
-/// A request from IKE that has not been answered yet.
+/// An EAP-TLS request from IKE that has not been answered yet.
 #[derive(Debug)]
 struct PendingRequest {
     peer: SocketAddr,
@@ -120,7 +120,8 @@ impl TlsServer {
         });
     }
 
-    /// Queues the next step of a peer's handshake; its answer comes from [`Self::poll_answer`].
+    /// Queues the next step of a peer's EAP-TLS handshake; its answer comes from
+    /// [`Self::poll_answer`].
     pub fn submit(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, request: &Question) {
         self.now = now;
         let deadline = now.plus_ms(IDLE_TIMEOUT_MS);
@@ -147,7 +148,8 @@ impl TlsServer {
         }
     }
 
-    /// Returns whether [`Self::expire`] will have something to do.
+    /// Returns whether any EAP-TLS handshake is in progress, so that [`Self::expire`] must be
+    /// called.
     #[must_use]
     pub fn has_handshakes(&self) -> bool {
         !self.handshakes.is_empty()
@@ -179,7 +181,7 @@ impl TlsServer {
         self.runnable.push(ike, source, 1, pending);
     }
 
-    /// Drops a handshake, and refuses its request if one is queued.
+    /// Drops an EAP-TLS handshake, and refuses its request if one is queued.
     fn interrupt(&mut self, ike: IkeSpi) {
         self.handshakes.remove(&ike);
         self.sources.remove(ike);

@@ -93,7 +93,7 @@ impl PublicKeyThreads {
         let _sent = self.tls.send(TlsMessage::Configure(for_tls, credentials.to_vec()));
     }
 
-    /// Returns the next result, if there is one.
+    /// Returns the next result of a public-key job or an EAP-TLS step, if there is one.
     #[must_use]
     pub fn poll(&self) -> Option<Input> {
         self.results.1.try_recv().ok()

@@ -3,7 +3,7 @@
 //! ```text
 //!   Output::AskServer --ask--> Client --> UDP --> a server
 //!   Input::ServerAnswered <--poll_answer-- Client <-- UDP
-//!   Output::Account --> Ledger --account--> Client --> UDP --> a server   (until acknowledged)
+//!   Output::Account --> queue --account--> Client --> UDP --> a server   (until acknowledged)
 //! ```
 //!
 //! No method blocks. A request that cannot be sent is reported as unanswered. If a source has used
@@ -86,8 +86,8 @@ impl RadiusSockets {
         }
     }
 
-    /// Replaces the list of servers. If the list has changed, outstanding requests are reported as
-    /// unanswered.
+    /// Replaces the list of RADIUS servers. If the list has changed, outstanding requests are
+    /// reported as unanswered.
     pub fn set_servers(&mut self, servers: Vec<Server>) {
         if servers != self.servers {
             self.unanswerable.extend(self.client.tickets());
@@ -210,7 +210,7 @@ impl RadiusSockets {
         [self.client.poll_timeout(), self.accounting.due()].into_iter().flatten().min()
     }
 
-    /// Retransmits or abandons requests that have timed out.
+    /// Retransmits or abandons RADIUS requests that have timed out.
     pub fn handle_timeout(&mut self, now: Nanos) {
         self.client.handle_timeout(now);
         self.send_due_accounting(now);
@@ -269,7 +269,7 @@ mod tests {
     use super::*;
     use holdfast_crypto::SecretBytes;
 
-    /// Returns the sockets towards a server that never answers, and a first question.
+    /// Returns a RADIUS client whose server never answers, and a first Access-Request.
     fn sockets_to_silent_server(silent: &std::net::UdpSocket) -> (RadiusSockets, Question) {
         let (access, secret) = (silent.local_addr().unwrap(), SecretBytes::new(vec![7; 16]));
         let poll = mio::Poll::new().unwrap();

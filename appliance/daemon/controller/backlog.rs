@@ -15,8 +15,9 @@ use holdfast_packet::{Nanos, Side};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// The maximum number of waiting commands, not counting frames. A takeover with every SA of the
-/// cluster makes three commands per SA pair, so a worker that leaves more waiting is broken.
+/// The maximum number of commands that may wait for the worker threads, not counting frames to
+/// transmit. A takeover with every SA of the cluster makes three commands per SA pair, so a worker
+/// that leaves more waiting is broken.
 const WAITING_MAX: usize = 1 << 20;
 
 /// The number of IKE frames waiting to be sent at which the controller stops taking unauthenticated
@@ -38,7 +39,7 @@ pub(super) enum PendingCommand {
     Lease(Nanos),
 }
 
-/// A FIFO queue of pending commands.
+/// A FIFO queue of the commands that the controller has not passed to the worker threads yet.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     commands: VecDeque<PendingCommand>,

@@ -14,7 +14,7 @@ use std::mem::{Discriminant, discriminant};
 /// The maximum number of lines per event kind in [`PERIOD_MS`]. The journal accepts 10000 lines per
 /// service in 30 seconds.
 const LINES_PER_KIND_MAX: u32 = 20;
-/// The length of one rate-limiting period.
+/// The length of one period of the rate limit for event log lines.
 const PERIOD_MS: u64 = 1_000;
 
 /// An event logger with a rate limit for each kind of event.
@@ -25,7 +25,7 @@ pub(super) struct EventLog {
     pub(super) targets: TargetNames,
 }
 
-/// The counts for one kind of event in the current period.
+/// The numbers of logged and omitted events of one kind in the current rate-limiting period.
 #[derive(Debug)]
 struct KindCounts {
     of: Discriminant<MemberEvent>,
@@ -35,7 +35,7 @@ struct KindCounts {
 }
 
 impl EventLog {
-    /// Creates a log that knows the targets with which the member starts.
+    /// Creates an event logger that knows the names of the targets with which the member starts.
     pub(super) fn new(config: &Config) -> Self {
         let mut log = Self::default();
         let targets = config.traffic.iter().flat_map(|traffic| &traffic.targets);

@@ -107,7 +107,7 @@ pub(super) struct Intake {
 #[derive(Debug, Clone, Copy, Default)]
 struct Queue {
     next_worker: u32,
-    /// The time that this queue has used beyond that of the least-served queue.
+    /// The CPU time that this input queue has used beyond that of the least-served queue.
     lead_ns: u64,
 }
 
@@ -169,7 +169,7 @@ impl Intake {
         Ok(())
     }
 
-    /// Decides whether the next event wakes the controller or waits for a poll.
+    /// Decides whether the next worker event wakes the controller or waits for a poll.
     fn await_events<W: Work>(&mut self, work: &mut W, has_taken: bool) {
         let now = work.now();
         self.poll_at = if has_taken {

@@ -2,7 +2,7 @@
 //! file in `status`.
 //!
 //! ```text
-//!   start, reload --> Reading --edits--> Offered --refused--> a problem in `status`; read again later
+//!   start, reload --> Reading -edits-> Submitted --refused--> shown in `status`; retried
 //!                        |                  |
 //!                        +--- no edits -----+--in force--> operators who wait are answered
 //! ```
@@ -23,7 +23,7 @@ pub(super) const FILE_EDITS_REQUEST: u64 = u64::MAX;
 /// The initial delay before edits that the cluster could not accept are submitted again. It doubles
 /// with each retry.
 const RETRY_DELAY_MS: u64 = 2_000;
-/// The maximum delay between retries.
+/// The maximum delay before refused edits of the configuration file are submitted again.
 const RETRY_DELAY_MS_MAX: u64 = 600_000;
 
 /// The time limit for the result of a reload: longer than a change takes, and shorter than the
@@ -62,7 +62,7 @@ enum Stage {
 struct Waiter {
     request_id: u64,
     deadline: Nanos,
-    /// Whether the member began to read the file after this request arrived.
+    /// Whether the member began to read its configuration file after this reload request arrived.
     is_served: bool,
 }
 
@@ -75,7 +75,7 @@ pub(super) struct FileEdits {
     next: Option<Purpose>,
     /// The time at which refused edits are submitted again.
     retry_at: Option<Nanos>,
-    /// The most recent retry delay.
+    /// The most recent delay before refused edits of the configuration file are submitted again.
     retry_delay_ms: u64,
     /// The settings that the last reload found removed from the file, until the cluster has applied
     /// their removal. `None` if no reload is unfinished.
@@ -83,7 +83,7 @@ pub(super) struct FileEdits {
     /// The operators who wait for the result of a reload, at most one per client of the control
     /// socket. Each operator waits for at most [`RELOAD_TIMEOUT_MS`].
     waiters: Vec<Waiter>,
-    /// The reason why the file, or its edits, were refused.
+    /// The reason why the member's configuration file, or its edits, were refused.
     refusal: Option<Problem>,
     /// The settings that the configuration file lacks, and that are removed only when an operator
     /// asks for a reload.
@@ -239,7 +239,7 @@ impl Controller {
         self.handle(Input::Operator { id: FILE_EDITS_REQUEST, request })
     }
 
-    /// Handles the cluster's response to the submitted edits.
+    /// Handles the cluster's response to the submitted edits of the member's configuration file.
     pub(super) fn handle_file_reply(&mut self, reply: &OperatorReply) {
         let Stage::Submitted(version) = std::mem::take(&mut self.file_edits.stage) else { return };
         match reply {

@@ -9,25 +9,26 @@ use holdfast_packet::{Nanos, Side};
 /// The time after which an unfinished test sync of an idle disk counts as a stalled disk.
 const IDLE_SYNC_MS: u64 = 1_000;
 
-/// A port's losses count as an overload only if the port received at least this many frames since
-/// the last check.
+/// The minimum number of frames that a port must have received since the last check for its losses
+/// to count as an overload.
 const FRAMES_MIN: u64 = 500;
 
-/// If polls return at least this many frames on average, frames are piling up in the receive queue.
+/// The average number of frames per poll from which frames are piling up in the receive queue.
 const FRAMES_PER_POLL: u64 = 24;
 
 /// The time for which a rise of a port's loss counters is remembered. The counters are not
 /// refreshed for every check.
 const LOSS_REMEMBERED_MS: u64 = 500;
 
-/// The resources that were last reported to the member, and the counters at the last check.
+/// The state of the host's resources (NIC queues, BGP, file descriptors and disk) as last reported
+/// to the member, and the port counters at the last overload check.
 #[derive(Debug, Default)]
 pub(super) struct ResourceWatch {
     reported: Resources,
     loads: [Load; 2],
 }
 
-/// The load of one port.
+/// The receive and loss counters of one port at the last overload check.
 #[derive(Debug, Default)]
 struct Load {
     frames: u64,

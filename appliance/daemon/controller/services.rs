@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_report_is_bounded_and_expires() {
+    fn status_report_of_a_helper_service_is_truncated_and_expires() {
         let (mut reports, now) = (ServiceReports::default(), Nanos::from_secs(1));
         let problems = vec![Problem::default(); 100];
         reports.store(now, ServiceReport { service: Service::Hooks.into(), problems });

@@ -6,7 +6,7 @@
 use crate::common::clock::{self, thread_cpu_time};
 use holdfast_packet::Nanos;
 
-/// The start times of the current iteration.
+/// The elapsed time and the CPU time at the start of an iteration of the controller's event loop.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stopwatch {
     started_at: Nanos,
@@ -18,7 +18,7 @@ impl Stopwatch {
         Self { started_at: clock::now(), cpu_time_at_start: thread_cpu_time() }
     }
 
-    /// Logs an event if the iteration took longer than `most_ns`.
+    /// Logs an event if the event loop iteration took longer than `most_ns`.
     pub(super) fn stop(self, most_ns: u64) {
         let took_ns = clock::now().since(self.started_at);
         if took_ns > most_ns {

@@ -16,7 +16,7 @@ pub(super) struct TargetNames {
     /// The revision of the configuration that `configured` is from; 0 for the member's file.
     revision: u64,
     configured: BTreeMap<TargetId, String>,
-    /// The most recently removed target is first.
+    /// The IDs and names of recently removed targets, the most recent first.
     removed: VecDeque<(TargetId, String)>,
 }
 
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_most_recently_removed_targets_are_remembered() {
+    fn names_of_only_the_most_recently_removed_targets_are_remembered() {
         let mut names = TargetNames::default();
         for number in 0..=REMOVED_MAX + 1 {
             names.set(["stays", format!("web{number}").as_str()]);

@@ -8,7 +8,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-/// The interval between two checks. Listing the TCP connections of a large host takes milliseconds.
+/// The interval between two checks of the host's file descriptors and BGP sessions. Listing the TCP
+/// connections of a large host takes milliseconds.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 const BGP_PORT: u16 = 179;
@@ -22,12 +23,14 @@ struct Findings {
     is_out_of_descriptors: AtomicBool,
 }
 
-/// A handle to the monitoring thread's latest results. The thread ends once this is dropped.
+/// A handle to the latest results of the thread that monitors the host's file descriptors and BGP
+/// sessions. The thread ends once the handle is dropped.
 #[derive(Debug)]
 pub struct HostMonitor(Arc<Findings>);
 
 impl HostMonitor {
-    /// Starts the thread. It looks for BGP sessions from the address `speaker`, if there is one.
+    /// Starts the host monitoring thread, which also looks for BGP sessions from the address
+    /// `speaker`, if there is one.
     ///
     /// # Errors
     /// When no thread can be started.

@@ -31,7 +31,8 @@ type Digests = BTreeMap<String, String>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
-    /// The file's settings when the file was last applied.
+    /// The digests of the settings in the member's configuration file when the file was last
+    /// applied.
     file: Digests,
     /// The cluster's value of each setting when it was last applied from the file. `None` before
     /// the first revision.
@@ -43,7 +44,8 @@ struct Record {
 pub(super) struct AppliedFile {
     path: PathBuf,
     seed: u64,
-    /// The record, or `None` if the file has never been applied.
+    /// The digests of the applied settings, or `None` if the configuration file has never been
+    /// applied.
     record: Option<Record>,
 }
 
@@ -205,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn file_edits_are_the_differences_from_the_last_applied_version() {
+    fn configuration_file_edits_are_the_differences_from_the_last_applied_version() {
         let dir = tempfile::tempdir().unwrap();
         let first = file(&[("connection.a \"b\"\n", "psk = \"hush\""), ("takeover.idle_s", "1")]);
         let mut record = AppliedFile::load(dir.path(), 7);
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_file_does_not_undo_cluster_wide_changes() {
+    fn stale_configuration_file_does_not_undo_cluster_wide_changes() {
         let dir = tempfile::tempdir().unwrap();
         let mut record = AppliedFile::load(dir.path(), 7);
         let first = file(&[("connection.a", "old key"), ("target.x", "1")]);
@@ -273,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn removals_in_a_truncated_file_are_held_while_other_edits_are_applied() {
+    fn settings_missing_from_a_truncated_config_file_are_kept_while_other_edits_apply() {
         let dir = tempfile::tempdir().unwrap();
         let mut record = AppliedFile::load(dir.path(), 7);
         let whole = file(&[("a", "psk = 1"), ("b", "name = 1\nremote_id = 1"), ("c", "name = 1")]);

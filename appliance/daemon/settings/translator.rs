@@ -30,7 +30,7 @@ const SETTINGS_PER_MS: usize = 256;
 /// One operator's message about the shared configuration.
 #[derive(Debug)]
 pub enum Job {
-    /// Show the configuration.
+    /// Prepare the cluster-wide configuration for display to an operator.
     Show {
         /// The member's reply, which contains the configuration to show.
         reply: Box<SettingsReply>,
@@ -42,10 +42,11 @@ pub enum Job {
     Change(api::ChangeSettings, Arc<Settings>),
 }
 
-/// The result of a [`Job`].
+/// The result of hiding secrets in, or restoring secrets to, an operator's view of the
+/// configuration.
 #[derive(Debug)]
 pub enum Translated {
-    /// The answer to the operator.
+    /// The cluster-wide configuration as it is shown to the operator.
     Shown(Box<api::Settings>),
     /// The change for the member, or the reason why the request is invalid.
     Change(Result<SettingsRequest, String>),
@@ -67,7 +68,8 @@ pub struct SecretRedactor {
 }
 
 impl SecretRedactor {
-    /// Starts the thread. `legacy_seed` is the key of the digests that earlier releases showed.
+    /// Starts the thread that replaces secrets in the configuration by digests. `legacy_seed` is
+    /// the key of the digests that earlier releases showed.
     pub(super) fn start(legacy_seed: u64, wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<Self> {
         let mut own = vec![0; 32];
         getrandom::fill(&mut own).map_err(io::Error::other)?;
@@ -90,8 +92,8 @@ impl SecretRedactor {
         Ok(Self { full_queue, read_only_queue, is_busy: false, jobs, results })
     }
 
-    /// Queues a job with the cluster's secret, if the log has one. Returns false if there is no
-    /// room.
+    /// Queues a job to show or change the configuration, with the cluster's HMAC key if the
+    /// replicated log has one. Returns false if there is no room.
     ///
     /// `access_of` returns the rights of a request's client, or `None` if the client was closed.
     /// The jobs of closed clients are dropped.
@@ -133,7 +135,8 @@ impl SecretRedactor {
     }
 }
 
-/// Returns the result of a job, and the number of settings that it was about.
+/// Hides or restores the secrets in a configuration, and returns the result and the number of
+/// settings processed.
 fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
     match job {
         Job::Show { reply, with_keys } => {

@@ -19,8 +19,8 @@ const IDLE_SLEEP_FACTOR: u64 = 4;
 /// On a standby, only frames for the member's own address are delayed. BFD allows them 150 ms, and
 /// a bond's LACP needs a poll every 100 ms.
 const SLEEP_MS_MAX: u64 = 20;
-/// A burst that follows at least this much silence and ends within this time is stray traffic, such
-/// as health probes.
+/// The time limit that identifies stray traffic, such as health probes, for an idle worker: a burst
+/// that follows at least this much silence and ends within this time.
 const STRAY_MS: u64 = 5;
 
 /// The behaviour of a worker that has no packets.
@@ -36,21 +36,22 @@ pub enum IdlePolicy {
 }
 
 impl IdlePolicy {
-    /// The default sleep. It adds 50 microseconds of latency. At one packet per millisecond, a
-    /// worker that its ports cannot wake uses about an eighth of a CPU.
+    /// The default duration of an idle worker's sleep, which adds 50 microseconds of latency. At
+    /// one packet per millisecond, a worker that its ports cannot wake uses about an eighth of a
+    /// CPU.
     pub const SLEEP_US_DEFAULT: u32 = 50;
 }
 
-/// The pause before the next poll.
+/// The pause that a worker thread takes before it polls its ports again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pause {
-    /// Poll immediately.
+    /// The worker polls its ports again immediately.
     None,
     /// Poll immediately, after a spin-loop hint for the sibling hyperthread.
     Relax,
-    /// Sleep for this time.
+    /// The worker sleeps for this time before it polls its ports again.
     Sleep(Duration),
-    /// Sleep for this time or until a frame arrives.
+    /// The worker sleeps for this time or until a frame arrives.
     Watch(Duration),
 }
 
@@ -59,7 +60,7 @@ pub(super) enum Pause {
 pub(super) enum PortWakeup {
     /// The ports cannot wake a sleeping worker, so the worker must poll them.
     Unsupported,
-    /// The ports end a sleep when a frame arrives.
+    /// The ports can wake a sleeping worker when a frame arrives.
     Supported,
     /// A port ended the last sleep. If the next poll finds nothing, the port may keep waking the
     /// worker spuriously, as happens when its interface is down.
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn sleep_begins_after_many_empty_polls_and_ends_with_a_packet() {
+    fn worker_sleeps_after_many_empty_polls_and_stops_sleeping_after_a_packet() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
         let first_sleep = (1..1_000).find(|_| {
             sleep_us(idle.after_poll(Nanos(1), found(0, true), PortWakeup::Unsupported)).is_some()
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn worker_of_an_owner_without_traffic_sleeps_a_little_longer() {
+    fn idle_worker_of_the_active_member_lengthens_its_sleep_slightly() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
         for _ in 0..EMPTY_POLLS_BEFORE_SLEEP {
             idle.after_poll(Nanos::ZERO, found(0, true), PortWakeup::Unsupported);
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn worker_of_an_owner_sleeps_long_only_if_its_ports_wake_it_reliably() {
+    fn worker_of_the_active_member_sleeps_long_only_if_its_ports_wake_it_reliably() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
         let mut pause = |us, ports| idle.after_poll(Nanos::ZERO.plus_us(us), found(0, true), ports);
         for _ in 0..EMPTY_POLLS_BEFORE_SLEEP {

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   monitor thread:  query --> changed? --snapshot--> ring; wake on a link change
-//!   controller:      Lookout::last  (never blocks)
+//!   controller:      PortMonitor::last  (never blocks)
 //! ```
 
 use crate::common::clock;
@@ -47,7 +47,7 @@ pub(super) struct PortSnapshot {
     pub(super) statistics: [PortStatistics; PORTS],
 }
 
-/// The queries that a port answers. They may block for a long time.
+/// The queries for a port's link state and statistics, which may block for a long time.
 pub(super) trait PortQueries {
     /// Returns whether the port has become unusable for this process. Never blocks.
     fn is_lost(&self) -> bool;
@@ -89,14 +89,14 @@ impl PortMonitor {
         Ok(Self { snapshots, last, stop, thread: Some(thread) })
     }
 
-    /// Takes the snapshots that arrived since the last call. Never blocks.
+    /// Takes the snapshots of the ports' state that arrived since the last call. Never blocks.
     pub(super) fn update(&mut self) {
         while let Some(snapshot) = self.snapshots.pop() {
             self.last = snapshot;
         }
     }
 
-    /// Returns the latest snapshot.
+    /// Returns the latest snapshot of the ports' link state and statistics.
     pub(super) const fn last(&self) -> &PortSnapshot {
         &self.last
     }

@@ -43,7 +43,7 @@ pub(super) struct OpenPort {
     pub(super) mac: MacAddr,
     /// The name of the underlying kernel interface.
     interface: Option<String>,
-    /// The interface that had that name when the port was started.
+    /// The index of the underlying kernel interface when the port was started.
     identity: Option<InterfaceIdentity>,
     /// The member ports, if this port is a bond.
     links: Vec<String>,

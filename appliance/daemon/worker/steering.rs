@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_gets_filters_for_the_virtual_macs_and_the_groups_of_its_own_side() {
+    fn nic_gets_filters_for_the_virtual_macs_and_its_own_multicast_groups() {
         let address = |text: &str| text.parse::<Ipv6Addr>().unwrap();
         let ipv6 = vec![(Side::Outside, address("2001:db8::12:3456"))];
         let moving = MovingAddresses { virtual_router: Some(51), ipv6 };

@@ -21,7 +21,7 @@ use std::{fmt, fs};
 /// The settings of a worker thread.
 #[derive(Debug)]
 pub(super) struct ThreadOptions {
-    /// The worker's number.
+    /// The index of the worker thread, counted from 0.
     pub(super) worker: u32,
     /// The CPU that the thread is pinned to. `None` lets the kernel choose.
     pub(super) cpu: Option<usize>,
@@ -35,7 +35,8 @@ pub(super) struct ThreadOptions {
 /// A worker that a thread polls.
 pub(super) trait Polled {
     fn poll(&mut self, now: Nanos) -> PollResult;
-    /// See [`holdfast_datapath::Worker::sent_at`].
+    /// Returns the clock reading that the worker took when it last sent packets, if any; see
+    /// [`holdfast_datapath::Worker::sent_at`].
     fn sent_at(&self) -> Option<Nanos>;
     /// Notes that a frame arriving between the last poll and `time` would have been handled
     /// immediately.
@@ -69,10 +70,10 @@ impl Shared {
 
 /// A signal that wakes the controller at most once until it is rearmed.
 ///
-/// The worker pushes events and calls [`WakeSignal::raise`]. The controller finds the ring empty, calls
-/// [`WakeSignal::rearm`] and checks the ring again. Both swap the same flag. If the worker finds the flag
-/// set, its swap is ordered before the controller's, whose second check then sees the events. So no
-/// wake-up is lost, and a worker makes at most one system call per rearm.
+/// The worker pushes events and calls [`WakeSignal::raise`]. The controller finds the ring empty,
+/// calls [`WakeSignal::rearm`] and checks the ring again. Both swap the same flag. If the worker
+/// finds the flag set, its swap is ordered before the controller's, whose second check then sees
+/// the events. So no wake-up is lost, and a worker makes at most one system call per rearm.
 pub(super) struct WakeSignal {
     raised: AtomicBool,
     wake: Arc<dyn Fn() + Send + Sync>,

@@ -41,14 +41,14 @@ pub enum Direction {
     Both,
 }
 
-/// A running capture.
+/// A running tcpdump packet capture.
 #[derive(Debug)]
 pub struct Capture {
     file: PathBuf,
     tcpdump: Process,
 }
 
-/// A finished capture.
+/// The pcap file of a finished packet capture, with its count of missed frames.
 #[derive(Debug, Clone)]
 pub struct CaptureFile {
     /// The pcap file.

@@ -3,11 +3,11 @@
 //! host replays captured packets.
 //!
 //! ```text
-//!   Plan (seed) --> Faults --> members          clients --> downloads, probes, rekeys
+//!   Schedule --> FaultInjector --> members      clients --> downloads, probes, rekeys
 //!                                  |               |
 //!                       captures of what each sends and of what reaches the targets
 //!                                  |               |
-//!                Speech, OutsideWire, Deliveries (pure) --> Report: guarantees, outage per fault
+//!          OwnerFrames, OutsideAnalysis, Deliveries (pure) --> Report: guarantees, outage per fault
 //! ```
 //!
 //! One fault is active at a time (two for `kill_twice`). The cluster must then recover: every
@@ -83,9 +83,9 @@ pub struct ChaosOptions {
     pub profile: Profile,
     /// The seed that selects the faults, their timing and the affected members.
     pub seed: u64,
-    /// The faults to draw from.
+    /// The kinds of faults from which the chaos test draws at random.
     pub faults: Vec<Fault>,
-    /// The duration of the test.
+    /// The duration of the chaos test.
     pub time: Duration,
     /// The directory in which to save the logs and captures of the last round, if any.
     pub keep: Option<PathBuf>,
@@ -157,7 +157,7 @@ struct Reaction {
     owned_ms: f64,
 }
 
-/// The cluster, clients, replaying host and captures of one round.
+/// The cluster, clients, packet-replaying host and captures of one round of the chaos test.
 struct Round {
     // Drop order matters: processes must stop before their namespaces are removed.
     captures: Captures,
@@ -242,7 +242,8 @@ impl Round {
         Ok(())
     }
 
-    /// Runs one fault from start to end. Returns whether all members recovered.
+    /// Injects one fault into the cluster, and reverts the fault after its duration. Returns
+    /// whether all members recovered.
     fn run_fault(
         &mut self,
         turn: Step,
@@ -563,7 +564,8 @@ impl Round {
         Ok(())
     }
 
-    /// Stops everything and adds the results of this round to `report`.
+    /// Stops the cluster, clients and captures, and adds the results of this chaos test round to
+    /// `report`.
     fn finish(self, report: &mut Report) -> Result<(), TestbedError> {
         let Self {
             captures,

@@ -55,7 +55,7 @@ const DEDICATED_LOCATIONS: [(&str, Location); 2] = [
 const DOWNLOAD_BYTES: u64 = 640 << 10;
 const PACE_BYTES_PER_S: u64 = 512 << 10;
 const HALF_A_DOWNLOAD: Duration = Duration::from_millis(600);
-/// A timeout long enough for a busy machine.
+/// The timeout for each step of a test with a VPN client, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Options for the interoperability tests.
@@ -70,8 +70,9 @@ pub struct Options {
 }
 
 impl Options {
-    /// Creates options for the rows in `only`. Client packages are expected where `scripts/interop`
-    /// puts them: in the `clients` directory next to the directory of the binaries.
+    /// Creates options for the interoperability test cases in `only`. Client packages are expected
+    /// where `scripts/interop` puts them: in the `clients` directory next to the directory of the
+    /// binaries.
     pub fn new(programs: Programs, only: Vec<String>) -> Self {
         let builds = programs.holdfastd.parent().and_then(Path::parent).unwrap_or(Path::new(".."));
         let packages = builds.join("clients");
@@ -89,17 +90,17 @@ pub struct Matrix {
 /// The result for one client, authentication method and location.
 #[derive(Debug, Clone, Serialize)]
 pub struct Row {
-    /// The row's name, such as `windows-password-nat`.
+    /// The name of the interoperability test case, such as `windows-password-nat`.
     pub name: String,
     /// The client, and how an emulation differs from the real client.
     pub client: String,
-    /// Whether every step succeeded.
+    /// Whether the client passed every step of the interoperability test case.
     pub passed: bool,
-    /// The reason for the failure; empty if the row passed.
+    /// The reason why the interoperability test case failed; empty if the case passed.
     pub reason: String,
 }
 
-/// One row of the test matrix, before it runs.
+/// One interoperability test case: a client, an authentication method and a network location.
 #[derive(Debug, Clone, Copy)]
 struct Case {
     profile: &'static Profile,
@@ -132,7 +133,8 @@ impl Case {
     }
 }
 
-/// Returns every row whose name starts with a prefix in `only`, or all rows if `only` is empty.
+/// Returns every interoperability test case whose name starts with a prefix in `only`, or all cases
+/// if `only` is empty.
 fn cases(only: &[String]) -> Vec<Case> {
     let all = PROFILES.iter().flat_map(|profile| {
         let locations = if profile.is_responder { 1 } else { LOCATIONS.len() };
@@ -171,7 +173,7 @@ pub fn run(options: &Options, report: &mut dyn FnMut(&Row)) -> Result<Matrix, Te
     Ok(matrix)
 }
 
-/// A cluster and the clients' hosts.
+/// The cluster and the client hosts on which the interoperability tests run.
 struct Lab {
     // Drop order matters: processes must stop before their namespaces are removed.
     hosts: Vec<Option<Host>>,
@@ -292,7 +294,7 @@ struct Trial<'a> {
     testbed: &'a Testbed,
 }
 
-/// The step that failed, and the error.
+/// The name of the interoperability test step that failed, and its error.
 type Failure = (&'static str, TestbedError);
 
 impl Trial<'_> {

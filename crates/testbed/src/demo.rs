@@ -42,7 +42,7 @@ const BETWEEN_KILLS_MS: u64 = 12_000;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of probe replies after which traffic counts as recovered.
 const RECOVERED_ANSWERS: u64 = 100;
-/// The timeout for all other steps.
+/// The timeout for each step of the demo, except for the recovery of traffic after a kill.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
 /// The first output of the demo. It explains the terms that the later lines use.
 const INTRODUCTION: &str = "\
@@ -81,7 +81,7 @@ impl DemoOptions {
     }
 }
 
-/// An entry in the timeline.
+/// An entry in the timeline that the failover demo prints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Event {
     at: Timestamp,
@@ -103,7 +103,7 @@ impl<F: FnMut(&str)> Progress for F {
     }
 }
 
-/// The raw observations of a run, before analysis.
+/// The raw observations of a run of the failover demo, before analysis.
 struct Observed {
     download: DownloadLog,
     others: Vec<Observations>,

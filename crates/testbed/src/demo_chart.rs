@@ -20,15 +20,15 @@ pub struct Lane<'a> {
 /// The data that a chart shows.
 #[derive(Debug)]
 pub struct ChartData<'a> {
-    /// The time at the left edge.
+    /// The time at the left edge of the demo's chart.
     pub start: Timestamp,
-    /// The time at the right edge.
+    /// The time at the right edge of the demo's chart.
     pub end: Timestamp,
-    /// The downloads, one below the other.
+    /// The clients' downloads, whose graphs the chart shows one below the other.
     pub lanes: &'a [Lane<'a>],
     /// The send and reply times of the UDP echo probes.
     pub probes: &'a ProbeLog,
-    /// Changes of ownership.
+    /// The gratuitous ARP announcements with which the cluster VIP moved to another member.
     pub ownership: &'a [Announcement],
     /// The times at which the owner was killed, with the details of each kill.
     pub kills: &'a [(Timestamp, Kill)],
@@ -120,13 +120,14 @@ const OWNER_HEIGHT: f64 = 22.0;
 const ZOOM_TOP: f64 = OWNER_TOP + OWNER_HEIGHT + 62.0;
 const ZOOM_HEIGHT: f64 = 60.0;
 const HEIGHT: f64 = ZOOM_TOP + ZOOM_HEIGHT + 36.0;
-/// The number of kills shown in detail. The others only get a label.
+/// The number of failovers that the demo's chart shows in detail. Further failovers only get a
+/// label.
 const ZOOMED_KILLS: usize = 3;
 const ZOOM_GAP: f64 = 28.0;
 /// The time range of a detail view: from shortly before the kill until after a normal recovery.
 const ZOOM_FROM_MS: u64 = 50;
 const ZOOM_SPAN_MS: u64 = 350;
-/// The milliseconds per bar in a detail view.
+/// The milliseconds per bar in the chart's detail view of a failover.
 const ZOOM_BAR_MS: u64 = 5;
 const PARTS: usize = 420;
 

@@ -28,11 +28,12 @@ pub enum TestbedError {
     /// An expected event did not happen in time.
     #[error("timed out after {waited_ms} ms waiting for {what}{hint}")]
     Timeout {
-        /// The expected event.
+        /// A description of the event that the testbed waited for in vain.
         what: String,
         /// The time waited, in milliseconds.
         waited_ms: u64,
-        /// The latest available explanation, including its leading separator, or an empty string.
+        /// The latest available explanation for a timeout, including its leading separator, or an
+        /// empty string.
         hint: String,
     },
     /// A program refused a request or gave a response that the testbed does not understand.
@@ -51,7 +52,7 @@ pub enum TestbedError {
         /// The reason why the capture file cannot be read.
         detail: String,
     },
-    /// The user asked to stop.
+    /// The user interrupted the testbed with a signal.
     #[error("interrupted")]
     Interrupted,
 }

@@ -41,7 +41,8 @@ use vrrp::Keepalived;
 const KILLS_PER_SLOW_BASELINE: usize = 8;
 /// The length of the failure-free period that measures gaps caused by the machine itself.
 const QUIET: Duration = Duration::from_secs(5);
-/// With this many SAs or more, only a tenth of the rounds run, because each restart is slow.
+/// The number of SAs from which the failover benchmark runs only a tenth of its rounds, because
+/// each restart is slow.
 const MANY_SAS: u32 = 10_000;
 /// The minimum number of failover rounds when the rounds are reduced because there are many SAs.
 const ROUNDS_MIN: usize = 5;

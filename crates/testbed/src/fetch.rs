@@ -15,13 +15,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// A download fails if it receives nothing for this long.
+/// The time without received data after which an HTTP download fails.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for a short connection.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of the response headers.
 const HEAD_LIMIT_BYTES: usize = 8192;
-/// Progress records closer together than this are merged, to keep the log of a long download small.
+/// The interval within which the progress records of a download are merged, to keep the log of a
+/// long download small.
 const RECORD_INTERVAL_NS: u64 = 1_000_000;
 
 /// The maximum number of connections opened to reach a specific target. With four targets, each has

@@ -34,11 +34,11 @@ impl Arp {
 /// An IPv4 packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ipv4 {
-    /// Source address.
+    /// The source address of a captured IPv4 packet.
     pub source: Ipv4Addr,
-    /// Destination address.
+    /// The destination address of a captured IPv4 packet.
     pub destination: Ipv4Addr,
-    /// The payload.
+    /// The parsed payload of a captured IPv4 packet.
     pub content: Content,
 }
 
@@ -56,7 +56,7 @@ pub enum Content {
         /// Whether the TCP segment has the RST flag set.
         reset: bool,
     },
-    /// A UDP datagram on another port.
+    /// A UDP datagram that is not on an IKE or NAT-T port.
     Udp,
     /// An ICMP message.
     Icmp,

@@ -44,15 +44,16 @@ const TAP: &str = "guest";
 /// The name of the interface for controlling charon, and its host and guest addresses.
 const CONTROL: &str = "control";
 const CONTROL_ENDS: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 98, 0, 1), Ipv4Addr::new(10, 98, 0, 2)];
-/// A timeout long enough for a busy machine.
+/// The timeout for each step of a test with a VPN client, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The network location of a guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Location {
-    /// On the outside network, with this address.
+    /// The client's virtual machine is directly on the outside network, with this address.
     Outside(Ipv4Addr),
-    /// Behind a NAT with this outside address. The guest's own address is [`PRIVATE`].
+    /// The client's virtual machine is behind a NAT with this outside address. The guest's own
+    /// address is [`PRIVATE`].
     BehindNat(Ipv4Addr),
 }
 
@@ -72,7 +73,7 @@ impl Location {
     }
 }
 
-/// A running guest, which is stopped on drop.
+/// A running user-mode Linux guest that hosts a VPN client, and which is stopped on drop.
 #[derive(Debug)]
 pub struct Guest {
     // Drop order matters: processes must stop before their namespace is removed.

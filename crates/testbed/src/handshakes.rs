@@ -39,7 +39,7 @@ const TICKS_PER_S: f64 = 100.0;
 pub enum Gateway {
     /// A single-member cluster, pinned to one CPU.
     HoldfastAlone,
-    /// Three members, each with its log on this machine's disk.
+    /// A Holdfast cluster of three members, each with its log on this machine's disk.
     HoldfastThree,
     /// strongSwan, pinned to one CPU.
     Charon,
@@ -60,7 +60,7 @@ impl Gateway {
     }
 }
 
-/// The result of one round for one gateway.
+/// The result of one round of the IKE handshake benchmark for one gateway.
 #[derive(Debug, Clone, Serialize)]
 pub struct Round {
     /// The gateway that was measured.
@@ -82,7 +82,7 @@ pub struct HandshakeOptions {
     pub programs: Programs,
     /// The number of peers in each round.
     pub peers: usize,
-    /// The number of rounds per gateway.
+    /// The number of rounds of the IKE handshake benchmark for each gateway.
     pub rounds: usize,
     /// The gateways to measure.
     pub gateways: Vec<Gateway>,

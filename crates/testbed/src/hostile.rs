@@ -2,10 +2,10 @@
 //! arbitrary packets from any source address.
 //!
 //! ```text
-//!   client                 stranger (198.51.100.66)
+//!   client                 test host (198.51.100.66)
 //!     | client-out --.        | raw IPv4: own or forged source
 //!  ===+==============|========+============== outside ====
-//!                    '-> Overheard: whole frames of the client, for replays and forgeries
+//!                    '-> ClientCapture: whole frames of the client, for replays and forgeries
 //! ```
 
 use crate::capture::read_frames;
@@ -176,7 +176,7 @@ fn udp_header(source: SocketAddrV4, port: u16, payload: &[u8]) -> Vec<u8> {
 /// The kinds of messages a client sends to the common address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// IKE, on either port.
+    /// An IKE message, on UDP port 500 or 4500.
     Ike,
     /// ESP, with or without UDP.
     Esp,
@@ -185,7 +185,7 @@ pub enum Kind {
 /// A captured IKE message or ESP packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// The type of the message.
+    /// Whether the captured packet is an IKE message or an ESP packet.
     pub kind: Kind,
     /// The whole IPv4 packet, for an exact replay.
     pub packet: Vec<u8>,

@@ -65,7 +65,7 @@ impl Link {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Impairment {
-    /// The link passes nothing.
+    /// The link keeps its carrier but drops all frames in both directions.
     Silent,
     /// The member can send, but receives nothing.
     Deaf,

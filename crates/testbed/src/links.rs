@@ -173,7 +173,7 @@ impl FinishedLinkCaptures {
 /// A packet between a client's inner address and a service, plain or GUE-encapsulated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InnerPacket {
-    /// The capture time.
+    /// The time at which the frame was captured.
     pub at: Timestamp,
     /// The host that sent the frame.
     pub sender: Sender,

@@ -31,7 +31,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use traffic::{Generator, pace, prepare_host};
 
-/// The timeout for each step.
+/// The timeout for each step of setting up and running the test cluster.
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// The number of probe replies after which traffic counts as recovered.
 const RECOVERED_ANSWERS: u64 = 100;
@@ -48,9 +48,10 @@ const SERVICE_PORT: u16 = 9;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LoadDirection {
-    /// From targets to the client: encryption.
+    /// Traffic from the targets to the client, which the gateway encrypts.
     Answers,
-    /// From the client to the service: decryption and load balancing.
+    /// Traffic from the client to the service, which the gateway decrypts and balances across the
+    /// targets.
     Requests,
 }
 
@@ -67,7 +68,7 @@ impl LoadDirection {
 /// The parameters of one load test.
 #[derive(Debug, Clone)]
 pub struct Load {
-    /// The direction of the traffic.
+    /// The direction of the generated traffic through the tunnel.
     pub direction: LoadDirection,
     /// A capture file with the frames to send in a loop.
     pub frames: PathBuf,
@@ -83,7 +84,7 @@ pub struct Load {
 /// The result of one load test.
 #[derive(Debug, Clone, Serialize)]
 pub struct Outcome {
-    /// The direction of the traffic.
+    /// The direction of the generated traffic through the tunnel.
     pub sent: LoadDirection,
     /// Whether the owner was killed during the test.
     pub owner_killed: bool,

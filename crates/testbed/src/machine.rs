@@ -29,7 +29,7 @@ use std::time::Duration;
 /// The emulator, and the firmware of Debian's package `ovmf`.
 const EMULATOR: &str = "qemu-system-x86_64";
 const FIRMWARE: &str = "/usr/share/ovmf/OVMF.fd";
-/// The disk size. Like a real disk, it is larger than the image.
+/// The size of the virtual machine's disk. Like a real disk, the disk is larger than the image.
 const DISK: &str = "8G";
 /// The size of the second disk, which is used to transfer files.
 const TRANSFER_DISK: &str = "512M";
@@ -72,7 +72,8 @@ impl Machine {
         Self::start_with(testbed, cluster, number, nics, root, programs, |_| Ok(()))
     }
 
-    /// Like [`Self::start`], but calls `change` on the disk image before booting.
+    /// Builds the appliance's disk image and boots a virtual machine like [`Self::start`], but
+    /// calls `change` on the disk image before booting.
     ///
     /// # Errors
     /// Fails if the image cannot be built or changed, or QEMU does not start.

@@ -82,11 +82,11 @@ impl Programs {
 /// A timing profile, which determines how quickly members detect a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Profile {
-    /// The default timing.
+    /// The default heartbeat and failure detection timers.
     Default,
-    /// Slower timing for busy machines.
+    /// Slower heartbeat and failure detection timers, for busy machines.
     Relaxed,
-    /// Faster timing for isolated cores.
+    /// Faster heartbeat and failure detection timers, for isolated cores.
     Brisk,
 }
 
@@ -202,8 +202,9 @@ impl Cluster {
         Self::prepare_with(testbed, options, &[], None)
     }
 
-    /// Like [`Self::prepare`], but with any number of witnesses. If `delivery` is set, the members
-    /// are configured for targets that run [`crate::target_agent::TargetAgents`].
+    /// Creates the cluster's certificates and configuration like [`Self::prepare`], but with any
+    /// number of witnesses. If `delivery` is set, the members are configured for targets that run
+    /// [`crate::target_agent::TargetAgents`].
     ///
     /// # Errors
     /// Fails if the `holdfast` CLI fails.
@@ -489,8 +490,9 @@ impl Cluster {
         self.add_logs_to_error(ready)
     }
 
-    /// Like [`Self::wait_until_ready`], but also waits until every member is healthy and has
-    /// prepared every SA. With many SAs, that takes a second or two after a start.
+    /// Waits until the cluster is ready for a failover like [`Self::wait_until_ready`], but also
+    /// waits until every member is healthy and has prepared every SA. With many SAs, that takes a
+    /// second or two after a start.
     ///
     /// # Errors
     /// Fails if that does not happen within `limit`, or a member has exited.

@@ -27,7 +27,7 @@ const SILENT: usize = 2;
 /// The size and rate of each download.
 const FILE_BYTES: u64 = 24 << 20;
 const PACE_BYTES_PER_S: u64 = 1 << 20;
-/// The timeout for each step.
+/// The timeout for each step of setting up and running the test cluster.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The first exporter's port. The other exporters use the following ports.
 const FIRST_PORT: u16 = 9181;

@@ -42,7 +42,7 @@ const PLUGINS: &str = "random nonce aesni aes sha1 sha2 md5 mgf1 hmac kdf gcm cc
 pub(crate) enum Esp {
     /// charon's own implementation: tunnel mode only, always UDP-encapsulated.
     UserSpace,
-    /// The kernel's implementation.
+    /// The Linux kernel's ESP implementation.
     Kernel,
 }
 
@@ -81,7 +81,7 @@ impl Default for Connection {
 pub struct Daemon {
     /// Additional plugins, separated by spaces.
     pub plugins: String,
-    /// Daemon settings, one per line.
+    /// Additional settings for strongSwan's charon daemon, one per line.
     pub settings: String,
     /// Configuration sections for plugins.
     pub plugin_settings: String,
@@ -109,7 +109,7 @@ impl StrongSwan {
         Self::start_client_with(namespace, dir, connection, &Daemon::default())
     }
 
-    /// Like [`Self::start_client`], but with additional daemon settings.
+    /// Starts a strongSwan client like [`Self::start_client`], but with additional daemon settings.
     ///
     /// # Errors
     /// Fails if charon does not start or rejects its configuration.

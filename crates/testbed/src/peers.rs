@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_client_has_a_connection_of_its_own() {
+    fn each_additional_test_client_gets_its_own_connection_table() {
         let tables = connection_tables(3, "liveness_s = 0");
         assert_eq!(tables.matches("[[connection]]").count(), 2);
         assert!(tables.contains("remote_ts = [\"10.77.0.12/32\"]\nliveness_s = 0\n"), "{tables}");

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// Time between two probes.
+/// The interval between two UDP echo probes through the tunnel.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(1);
 /// The delay after which the prober skips the send times that it has missed, instead of sending a
 /// burst.
@@ -41,15 +41,16 @@ pub struct ProbeLog {
 /// The longest gap between probe replies in a time window.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Outage {
-    /// The length of the gap.
+    /// The length of the longest gap between probe replies, in milliseconds.
     pub outage_ms: f64,
-    /// The start of the gap.
+    /// The time at which the longest gap between probe replies began.
     pub from: Timestamp,
-    /// The end of the gap.
+    /// The time at which the longest gap between probe replies ended.
     pub to: Timestamp,
-    /// Probes sent in the window.
+    /// The number of UDP echo probes that were sent in the measured time window.
     pub probes_sent: u64,
-    /// Probes sent in the window that were never answered.
+    /// The number of UDP echo probes that were sent in the measured time window and were never
+    /// answered.
     pub probes_lost: u64,
     /// The longest gap between two sent probes. A large value means that the machine stalled, not
     /// Holdfast.
@@ -143,7 +144,7 @@ impl Shared {
     }
 }
 
-/// A running prober.
+/// A running sender of UDP echo probes, which records the replies to measure outages.
 #[derive(Debug)]
 pub struct Prober {
     shared: Arc<Shared>,
@@ -199,12 +200,12 @@ impl Prober {
         }
     }
 
-    /// Returns the number of replies so far.
+    /// Returns the number of probe replies so far.
     pub fn answered(&self) -> u64 {
         self.shared.answered.load(Ordering::Relaxed)
     }
 
-    /// Returns a copy of the record so far.
+    /// Returns a copy of the probes' send and reply times so far.
     pub fn log(&self) -> ProbeLog {
         self.shared.with_log(|log| log.clone())
     }

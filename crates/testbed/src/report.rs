@@ -22,7 +22,7 @@ const STALL_EXPECTED_MS: f64 = 1000.0;
 /// The results of a demo run.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Report {
-    /// Whether every guarantee in `promises` held.
+    /// Whether the cluster kept every guarantee that the test run checked.
     pub ok: bool,
     /// The name of the members' timing profile.
     pub profile: String,
@@ -32,7 +32,7 @@ pub struct Report {
     pub targets: u8,
     /// The measurements for each time that the owner (active node) was killed.
     pub kills: Vec<Kill>,
-    /// Median of the kills' `outage_ms`.
+    /// The median outage of all failovers in the demo, in milliseconds.
     pub outage_median_ms: f64,
     /// Measurements from before the first kill, for comparison.
     pub baseline: Baseline,
@@ -95,11 +95,12 @@ pub struct Kill {
     pub owner_before: Option<u8>,
     /// The owner after the kill, according to gratuitous ARP.
     pub owner_after: Option<u8>,
-    /// Member that was killed.
+    /// The number of the member that was killed.
     pub killed: u8,
-    /// Probes sent within 10 s of the kill.
+    /// The number of UDP echo probes that were sent within 10 s of killing the owner (active node).
     pub probes_sent: u64,
-    /// Probes sent within 10 s of the kill that were never answered.
+    /// The number of UDP echo probes that were sent within 10 s of killing the owner (active node)
+    /// and were never answered.
     pub probes_lost: u64,
     /// The longest gap between sent probes, which shows stalls of the machine itself.
     pub longest_send_gap_ms: f64,
@@ -124,9 +125,9 @@ pub struct Kill {
 pub struct Baseline {
     /// The longest gap between probe replies.
     pub longest_gap_ms: f64,
-    /// Probes sent.
+    /// The number of UDP echo probes that were sent.
     pub probes_sent: u64,
-    /// Probes that were never answered.
+    /// The number of UDP echo probes that were never answered.
     pub probes_lost: u64,
 }
 
@@ -194,9 +195,9 @@ impl Machine {
 /// A guarantee and the result of checking it.
 #[derive(Debug, Clone, Serialize)]
 pub struct Check {
-    /// The guarantee, in words.
+    /// The text of the guarantee that the test run checks.
     pub promise: String,
-    /// The measured result.
+    /// The measured result that shows whether a guarantee held.
     pub found: String,
     /// Whether the guarantee held.
     pub kept: bool,
@@ -384,7 +385,7 @@ impl Report {
 }
 
 impl Download {
-    /// Returns the size and the result of the checksum comparison.
+    /// Describes a download's size and whether its checksum was correct.
     fn outcome(&self) -> String {
         let checksum = if self.sha256_ok { "matches" } else { "DOES NOT MATCH" };
         format!("{} MiB, SHA-256 {checksum}", self.bytes >> 20)
@@ -500,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn download_of_each_additional_client_must_survive_every_kill() {
+    fn demo_fails_unless_every_clients_download_survives_every_failover() {
         let download =
             Download { bytes: DOWNLOAD_MIN_BYTES, sha256_ok: true, ..Download::default() };
         let phone = Client { client: "phone".to_owned(), kills_in_mid_download: 1, download };

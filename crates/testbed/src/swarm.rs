@@ -29,11 +29,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// The address of the host that all peers share.
+/// The address of the host that all emulated IPsec peers share.
 pub const SWARM: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 20);
-/// The MAC address of the swarm's host.
+/// The MAC address of the host that all emulated IPsec peers share.
 pub const SWARM_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x02, 0x01];
-/// The swarm's pre-shared key, which protects nothing real.
+/// The pre-shared key of the emulated IPsec peers, which protects nothing real.
 pub(crate) const SWARM_KEY: &str = "for a swarm of test peers, of no value";
 /// The network of the peers' inner addresses, one address per peer.
 const INNER_NETWORK: u32 = u32::from_be_bytes([10, 80, 0, 0]);
@@ -43,7 +43,8 @@ pub const PEERS_MAX: usize = 1 << 18;
 /// The default number of concurrent negotiations, for tests that do not measure the handshake rate.
 /// These take only a small part of the gateway controller's time between two heartbeats.
 const CONCURRENCY: usize = 8;
-/// The default nice value, so that the swarm yields to everything else on the machine.
+/// The default nice value of the thread that emulates IPsec peers, so that the thread yields to
+/// everything else on the machine.
 const NICE: i32 = 19;
 /// The NAT-T port, on which four zero bytes precede each IKE message (RFC 3948, 2.2).
 const PORT_NAT: u16 = 4500;
@@ -87,12 +88,13 @@ pub fn inner(index: usize) -> Ipv4Addr {
     Ipv4Addr::from(INNER_NETWORK | u32::try_from(index).unwrap_or(u32::MAX))
 }
 
-/// The concurrency and scheduling priority of a swarm.
+/// The number of concurrent IKE negotiations and the scheduling priority of the emulated IPsec
+/// peers.
 #[derive(Debug, Clone, Copy)]
 pub struct Pace {
     /// The number of concurrent negotiations.
     pub concurrency: usize,
-    /// The nice value of the swarm's thread.
+    /// The nice value of the thread that emulates the IPsec peers.
     pub nice: i32,
 }
 
@@ -132,7 +134,8 @@ impl Swarm {
         Self::join_at(topology, Pace::default())
     }
 
-    /// Like [`Self::join`], but with the given concurrency and priority.
+    /// Attaches the host of the emulated IPsec peers to the outside network like [`Self::join`],
+    /// but with the given concurrency and priority.
     ///
     /// # Errors
     /// Fails if the namespace or the thread cannot be created.
@@ -140,9 +143,9 @@ impl Swarm {
         Self::join_observed(topology, pace, |_, _| {})
     }
 
-    /// Joins like [`Self::join_at`], and calls `observer` whenever a peer starts to send with a new
-    /// Child SA. The call returns before the peer deletes the previous SA, or confirms its
-    /// deletion.
+    /// Attaches the host of the emulated IPsec peers to the outside network like [`Self::join_at`],
+    /// and calls `observer` whenever a peer starts to send with a new Child SA. The call returns
+    /// before the peer deletes the previous SA, or confirms its deletion.
     ///
     /// # Errors
     /// Returns an error if the namespace or the thread cannot be created.
@@ -285,7 +288,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Starts the next rekeys, from the last peer down to the first.
+    /// Starts the next Child SA rekeys of the emulated peers, from the last peer down to the first.
     fn rekey(&mut self, rekeys: &AtomicUsize) {
         let ended = std::mem::take(&mut self.rekeyed);
         let left = rekeys.fetch_sub(ended, Ordering::Relaxed) - ended;

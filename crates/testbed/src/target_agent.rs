@@ -22,9 +22,11 @@ use std::time::Duration;
 /// The method by which decrypted packets are delivered to the targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delivery {
-    /// Unencapsulated, as they come out of the tunnel.
+    /// Decrypted packets are delivered to the targets without encapsulation, as they come out of
+    /// the tunnel.
     Clear,
-    /// GUE-encapsulated and authenticated. The targets reject all other tunnel traffic.
+    /// Decrypted packets are delivered to the targets GUE-encapsulated and authenticated. The
+    /// targets reject all other tunnel traffic.
     Marked,
 }
 

@@ -116,7 +116,7 @@ pub struct Size {
 ///
 /// ```text
 ///   client            m1   m2   m3                t1   t2   t3
-///     | client-out     | m1-out ...                 | t1-in ...     (ends in `wires`)
+///     | client-out     | m1-out ...                 | t1-in ...     (ends in `bridges`)
 ///  ===+================+====+====+=== outside       |
 ///                      | m1-in                      |
 ///                   ===+====+====+==================+====+===== inside

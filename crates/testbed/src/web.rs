@@ -25,9 +25,9 @@ pub const WHO: &str = "/who";
 /// The size and checksum of the large file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Content {
-    /// The file's size.
+    /// The size in bytes of the large file that the targets serve.
     pub bytes: u64,
-    /// The file's SHA-256 in hexadecimal.
+    /// The SHA-256 of the large file that the targets serve, in hexadecimal.
     pub sha256: String,
 }
 
@@ -121,7 +121,7 @@ impl Target {
         })
     }
 
-    /// Stops both services.
+    /// Stops the target's nginx and UDP echo servers.
     pub fn stop(&mut self) {
         self.nginx.stop(Signal::TERM);
         self.echo.stop();

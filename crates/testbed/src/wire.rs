@@ -20,9 +20,9 @@ use std::net::Ipv4Addr;
 pub enum Sender {
     /// The IPsec client.
     Client,
-    /// A member, by number.
+    /// The frame's sender is the cluster member with this number.
     Member(u8),
-    /// A target, by number.
+    /// The frame's sender is the target (backend server) with this number.
     Target(u8),
 }
 
@@ -48,18 +48,18 @@ pub struct Tap {
 /// A gratuitous ARP for the common address on the outside network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Announcement {
-    /// The capture time.
+    /// The time at which the frame was captured.
     pub at: Timestamp,
-    /// The announcing member.
+    /// The number of the member that sent the gratuitous ARP.
     pub member: u8,
 }
 
 /// An IKE message on the outside network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IkeMessage {
-    /// The capture time.
+    /// The time at which the frame was captured.
     pub at: Timestamp,
-    /// The sender.
+    /// The host that sent the captured IKE message.
     pub sender: Sender,
     /// The peer's address: the endpoint that is not the common address.
     pub peer: Ipv4Addr,

@@ -24,7 +24,7 @@ const RETRY_DELAY_MS: u64 = 30_000;
 pub(super) struct AccountingQueue {
     last: u64,
     messages: BTreeMap<u64, Message>,
-    /// The records that wait to be sent, by due time.
+    /// The accounting records that wait to be sent, by due time.
     due: BTreeSet<(Nanos, u64)>,
     /// The waiting interim update of each session, by session ID.
     interims: BTreeMap<String, u64>,
@@ -70,7 +70,7 @@ impl AccountingQueue {
         self.messages.contains_key(&ticket)
     }
 
-    /// Returns the next record that is due, with its ticket.
+    /// Returns the next RADIUS accounting record that is due, with its request ID (ticket).
     pub(super) fn next_due(&mut self, now: Nanos) -> Option<(u64, Accounting)> {
         let (_, ticket) =
             self.due().filter(|due| *due <= now).and_then(|_| self.due.pop_first())?;
@@ -82,7 +82,8 @@ impl AccountingQueue {
         Some((ticket, Accounting { delay_s, ..message.accounting.clone() }))
     }
 
-    /// Removes a record if it was acknowledged (`is_noted`), and otherwise schedules a retry.
+    /// Removes a RADIUS accounting record if it was acknowledged (`is_noted`), and otherwise
+    /// schedules a retry.
     pub(super) fn answered(&mut self, now: Nanos, ticket: u64, is_noted: bool) {
         let Some(mut message) = self.messages.remove(&ticket) else { return };
         let session = &message.accounting.session_id;
@@ -99,7 +100,7 @@ impl AccountingQueue {
         self.messages.insert(ticket, message);
     }
 
-    /// Returns the time at which the next record can be sent.
+    /// Returns the time at which the next RADIUS accounting record can be sent.
     pub(super) fn due(&self) -> Option<Nanos> {
         let in_progress = self.messages.len().saturating_sub(self.due.len());
         self.due.first().map(|(due, _)| *due).filter(|_| in_progress < OUTSTANDING_MAX)

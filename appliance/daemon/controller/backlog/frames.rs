@@ -15,10 +15,10 @@ pub(super) const IN_RING_MAX: usize = 128;
 /// know.
 pub(super) const LANE_MAX: usize = 16_384;
 
-/// A kind of frame with a queue of its own.
+/// A class of outgoing control frames that has its own transmit queue (lane).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lane {
-    /// ARP, ND, MLD and health probes.
+    /// The transmit queue for ARP, ND, MLD and health probe frames.
     Neighbour,
     /// Frames that the host's kernel sends through the TAP interfaces.
     Kernel,
@@ -49,7 +49,8 @@ pub(super) struct FrameQueues {
 }
 
 impl FrameQueues {
-    /// Queues a frame. Returns whether the oldest frame of the lane was dropped to make room.
+    /// Queues a frame for transmission. Returns whether the oldest frame of its class (lane) was
+    /// dropped to make room.
     pub(super) fn push(&mut self, lane: Lane, transmit: WorkerCommand) -> bool {
         let lane = &mut self.lanes[lane as usize];
         let has_dropped = lane.len() >= LANE_MAX && lane.pop_front().is_some();

@@ -1,4 +1,4 @@
-//! Tests of the backlog's ordering, limits and lanes.
+//! Tests the order, limits and per-class frame queues of the commands that wait for the workers.
 
 use super::frames::IN_RING_MAX;
 use super::*;
@@ -7,7 +7,8 @@ use holdfast_packet::{MacAddr, arp};
 use std::cell::RefCell;
 use std::net::Ipv4Addr;
 
-/// Flushes the backlog into rings that have space for `room` commands in total.
+/// Passes the waiting worker commands to mock command rings that have space for `room` commands in
+/// total.
 fn flush(backlog: &mut Backlog, room: usize) -> Vec<String> {
     let mut given = Vec::new();
     let mut room = room;
@@ -34,7 +35,7 @@ fn clear(backlog: &mut Backlog, worker: u32) {
 }
 
 #[test]
-fn a_command_rejected_by_a_full_ring_stays_first_in_the_backlog() {
+fn worker_command_rejected_by_a_full_ring_stays_first_in_the_queue() {
     let mut backlog = Backlog::default();
     (0..3).for_each(|worker| clear(&mut backlog, worker));
     assert_eq!(flush(&mut backlog, 2), ["worker 0", "worker 1"]);
@@ -44,7 +45,7 @@ fn a_command_rejected_by_a_full_ring_stays_first_in_the_backlog() {
 }
 
 #[test]
-fn a_queued_lease_starts_after_earlier_commands_unless_it_has_ended() {
+fn queued_ownership_lease_starts_after_earlier_worker_commands_unless_cancelled() {
     let mut backlog = Backlog::default();
     clear(&mut backlog, 0);
     backlog.begin_lease(Nanos(5));
@@ -74,7 +75,8 @@ impl Rings {
         });
     }
 
-    /// Empties a ring. Returns the length of each frame in it, and 0 for any other command.
+    /// Empties a worker's mock command ring. Returns the length of each frame in the ring, and 0
+    /// for any other command.
     fn take(&self, worker: usize) -> Vec<usize> {
         let length = |command| match command {
             WorkerCommand::Transmit { frame, .. } => frame.len(),
@@ -93,7 +95,7 @@ fn transmit(backlog: &mut Backlog, frame: &[u8]) {
 }
 
 #[test]
-fn frames_for_a_slow_worker_are_bounded_and_delay_neither_grants_nor_arp() {
+fn frames_queued_for_a_slow_worker_are_bounded_and_delay_neither_commands_nor_arp() {
     let (mut backlog, rings) = (Backlog::default(), Rings::default());
     for _ in 0..IN_RING_MAX + LANE_MAX + 7 {
         transmit(&mut backlog, &[0; IKE_LEN]);
@@ -118,7 +120,7 @@ fn frames_for_a_slow_worker_are_bounded_and_delay_neither_grants_nor_arp() {
 }
 
 #[test]
-fn a_frame_keeps_its_position_among_many_queued_commands() {
+fn outgoing_frame_keeps_its_position_among_many_queued_worker_commands() {
     let (mut backlog, rings) = (Backlog::default(), Rings::default());
     (0..COMMAND_RING + 1_000).for_each(|_| clear(&mut backlog, 0));
     transmit(&mut backlog, &[0; IKE_LEN]);
@@ -130,7 +132,7 @@ fn a_frame_keeps_its_position_among_many_queued_commands() {
 }
 
 #[test]
-fn frames_behind_a_stuck_worker_never_end_the_daemon() {
+fn frames_queued_for_a_stuck_worker_do_not_cause_a_fatal_overflow() {
     let mut backlog = Backlog::default();
     clear(&mut backlog, 1);
     (0..=WAITING_MAX).for_each(|_| transmit(&mut backlog, &[]));

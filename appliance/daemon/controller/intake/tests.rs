@@ -6,7 +6,7 @@ use holdfast_packet::Side;
 use std::convert::Infallible;
 
 const WORKERS: u32 = 16;
-/// The controller wakes this often for heartbeats.
+/// The interval at which the simulated controller wakes for heartbeats.
 const TICK_US: u64 = 5_000;
 const PROBE: PuntClass = PuntClass::KnownNeighbour(Side::Inside);
 
@@ -148,7 +148,7 @@ fn flood_of_punted_or_kernel_frames_takes_half_of_the_controllers_time() {
 }
 
 #[test]
-fn punts_that_cause_more_work_later_stay_below_real_time_throttling() {
+fn punted_frames_with_follow_up_work_keep_cpu_use_below_real_time_throttling() {
     for follow_up in [100, 300] {
         let mut machine = Machine { follow_up, ..flooded(100) };
         let mut intake = Intake::new();
@@ -178,7 +178,7 @@ fn a_flood_of_cheap_punts_does_not_starve_a_later_class() {
 }
 
 #[test]
-fn an_idle_intake_does_not_wake_the_controller() {
+fn input_scheduler_sets_no_wake_up_timer_while_workers_are_idle() {
     let (mut machine, mut intake) = (flooded(100), Intake::new());
     machine.run_second(&mut intake, None);
     assert!(intake.deadline().is_some());
@@ -215,7 +215,7 @@ fn wake_ups(interval_us: u64) -> (u64, u64) {
 }
 
 #[test]
-fn rare_events_wake_the_controller_and_frequent_events_are_polled() {
+fn rare_worker_events_wake_the_controller_and_frequent_ones_are_polled() {
     assert_eq!(wake_ups(1_000), (400, 1));
     let (wake_ups, most_waiting) = wake_ups(25);
     assert_eq!(wake_ups, 2);

@@ -18,7 +18,7 @@ impl Port {
         port
     }
 
-    /// Lets 100 ms pass, in which every worker polls once and `change` happens.
+    /// Simulates 100 ms on a port, in which every worker polls once and `change` happens.
     fn step(&mut self, change: impl Fn(&mut Sample)) -> Option<u32> {
         self.now = self.now.plus_ms(100);
         self.sample.workers.iter_mut().for_each(|worker| worker.polls += 1);
@@ -81,7 +81,7 @@ fn a_buffer_pool_that_stays_empty_is_a_fault_until_it_has_buffers() {
 }
 
 #[test]
-fn idle_overloaded_and_descheduled_workers_raise_no_alarm() {
+fn nic_queues_of_idle_overloaded_or_descheduled_workers_are_not_declared_dead() {
     let cases: [fn(&mut Sample); 7] = [
         // All workers are idle.
         |_| {},
@@ -125,7 +125,7 @@ fn idle_overloaded_and_descheduled_workers_raise_no_alarm() {
 }
 
 #[test]
-fn bursts_whose_losses_are_reported_late_raise_no_alarm_about_an_idle_queue() {
+fn idle_nic_queue_is_not_declared_dead_when_burst_losses_are_reported_late() {
     let mut port = Port::new();
     let burst = |sample: &mut Sample| {
         sample.workers[0].received += 900;

@@ -22,7 +22,7 @@ use std::time::Duration;
 /// the others only keep their SAs in use.
 const PROBE_INTERVALS: [Duration; 3] =
     [Duration::from_millis(1), Duration::from_millis(5), Duration::from_millis(20)];
-/// The number of clients.
+/// The number of strongSwan clients in the chaos test.
 pub const CLIENTS: u8 = PROBE_INTERVALS.len() as u8;
 
 /// Short SA lifetimes, so that the members also initiate rekeys.
@@ -46,7 +46,7 @@ pub struct Client {
     swan: StrongSwan,
     /// The client's own namespace, or `None` if it uses the testbed's client namespace.
     namespace: Option<Namespace>,
-    /// Downloads that have ended.
+    /// The records of the client's HTTP downloads that have ended.
     pub downloads: Vec<DownloadLog>,
 }
 
@@ -68,11 +68,11 @@ pub struct Totals {
     pub resets: Resets,
     /// Frames that the tunnel captures missed.
     pub capture_dropped_frames: u64,
-    /// Completed downloads.
+    /// The number of HTTP downloads through the tunnel that were completed.
     pub downloads: u64,
-    /// Downloads that ended early.
+    /// The number of HTTP downloads through the tunnel that ended early.
     pub downloads_failed: u64,
-    /// Completed downloads with the wrong SHA-256.
+    /// The number of completed downloads whose content had the wrong SHA-256.
     pub sha256_mismatches: u64,
 }
 

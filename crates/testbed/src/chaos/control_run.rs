@@ -4,7 +4,7 @@
 //! ```text
 //!   clients --> unthrottled downloads, probes, rekeys     management network --> random packet loss
 //!                                       |
-//!                 gratuitous ARP, ownership epoch before and after --> CalmReport
+//!                 gratuitous ARP, ownership epoch before and after --> ControlReport
 //! ```
 //!
 //! Only the members' ARP packets are captured. At full load, complete captures would exhaust memory
@@ -38,7 +38,7 @@ const DOWNLOAD_BYTES: u64 = 32 << 20;
 const UNPACED: u64 = 0;
 /// The interval at which finished downloads are restarted and members are checked.
 const ROUND: Duration = Duration::from_millis(100);
-/// The number of rounds between rekeys, and between progress messages.
+/// The number of polling intervals between rekeys, and between progress messages.
 const ROUNDS_TO_REKEY: u64 = 300;
 const ROUNDS_PER_PROGRESS: u64 = 600;
 /// The name of the nftables rules that drop packets.
@@ -51,7 +51,7 @@ pub struct ControlOptions {
     pub programs: Programs,
     /// The members' timing profile.
     pub profile: Profile,
-    /// The duration of the run.
+    /// The duration of the control run, a chaos test without faults.
     pub time: Duration,
     /// The percentage of packets between members to drop, in each direction at each member.
     pub loss_percent: f64,
@@ -60,11 +60,11 @@ pub struct ControlOptions {
 /// The results of the control run, a chaos test without faults in which no failover may occur.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct ControlReport {
-    /// Whether every guarantee in `promises` held.
+    /// Whether the cluster kept every guarantee that the test run checked.
     pub ok: bool,
     /// The members' timing profile, which sets how fast they detect failures.
     pub profile: String,
-    /// The duration of the run.
+    /// The duration of the control run, a chaos test without faults.
     pub minutes: f64,
     /// The packet loss between members, in each direction at each member.
     pub loss_percent: f64,
@@ -73,13 +73,13 @@ pub struct ControlReport {
     /// The increase of the ownership epoch. This counts failovers, including any too short to
     /// appear in the captures.
     pub epochs: u64,
-    /// Unexpected exits of members.
+    /// The number of times that a member's daemon exited unexpectedly.
     pub ended: u64,
-    /// Completed downloads.
+    /// The number of HTTP downloads through the tunnel that were completed.
     pub downloads: u64,
-    /// Downloads that ended early.
+    /// The number of HTTP downloads through the tunnel that ended early.
     pub downloads_failed: u64,
-    /// Completed downloads with the wrong SHA-256.
+    /// The number of completed downloads whose content had the wrong SHA-256.
     pub sha256_mismatches: u64,
     /// The throughput of completed downloads, summed over all clients.
     pub mbit_per_s: f64,
@@ -89,9 +89,9 @@ pub struct ControlReport {
     pub capture_dropped_frames: u64,
     /// The longest gap between replies to the first client's probes.
     pub longest_gap_ms: f64,
-    /// Probes sent by the first client.
+    /// The number of UDP echo probes that the first client sent.
     pub probes_sent: u64,
-    /// Probes of the first client that got no reply.
+    /// The number of the first client's UDP echo probes that got no reply.
     pub probes_lost: u64,
     /// The machine that ran the test.
     pub machine: Machine,
@@ -222,7 +222,7 @@ impl ControlRun {
         Ok(epochs.into_iter().max().unwrap_or(0))
     }
 
-    /// Stops everything and adds the results to `report`.
+    /// Stops the cluster and the clients, and adds the control run's results to `report`.
     fn finish(self, report: &mut ControlReport) -> Result<(), TestbedError> {
         report.epochs = self.epoch()?.saturating_sub(self.first_epoch);
         report.ended = self.ended;
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn control_run_fails_on_a_failover_or_without_traffic() {
+    fn fault_free_chaos_run_fails_on_a_failover_or_without_traffic() {
         assert!(broken(|_| ()).is_empty());
         assert_eq!(broken(|r| r.owner_changes = 1), ["no owner change in the packet captures"]);
         assert_eq!(broken(|r| r.epochs = 1), ["no failover reported by the members"]);

@@ -14,10 +14,10 @@ const ETHERNET_LEN: usize = 14;
 const UDP_LEN: usize = 8;
 const PROTOCOL_UDP: u8 = 17;
 
-/// The probes that were delivered to the targets.
+/// The counts of UDP probes that reached the targets (backend servers), including duplicates.
 #[derive(Debug, Default)]
 pub struct Deliveries {
-    /// The number of probes delivered.
+    /// The number of UDP probes that reached a target (backend server).
     pub probes: u64,
     /// The number of deliveries that repeated an earlier probe.
     pub repeated: u64,

@@ -17,7 +17,8 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// Enough space for a member's log and snapshots with the testbed's few SAs.
+/// The size of a member's test disk: enough space for a member's log and snapshots with the
+/// testbed's few SAs.
 const DISK_BYTES: u64 = 160 << 20;
 const FILLING: &str = "filling";
 /// The longest time for which a write blocks while the slow-disk fault is injected.

@@ -27,14 +27,16 @@ fn scaled(limit_ms: u64, profile: Profile) -> u64 {
 pub enum Fault {
     /// The member is killed with SIGKILL and then restarted.
     Kill,
-    /// SIGKILL, a restart at once, and SIGKILL for the successor as soon as it has taken over.
+    /// The member is killed with SIGKILL and restarted at once, and its successor is killed as soon
+    /// as the successor has taken over.
     KillTwice,
-    /// SIGSTOP, and SIGCONT later. The member resumes with stale state.
+    /// The member is suspended with SIGSTOP, and later resumes with stale state.
     Zombie,
-    /// SIGKILL with every link down. The links and the member are restored later.
+    /// A simulated power failure: the member is killed with SIGKILL and all of its links go down.
+    /// The links and the member are restored later.
     PowerOff,
-    /// SIGSTOP without SIGCONT: the host is silent, but its links stay up. The member is restarted
-    /// later.
+    /// A simulated kernel panic, by SIGSTOP without SIGCONT: the host is silent, but its links stay
+    /// up. The member is restarted later.
     KernelPanic,
     /// One link loses its carrier.
     LinkDown(Link),
@@ -48,7 +50,7 @@ pub enum Fault {
     FailingDisk,
     /// One worker thread is stopped while the rest of the process runs.
     StuckWorker,
-    /// SIGKILL, and a restart with a clock that differs by days.
+    /// The member is killed with SIGKILL and restarted with a clock that differs by days.
     ClockJump,
     /// A planned switchover.
     Handover,
@@ -117,7 +119,7 @@ impl Fault {
         Some(scaled(limit_ms, profile))
     }
 
-    /// Returns every fault.
+    /// Returns every kind of fault that the chaos test can inject.
     pub fn all() -> Vec<Self> {
         [&Self::CLEAN[..], &Self::PARTIAL].concat()
     }
@@ -184,14 +186,15 @@ impl Fault {
     ];
 }
 
-/// One step of the fault schedule.
+/// One step of the chaos test's schedule: a fault, the member that it hits, and its timing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
     /// The fault to inject.
     pub fault: Fault,
     /// Whether the fault hits the owner rather than a standby.
     pub hits_owner: bool,
-    /// The index that selects the standby, and the client that rekeys.
+    /// A random index that selects the standby member that a fault hits, and the client that rekeys
+    /// before the fault.
     pub choice: u8,
     /// The duration of the fault.
     pub duration_ms: u64,
@@ -300,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_selected_by_name_and_have_their_limits() {
+    fn chaos_faults_are_selected_by_name_and_have_their_outage_limits() {
         let limit = |name, profile| Fault::named(name).unwrap()[0].limit_ms(profile);
         assert_eq!(limit("inside_mute", Profile::Default), Some(1_000));
         assert_eq!(limit("inside_mute", Profile::Relaxed), Some(4_000));

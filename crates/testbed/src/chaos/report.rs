@@ -22,21 +22,22 @@ pub const SERVICE_IN_TIME: &str = "service resumed within the time limit";
 pub struct FaultRecord {
     /// The name of the fault.
     pub fault: String,
-    /// The affected member.
+    /// The number of the member into which the fault was injected.
     pub member: u8,
-    /// Whether the affected member was the owner.
+    /// Whether the member that the fault hit was the owner (active node).
     pub met_owner: bool,
     /// The time of the fault, from the start of the round.
     pub at_s: f64,
     /// The longest gap between replies to the first client's probes, up to the cluster's recovery.
     pub outage_ms: f64,
-    /// Probes that got no reply.
+    /// The number of UDP echo probes that got no reply.
     pub probes_lost: u64,
     /// The longest time in which the first client's large probes were not reliably answered. An
     /// owner with a stalled disk cannot finish a login or rekey, so the time until it gave up
     /// ownership also counts.
     pub without_service_ms: f64,
-    /// The part of `without_service_ms` in which the machine did not schedule the prober.
+    /// The part of the time without service in which the test machine did not even schedule the
+    /// thread that sends the probes.
     pub machine_stalled_ms: f64,
     /// The longest allowed time without service, if a majority and a healthy standby existed.
     pub limit_ms: Option<u64>,
@@ -84,25 +85,25 @@ impl FaultRecord {
 /// The results of a chaos test.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Report {
-    /// Whether every guarantee in `promises` held.
+    /// Whether the cluster kept every guarantee that the test run checked.
     pub ok: bool,
     /// The random seed of the fault schedule. The same seed gives the same faults.
     pub seed: u64,
     /// The members' timing profile, which sets how fast they detect failures.
     pub profile: String,
-    /// The duration of the test.
+    /// The duration of the chaos test.
     pub minutes: f64,
     /// The total number of faults.
     pub faults: u64,
-    /// Processes killed, by any kind of fault.
+    /// The number of daemon processes that the chaos test killed, by any kind of fault.
     pub kills: u64,
-    /// Members that were suspended and resumed.
+    /// The number of times that a member was suspended and resumed.
     pub zombies: u64,
     /// Partitions: one-way packet loss, a management link down, or power loss.
     pub partitions: u64,
     /// Links that dropped or delayed frames with their carrier up, and slow or stalled disks.
     pub partial_faults: u64,
-    /// Planned switchovers.
+    /// The number of planned switchovers in the chaos test.
     pub handovers: u64,
     /// Switchovers that failed or timed out.
     pub handovers_refused: u64,
@@ -118,13 +119,13 @@ pub struct Report {
     /// The first few duplicates and repeated frames, with times, senders and missing neighbouring
     /// sequence numbers.
     pub repeats: Vec<RepeatDetails>,
-    /// ESP packets seen.
+    /// The number of ESP packets in the packet captures.
     pub esp_packets: u64,
     /// Client ESP packets that an unauthenticated host replayed after faults.
     pub replays_sent: u64,
     /// Inner packets that reached a target a second time.
     pub replays_accepted: u64,
-    /// Probes that reached a target.
+    /// The number of UDP probes that reached a target (backend server).
     pub probes_delivered: u64,
     /// IKE messages sent by members that were not the owner.
     pub ike_from_non_owner: u64,
@@ -142,11 +143,11 @@ pub struct Report {
     pub tcp_resets: u64,
     /// The TCP resets by kind.
     pub tcp_resets_by_kind: Resets,
-    /// Completed downloads.
+    /// The number of HTTP downloads through the tunnel that were completed.
     pub downloads: u64,
-    /// Downloads that ended early.
+    /// The number of HTTP downloads through the tunnel that ended early.
     pub downloads_failed: u64,
-    /// Completed downloads with the wrong SHA-256.
+    /// The number of completed downloads whose content had the wrong SHA-256.
     pub sha256_mismatches: u64,
     /// SAs that carried no traffic within the time limit after a fault ended.
     pub unrecovered_sas: u64,
@@ -162,11 +163,11 @@ pub struct Report {
     pub capture_dropped_frames: u64,
     /// Outage statistics by fault, separately for owners and standbys.
     pub outage: BTreeMap<String, Summary>,
-    /// The longest time without service for each key of `outage`.
+    /// The longest time without service for each kind of fault, separately for owners and standbys.
     pub without_service_ms: BTreeMap<String, f64>,
     /// The longest time without service of all faults.
     pub longest_without_service_ms: f64,
-    /// Descriptions of what went wrong.
+    /// A description of each problem that occurred during the chaos test.
     pub troubles: Vec<String>,
     /// Faults that cannot be injected on this machine.
     pub not_done: Vec<String>,

@@ -73,7 +73,7 @@ impl Resets {
     }
 }
 
-/// The ends that have closed a connection.
+/// The ends of a TCP connection that have sent a FIN.
 #[derive(Debug, Default)]
 struct Fins {
     of_client: bool,

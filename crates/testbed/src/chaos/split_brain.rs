@@ -198,14 +198,14 @@ mod tests {
     }
 
     #[test]
-    fn remainder_of_one_burst_is_not_split_brain() {
+    fn one_late_packet_burst_from_the_previous_owner_is_not_split_brain() {
         let owners = analyse_frames(&[(0..100, 1), (150..1000, 2)], &[(500, 1); 10]);
         assert_eq!((owners.owners_at_once_ms, owners.residual_frames), (0.0, 10));
         assert_eq!(owners.residual_latest_ms, 350.0);
     }
 
     #[test]
-    fn two_late_bursts_are_split_brain() {
+    fn two_late_packet_bursts_from_the_previous_owner_are_split_brain() {
         let owners = analyse_frames(&[(0..100, 1), (150..1000, 2)], &[(300, 1), (600, 1)]);
         assert_eq!(owners.owners_at_once_ms, 450.0);
     }

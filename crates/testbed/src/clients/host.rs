@@ -20,7 +20,7 @@ use std::time::Duration;
 /// A timeout longer than any successful exchange, including a retransmission.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A host for clients.
+/// A test host with its own kernel, on which VPN client software runs.
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) location: Location,
@@ -33,7 +33,8 @@ pub(super) struct Host {
     log_bytes: Cell<usize>,
 }
 
-/// The material that the cluster's operator provides to clients.
+/// The program and the configuration file from which the cluster's operator generates client
+/// profiles.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct OperatorFiles<'a> {
     pub(super) certificates: &'a Certificates,

@@ -19,7 +19,7 @@ pub enum AuthMethod {
 }
 
 impl AuthMethod {
-    /// Returns the method's label in row names.
+    /// Returns the authentication method's label in the names of interoperability test cases.
     pub const fn label(self) -> &'static str {
         match self {
             Self::Psk => "psk",
@@ -34,9 +34,9 @@ impl AuthMethod {
 pub enum Identity {
     /// The client's own IP address, even behind a NAT.
     Address,
-    /// A domain name.
+    /// The client sends a domain name as its IKE identity.
     Name,
-    /// An e-mail address.
+    /// The client sends an e-mail address as its IKE identity.
     Email,
     /// The subject of the client's certificate.
     Subject,
@@ -45,7 +45,7 @@ pub enum Identity {
 /// The gateway identity that a client expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gateway {
-    /// A name, which the client requests in IDr.
+    /// The client expects the gateway's identity to be a name, which the client requests in IDr.
     Asked,
     /// The address that the client connected to. The client sends no IDr.
     Addressed,
@@ -65,9 +65,9 @@ pub enum Inner {
 /// The description of a VPN client.
 #[derive(Debug)]
 pub struct Profile {
-    /// The short name, used in row names.
+    /// The VPN client's short name, which is used in the names of interoperability test cases.
     pub name: &'static str,
-    /// The display name.
+    /// The VPN client's name as shown in reports.
     pub client: &'static str,
     /// The software that runs as the client or emulates it.
     pub(super) software: &'static dyn Software,
@@ -90,7 +90,7 @@ pub struct Profile {
     pub connection: &'static str,
     /// Additional Child SA settings, one per line.
     pub child: &'static str,
-    /// Daemon settings, one per line.
+    /// Additional settings for strongSwan's charon daemon, one per line.
     pub daemon: &'static str,
     /// The number of unrelated CAs that the client trusts and lists in its certificate request.
     pub unrelated_cas: usize,

@@ -9,15 +9,16 @@ use std::ffi::OsStr;
 use std::fs;
 use std::net::Ipv4Addr;
 
-/// The target on whose host the server runs. Unlike the members, targets are never killed.
+/// The number of the target on whose host the test RADIUS server runs. Unlike the members, targets
+/// are never killed.
 const HOST: u8 = 1;
 pub(super) const ADDRESS: Ipv4Addr = target_management_address(HOST);
 pub(super) const SECRET: &str = "of-the-test";
-/// A configuration for loopback. Its only password is not that of the gateway's local user, so a
-/// row fails if that user's login is relayed.
+/// The template of the FreeRADIUS configuration, written for loopback. Its only password is not
+/// that of the gateway's local user, so a test case fails if that user's login is relayed.
 const TEMPLATE: &str = include_str!("../../../eap/tests/radiusd.conf");
 
-/// Starts the server and waits until it takes requests.
+/// Starts the FreeRADIUS test server and waits until the server takes requests.
 pub(super) fn start(testbed: &Testbed) -> Result<Process, TestbedError> {
     let dir = testbed.dir("radius");
     let [config, log] = ["radiusd.conf", "log"].map(|name| dir.join(name));

@@ -125,8 +125,8 @@ password = \"{PASSWORD}\"
     text
 }
 
-/// Returns an `eap-tls` and a `radius` connection, to follow [`member_config`]. Their pool has no DNS
-/// server, so a row fails if its client is given one of these connections.
+/// Returns an `eap-tls` and a `radius` connection, to follow [`member_config`]. Their pool has no
+/// DNS server, so a row fails if its client is given one of these connections.
 pub(super) fn other_logins() -> String {
     format!(
         "

@@ -7,12 +7,13 @@ use crate::time::{Timestamp, rounded};
 use crate::wait::{sleep_for, wait_until};
 use std::time::Duration;
 
-/// The recovery timeout. When it expires, the outage so far is recorded.
+/// The time that a baseline system gets to recover from a failure. When the time expires, the
+/// outage so far is recorded.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of probe replies after which service counts as recovered.
 const RECOVERED_ANSWERS: u64 = 100;
-/// The measurement starts this long before the failure, so that it includes the start of the
-/// outage.
+/// The time by which an outage measurement starts before the failure, so that the measurement
+/// includes the start of the outage.
 const BEFORE_MS: u64 = 50;
 
 /// A baseline system whose failover can be measured repeatedly.

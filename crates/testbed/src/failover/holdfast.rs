@@ -182,7 +182,7 @@ impl Holdfast {
         Ok(end)
     }
 
-    /// Stops everything and adds the measurements to `results`.
+    /// Stops the cluster and the captures, and adds the failover measurements to `results`.
     pub(crate) fn finish(mut self, results: &mut Results) -> Result<(), TestbedError> {
         let probes = match self.prober.take() {
             Some(prober) => prober.finish()?,

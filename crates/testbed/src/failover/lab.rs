@@ -15,7 +15,7 @@ use std::net::Ipv4Addr;
 /// The virtual IP address that moves between the two gateways.
 pub(crate) const SHARED: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 100);
 
-/// One of the two gateways.
+/// One of the two gateways of a system that the failover benchmark compares with Holdfast.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
     A,
@@ -51,7 +51,8 @@ impl Side {
 const CLIENT: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 10);
 const CLIENT_MAC: &str = "02:68:66:10:00:10";
 
-/// The network, which is removed on drop.
+/// The test network of two gateways and a client for the failover benchmark's baseline systems. The
+/// network is removed on drop.
 #[derive(Debug)]
 pub(crate) struct Lab {
     pub(crate) client: Namespace,

@@ -19,7 +19,7 @@ use time::format_description::well_known::Rfc3339;
 pub struct Phases {
     /// The time from the kill until the new owner starts an election.
     pub detect_ms: f64,
-    /// The time until a majority has elected the new owner.
+    /// The duration of the failover phase that lasts until a majority has elected the new owner.
     pub agree_ms: f64,
     /// The time until the ownership is committed, the lease is valid and the workers have the first
     /// SAs.
@@ -48,11 +48,11 @@ impl Phases {
 pub struct Event {
     /// The time of the event.
     pub at: Timestamp,
-    /// The type of the event.
+    /// The kind of failover-related event that the member logged.
     pub kind: EventKind,
 }
 
-/// The events that delimit the phases.
+/// The kinds of logged events that delimit the phases of a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventKind {
     /// The member knows of no leader in its term.
@@ -165,7 +165,7 @@ not a line of a log";
     }
 
     #[test]
-    fn announce_phase_is_zero_if_the_arp_precedes_the_log_line() {
+    fn failover_announce_phase_is_zero_if_the_arp_precedes_the_takeover_log_line() {
         let log = events(LOG);
         let at = |ms: u64| Timestamp(log[0].at.0 - 40_000_000).plus_ms(ms);
         let mut wire = OutsideAnalysis::default();

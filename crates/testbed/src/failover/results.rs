@@ -13,15 +13,17 @@ use std::fmt::Write;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum System {
-    /// Holdfast, its owner killed.
+    /// The benchmark case in which Holdfast's owner (active node) is killed.
     HoldfastKill,
-    /// Holdfast with a guardian (crash monitor) for every member, its owner killed.
+    /// The benchmark case in which every Holdfast member has a guardian (crash monitor) and the
+    /// owner (active node) is killed.
     HoldfastGuarded,
-    /// Holdfast with its `brisk` timing, its owner killed.
+    /// The benchmark case in which Holdfast runs with its fast `brisk` timing and its owner (active
+    /// node) is killed.
     HoldfastBrisk,
     /// Holdfast with a planned switchover.
     HoldfastHandover,
-    /// keepalived, its master's host powered off.
+    /// The benchmark case in which the host of keepalived's VRRP master is powered off.
     Keepalived,
     /// strongSwan gateways that share SAs through the `ha` plugin, with the active gateway powered
     /// off.
@@ -79,13 +81,14 @@ pub struct Measurement {
     pub at: Timestamp,
     /// The longest gap between replies to the 1 kHz prober.
     pub outage_ms: f64,
-    /// Probes that were never answered.
+    /// The number of UDP echo probes that were never answered.
     pub probes_lost: u64,
     /// The longest gap between sent probes, which shows stalls of the machine itself.
     pub longest_send_gap_ms: f64,
     /// Whether service recovered on its own within the timeout.
     pub recovered: bool,
-    /// The phases of the failover, if every milestone was seen.
+    /// The durations of the failover's phases, if the logs and captures show the start and end of
+    /// each phase.
     pub parts: Option<Phases>,
 }
 
@@ -151,7 +154,7 @@ pub struct Results {
 }
 
 impl Results {
-    /// Adds a measurement.
+    /// Adds the measurement of one failover to the benchmark's results.
     pub fn add(&mut self, system: System, sas: u32, measured: Measurement) {
         let before = self.rows.iter().filter(|row| row.system == system && row.sas == sas);
         let round = before.count() + 1;
@@ -282,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_summarised_by_system_and_number_of_sas() {
+    fn failover_measurements_are_summarised_by_system_and_number_of_sas() {
         let results = results();
         let [kill, dpd] = results.series.as_slice() else { panic!("{:?}", results.series) };
         assert_eq!((kill.outage.p50_ms, kill.probes_lost, kill.without_loss), (50.0, 9, 0));

@@ -11,7 +11,7 @@ pub struct Summary {
     pub min_ms: f64,
     /// The median duration, in milliseconds.
     pub p50_ms: f64,
-    /// The 90th percentile.
+    /// The 90th percentile of the durations, in milliseconds.
     pub p90_ms: f64,
     /// The 99th percentile, which is the maximum if there are fewer than 100 measurements.
     pub p99_ms: f64,

@@ -16,9 +16,11 @@ use std::path::Path;
 
 /// The destination MAC address of the frames in a TRex profile while no next hop is known.
 const NEXT_HOP: &str = "00:00:00:01:00:00";
-/// The queue size. It exceeds the generator port's capacity, so that the queue drops nothing.
+/// The size of the kernel queue that rate-limits the packet generator. The size exceeds the
+/// generator port's capacity, so that the queue drops nothing.
 const QUEUE_BYTES: u32 = 16 << 20;
-/// The burst size. Without bursts, the kernel's timer would limit the rate.
+/// The burst size of the packet generator's rate limit. Without bursts, the kernel's timer would
+/// limit the rate.
 const BURST_BYTES: u32 = 16 << 10;
 /// The testpmd command. It runs at low priority, because it busy-polls on the same CPUs as the
 /// system under test.
@@ -54,7 +56,7 @@ pub(super) fn pace(host: &Namespace, bits_per_s: u64) -> Result<(), TestbedError
     host.run(&[&pace[..], &["burst", &burst, "limit", &queue]].concat()).map(drop)
 }
 
-/// A running generator.
+/// A running packet generator (DPDK's testpmd).
 #[derive(Debug)]
 pub(super) struct Generator {
     testpmd: Process,

@@ -10,11 +10,11 @@ use crate::topology::machine_mac;
 pub enum NicModel {
     /// The paravirtual NIC of KVM.
     Virtio,
-    /// Intel 82574L.
+    /// The emulated Intel 82574L NIC (driver e1000e).
     E1000e,
     /// The paravirtual NIC of VMware.
     Vmxnet3,
-    /// Intel 82576.
+    /// The emulated Intel 82576 NIC (driver igb).
     Igb,
     /// An SR-IOV virtual function of an Intel 82576, whose physical function stays with the kernel.
     Igbvf,

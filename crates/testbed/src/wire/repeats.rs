@@ -62,7 +62,7 @@ impl Repeat {
 pub struct RepeatDetails {
     /// Security parameters index, hexadecimal.
     pub spi: String,
-    /// Sequence number.
+    /// The sequence number of the repeated ESP packet.
     pub sequence: u32,
     /// Explicit IV, hexadecimal.
     pub iv: String,
@@ -72,17 +72,20 @@ pub struct RepeatDetails {
     pub iv_repeated: bool,
     /// Whether the captured bytes and the sender were the same both times.
     pub same_frame: bool,
-    /// The time of the first occurrence, from the start of the observation.
+    /// The time at which the repeated ESP sequence number or IV first occurred, from the start of
+    /// the observation.
     pub first_at_s: f64,
-    /// The sender of the first occurrence.
+    /// The host that first sent the repeated ESP sequence number or IV.
     pub first_from: String,
-    /// The time between the first and the second occurrence.
+    /// The time between the first and the second use of the ESP sequence number or IV.
     pub again_after_ms: f64,
-    /// The sender of the second occurrence.
+    /// The host that sent the ESP sequence number or IV for the second time.
     pub again_from: String,
-    /// Slightly lower sequence numbers that were never seen, nearest first.
+    /// The ESP sequence numbers slightly below a repeated number that were never seen, nearest
+    /// first.
     pub missing_before: Vec<u32>,
-    /// Slightly higher sequence numbers that were never seen, nearest first.
+    /// The ESP sequence numbers slightly above a repeated number that were never seen, nearest
+    /// first.
     pub missing_after: Vec<u32>,
 }
 

@@ -108,7 +108,7 @@ fn frames_forwarded_between_members_are_not_attributed_to_the_forwarder() {
 }
 
 #[test]
-fn negotiations_count_exchanges_in_the_window_and_retransmissions_once() {
+fn ike_negotiations_in_a_time_window_are_counted_without_retransmissions() {
     let wire = wire(&[
         (5, Sender::Client, ike_frame(Ike::SA_INIT, false, 0)),
         (15, Sender::Client, ike_frame(Ike::SA_INIT, false, 0)),

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// The name that `charon-cmd` gives its connection.
 const CONNECTION: &str = "cmd";
-/// A timeout long enough for a busy machine.
+/// The timeout for each step of a test with a VPN client, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The `charon-cmd` client.
