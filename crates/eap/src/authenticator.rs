@@ -23,12 +23,12 @@ use crate::tls;
 
 pub use crate::radius::Question;
 
-/// The number of wrong passwords after which a conversation fails. As in strongSwan, a user may
+/// The number of wrong passwords after which an EAP login fails. As in strongSwan, a user may
 /// mistype twice.
 const TRIES_MAX: u8 = 3;
 /// The delay before the response to a wrong password, in milliseconds. It slows down guessing.
 const WRONG_PASSWORD_MS: u64 = 2_000;
-/// The maximum number of requests in one conversation. EAP-TLS with long certificate chains needs
+/// The maximum number of EAP requests in one login. EAP-TLS with long certificate chains needs
 /// about thirty.
 const ROUNDS_MAX: u8 = 64;
 /// The maximum length of a user name in bytes, which is the capacity of a RADIUS attribute.
@@ -36,16 +36,17 @@ pub(crate) const NAME_MAX: usize = 253;
 /// The authenticator's name in the MSCHAPv2 Challenge. Peers ignore it.
 const OUR_NAME: &[u8] = b"holdfast";
 
-/// The authentication methods that are offered to a peer.
+/// The EAP methods that are offered to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offer {
-    /// EAP-MSCHAPv2 with the passwords of local users.
+    /// The gateway offers EAP-MSCHAPv2 with the passwords of local users.
     Passwords,
     /// EAP-MSCHAPv2 for local users. Peers that want another method are relayed to a RADIUS server.
     PasswordsOrRelay,
-    /// Any method that the RADIUS server supports.
+    /// The gateway relays EAP to a RADIUS server, so peers may use any method that the server
+    /// supports.
     Relay,
-    /// EAP-TLS with client certificates.
+    /// The gateway offers EAP-TLS, in which peers authenticate with client certificates.
     Certificates,
 }
 
@@ -68,84 +69,85 @@ pub enum Routing {
 /// given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// The peer has not answered the first request.
+    /// The peer has not answered the EAP Identity request.
     AwaitsIdentity,
-    /// The last step has failed for this reason, but the peer may still succeed.
+    /// The last step of the EAP login has failed for this reason, but the peer may still succeed.
     Failing(Failure),
-    /// The gateway's own TLS handshake has begun.
+    /// The EAP-TLS handshake between the peer and the gateway has begun.
     Tls,
-    /// The conversation is in progress, and no step has failed.
+    /// The EAP login is in progress, and no step has failed.
     Underway,
 }
 
 /// A local user with a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// The name that is used for authorization.
+    /// The local EAP user's name, as it is used for authorization.
     pub name: String,
     /// The hash of the user's password.
     pub password: PasswordHash,
 }
 
-/// The next action that the caller must take in a conversation.
+/// The next action that the caller must take in an EAP conversation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// Send this EAP request to the peer after a delay.
     Request {
-        /// The EAP request.
+        /// The EAP request to send to the peer.
         packet: Vec<u8>,
-        /// The delay before sending, in milliseconds.
+        /// The delay before the EAP request is sent, in milliseconds.
         wait_ms: u64,
     },
     /// Send this EAP request to the peer, and then refuse the peer whether or not it responds.
     Alert {
         /// The EAP request, which carries a TLS alert.
         packet: Vec<u8>,
-        /// The reason to report to the operator.
+        /// The reason for the failed EAP-TLS login, to report to the operator.
         reason: Failure,
     },
-    /// Pass the question to a RADIUS server or to the local TLS server, and pass the result to
-    /// [`Authenticator::handle_answer`].
+    /// Pass the peer's EAP response to a RADIUS server or to the local TLS server, and pass the
+    /// result to [`Authenticator::handle_answer`].
     Ask(Question),
-    /// The peer has authenticated.
+    /// The peer has completed EAP authentication successfully.
     Success(Box<Success>),
-    /// Authentication has failed.
+    /// EAP authentication has failed.
     Failure {
         /// The EAP-Failure packet to send to the peer.
         packet: Vec<u8>,
-        /// The reason to report to the operator.
+        /// The reason for the failed EAP login, to report to the operator.
         reason: Failure,
     },
 }
 
-/// The result of a successful conversation.
+/// The result of a successful EAP login: the user's name, session key and authorization.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Success {
     /// The EAP-Success packet to send to the peer.
     pub packet: Vec<u8>,
-    /// The authenticated name, which can differ from the name that the peer gave first.
+    /// The user name that EAP authenticated, which can differ from the name that the peer gave
+    /// first.
     pub identity: String,
     /// The 64-byte master session key (MSK) that both sides share.
     pub msk: SecretBytes,
     /// The authorization attributes from a RADIUS server; empty for local users with passwords.
     pub terms: Authorization,
-    /// The method by which the peer authenticated.
+    /// The method by which the EAP peer authenticated: a local password, a certificate or RADIUS.
     pub proof: Proof,
 }
 
-/// The method by which a peer authenticated.
+/// The method by which an EAP peer authenticated: a local password, a certificate or RADIUS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Proof {
-    /// The password of a local user.
+    /// The peer authenticated with the password of a local user.
     #[default]
     Password,
-    /// A client certificate, from which the peer's name is taken.
+    /// The peer authenticated with an EAP-TLS client certificate, from which its name is taken.
     Certificate,
-    /// Any method that a RADIUS server accepted.
+    /// The peer authenticated with an EAP method that a RADIUS server ran and accepted.
     Server,
 }
 
-/// The reason why a conversation failed.
+/// The reason why an EAP login failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Failure {
     /// An EAP message was malformed.
@@ -164,7 +166,8 @@ pub enum Failure {
     NoAnswer,
     /// The only answers of the RADIUS server failed verification.
     InvalidAnswer,
-    /// The RADIUS server accepted the peer without running a method, or without sending an MSK.
+    /// The RADIUS server accepted the peer without running an EAP method, or without sending an
+    /// MSK.
     NoKey,
     /// The password was refused regardless of its value, because of too many wrong passwords; see
     /// [`LoginRateLimiter`](crate::LoginRateLimiter).
@@ -176,26 +179,26 @@ pub enum Failure {
 /// The reason why EAP-TLS authentication failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CertificateFault {
-    /// The peer sent no certificate.
+    /// The peer sent no client certificate in EAP-TLS.
     Missing,
-    /// The certificate was not issued by a trusted CA.
+    /// The peer's EAP-TLS certificate was not issued by a trusted CA.
     Untrusted,
     /// The peer's EAP-TLS certificate has expired.
     Expired,
-    /// The certificate is not valid yet.
+    /// The peer's EAP-TLS certificate is not valid yet.
     NotYetValid,
-    /// The certificate has been revoked.
+    /// The peer's EAP-TLS certificate has been revoked.
     Revoked,
-    /// The certificate's revocation status is unknown.
+    /// The revocation status of the peer's EAP-TLS certificate is unknown.
     RevocationUnknown,
-    /// The certificate's key usage does not allow this use.
+    /// The key usage of the peer's certificate does not allow EAP-TLS client authentication.
     Usage,
-    /// The certificate is malformed or too weak.
+    /// The peer's EAP-TLS certificate is malformed or too weak.
     Unusable,
     /// The peer aborted the TLS handshake, usually because it does not trust the gateway's
     /// certificate.
     Refused,
-    /// The TLS handshake failed for another reason.
+    /// The EAP-TLS handshake failed for a reason that has no more specific error.
     Tls,
     /// The TLS handshake was started on another gateway, which is gone.
     Interrupted,
@@ -205,15 +208,15 @@ pub enum CertificateFault {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authenticator {
     pub(crate) offer: Offer,
-    /// The authentication methods to offer if the peer declines the first offer.
+    /// The EAP methods to offer if the peer declines the methods offered first.
     pub(crate) other: Option<Offer>,
     pub(crate) routing: Routing,
     /// The reason why the RADIUS server did not accept this peer, which is now offered the local
     /// methods.
     pub(crate) server_failure: Option<Failure>,
-    /// The name to use if the peer sends an empty identity.
+    /// The user name to use if the peer sends an empty identity.
     pub(crate) default_identity: String,
-    /// The last name that the peer gave, which is unauthenticated.
+    /// The user name that the EAP peer gave most recently, which is unauthenticated.
     pub(crate) claimed: String,
     /// The EAP identifier of the pending request.
     pub(crate) identifier: u8,
@@ -233,7 +236,7 @@ pub(crate) enum Stage {
         msk: SecretBytes,
     },
     Relayed(Relay),
-    /// EAP-TLS. `is_begun` is whether the TLS handshake has started.
+    /// The conversation uses EAP-TLS. `is_begun` is whether the TLS handshake has started.
     Certificate {
         is_begun: bool,
     },
@@ -273,7 +276,7 @@ impl Authenticator {
         Self { routing, ..self }
     }
 
-    /// Returns the progress of the conversation.
+    /// Returns how far an unfinished EAP login has got, to explain why a peer may have given up.
     #[must_use]
     pub fn progress(&self) -> Progress {
         match &self.stage {
@@ -297,7 +300,7 @@ impl Authenticator {
         }
     }
 
-    /// Returns the name that the peer gave, which is unauthenticated.
+    /// Returns the user name that the EAP peer gave, which is unauthenticated.
     #[must_use]
     pub fn claimed(&self) -> &str {
         &self.claimed
@@ -438,7 +441,7 @@ impl Authenticator {
         if is_for_server { self.relay(random) } else { self.begin_method(random) }
     }
 
-    /// Returns the first request of the offered method.
+    /// Returns the first request of the offered EAP method.
     fn begin_method(&mut self, random: [u8; 16]) -> Reply {
         match self.offer {
             Offer::Passwords | Offer::PasswordsOrRelay => {
@@ -455,7 +458,7 @@ impl Authenticator {
         }
     }
 
-    /// Handles a Nak, which lists the methods that the peer wants instead.
+    /// Handles an EAP Nak, which lists the methods that the peer wants instead.
     fn other_method(
         &mut self,
         wanted: &[u8],

@@ -11,7 +11,7 @@
 //! ```text
 //!  EAP response ─> Authenticator::handle ─┬─> Reply::Request ───────────> the peer
 //!                                         ├─> Reply::Ask ─> radius::Client::ask ─> RADIUS request
-//!                                         │             └─> local TLS for EAP-TLS: see TlsFragments
+//!                                         │             └─> local EAP-TLS: see TlsFragments
 //!             Authenticator::handle_answer <── radius::Client::poll_answer <────── RADIUS response
 //!                                         └─> Reply::Success { identity, … } or Reply::Failure
 //! ```
@@ -75,10 +75,10 @@ pub use tls::{Received, TlsFragments};
 /// An error from the EAP authenticator or the RADIUS client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EapError {
-    /// A message has a wrong length field or an invalid value.
+    /// An EAP or RADIUS message has a wrong length field or an invalid value.
     #[error("the EAP or RADIUS message is malformed")]
     Malformed,
-    /// A saved conversation that this version cannot read.
+    /// The saved state of an EAP conversation cannot be read by this release.
     #[error("the saved EAP login state is damaged or was written by another Holdfast version")]
     State,
     /// The limit of pending RADIUS requests has been reached.

@@ -15,14 +15,14 @@ pub(crate) const CHALLENGE: u8 = 1;
 pub(crate) const RESPONSE: u8 = 2;
 pub(crate) const SUCCESS: u8 = 3;
 pub(crate) const FAILURE: u8 = 4;
-/// The length of a response's value: the peer's challenge, eight zeros, the NT-Response and the
-/// flags.
+/// The length of the Value field of an MSCHAPv2 Response: the peer's challenge, eight zeros, the
+/// NT-Response and the flags.
 const VALUE_LEN: u8 = 49;
 
-/// The peer's answer to a challenge.
+/// A parsed MSCHAPv2 Response, which is the peer's answer to a challenge.
 #[derive(Clone, Copy)]
 pub(crate) struct Response<'a> {
-    /// The MS-CHAPv2-ID.
+    /// The MS-CHAPv2-ID, which matches an MSCHAPv2 Response to its Challenge.
     pub(crate) id: u8,
     pub(crate) challenge: &'a [u8],
     pub(crate) nt_response: &'a [u8],
@@ -49,7 +49,7 @@ impl<'a> Response<'a> {
         Ok(Self { id, challenge, nt_response, name: name.get(domain..).unwrap_or_default() })
     }
 
-    /// Returns the user name if it is valid UTF-8.
+    /// Returns the user name in an MSCHAPv2 Response if it is valid UTF-8.
     pub(crate) fn name(self) -> Option<&'a str> {
         str::from_utf8(self.name).ok()
     }
@@ -64,7 +64,7 @@ pub struct PasswordHash(SecretBytes);
 const NT_RESPONSE_LEN: usize = 24;
 
 impl PasswordHash {
-    /// Hashes a plaintext password.
+    /// Computes the NT hash that MSCHAPv2 uses from a plaintext password.
     #[must_use]
     pub fn of(password: &str) -> Self {
         // Allocate the full size up front, so that no reallocation leaves a copy of the password in
@@ -74,13 +74,13 @@ impl PasswordHash {
         Self::digest(&SecretBytes::new(text))
     }
 
-    /// Returns the hash, which is as secret as the password.
+    /// Returns the NT password hash, which is as secret as the password.
     #[must_use]
     pub const fn secret(&self) -> &SecretBytes {
         &self.0
     }
 
-    /// Returns the dummy hash that is used for an unknown user.
+    /// Returns the dummy password hash that is used for an unknown user.
     pub(crate) fn dummy() -> Self {
         Self(SecretBytes::new(vec![0; 16]))
     }

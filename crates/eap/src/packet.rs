@@ -13,10 +13,10 @@ pub(crate) const NAK: u8 = 3;
 pub(crate) const TLS: u8 = 13;
 pub(crate) const MSCHAPV2: u8 = 26;
 
-/// The length of the header in bytes, including the Type field.
+/// The length of the EAP header in bytes, including the Type field.
 const HEADER_LEN: u16 = 5;
 
-/// A request or response.
+/// A parsed EAP request or response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Packet<'a> {
     pub(crate) code: u8,
@@ -26,8 +26,8 @@ pub(crate) struct Packet<'a> {
 }
 
 impl<'a> Packet<'a> {
-    /// Parses a packet that fills `bytes` exactly. The carrying protocol has its own length field,
-    /// and the two lengths must agree.
+    /// Parses an EAP packet that fills `bytes` exactly. The carrying protocol has its own length
+    /// field, and the two lengths must agree.
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, EapError> {
         let mut reader = Reader::new(bytes);
         let (code, identifier, len) = (reader.u8()?, reader.u8()?, reader.u16()?);

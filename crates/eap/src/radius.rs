@@ -20,11 +20,12 @@ pub use client::{
 /// An EAP response to pass to a RADIUS server or to the local TLS server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Question {
-    /// The name the peer gave.
+    /// The user name that the peer gave in EAP, which is unauthenticated.
     pub user_name: String,
     /// The peer's EAP response, unchanged.
     pub eap: Vec<u8>,
-    /// The conversation to continue; `None` for the first request, which can go to any server.
+    /// The RADIUS conversation to continue; `None` for the first request, which can go to any
+    /// server.
     pub conversation: Option<Conversation>,
     /// Whether the response is for the local TLS server instead of a RADIUS server.
     pub is_for_tls: bool,
@@ -33,9 +34,9 @@ pub struct Question {
 /// A reference to a conversation for which a RADIUS server keeps state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Conversation {
-    /// The index of the server in the configuration.
+    /// The index of the RADIUS server that holds the conversation, in the configured list.
     pub server: u8,
-    /// The server's State attribute, which must be sent back unchanged.
+    /// The RADIUS server's State attribute, which must be sent back unchanged.
     pub state: Vec<u8>,
 }
 
@@ -44,18 +45,18 @@ pub struct Conversation {
 pub enum Answer {
     /// The server sent an EAP request for the peer (Access-Challenge).
     Challenge {
-        /// An EAP request for the peer.
+        /// The EAP request from the server's challenge, to forward to the peer.
         eap: Vec<u8>,
-        /// The conversation that the peer's response will belong to.
+        /// The RADIUS conversation that the peer's next EAP response will belong to.
         conversation: Conversation,
     },
     /// The server accepted the peer (Access-Accept).
     Accept {
-        /// The MSK, if the server sent one.
+        /// The EAP master session key (MSK), if the server sent one when it accepted the peer.
         msk: Option<SecretBytes>,
-        /// The server's name for the peer (User-Name).
+        /// The RADIUS server's name for the peer (User-Name).
         user_name: Option<String>,
-        /// The authorization attributes.
+        /// The authorization attributes that the RADIUS server granted to the accepted peer.
         terms: Authorization,
     },
     /// The server rejected the peer (Access-Reject).
@@ -65,19 +66,19 @@ pub enum Answer {
     /// The local TLS server rejects the peer after sending it this TLS alert. The peer may then
     /// leave without responding.
     Alert {
-        /// An EAP request for the peer.
+        /// The EAP request that carries the TLS alert to the peer.
         eap: Vec<u8>,
-        /// The reason for the rejection.
+        /// The reason why the local EAP-TLS server rejected the peer.
         fault: CertificateFault,
     },
     /// The server acknowledged an accounting request (Accounting-Response).
     AccountingResponse,
-    /// No server answered in time.
+    /// No RADIUS server answered in time.
     Timeout,
-    /// All responses failed verification: the server uses a different secret, or sends no
+    /// All RADIUS responses failed verification: the server uses a different secret, or sends no
     /// Message-Authenticator.
     Invalid,
-    /// The caller stopped waiting for an answer.
+    /// The caller stopped waiting for the answer of the RADIUS or EAP-TLS server.
     Lost,
 }
 
@@ -94,9 +95,9 @@ pub struct Authorization {
     pub session_timeout_s: Option<u32>,
     /// The number of seconds without traffic after which the peer is disconnected.
     pub idle_timeout_s: Option<u32>,
-    /// The number of seconds between interim accounting updates, if there should be any.
+    /// The number of seconds between RADIUS interim accounting updates, if there should be any.
     pub interim_s: Option<u32>,
-    /// The DNS servers for the peer, which replace the configured servers.
+    /// The DNS servers that RADIUS assigned to the peer, which replace the configured servers.
     pub dns: Vec<IpAddr>,
     /// Whether the name is only the peer's claim: the server accepted the peer, but nothing ties
     /// its proof to the name.

@@ -39,7 +39,8 @@ const PAUSE_FOR_NAME_MS: u64 = 1_000;
 /// longer than this.
 const WAIT_MAX_MS: u64 = 8_000;
 const WAIT_FOR_NAME_MAX_MS: u64 = 4_000;
-/// The time without a wrong password after which the pauses start over, in milliseconds.
+/// The time without a wrong password after which the delays against password guessing start over,
+/// in milliseconds.
 const RESET_AFTER_MS: u64 = 600_000;
 /// The burst size of each of the two token buckets that limit wrong passwords from one site (an
 /// IPv4 address or IPv6 /48), and the time in which one token is refilled, in milliseconds.
@@ -53,7 +54,7 @@ const ENTRIES_MAX: usize = 10_000;
 const KNOWN_OF_USER_MAX: usize = 16;
 const KNOWN_MAX: usize = 32_768;
 
-/// A digest of a name's normal form, so that long names take no more memory.
+/// A digest of a normalized user name, so that long names take no more memory.
 type Name = [u8; 20];
 /// The first address of an IP prefix, which identifies a source of login attempts.
 type Prefix = u128;
@@ -68,7 +69,7 @@ struct Backoff {
     total: u32,
     /// The earliest time at which the response to the next password attempt may be sent.
     next_response: Nanos,
-    /// The time of the last attempt.
+    /// The time of the last password attempt for this user name.
     last_attempt: Nanos,
 }
 
@@ -315,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn one_source_cannot_spray_a_password_over_many_names() {
+    fn login_rate_limiter_stops_one_address_from_trying_a_password_on_many_user_names() {
         assert_eq!(checked(|number| (host(7), format!("user{number}"))), 307);
         assert_eq!(checked(|number| (network_of_one_48(number), format!("user{number}"))), 307);
         // Each name has three free tries, and all further tries share one budget.

@@ -6,19 +6,19 @@ use crate::normal_name;
 use crate::packet::{self, Packet};
 use crate::radius::Conversation;
 
-/// The state of a relayed conversation.
+/// The state of an EAP conversation that is relayed to a RADIUS server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Relay {
-    /// The server's side of the conversation; `None` until the server has answered.
+    /// The RADIUS server's side of the conversation; `None` until the server has answered.
     pub(crate) conversation: Option<Conversation>,
-    /// The EAP type of the server's last request.
+    /// The EAP type of the RADIUS server's last request.
     pub(crate) method: u8,
-    /// The challenge in the server's last request, if that was an MSCHAPv2 Challenge.
+    /// The challenge in the RADIUS server's last request, if that was an MSCHAPv2 Challenge.
     pub(crate) challenge: Option<[u8; 16]>,
-    /// Whether the server's last request was an MSCHAPv2 Failure.
+    /// Whether the RADIUS server's last request was an MSCHAPv2 Failure.
     pub(crate) is_password_wrong: bool,
-    /// Whether the peer has answered a method. It accepts no other method after that (RFC 3748
-    /// section 2.1).
+    /// Whether the peer has answered a request of an EAP method. It accepts no other method after
+    /// that (RFC 3748 section 2.1).
     pub(crate) has_method: bool,
     /// Whether the method is plain MSCHAPv2 and the peer's response carried the claimed name.
     pub(crate) has_claimed_name: bool,
@@ -28,7 +28,7 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// Records an EAP request from the server.
+    /// Records an EAP request from the RADIUS server.
     pub(crate) fn note_request(&mut self, request: &Packet<'_>, conversation: Conversation) {
         let is_mschapv2 = request.kind == packet::MSCHAPV2;
         self.conversation = Some(conversation);

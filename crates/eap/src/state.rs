@@ -11,13 +11,13 @@ use crate::codec::{Reader, put};
 use crate::radius::{Authorization, Conversation};
 use crate::relay::Relay;
 
-/// The version number of the original format of saved conversations and login results.
+/// The version number of the original format of saved EAP conversations and login results.
 const VERSION: u8 = 1;
 /// The version of the saved format for an EAP conversation that is routed by user name, and for a
 /// login result with all RADIUS authorization attributes.
 const VERSION_2: u8 = 2;
-/// The format for a login result that also records whether the name is authenticated, and the
-/// certificate path.
+/// The version of the saved format for an EAP login result that also records whether the name is
+/// authenticated, and the certificate path.
 const VERSION_3: u8 = 3;
 /// The values of [`Authenticator::server_failure`], indexed by their serialized numbers.
 const SERVER_FAILURES: [Option<Failure>; 4] =
@@ -42,20 +42,20 @@ const CAPACITY: usize = 2_048;
 /// The newest format of a saved [`Success`] that every cluster member can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SuccessFormat {
-    /// The original format: the name, the MSK, the addresses, the session timeout and the Class
-    /// attributes.
+    /// The original format of a saved EAP login result: the name, the MSK, the addresses, the
+    /// session timeout and the Class attributes.
     Basic,
-    /// The second format, which adds the authentication method and the other RADIUS authorization
-    /// attributes.
+    /// The second format of a saved EAP login result, which adds the authentication method and the
+    /// other RADIUS authorization attributes.
     Accounts,
-    /// The third format, which adds [`Authorization::is_name_unproven`] and
-    /// [`Authorization::certificate_path`].
+    /// The third format of a saved EAP login result, which adds [`Authorization::is_name_unproven`]
+    /// and [`Authorization::certificate_path`].
     Evidence,
 }
 
 impl Authenticator {
-    /// Serializes the conversation, including its keys. Older cluster members can read it if it has
-    /// [`Routing::ByMethod`].
+    /// Serializes the EAP conversation, including its keys. Older cluster members can read it if it
+    /// has [`Routing::ByMethod`].
     #[must_use]
     pub fn save(&self) -> SecretBytes {
         let mut out = Vec::with_capacity(CAPACITY);

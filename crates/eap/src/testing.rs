@@ -17,20 +17,20 @@ pub struct Peer {
     pub identity: String,
     /// The name in the peer's MSCHAPv2 response, which may include a domain.
     pub name: String,
-    /// The passwords that the peer tries, in order.
+    /// The passwords that the test EAP peer tries, in order.
     pub passwords: Vec<PasswordHash>,
     /// The peer's MSCHAPv2 challenge.
     pub challenge: [u8; 16],
-    /// The MSK that the peer has derived.
+    /// The MSK that the test EAP peer has derived.
     pub msk: Option<SecretBytes>,
     /// The MSK that TLS would produce, if the peer has a certificate. Such a peer declines every
     /// method except EAP-TLS.
     pub certificate: Option<SecretBytes>,
-    /// The state of the conversation, which decides what the peer accepts next.
+    /// The state of the EAP conversation, which decides what the test peer accepts next.
     pub progress: Progress,
 }
 
-/// The part of a conversation that a [`Peer`] has seen.
+/// The state of an EAP conversation as the test [`Peer`] has seen it so far.
 #[derive(Clone, Debug, Default)]
 pub struct Progress {
     /// The EAP identifier of the last request.
@@ -51,7 +51,7 @@ enum Step {
 }
 
 impl Peer {
-    /// Creates a peer that gives the same name everywhere.
+    /// Creates a test EAP peer that gives the same name in its Identity and MSCHAPv2 responses.
     #[must_use]
     pub fn new(name: &str, passwords: &[&str]) -> Self {
         Self {
@@ -65,7 +65,7 @@ impl Peer {
         }
     }
 
-    /// Returns the peer's response to a request.
+    /// Returns the test peer's response to an EAP request.
     #[must_use]
     pub fn answer(&mut self, request: &[u8]) -> Vec<u8> {
         let request = Packet::parse(request).expect("a well-formed request");

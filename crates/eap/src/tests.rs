@@ -30,7 +30,7 @@ fn end(offer: Offer, peer: &mut Peer) -> Reply {
 }
 
 #[test]
-fn correct_password_gives_both_sides_the_same_msk() {
+fn correct_mschapv2_password_gives_both_sides_the_same_msk() {
     for name in ["User", r"OFFICE\User"] {
         // Android sends its user name only in the MSCHAPv2 response.
         for identity in ["User", "", "somebody@else"] {
@@ -64,7 +64,7 @@ fn eap_login_succeeds_after_two_wrong_passwords() {
 }
 
 #[test]
-fn unknown_user_gets_the_same_replies_as_a_wrong_password() {
+fn unknown_eap_user_gets_the_same_replies_as_a_wrong_password() {
     let known = converse(Offer::Passwords, &mut Peer::new("User", &["a", "b", "c"]));
     let unknown = converse(Offer::Passwords, &mut Peer::new("Nobody", &["a", "b", "c"]));
     assert_eq!(known, unknown);
@@ -219,7 +219,7 @@ fn eap_tls_peer_gets_the_identity_from_the_tls_handshake() {
 }
 
 #[test]
-fn nak_switches_to_the_requested_method_only_if_it_is_offered() {
+fn eap_nak_switches_to_the_requested_method_only_if_it_is_offered() {
     let nak = |kind| [2, 1, 0, 6, 3, kind];
     let kind_of = |reply: &Reply| match reply {
         Reply::Request { packet, .. } => Some(packet[4]),
@@ -248,7 +248,7 @@ fn nak_switches_to_the_requested_method_only_if_it_is_offered() {
 }
 
 #[test]
-fn older_login_result_formats_omit_the_newer_fields() {
+fn older_saved_eap_login_result_formats_omit_the_newer_fields() {
     let terms = Authorization {
         idle_timeout_s: Some(60),
         session_timeout_s: Some(9),
@@ -296,7 +296,7 @@ fn radius_accept_without_an_eap_method_is_refused() {
 }
 
 #[test]
-fn relayed_conversation_fails_at_the_round_limit() {
+fn eap_conversation_relayed_to_radius_fails_at_the_round_limit() {
     let (mut ours, request) = Authenticator::begin(Offer::Relay, "", 0);
     let _ = ours.handle(&Peer::new("eve", &[]).answer(&request), users, [0; 16]);
     for round in 2..64 {
@@ -310,7 +310,7 @@ fn relayed_conversation_fails_at_the_round_limit() {
 }
 
 #[test]
-fn truncated_or_extended_saved_conversation_is_rejected() {
+fn truncated_or_extended_saved_eap_conversation_is_rejected() {
     let (ours, _) = Authenticator::begin(Offer::Relay, "name", 3);
     let saved = ours.save();
     for len in 0..saved.len() {
@@ -321,7 +321,7 @@ fn truncated_or_extended_saved_conversation_is_rejected() {
 }
 
 #[test]
-fn success_and_failure_repeat_the_mschapv2_id_of_the_response() {
+fn mschapv2_success_and_failure_repeat_the_id_of_the_response() {
     for password in ["clientPass", "wrong"] {
         let (mut ours, request) = named(Offer::Passwords, None);
         let mut response = Peer::new("User", &[password]).answer(&request);

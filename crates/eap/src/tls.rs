@@ -37,7 +37,7 @@ pub struct TlsFragments {
     outgoing: Vec<u8>,
     sent: usize,
     incoming: Vec<u8>,
-    /// The total length that the peer announced, in bytes.
+    /// The total length of the fragmented EAP-TLS message that the peer announced, in bytes.
     announced: Option<usize>,
 }
 
@@ -80,19 +80,19 @@ impl TlsFragments {
         Ok(Received::Complete(std::mem::take(&mut self.incoming)))
     }
 
-    /// Sets the TLS data to send in the following requests.
+    /// Sets the TLS data to send in the following EAP-TLS requests.
     pub fn send(&mut self, bytes: Vec<u8>) {
         (self.outgoing, self.sent) = (bytes, 0);
     }
 
-    /// Returns whether there are fragments left to send.
+    /// Returns whether there are EAP-TLS fragments left to send.
     #[must_use]
     pub const fn has_more(&self) -> bool {
         self.sent < self.outgoing.len()
     }
 
-    /// Returns the request that follows `response`: the next fragment, or an empty acknowledgement
-    /// that asks for the peer's next fragment.
+    /// Returns the EAP-TLS request that follows `response`: the next fragment, or an empty
+    /// acknowledgement that asks for the peer's next fragment.
     #[must_use]
     pub fn request(&mut self, response: &[u8]) -> Vec<u8> {
         let rest = self.outgoing.get(self.sent..).unwrap_or_default();
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn long_tls_messages_are_fragmented_and_reassembled() {
+    fn long_eap_tls_messages_are_fragmented_and_reassembled() {
         for (len, messages) in [(1, 1), (1_000, 1), (1_001, 2), (3_000, 3), (65_536, 66)] {
             let bytes: Vec<u8> = (0..len).map(|at: usize| at.to_le_bytes()[0]).collect();
             assert_eq!(across(&bytes), (bytes, messages), "{len}");

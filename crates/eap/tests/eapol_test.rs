@@ -15,7 +15,8 @@ use holdfast_eap::{Authenticator, Failure, Offer, PasswordHash, Reply, Success, 
 use md5::{Digest, Md5};
 
 const SECRET: &str = "of-the-test";
-/// The time after which both sides give up. No test that passes waits for it.
+/// The time after which `eapol_test` and the authenticator under test give up. No test that passes
+/// waits for it.
 const TIMEOUT_S: u64 = 20;
 const USERS: [(&str, &str); 2] = [("alice", "wonderland"), ("jürgen", "Grüße-пароль-密码€")];
 
@@ -26,7 +27,7 @@ const EAP_MESSAGE: u8 = 79;
 const MESSAGE_AUTHENTICATOR: u8 = 80;
 const HEADER_LEN: usize = 20;
 
-/// The outcome of a login on both sides.
+/// The outcome of a test login, as `eapol_test` and our EAP authenticator each saw it.
 struct Login {
     ours: Result<Box<Success>, Failure>,
     has_peer_succeeded: bool,
@@ -180,18 +181,18 @@ fn hostap_eap_client_logs_in_with_mschapv2_and_derives_the_same_msk() {
 }
 
 #[test]
-fn hostap_logs_in_with_a_domain_prefix() {
+fn hostap_eap_client_logs_in_with_a_domain_prefix() {
     Login::with_password(r"OFFICE\alice", "wonderland").assert_accepted_as("alice");
 }
 
 #[test]
-fn hostap_logs_in_with_a_non_ascii_name_and_password() {
+fn hostap_eap_client_logs_in_with_a_non_ascii_name_and_password() {
     let [_, (name, password)] = USERS;
     Login::with_password(name, password).assert_accepted_as(name);
 }
 
 #[test]
-fn hostap_reads_every_field_of_the_failure_for_a_wrong_password_or_an_unknown_user() {
+fn hostap_eap_client_parses_the_mschapv2_failure_for_a_wrong_password_or_unknown_user() {
     for (name, password) in [("alice", "looking glass"), ("mallory", "wonderland")] {
         let login = Login::with_password(name, password);
         login.assert_refused_as(Failure::Password);
@@ -204,7 +205,7 @@ fn hostap_reads_every_field_of_the_failure_for_a_wrong_password_or_an_unknown_us
 }
 
 #[test]
-fn hostap_declines_eap_tls_and_logs_in_with_a_password() {
+fn hostap_eap_client_declines_eap_tls_and_logs_in_with_a_password() {
     let offers = (Offer::Certificates, Some(Offer::Passwords));
     let login = Login::run(offers, "MSCHAPV2", "alice", "wonderland");
     login.assert_logged("method=13 -> NAK");
@@ -212,7 +213,7 @@ fn hostap_declines_eap_tls_and_logs_in_with_a_password() {
 }
 
 #[test]
-fn hostap_is_refused_if_it_wants_a_method_that_is_not_offered() {
+fn hostap_eap_client_is_refused_if_it_wants_a_method_that_is_not_offered() {
     let offers = (Offer::Passwords, Some(Offer::Certificates));
     Login::run(offers, "MD5", "alice", "wonderland").assert_refused_as(Failure::Method);
 }

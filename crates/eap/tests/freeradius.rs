@@ -69,7 +69,8 @@ impl Drop for FreeRadius {
     }
 }
 
-/// Sends the client's next request, and passes one response back to the client.
+/// Sends the RADIUS client's next request to FreeRADIUS, and passes one response back to the
+/// client.
 fn exchange(client: &mut Client, socket: &UdpSocket) {
     let Datagram { server, payload, .. } = client.poll_datagram().expect("a request");
     socket.send_to(&payload, server).expect("it is sent");

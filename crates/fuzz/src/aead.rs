@@ -1,7 +1,8 @@
 use crate::input::Input;
 use holdfast_crypto::{AeadAlgorithm, AeadBurst, AeadKey, Engine, Level, OpenJob, SealJob};
 
-/// The maximum number of packets in a burst, which is more than are processed in parallel.
+/// The maximum number of packets in a burst of the AEAD fuzz target, which is more than are
+/// processed in parallel.
 const PACKETS: usize = 20;
 
 struct Packet {

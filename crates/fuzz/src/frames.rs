@@ -22,11 +22,12 @@ const SECRET: [u8; 20] = [7; 20];
 
 /// The way the fuzzer's bytes are turned into a frame.
 enum Kind {
-    /// The bytes are used as a whole frame.
+    /// The fuzzer's bytes are used as a whole Ethernet frame.
     Whole(Side),
-    /// The bytes are used as an IPv4 packet from the peer or a target.
+    /// The fuzzer's bytes are used as an IPv4 packet from the IPsec peer or a backend.
     Packet(Side),
-    /// The bytes are the plaintext of a correctly encrypted ESP packet, including its trailer.
+    /// The fuzzer's bytes are the plaintext of a correctly encrypted ESP packet, including its
+    /// trailer.
     Text,
 }
 
@@ -42,8 +43,8 @@ impl Kind {
     }
 }
 
-/// Delivers frames to both ports of an owner's worker that has one SA and one target. Checks that
-/// only ESP and the gateway's own messages leave through the outside port.
+/// Delivers frames to both ports of an active node's datapath worker that has one SA and one
+/// backend. Checks that only ESP and the gateway's own messages leave through the outside port.
 pub fn frames(octets: &[u8]) {
     let mut input = Input::new(octets);
     let mut worker = owner();
@@ -80,7 +81,7 @@ fn packet_from(side: Side, packet: &[u8]) -> Vec<u8> {
 }
 
 /// Returns whether a frame may be sent: ARP, a reply to a health probe, or ESP or an error from the
-/// common address.
+/// cluster VIP.
 fn may_leave(sent: &[u8]) -> bool {
     let Ok(link) = ethernet::View::parse(sent) else { return false };
     if link.ether_type() != ethernet::TYPE_IPV4 {
@@ -129,7 +130,7 @@ fn parameters() -> ChildSaParameters {
     }
 }
 
-/// Returns a worker that holds the ownership lease and is configured with one tunnel.
+/// Returns a datapath worker that holds the ownership lease and is configured with one tunnel.
 fn owner() -> Worker<MemoryPort> {
     const MTU: u16 = 1_500;
     let [outside, inside] = [OUTSIDE_MAC, INSIDE_MAC].map(|mac| MemoryPort::new(mac, MTU));

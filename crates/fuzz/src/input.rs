@@ -18,7 +18,7 @@ impl<'a> Input<'a> {
         *first
     }
 
-    /// Returns a number below `bound`.
+    /// Returns a number below `bound`, taken from the fuzzer's input.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
         let number = usize::from(u16::from_be_bytes([self.byte(), self.byte()]));
         number % bound.max(1)

@@ -12,16 +12,17 @@ const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
 const PEER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 10);
 const INNER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
 
-/// The maximum number of message rounds in one step. No request from either side causes more.
+/// The maximum number of rounds of IKE messages in one fuzzing step. No request from either side
+/// causes more.
 const ROUNDS_MAX: usize = 12;
-/// The range of known payload types.
+/// The range of known IKE payload types.
 const PAYLOADS: std::ops::RangeInclusive<u8> = 33..=54;
 /// The offset of the Next Payload field in the IKE header, and the types of the encrypted payloads.
 const FIRST_PAYLOAD: usize = 16;
 const ENCRYPTED: u8 = 46;
 const ENCRYPTED_FRAGMENT: u8 = 53;
 
-/// The committed state of both ends once they are connected.
+/// The committed SA records of the fuzzed gateway and its client once they are connected.
 struct Start {
     gateway: Committed,
     client: Committed,
@@ -145,7 +146,7 @@ impl Session {
         initiate_exchange(&mut self.gateway, self.now, how, &children);
     }
 
-    /// Sends a correctly encrypted request with arbitrary contents.
+    /// Sends the gateway a correctly encrypted IKE request whose contents the fuzzer chooses.
     fn forge(&mut self, how: u8, input: &mut Input<'_>) {
         let (first, content) = payloads(input);
         // Mostly CREATE_CHILD_SA and INFORMATIONAL.
@@ -199,7 +200,7 @@ impl Session {
         }
     }
 
-    /// Returns the client's message with some plaintext bytes changed, or truncated.
+    /// Returns the client's IKE message with some plaintext bytes changed, or truncated.
     fn change(&mut self, datagram: &Datagram, input: &mut Input<'_>) -> Option<Vec<u8>> {
         let edits = input.piece();
         self.client.tamper(&datagram.payload, |content| {
@@ -294,8 +295,8 @@ fn restore(ike: &mut Ike, now: Nanos, committed: &Committed) {
     assert!(errors.is_empty(), "a stored record cannot be read: {errors:?}");
 }
 
-/// Makes one end initiate an exchange. Operations that are currently impossible are refused, which
-/// is ignored.
+/// Makes the gateway or the client initiate an IKE exchange. Operations that are currently
+/// impossible are refused, which is ignored.
 fn initiate_exchange(ike: &mut Ike, now: Nanos, how: u8, children: &[Spi]) {
     let place = usize::from(how >> 3);
     let spis: Vec<IkeSpi> = ike.sas().map(|sa| sa.spi).collect();

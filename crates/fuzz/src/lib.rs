@@ -52,7 +52,7 @@ pub use ike::ike;
 pub use insider::insider;
 pub use records::records;
 
-/// A function that a fuzzer calls.
+/// The entry point of a fuzz target, which takes the fuzzer's input bytes.
 pub type Target = fn(&[u8]);
 
 /// All fuzz targets and their names.

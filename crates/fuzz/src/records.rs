@@ -1,7 +1,7 @@
 use holdfast_cluster::{Command, State};
 
-/// Decodes the input as a log entry and as a snapshot, and checks that each decoded value
-/// round-trips through its encoding.
+/// Decodes the fuzzer's input as an entry of the replicated log and as a snapshot, and checks that
+/// each decoded value round-trips through its encoding.
 pub fn records(bytes: &[u8]) {
     if let Ok(command) = Command::decode(bytes) {
         // A command that is too large for a log entry cannot have come from the log.

@@ -27,7 +27,7 @@ pub(crate) use selector::{emit_selectors, parse_selectors};
 /// The reason why an IKE message or a stored IKE SA record cannot be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
-    /// The message ends in the middle of a field.
+    /// The IKE message or stored record ends in the middle of a field.
     #[error("the message is truncated")]
     Truncated,
     /// The length fields of an IKE message contradict each other or the size of the data.
@@ -39,16 +39,16 @@ pub(crate) enum Malformed {
     /// The public value of a key exchange is not an element of its group.
     #[error("the key exchange payload has an invalid public value")]
     PublicValue,
-    /// The message exceeds one of the parser's limits.
+    /// The IKE message exceeds one of the parser's limits.
     #[error("the message has too many elements")]
     TooMany,
-    /// A payload that may appear only once is repeated.
+    /// An IKE payload that may appear only once is repeated.
     #[error("the message has more than one payload of type {0}")]
     Duplicate(u8),
-    /// A payload that the exchange requires is missing.
+    /// An IKE payload that the exchange requires is missing.
     #[error("the message has no payload of type {0}")]
     Missing(u8),
-    /// The major version is not supported.
+    /// The IKE major version is not supported.
     #[error("IKE major version {0} is not supported")]
     Version(u8),
 }

@@ -90,25 +90,26 @@ pub struct IkeSaSummary {
     pub spi_i: u64,
     /// SPI of the original responder.
     pub spi_r: u64,
-    /// The name of the IKE SA's connection.
+    /// The name of the IKE SA's connection in the configuration.
     pub connection: String,
-    /// The peer's address and port.
+    /// The outer address and port of an IKE SA's peer.
     pub peer: std::net::SocketAddr,
-    /// The peer's authenticated identity.
+    /// The authenticated identity of an IKE SA's peer.
     pub identity: crate::Identity,
     /// The state of the IKE SA: `established`, `replaced` (rekeyed) or `closing`.
     pub state: &'static str,
     /// The pool addresses assigned to the peer.
     pub lease: Vec<IpAddr>,
-    /// The inbound SPIs of the Child SAs.
+    /// The inbound SPIs of an IKE SA's Child SAs.
     pub children: Vec<Spi>,
-    /// The counters that both ends can synchronise after a failover.
+    /// The counters (Message IDs, ESP sequence numbers) that both ends of an IKE SA can synchronise
+    /// after a failover.
     pub sync: SyncSupport,
 }
 
 impl Ike {
-    /// Creates an endpoint without SAs. `seed` must come from a secure random source and must never
-    /// be reused, because nonces, SPIs and private keys are derived from it.
+    /// Creates an IKE endpoint without SAs. `seed` must come from a secure random source and must
+    /// never be reused, because nonces, SPIs and private keys are derived from it.
     #[must_use]
     pub fn new(config: IkeConfig, seed: [u8; 32]) -> Self {
         let mut random = ChaCha20Rng::from_seed(seed);
@@ -127,15 +128,15 @@ impl Ike {
         }
     }
 
-    /// Handles one datagram from the network.
+    /// Handles one IKE datagram from the network.
     pub fn handle_datagram(&mut self, now: Nanos, datagram: &Datagram) {
         self.dispatch(now, datagram);
         self.flush(now);
         self.run_jobs(now);
     }
 
-    /// Handles all expired timers. Call this at the time that [`poll_timeout`](Self::poll_timeout)
-    /// returns; calls at other times are harmless.
+    /// Handles all expired IKE timers. Call this at the time that
+    /// [`poll_timeout`](Self::poll_timeout) returns; calls at other times are harmless.
     pub fn handle_timeout(&mut self, now: Nanos) {
         self.responder.send_withheld(&mut self.out, now);
         self.flush(now);
@@ -176,12 +177,14 @@ impl Ike {
         !(self.ready.is_empty() && self.out.outcomes.is_empty() && self.initiator.jobs.is_empty())
     }
 
-    /// Returns the next event, such as the result of a local command. Call this after every input.
+    /// Returns the next IKE event, such as the result of a local command. Call this after every
+    /// input.
     pub fn poll_outcome(&mut self) -> Option<Outcome> {
         self.out.outcomes.pop_front()
     }
 
-    /// Returns the next event for the operator. Call this after every input.
+    /// Returns the next diagnostic event for the operator, such as a refused peer. Call this after
+    /// every input.
     pub fn poll_remark(&mut self) -> Option<Remark> {
         self.out.remarks.pop_front()
     }
@@ -364,7 +367,8 @@ impl Ike {
         self.ready.push_back(Ready { id: self.last_ready_id, changes, datagrams: step.datagrams });
     }
 
-    /// Returns the context for an exchange on an IKE SA that was taken out of the table.
+    /// Returns the settings, output buffer and other IKE SAs that are needed for an exchange on an
+    /// IKE SA that was taken out of the table.
     pub(crate) const fn sa_context(&mut self, now: Nanos) -> SaContext<'_> {
         let Self { settings, random, out, sas, responder, initiator, .. } = self;
         SaContext { now, settings, random, out, sas, half_open: &responder.half_open, initiator }

@@ -2,7 +2,7 @@
 
 use crate::IkeSpi;
 
-/// The reason why a call from the local side failed. Errors of peers are counted and never
+/// The reason why a local command to the IKE endpoint failed. Errors of peers are counted and never
 /// returned: see [`crate::IkeCounters`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -34,10 +34,11 @@ pub enum IkeError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposalError {
-    /// No algorithm has this name.
+    /// The proposal string contains an unknown algorithm keyword.
     #[error("unknown algorithm {0:?}")]
     Unknown(String),
-    /// The algorithm cannot be used in this kind of proposal.
+    /// The proposal string names an algorithm that does not belong in this kind of proposal (IKE or
+    /// ESP).
     #[error("the algorithm {0:?} cannot be used in this proposal")]
     Misplaced(String),
     /// AEAD and other ciphers need separate proposals (RFC 7296 section 3.3).
@@ -45,7 +46,7 @@ pub enum ProposalError {
         "AEAD ciphers such as AES-GCM and non-AEAD ciphers such as AES-CBC need separate proposals"
     )]
     Mixed,
-    /// A mandatory kind of algorithm is missing.
+    /// The proposal string lacks a mandatory kind of algorithm, such as a cipher.
     #[error("the proposal has no {0}")]
     Without(&'static str),
 }

@@ -17,13 +17,13 @@
 //!  timer    ──> Ike::handle_timeout  ──┼──> Ike::poll_ready ──> Ready ──> 1. commit its changes
 //!  command  ──> Ike::rekey_child, … ───┘                              └─> 2. send its datagrams
 //!
-//!  IKE_SA_INIT ─> HalfOpen ─ IKE_AUTH + Authenticated ─> IkeSa ─ rekey ─> IkeSa ─ delete ─> (closed)
+//!  IKE_SA_INIT ─> HalfOpen ─ IKE_AUTH + Authenticated ─> IkeSa ─ rekey ─> IkeSa ─ delete ─> closed
 //!                 exported during an EAP login           exported on every change
 //!
 //!  Ike::initiate_connection,
 //!  Ike::reestablish ───────> IKE_SA_INIT ─> Initiation ─ IKE_AUTH + Authenticated ─> IkeSa
-//!                                           exported before IKE_AUTH is sent         (deletes the SA
-//!                                                                                    it replaces)
+//!                                           exported before IKE_AUTH is sent         (deletes the
+//!                                                                                    replaced SA)
 //! ```
 //!
 //! # Example

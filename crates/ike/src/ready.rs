@@ -9,18 +9,18 @@ use holdfast_ipsec::{ChildSaParameters, Encapsulation, Selectors, Spi};
 
 use crate::{IkeSpi, Refusal, SessionEvent};
 
-/// One UDP datagram from or to a peer.
+/// One UDP datagram with an IKE message or a NAT keepalive, from or to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Datagram {
-    /// The local address, or `None` for the default [cluster VIP](crate::IkeConfig::local) of the
-    /// peer's IP version.
+    /// The gateway's address in an IKE datagram, or `None` for the default [cluster
+    /// VIP](crate::IkeConfig::local) of the peer's IP version.
     pub local: Option<IpAddr>,
     /// The local port: 500 or
     /// [`IkeConfig::nat_traversal_port`](crate::IkeConfig::nat_traversal_port). On the NAT
     /// traversal port, a non-ESP marker of four zero bytes precedes the payload on the wire (RFC
     /// 7296 section 2.23).
     pub local_port: u16,
-    /// The peer's address and port.
+    /// The address and port of the peer that sent or will receive an IKE datagram.
     pub remote: SocketAddr,
     /// The IKE message without the non-ESP marker, or the single byte 0xff of a NAT keepalive,
     /// which is sent unchanged.
@@ -38,28 +38,28 @@ impl Datagram {
     }
 }
 
-/// A change to the replicated records.
+/// A change to the replicated records of IKE SAs and Child SAs.
 #[derive(Clone, Debug)]
 pub enum Change {
     /// Creates or replaces the record of an IKE SA.
     PutIkeSa {
-        /// The local SPI of the IKE SA.
+        /// The local SPI of the IKE SA whose replicated record is written.
         spi: IkeSpi,
-        /// The name of the IKE SA's connection.
+        /// The name of the IKE SA's connection in the configuration.
         connection: String,
-        /// The complete serialized state, as input for [`crate::Ike::restore`].
+        /// The complete serialized state of the IKE SA, as input for [`crate::Ike::restore`].
         state: SecretBytes,
     },
-    /// Removes an IKE SA.
+    /// Removes the replicated record of an IKE SA.
     DeleteIkeSa {
-        /// The local SPI of the IKE SA.
+        /// The local SPI of the IKE SA whose replicated record is removed.
         spi: IkeSpi,
     },
     /// Installs a Child SA, or moves one to the IKE SA that inherits it (RFC 7296 section 2.8).
     PutChildSa {
         /// The IKE SA that owns the Child SA.
         ike: IkeSpi,
-        /// The parameters of both directions.
+        /// The SPIs, keys, algorithms and traffic selectors of both directions of a Child SA.
         parameters: Box<ChildSaParameters>,
         /// The old Child SA, if the peer initiated a rekey and may not have installed the new SA
         /// yet. Outbound traffic must use the old SA until it is deleted or a packet arrives on the
@@ -69,16 +69,16 @@ pub enum Change {
     /// Updates the peer address or port of a Child SA (RFC 7296 section 2.23). The keys and
     /// sequence numbers are unchanged.
     RedirectChildSa {
-        /// The inbound SPI of the Child SA.
+        /// The inbound SPI of the Child SA whose peer has a new address or port.
         inbound_spi: Spi,
-        /// The peer's new address.
+        /// The peer's new outer address, to which the Child SA's ESP packets are sent from now on.
         remote: IpAddr,
         /// The ESP encapsulation to use from now on.
         encapsulation: Encapsulation,
     },
     /// Removes both directions of a Child SA.
     DeleteChildSa {
-        /// The inbound SPI of the Child SA.
+        /// The inbound SPI of the Child SA to remove.
         inbound_spi: Spi,
     },
 }
@@ -95,7 +95,7 @@ pub struct Ready {
     /// The changes to IKE SA and Child SA records to commit before any datagram is sent. May be
     /// empty.
     pub changes: Vec<Change>,
-    /// The datagrams to send after the commit.
+    /// The IKE datagrams to send once the record changes of the same batch are committed.
     pub datagrams: Vec<Datagram>,
 }
 
@@ -106,9 +106,10 @@ pub enum Outcome {
     /// A login needs a query to a RADIUS server. Pass the reply to
     /// [`Ike::server_answered`](crate::Ike::server_answered).
     AskServer {
-        /// The local SPI of the half-open IKE SA.
+        /// The local SPI of the half-open IKE SA whose EAP login needs the server's answer.
         ike: IkeSpi,
-        /// The peer's address, at which it has been shown to receive packets.
+        /// The address of the peer that is logging in, at which the peer has been shown to receive
+        /// packets.
         peer: SocketAddr,
         /// The EAP response to send to the RADIUS or TLS server.
         question: Box<Question>,
@@ -122,7 +123,7 @@ pub enum Outcome {
     /// A peer authenticated with one of several possible interpretations of the connection's
     /// pre-shared key. Reported once.
     PskInterpretationUsed {
-        /// The name of the connection.
+        /// The name of the connection with whose pre-shared key the peer authenticated.
         connection: String,
         /// The reading of the pre-shared key's text that matched, such as "as hexadecimal"; see
         /// [`crate::OtherKey::reading`].
@@ -153,29 +154,30 @@ pub enum Outcome {
     /// The peer is a cluster and asks us to advance the outbound sequence number of a Child SA (RFC
     /// 6311 section 5.2).
     AdvanceSequence {
-        /// The inbound SPI of the Child SA.
+        /// The inbound SPI of the Child SA whose outbound sequence number must be advanced.
         spi: Spi,
-        /// The number of sequence numbers to skip.
+        /// The number of outbound ESP sequence numbers that the peer asks us to skip.
         packets: u64,
     },
-    /// A new IKE SA has replaced an old IKE SA.
+    /// An IKE SA that the gateway initiated with a full handshake has replaced an old IKE SA.
     Reestablished {
-        /// The old IKE SA, which is being deleted.
+        /// The local SPI of the IKE SA that was replaced by a new handshake, and is being deleted.
         old: IkeSpi,
-        /// The new IKE SA.
+        /// The local SPI of the IKE SA that the gateway established to replace an old one.
         new: IkeSpi,
     },
     /// An IKE SA that we initiated with
     /// [`Ike::initiate_connection`](crate::Ike::initiate_connection) is established.
     Initiated {
-        /// The name of the connection.
+        /// The name of the connection for which the gateway has established an IKE SA as the
+        /// initiator.
         connection: String,
         /// The local SPI of the IKE SA that the gateway initiated.
         ike: IkeSpi,
     },
     /// An attempt to initiate an IKE SA has failed.
     InitiationFailed {
-        /// The name of the connection.
+        /// The name of the connection whose IKE SA could not be initiated.
         connection: String,
         /// The reason why initiating the IKE SA failed.
         reason: Refusal,
@@ -183,9 +185,9 @@ pub enum Outcome {
     /// The peer refused an additional Child SA that was requested by
     /// [`Ike::create_missing_children`](crate::Ike::create_missing_children).
     ChildRefused {
-        /// The name of the connection.
+        /// The name of the connection for which the peer refused an additional Child SA.
         connection: String,
-        /// The requested traffic selectors.
+        /// The traffic selectors of the Child SA that the peer refused.
         selectors: Selectors,
         /// The reason why the peer refused the Child SA.
         reason: Refusal,
@@ -199,7 +201,7 @@ pub enum Outcome {
     },
 }
 
-/// The output that is collected while one input is processed.
+/// The record changes and datagrams that are collected while the IKE endpoint processes one input.
 #[derive(Debug, Default)]
 pub(crate) struct Step {
     /// The IKE SAs to serialize once the input has been processed.

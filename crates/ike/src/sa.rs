@@ -51,19 +51,19 @@ const SELECTORS_MAX: usize = 4_096;
 pub(crate) struct Path {
     /// Our address, or `None` for the first cluster VIP of the peer's IP version.
     pub(crate) local: Option<IpAddr>,
-    /// Our UDP port.
+    /// The gateway's UDP port for an IKE SA.
     pub(crate) local_port: u16,
-    /// The peer's address and port as seen from here.
+    /// The peer's address and port as the gateway sees them, after any NAT.
     pub(crate) remote: SocketAddr,
 }
 
 impl Path {
-    /// Returns the path on which a datagram arrived.
+    /// Returns the local and remote UDP endpoints with which an IKE datagram arrived.
     pub(crate) const fn of(datagram: &Datagram) -> Self {
         Self { local: datagram.local, local_port: datagram.local_port, remote: datagram.remote }
     }
 
-    /// Wraps `messages` in datagrams for this path.
+    /// Wraps IKE messages in datagrams between these UDP endpoints.
     pub(crate) fn datagrams(self, messages: &[Vec<u8>]) -> impl Iterator<Item = Datagram> + '_ {
         messages.iter().map(move |payload| Datagram {
             local: self.local,
@@ -73,7 +73,7 @@ impl Path {
         })
     }
 
-    /// Returns a NAT keepalive for this path.
+    /// Returns a NAT keepalive datagram between these UDP endpoints.
     pub(crate) fn keepalive(self) -> Datagram {
         let Self { local, local_port, remote } = self;
         Datagram { local, local_port, remote, payload: vec![KEEPALIVE] }
@@ -106,7 +106,7 @@ pub(crate) enum Phase {
     Closing,
 }
 
-/// Whether an IKE SA is kept after an input.
+/// Whether an IKE SA is kept or discarded after it has processed a message, timer or command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(crate) enum Fate {
@@ -130,15 +130,16 @@ pub(crate) enum ChildPhase {
 #[derive(Clone, Debug)]
 pub(crate) struct Child {
     pub(crate) parameters: ChildSaParameters,
-    /// The Diffie-Hellman group, if the SA was created with PFS.
+    /// The Diffie-Hellman group, if the Child SA was created with PFS.
     pub(crate) group: Option<Group>,
-    /// The additional key exchange, if one was used.
+    /// The additional key exchange (RFC 9370), if the Child SA was created with one.
     pub(crate) additional: Option<Kem>,
     pub(crate) phase: ChildPhase,
     /// The Child SA that the peer rekeyed to create this SA, and that stays until the peer deletes
     /// it. Not replicated: see [`Ike::note_replacement`](crate::Ike::note_replacement).
     pub(crate) replaces: Option<Spi>,
-    /// The number of retries with another group during the current rekey. Not replicated.
+    /// The number of retries with another Diffie-Hellman group during the current Child SA rekey.
+    /// Not replicated.
     pub(crate) group_retries: u8,
     /// Whether the peer answered CHILD_SA_NOT_FOUND, so that we request a new SA instead of a
     /// rekey. Not replicated, because a new owner (the active node after a failover) gets the same
@@ -147,9 +148,9 @@ pub(crate) struct Child {
     /// The original expiry time of an SA that is kept longer because the peer may not know its
     /// replacement yet. Not replicated.
     pub(crate) life_ends_at: Option<Nanos>,
-    /// The time at which we rekey the SA.
+    /// The time at which we rekey the Child SA.
     pub(crate) rekey_at: Option<Nanos>,
-    /// The time after which the SA must not be used.
+    /// The time after which the Child SA must not be used.
     pub(crate) expire_at: Option<Nanos>,
 }
 
@@ -180,12 +181,13 @@ impl Child {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Task {
     CloseIke,
-    /// An RFC 6311 synchronization, with the requested sequence number delta.
+    /// A queued request for an RFC 6311 synchronization, with the requested sequence number delta.
     Synchronise(u64),
     CloseChild(Spi),
     RekeyChild(Spi),
     RekeyIke,
-    /// An additional Child SA, identified by its index in [`Connection::child_selectors`].
+    /// A queued request for an additional Child SA, identified by its index in
+    /// [`Connection::child_selectors`].
     OpenChild(u16),
     ReportStaleSpi(StaleSpi),
     Liveness,
@@ -194,9 +196,9 @@ pub(crate) enum Task {
 /// An SPI that the peer still sends to, but for which we have no Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StaleSpi {
-    /// The SPI of a deleted Child SA.
+    /// The SPI of a deleted Child SA, to which the peer still sends ESP.
     Deleted(Spi),
-    /// An SPI that we know nothing about.
+    /// An SPI to which the peer sends ESP, but which we know nothing about.
     Unknown(Spi),
 }
 
@@ -210,7 +212,7 @@ pub(crate) struct Collision<T> {
     pub(crate) lowest: Vec<u8>,
 }
 
-/// The kind of the outstanding request, with the state needed to process its response.
+/// The kind of the outstanding IKE request, with the state needed to process its response.
 #[derive(Debug)]
 pub(crate) enum Pending {
     Liveness,
@@ -223,27 +225,28 @@ pub(crate) enum Pending {
         sync: MessageIdSync,
         delta: Option<Vec<u8>>,
     },
-    /// A synchronization of only the peer's ESP sequence numbers.
+    /// An outstanding RFC 6311 request for the synchronization of only the peer's ESP sequence
+    /// numbers.
     CounterSync,
     CloseIke,
     CloseChildren(Vec<Spi>),
     RekeyChild(ChildRekey),
     RekeyIke(IkeRekey),
-    /// The additional key exchange of an IKE SA rekey.
+    /// An outstanding IKE_FOLLOWUP_KE request for the additional key exchange of an IKE SA rekey.
     FollowUp(Box<FollowUp>),
-    /// The additional key exchange of a Child SA.
+    /// An outstanding IKE_FOLLOWUP_KE request for the additional key exchange of a Child SA.
     FollowUpChild(Box<ChildFollowUp>),
 }
 
-/// The request that awaits a response. There is at most one, because the window size is 1.
+/// The IKE request that awaits a response. There is at most one, because the window size is 1.
 #[derive(Debug)]
 pub(crate) struct Outstanding {
     pub(crate) message_id: u32,
-    /// The exact bytes that were sent, for retransmission.
+    /// The exact bytes of the outstanding IKE request, for retransmission.
     pub(crate) messages: Vec<Vec<u8>>,
-    /// The number of retransmissions so far.
+    /// The number of retransmissions of the outstanding IKE request so far.
     pub(crate) attempt: u32,
-    /// The time at which to retransmit or give up.
+    /// The time at which to retransmit the outstanding IKE request or give up on the peer.
     pub(crate) deadline: Nanos,
     pub(crate) pending: Pending,
 }
@@ -270,7 +273,8 @@ pub(crate) struct IkeSa {
     pub(crate) recovery: Recovery,
     pub(crate) liveness: Liveness,
     pub(crate) rekey_failures: RekeyFailures,
-    /// The request that awaits a response. Boxed, because most IKE SAs have none most of the time.
+    /// The IKE request that awaits a response. Boxed, because most IKE SAs have none most of the
+    /// time.
     pub(crate) outstanding: Option<Box<Outstanding>>,
     /// A rekey by the peer that waits for its additional key exchange. Not replicated.
     pub(crate) awaited_follow_up: Option<Box<AwaitedFollowUp>>,
@@ -280,9 +284,9 @@ pub(crate) struct IkeSa {
     pub(crate) children: BTreeMap<Spi, Box<Child>>,
     /// Whether MOBIKE is in use, so that the peer announces address changes (RFC 4555).
     pub(crate) mobike: bool,
-    /// The peer's addresses from a pool.
+    /// The inner addresses (virtual IPs) that the peer has leased from an address pool.
     pub(crate) lease: Vec<IpAddr>,
-    /// The session of a RADIUS-authenticated user.
+    /// The accounting session of a RADIUS-authenticated user.
     pub(crate) account: Option<Box<AccountingSession>>,
     pub(crate) phase: Phase,
     /// The RFC 6311 synchronization that both ends support.
@@ -290,17 +294,17 @@ pub(crate) struct IkeSa {
     /// The next Message ID that the peer proposed (M1 in RFC 6311) in its last synchronization
     /// request.
     pub(crate) sync_seen: Option<u32>,
-    /// The time at which we rekey the SA, or delete it if it has been replaced.
+    /// The time at which we rekey the IKE SA, or delete it if it has been replaced.
     pub(crate) rekey_at: Option<Nanos>,
-    /// The time after which the SA must not be used.
+    /// The time after which the IKE SA must not be used.
     pub(crate) expire_at: Option<Nanos>,
     /// The pending request for an additional Child SA. Not replicated: a new owner (the active node
     /// after a failover) works out which Child SAs are missing.
     pub(crate) additional_child: Option<AdditionalChild>,
     /// The time of the next NAT keepalive. Only set if we are behind a NAT.
     pub(crate) keepalive_at: Option<Nanos>,
-    /// The time of the peer's last address change, and its previous path. Boxed, because few peers
-    /// move.
+    /// The time of the peer's last address change, and its previous UDP endpoints. Boxed, because
+    /// few peers move.
     pub(crate) previous_path: Option<Box<(Nanos, Path)>>,
     /// The Message ID of a Child SA request that waits for liveness checks of the peers that hold
     /// the requested inner addresses, and the time at which it began to wait.
@@ -378,7 +382,7 @@ impl IkeSa {
         Header { spi_i, spi_r, exchange, from_initiator, response: false, message_id }
     }
 
-    /// Returns the kind of the outstanding request.
+    /// Returns the kind of the IKE request that awaits the peer's response.
     pub(crate) fn pending(&self) -> Option<&Pending> {
         self.outstanding.as_ref().map(|outstanding| &outstanding.pending)
     }
@@ -400,12 +404,12 @@ impl IkeSa {
             && header.from_initiator != self.original_initiator
     }
 
-    /// Returns the keys for messages from the peer.
+    /// Returns the keys that decrypt and verify IKE messages from the peer.
     pub(crate) const fn inbound_keys(&self) -> DirectionKeys<'_> {
         DirectionKeys::new(&self.suite, &self.keys, !self.original_initiator)
     }
 
-    /// Returns the keys for messages to the peer.
+    /// Returns the keys that encrypt and authenticate IKE messages to the peer.
     pub(crate) const fn outbound_keys(&self) -> DirectionKeys<'_> {
         DirectionKeys::new(&self.suite, &self.keys, self.original_initiator)
     }
@@ -445,7 +449,7 @@ impl IkeSa {
         matches!(self.pending(), Some(Pending::Synchronise { .. }))
     }
 
-    /// Returns whether the limits allow another Child SA.
+    /// Returns whether an IKE SA is within its limits and may have another Child SA.
     pub(crate) fn has_room(&self) -> bool {
         let selectors = self.children.values().map(|child| &child.parameters.selectors);
         let selectors: usize = selectors.map(|both| both.local.len() + both.remote.len()).sum();

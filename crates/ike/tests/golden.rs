@@ -32,7 +32,7 @@ fn config() -> IkeConfig {
     config
 }
 
-/// The text of a golden file.
+/// The text of a golden file that holds an IKE SA record as an earlier release wrote it.
 struct Golden(&'static str);
 
 impl Golden {
@@ -45,7 +45,8 @@ impl Golden {
         self.bytes(name).iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
 
-    /// Checks the version and the kind of the record, and returns a gateway that has restored it.
+    /// Checks the version and the kind of a golden file's IKE SA record, and returns a gateway that
+    /// has restored it.
     fn restore(&self, config: IkeConfig, version: u8, kind: u8) -> Ike {
         let (spi, record) = (IkeSpi(self.number("spi")), self.bytes("record"));
         assert_eq!(record[..3], [0, version, kind]);
@@ -103,7 +104,7 @@ fn ike_sa_records_of_format_versions_2_5_and_6_still_restore_a_tunnel() {
 }
 
 #[test]
-fn record_of_version_3_resumes_message_id_synchronization() {
+fn ike_sa_record_of_version_3_resumes_message_id_synchronization() {
     let golden = Golden(include_str!("golden/5a55c69-v3.txt"));
     let mut gateway = golden.restore_established(3);
     assert_eq!(gateway.sas().next().unwrap().sync, SyncSupport::BOTH);
@@ -115,7 +116,7 @@ fn record_of_version_3_resumes_message_id_synchronization() {
 }
 
 #[test]
-fn record_of_version_4_keeps_transport_mode() {
+fn ike_sa_record_of_version_4_keeps_transport_mode() {
     let golden = Golden(include_str!("golden/5a55c69-v4.txt"));
     let child = golden.continue_with_peer(&mut golden.restore_established(4));
     assert!(child.mode.is_transport());
@@ -123,7 +124,7 @@ fn record_of_version_4_keeps_transport_mode() {
 }
 
 #[test]
-fn record_of_version_7_keeps_the_pool_address() {
+fn ike_sa_record_of_version_7_keeps_the_pool_address() {
     let golden = Golden(include_str!("golden/afe1ae7-v7.txt"));
     let mut gateway = golden.restore_established(7);
     let address = Ipv4Addr::new(10, 9, 0, 72);

@@ -21,9 +21,9 @@ pub(crate) struct Certificate {
     pub(crate) principal: Option<String>,
     /// The first and the last second of the validity period, in Unix time.
     pub(crate) validity: (u64, u64),
-    /// Whether the key usage allows digital signatures.
+    /// Whether the certificate's key usage allows digital signatures.
     pub(crate) may_sign: bool,
-    /// Whether the key usage allows signing certificates.
+    /// Whether the certificate's key usage allows signing other certificates.
     pub(crate) may_issue: bool,
     /// Whether this is a CA certificate.
     pub(crate) is_ca: bool,
@@ -35,13 +35,13 @@ pub(crate) struct Certificate {
     /// The DER-encoded public key (SubjectPublicKeyInfo).
     pub(crate) key: Vec<u8>,
     pub(crate) key_hash: KeyHash,
-    /// The serial number, in the form of [`serial_of`].
+    /// The certificate's serial number, in the form of [`serial_of`].
     pub(crate) serial: Vec<u8>,
     /// The names of the CRL distribution points.
     pub(crate) crl_points: Vec<Vec<u8>>,
     pub(crate) subject: Vec<u8>,
     pub(crate) issuer: Vec<u8>,
-    /// The Subject Key Identifier.
+    /// The certificate's Subject Key Identifier, if it has one.
     pub(crate) key_id: Option<Vec<u8>>,
     /// The key identifier in the Authority Key Identifier.
     pub(crate) issuer_key_id: Option<Vec<u8>>,

@@ -6,7 +6,7 @@ use crate::{Name, PkiError, trust};
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::X509Name;
 
-/// The maximum number of CAs above a certificate. Real paths are shorter.
+/// The maximum number of CAs above a certificate. Real certificate paths are shorter.
 const PATH_MAX: usize = 8;
 
 /// A local certificate without its private key, and the CA that a client must trust in order to
@@ -53,7 +53,8 @@ impl CertificateInfo {
         &self.own.names
     }
 
-    /// Returns the size of the key's curve in bits, or `None` if it is not an ECDSA key.
+    /// Returns the size of the curve of the certificate's key in bits, or `None` if it is not an
+    /// ECDSA key.
     #[must_use]
     pub const fn curve_bits(&self) -> Option<u16> {
         match self.kind {
@@ -64,13 +65,13 @@ impl CertificateInfo {
         }
     }
 
-    /// Returns whether the key is an RSA key.
+    /// Returns whether the certificate's key is an RSA key.
     #[must_use]
     pub fn is_rsa(&self) -> bool {
         self.kind == Kind::Rsa
     }
 
-    /// Returns the common name of the issuer.
+    /// Returns the common name of the certificate's issuer.
     #[must_use]
     pub fn issuer_common_name(&self) -> Option<String> {
         let (_, name) = X509Name::from_der(&self.own.issuer).ok()?;

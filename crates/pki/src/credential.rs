@@ -28,17 +28,18 @@ pub struct Credential {
     kind: Kind,
 }
 
-/// A gap in the chain of a [`Credential`].
+/// A missing CA certificate in the chain of the gateway's own certificate ([`Credential`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChainProblem {
-    /// The chain ends below an intermediate CA.
+    /// The gateway's certificate chain is incomplete, because an intermediate CA's certificate is
+    /// missing.
     Incomplete {
-        /// The name of the missing CA.
+        /// The name of the intermediate CA whose certificate is missing from the gateway's chain.
         issuer: String,
     },
-    /// The file has a certificate that the chain does not reach.
+    /// The gateway's certificate file contains a certificate that is not connected to its chain.
     Broken {
-        /// The name of the missing CA.
+        /// The name of the CA whose certificate is missing where the gateway's chain breaks off.
         issuer: String,
         /// The subject of the certificate that is not part of the chain.
         unrelated: String,
@@ -128,7 +129,7 @@ impl Credential {
         self.own.validity
     }
 
-    /// Returns whether the key is an RSA key, which every peer supports.
+    /// Returns whether the gateway's private key is an RSA key, which every peer supports.
     #[must_use]
     pub fn is_rsa(&self) -> bool {
         self.kind == Kind::Rsa

@@ -28,7 +28,7 @@ const CRLS_MAX: usize = 4_096;
 pub(crate) struct Crl {
     der: Vec<u8>,
     pub(crate) digest: String,
-    /// The issuer's name, for messages.
+    /// The name of the CA that issued the CRL, for diagnostic messages.
     pub(crate) issuer: String,
     pub(crate) hint: IssuerHint,
     this_update: i64,
@@ -127,8 +127,8 @@ impl Crl {
         })
     }
 
-    /// Returns whether this serial number is revoked. A CA's serial numbers are unique, so the
-    /// scope does not matter.
+    /// Returns whether the CRL lists this serial number as revoked. A CA's serial numbers are
+    /// unique, so the scope does not matter.
     pub(crate) fn lists(&self, serial: &[u8]) -> bool {
         self.revoked.contains(serial)
     }
@@ -157,8 +157,8 @@ impl Crl {
     }
 }
 
-/// Rejects extensions that would make the CRL mean anything other than "these certificates of the
-/// signer are revoked".
+/// Rejects CRL extensions that would make the CRL mean anything other than "these certificates of
+/// the signer are revoked".
 fn check(extension: &X509Extension<'_>) -> Result<(), PkiError> {
     let is_understood = !matches!(
         extension.parsed_extension(),

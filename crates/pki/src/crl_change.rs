@@ -6,9 +6,9 @@ use std::sync::Arc;
 /// A change of CRLs that could undo revocations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrlLoss {
-    /// A CA's CRL is replaced by an older one.
+    /// The new configuration replaces a CA's CRL with an older one.
     Older,
-    /// A CA that had a CRL has none any more.
+    /// The new configuration has no CRL for a CA that had one.
     Removed,
 }
 

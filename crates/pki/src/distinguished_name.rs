@@ -6,7 +6,7 @@ use std::str::FromStr;
 use x509_parser::der_parser::asn1_rs::{Any, FromDer, Tag};
 use x509_parser::x509::X509Name;
 
-/// The attributes that have short names, and their object identifiers.
+/// The distinguished name attributes that have short names, and their object identifiers.
 const ATTRIBUTES: &[(&str, &[u8])] = &[
     ("CN", &[0x55, 4, 3]),
     ("SN", &[0x55, 4, 4]),
@@ -24,9 +24,10 @@ const ATTRIBUTES: &[(&str, &[u8])] = &[
     ("UID", &[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 1, 1]),
     ("DC", &[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 1, 25]),
 ];
-/// The attributes whose values are always ASCII (RFC 4519, RFC 5280 appendix A).
+/// The distinguished name attributes whose values are always ASCII (RFC 4519, RFC 5280 appendix A).
 const IN_ASCII: &[&str] = &["emailAddress", "E", "DC"];
-/// The maximum length in bytes of a name in text form. Names in real certificates are shorter.
+/// The maximum length in bytes of a distinguished name in text form. Names in real certificates are
+/// shorter.
 const TEXT_LEN_MAX: usize = 1_000;
 
 /// An attribute of a distinguished name: its OID, its value, and whether the value is text.
@@ -61,8 +62,8 @@ impl Hash for DistinguishedName {
 }
 
 impl DistinguishedName {
-    /// Parses a DER name from a certificate or an Identification payload. Returns `None` if the
-    /// name is malformed or empty.
+    /// Parses a DER distinguished name from a certificate or an Identification payload. Returns
+    /// `None` if the name is malformed or empty.
     #[must_use]
     pub fn from_der(der: &[u8]) -> Option<Self> {
         let (rest, name) = X509Name::from_der(der).ok()?;
@@ -73,14 +74,14 @@ impl DistinguishedName {
         (rest.is_empty() && !parts.is_empty()).then(|| Self { der: der.to_vec(), parts })
     }
 
-    /// Returns the DER encoding.
+    /// Returns the DER encoding of the distinguished name.
     #[must_use]
     pub fn der(&self) -> &[u8] {
         &self.der
     }
 
-    /// Returns whether this name has the attributes of `pattern` in the same order, and with the
-    /// same values wherever the pattern's value is not `*`.
+    /// Returns whether this distinguished name has the attributes of `pattern` in the same order,
+    /// and with the same values wherever the pattern's value is not `*`.
     #[must_use]
     pub fn matches(&self, pattern: &Self) -> bool {
         let fits = |(own, wanted): (&Attribute, &Attribute)| {
@@ -90,7 +91,7 @@ impl DistinguishedName {
             && self.parts.iter().flatten().zip(pattern.parts.iter().flatten()).all(fits)
     }
 
-    /// Returns the number of attributes whose value is `*`.
+    /// Returns the number of attributes in a distinguished name whose value is the wildcard `*`.
     #[must_use]
     pub fn wildcards(&self) -> usize {
         self.parts.iter().flatten().filter(|attribute| attribute.is_wildcard()).count()
@@ -119,7 +120,7 @@ impl Attribute {
     }
 }
 
-/// Returns an encoded name as text for a message.
+/// Returns a DER-encoded distinguished name as text for a diagnostic message.
 pub(crate) fn text_of(der: &[u8]) -> String {
     DistinguishedName::from_der(der).map(|name| name.to_string()).unwrap_or_default()
 }
@@ -205,7 +206,7 @@ fn is_printable(c: char) -> bool {
     c.is_ascii_alphanumeric() || " '()+,-./:=?".contains(c)
 }
 
-/// Splits the text at unescaped commas.
+/// Splits the text of a distinguished name into its attributes, at unescaped commas.
 fn parts(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     let mut characters = text.chars();

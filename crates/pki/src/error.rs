@@ -5,19 +5,19 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PkiError {
-    /// There is no certificate.
+    /// The file or the peer's message contains no certificate.
     #[error("no certificate was found")]
     Missing,
     /// The data is not a certificate, or is a certificate that no CA should issue.
     #[error("the certificate is malformed")]
     Malformed,
-    /// There are too many certificates, or a path length constraint is violated.
+    /// The chain has too many certificates, or a path length constraint is violated.
     #[error("the certificate chain is too long")]
     ChainTooLong,
     /// A certificate is larger than any that a CA issues.
     #[error("the certificate is larger than 16 KiB")]
     TooLarge,
-    /// No path leads to a trusted CA.
+    /// No certificate path leads to a trusted CA.
     #[error(
         "the certificate was not issued by a trusted CA, or an intermediate certificate is missing"
     )]
@@ -52,19 +52,20 @@ pub enum PkiError {
     /// The signature does not match the certificate's key and the signed data.
     #[error("the signature is invalid")]
     Signature,
-    /// The authentication method or signature algorithm is not accepted.
+    /// The IKE authentication method or signature algorithm is not accepted.
     #[error("the signature algorithm is not accepted")]
     Method,
-    /// There is no private key.
+    /// The key file contains no private key.
     #[error("no private key was found")]
     NoKey,
-    /// The private key or the bundle is encrypted, and no passphrase was given.
+    /// The private key or the PKCS#12 bundle is encrypted, and no passphrase was given.
     #[error("the private key is encrypted with a passphrase")]
     Passphrase,
-    /// The passphrase does not decrypt the private key or the bundle.
+    /// The passphrase does not decrypt the private key or the PKCS#12 bundle.
     #[error("the passphrase is wrong, or the file is damaged")]
     WrongPassphrase,
-    /// The bundle is encrypted with a cipher that OpenSSL 3 has only in its legacy provider.
+    /// The PKCS#12 bundle is encrypted with a cipher that OpenSSL 3 has only in its legacy
+    /// provider.
     #[error("the PKCS#12 bundle is encrypted with an obsolete cipher such as RC2")]
     ObsoleteCipher,
     /// The OpenSSL trust settings that follow the certificate mark it as rejected.
@@ -72,19 +73,19 @@ pub enum PkiError {
         "the certificate is in OpenSSL's TRUSTED CERTIFICATE format, and its trust settings mark it as rejected"
     )]
     Rejected,
-    /// A file contains too many items.
+    /// A file contains too many certificates, keys or other encoded items.
     #[error("the file contains more than 4096 certificates, keys or CRLs")]
     TooManyItems,
-    /// None of the certificates is for the private key.
+    /// None of the certificates in the file matches the private key.
     #[error("the private key does not match any of the certificates")]
     KeyMismatch,
     /// The certificate is not a CA certificate.
     #[error("the certificate is not a CA certificate")]
     NotCa,
-    /// The bytes are not a CRL.
+    /// The data cannot be parsed as a certificate revocation list (CRL).
     #[error("the certificate revocation list (CRL) is missing or malformed")]
     Crl,
-    /// The CRL lists only the changes since another CRL.
+    /// The CRL is a delta CRL, which lists only the changes since another CRL.
     #[error("the CRL is a delta CRL, which lists only recent changes and is not supported")]
     DeltaCrl,
     /// The CRL lists certificates from CAs other than its signer.

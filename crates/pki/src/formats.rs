@@ -24,20 +24,21 @@ const DASHES: &str = "-----";
 const CERTIFICATE: &str = "CERTIFICATE";
 const CRL: &str = "X509 CRL";
 const KEY: &str = "PRIVATE KEY";
-/// The length from which a word is assumed to be Base64 rather than prose.
+/// The length from which a word in a certificate or key file is assumed to be Base64 rather than
+/// prose.
 const BASE64_WORD_LEN: usize = 40;
-/// The maximum number of items read from one file: as many small CRLs as fit into one CA entry of
-/// the configuration.
+/// The maximum number of certificates, keys or CRLs read from one file: as many small CRLs as fit
+/// into one CA entry of the configuration.
 const ITEMS_MAX: usize = 4_096;
 
-/// The kind of item to extract from a file.
+/// The kind of item to extract from a file: certificates, private keys or CRLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ItemKind {
-    /// Certificates, and any CRLs in the same file.
+    /// Extract the certificates from a file, and any CRLs in the same file.
     Certificates,
-    /// Private keys.
+    /// Extract the private keys from a file.
     Keys,
-    /// Certificate revocation lists.
+    /// Extract the certificate revocation lists from a file.
     Crls,
 }
 
@@ -115,7 +116,8 @@ pub fn plain_pem(
     Ok(pem)
 }
 
-/// Returns the items of this kind that a strict PEM parser finds, or `None` if it refuses the text.
+/// Returns the certificates, keys or CRLs of this kind that a strict PEM parser finds, or `None` if
+/// it refuses the text.
 fn strict(text: &str, wanted: ItemKind) -> Option<Vec<Zeroizing<Vec<u8>>>> {
     let mut items = Vec::new();
     for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes()) {
@@ -143,7 +145,7 @@ pub(crate) fn write_pem(pem: &mut String, label: &str, headers: &str, der: &[u8]
     pem.extend(["-----END ", label, DASHES, "\n"]);
 }
 
-/// The wanted items of one file, each with its PEM label.
+/// The certificates, keys or CRLs extracted from one file, each with its PEM label.
 struct Found<'a> {
     wanted: ItemKind,
     passphrase: Option<&'a str>,
@@ -167,8 +169,8 @@ impl Found<'_> {
         if self.items.len() > ITEMS_MAX { Err(PkiError::TooManyItems) } else { Ok(()) }
     }
 
-    /// Returns whether a strict parser finds the same items in `text`, and no private key that does
-    /// not belong there.
+    /// Returns whether a strict PEM parser finds the same certificates, keys or CRLs in `text`, and
+    /// no private key that does not belong there.
     fn is_plain(&self, text: &str) -> bool {
         let items = self.items.iter().map(|(_, der)| der);
         let forbidden =
@@ -179,7 +181,8 @@ impl Found<'_> {
             && !is_der(text.as_bytes())
     }
 
-    /// Adds PEM sections, and any DER values that were concatenated before, between or after them.
+    /// Extracts the certificates, keys or CRLs from PEM sections, and any DER values that were
+    /// concatenated before, between or after them.
     fn add_mixed(&mut self, mut bytes: &[u8]) -> Result<(), PkiError> {
         while !bytes.is_empty() {
             let start = find_der(bytes).filter(|_| self.wanted != ItemKind::Keys);
@@ -261,7 +264,8 @@ impl Found<'_> {
         self.add(CERTIFICATE, certificate)
     }
 
-    /// Adds a sequence of concatenated DER values of any type.
+    /// Extracts the certificates, keys or CRLs from a sequence of concatenated DER values of any
+    /// type.
     fn add_der(&mut self, mut der: &[u8]) -> Result<(), PkiError> {
         for _ in 0..ITEMS_MAX {
             let (value, rest) = first_value(der);

@@ -11,7 +11,7 @@ const RSA_BITS: std::ops::RangeInclusive<u32> = 2_048..=8_192;
 /// no CA uses larger ones.
 const RSA_EXPONENTS: std::ops::RangeInclusive<u64> = 65_537..=u32::MAX as u64;
 
-/// The type of a signing key.
+/// The algorithm (RSA, ECDSA or Ed25519) of a signing key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Rsa,
@@ -27,8 +27,8 @@ pub(crate) enum Curve {
 }
 
 impl Curve {
-    /// Returns the length in bytes of each of a signature's two integers, r and s (RFC 4754 section
-    /// 7).
+    /// Returns the length in bytes of each of an ECDSA signature's two integers, r and s (RFC 4754
+    /// section 7).
     pub(crate) const fn half_len(self) -> i32 {
         match self {
             Self::P256 => 32,

@@ -7,13 +7,13 @@ use std::net::IpAddr;
 /// ASCII case. Wildcards have no special meaning.
 #[derive(Clone, Debug)]
 pub enum Name {
-    /// A domain name.
+    /// A domain name in a certificate's subject alternative names.
     Dns(String),
-    /// An e-mail address.
+    /// An e-mail address that a certificate is issued for.
     Email(String),
-    /// An IP address.
+    /// An IP address in a certificate's subject alternative names.
     Address(IpAddr),
-    /// The complete subject. A common name alone is not an identity.
+    /// The complete subject of a certificate. A common name alone is not an identity.
     Subject(DistinguishedName),
 }
 

@@ -6,8 +6,8 @@
 
 use crate::certificate::Certificate;
 
-/// The number of candidate paths that are verified. Cross-signed and re-keyed CAs produce two or
-/// three.
+/// The number of candidate certificate paths that are verified. Cross-signed and re-keyed CAs
+/// produce two or three.
 pub(crate) const PATHS_MAX: usize = 4;
 /// The maximum number of partial certificate paths that path building considers. Each costs a few
 /// comparisons of names.
@@ -62,8 +62,8 @@ fn link(unix_s: u64, certificate: &Certificate, issuer: &Certificate) -> Option<
     (certificate.issuer == issuer.subject).then_some(penalty)
 }
 
-/// Returns whether `issuer` can be added without a loop (RFC 4158 section 5.2) and without
-/// repeating a name too often.
+/// Returns whether `issuer` can be added to a certificate path without a loop (RFC 4158 section
+/// 5.2) and without repeating a name too often.
 fn may_extend(path: &[&Certificate], issuer: &Certificate) -> bool {
     let namesakes = || path.iter().filter(|known| known.subject == issuer.subject);
     namesakes().count() < SAME_SUBJECT_MAX && namesakes().all(|known| known.key != issuer.key)

@@ -10,13 +10,13 @@ use crate::certificate::Certificate;
 use openssl::sha::sha256;
 
 const VERSION: u8 = 1;
-/// The maximum number of certificates in a record: as many as a peer may send, plus the same number
-/// of configured CAs above them.
+/// The maximum number of certificates in a stored certificate path: as many as a peer may send,
+/// plus the same number of configured CAs above them.
 pub(crate) const LINKS_MAX: usize = 16;
-/// The maximum size of a stored serial number in bytes. RFC 5280 allows 20 bytes. A number that
-/// exceeds this limit is stored as its hash.
+/// The maximum size of a stored certificate serial number in bytes. RFC 5280 allows 20 bytes. A
+/// number that exceeds this limit is stored as its hash.
 const SERIAL_LEN_MAX: usize = 32;
-/// The maximum size of a stored subject, in bytes of DER.
+/// The maximum size of a stored certificate subject, in bytes of DER.
 const SUBJECT_LEN_MAX: usize = 2_048;
 
 /// The truncated SHA-256 of a SubjectPublicKeyInfo.
@@ -110,8 +110,8 @@ impl CertificatePath {
         Self { links: links.take(LINKS_MAX).collect(), subject: None }
     }
 
-    /// Records that the user is known by this subject. Returns `None` if the subject is too long to
-    /// be stored.
+    /// Records that an EAP-TLS user is known by this certificate subject. Returns `None` if the
+    /// subject is too long to be stored.
     pub(crate) fn with_subject(self, subject: DistinguishedName) -> Option<Self> {
         (subject.der().len() <= SUBJECT_LEN_MAX).then_some(Self { subject: Some(subject), ..self })
     }
@@ -123,8 +123,8 @@ impl CertificatePath {
         self.subject.as_ref()
     }
 
-    /// Serializes the record. It takes at most 53 bytes for each typical certificate below the
-    /// root, plus the subject if there is one.
+    /// Serializes the verified certificate path. It takes at most 53 bytes for each typical
+    /// certificate below the root, plus the subject if there is one.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = vec![VERSION, self.links.len() as u8];
@@ -137,7 +137,8 @@ impl CertificatePath {
         bytes
     }
 
-    /// Reads the result of [`Self::to_bytes`]. Returns `None` for anything else.
+    /// Parses a certificate path that was serialized by [`Self::to_bytes`]. Returns `None` for
+    /// anything else.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (&[version, count], mut rest) = bytes.split_first_chunk()?;

@@ -31,9 +31,10 @@ const METHOD_DIGITAL_SIGNATURE: u8 = 14;
 /// The contents of an AUTH payload (RFC 7296 section 3.8).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthData {
-    /// The authentication method.
+    /// The authentication method number in an AUTH payload.
     pub method: u8,
-    /// The signature. With RFC 7427, it is preceded by a length byte and the AlgorithmIdentifier.
+    /// The signature in an AUTH payload. With RFC 7427, it is preceded by a length byte and the
+    /// AlgorithmIdentifier.
     pub data: Vec<u8>,
 }
 
@@ -84,7 +85,7 @@ const IDENTITY: u16 = 5;
 pub struct Hashes(u8);
 
 impl Hashes {
-    /// The empty set, for a peer that announced nothing.
+    /// The empty set of signature hash algorithms, for a peer that announced nothing.
     pub const NONE: Self = Self(0);
     /// The locally accepted hashes: SHA-2, and "identity" for Ed25519. SHA-1 is accepted only in
     /// the older RSA method (RFC 8247 section 3.2).
@@ -108,13 +109,13 @@ impl Hashes {
         self.0 >> number & 1 == 1
     }
 
-    /// Returns the first hash in `wanted` that is in this set.
+    /// Returns the first signature hash algorithm in `wanted` that is in this set.
     fn first(self, wanted: &[Hash]) -> Option<Hash> {
         wanted.iter().copied().find(|hash| self.has(*hash as u16))
     }
 }
 
-/// A signature scheme.
+/// A signature algorithm with its hash and encoding, such as RSASSA-PSS with SHA-256.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scheme {
     Pkcs1(Hash),
@@ -144,7 +145,7 @@ impl Scheme {
         Hash::SHA2.into_iter().flat_map(of).chain([ed25519])
     }
 
-    /// Splits the data of an AUTH payload into the scheme and the signature.
+    /// Splits the data of an AUTH payload into the signature scheme and the signature.
     fn read(method: u8, data: &[u8]) -> Result<(Self, &[u8]), PkiError> {
         let scheme = match method {
             METHOD_RSA => Self::Pkcs1(Hash::Sha1),
@@ -162,7 +163,7 @@ impl Scheme {
         Ok((scheme, data))
     }
 
-    /// Selects the scheme for a key type and a peer that announced `hashes`.
+    /// Selects the signature scheme for a key type and a peer that announced `hashes`.
     pub(crate) fn of(kind: Kind, hashes: Hashes) -> Option<Self> {
         Some(match kind {
             Kind::Rsa => hashes.first(&Hash::SHA2).map_or(Self::Pkcs1(Hash::Sha1), Self::Pkcs1),
@@ -224,8 +225,8 @@ impl Scheme {
                 signer.sign_oneshot_to_vec(bytes)
             }
             Self::Pkcs1(hash) => {
-                // Build the DigestInfo manually, because the system's crypto policy may forbid OpenSSL
-                // to sign with SHA-1.
+                // Build the DigestInfo manually, because the system's crypto policy may forbid
+                // OpenSSL to sign with SHA-1.
                 let rsa = key.rsa()?;
                 let mut signature = vec![0; key.size()];
                 let info = digest_info(hash, bytes)?;

@@ -85,7 +85,7 @@ pub enum CrlProblem {
 }
 
 impl CrlProblem {
-    /// Returns the suggested fix for the operator.
+    /// Returns the suggested fix for a problem with a CA's CRLs, for the operator.
     #[must_use]
     pub const fn remedy(&self) -> &'static str {
         match self {
@@ -110,7 +110,7 @@ impl CrlProblem {
 #[derive(Debug)]
 pub(crate) struct Ca {
     pub(crate) certificate: Certificate,
-    /// The index of the entry that contains the certificate.
+    /// The index of the `[[ca]]` section of the configuration that contains the CA certificate.
     pub(crate) entry: usize,
     /// The issuer and serial number by which a CRL would list the certificate; `None` for a root
     /// CA.
@@ -263,7 +263,7 @@ impl CaStore {
     }
 
     /// Returns the times, in seconds since 1970, at which the first certificate and the first
-    /// current CRL of an entry expire.
+    /// current CRL of a `[[ca]]` section expire.
     #[must_use]
     pub fn expiry_times(&self, entry: usize) -> (u64, Option<u64>) {
         let certificates = self.cas_of(entry).map(|ca| ca.certificate.validity.1).min();
@@ -272,7 +272,7 @@ impl CaStore {
         (certificates.unwrap_or(0), crls.filter_map(|crl| crl.next_update).min())
     }
 
-    /// Returns the problems with the CRLs of an entry.
+    /// Returns the problems with the CRLs of a `[[ca]]` section of the configuration.
     #[must_use]
     pub fn problems(&self, entry: usize) -> BTreeSet<CrlProblem> {
         let unbound = self.unbound_of(entry).map(|crl| CrlProblem::Unbound(crl.issuer.clone()));
@@ -301,7 +301,7 @@ impl CaStore {
 }
 
 /// Returns, for each key of a re-keyed CA, the other keys that have the same subject in the same
-/// entry.
+/// `[[ca]]` section.
 fn other_keys(entries: &[CaEntry]) -> BTreeMap<KeyHash, BTreeSet<KeyHash>> {
     let mut all: BTreeMap<KeyHash, BTreeSet<KeyHash>> = BTreeMap::new();
     for entry in entries {

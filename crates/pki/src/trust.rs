@@ -63,7 +63,8 @@ impl Trust {
         Ok(Self::of(&Arc::new(store), &[0]))
     }
 
-    /// Trusts the CAs of the given entries of `store`. The CRLs of all entries of `store` apply.
+    /// Creates a connection's set of trusted CAs from the given `[[ca]]` entries of `store`. The
+    /// CRLs of all entries of `store` apply.
     #[must_use]
     pub fn of(store: &Arc<CaStore>, entries: &[usize]) -> Self {
         let cas = store.cas.iter().filter(|ca| !ca.is_revoked && entries.contains(&ca.entry));
@@ -215,7 +216,7 @@ impl Trust {
         Ok(Verified(parsed, path))
     }
 
-    /// Verifies one candidate path: signatures, validity, constraints and revocation.
+    /// Verifies one candidate certificate path: signatures, validity, constraints and revocation.
     fn verify_path(
         &self,
         unix_s: u64,

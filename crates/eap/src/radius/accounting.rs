@@ -18,66 +18,66 @@ const ACCT_TERMINATE_CAUSE: u8 = 49;
 const ACCT_INPUT_GIGAWORDS: u8 = 52;
 const ACCT_OUTPUT_GIGAWORDS: u8 = 53;
 
-/// An accounting message about a user's session. After a failover, the session continues with
+/// A RADIUS accounting message about a user's session. After a failover, the session continues with
 /// [`Status::Interim`] and the same session ID, because Accounting-On would end all other sessions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Accounting {
-    /// The kind of accounting event.
+    /// Whether the RADIUS accounting message is a Start, an Interim-Update or a Stop.
     pub status: Status,
-    /// The session ID, which is the same for the whole session.
+    /// The RADIUS accounting session ID (Acct-Session-Id), which is the same for the whole session.
     pub session_id: String,
-    /// The name of the user.
+    /// The name of the user whose session is reported to RADIUS accounting.
     pub user_name: String,
-    /// The user's outer address.
+    /// The user's outer address, as reported to RADIUS accounting (Calling-Station-Id).
     pub calling_station: String,
     /// The Class attributes from the Access-Accept.
     pub class: Vec<Vec<u8>>,
-    /// The user's inner IPv4 address.
+    /// The user's inner IPv4 address, as reported to RADIUS accounting.
     pub address: Option<Ipv4Addr>,
-    /// The user's inner IPv6 address.
+    /// The user's inner IPv6 address, as reported to RADIUS accounting.
     pub address_v6: Option<Ipv6Addr>,
-    /// The session's traffic so far.
+    /// The bytes and packets of the user's session so far, as reported to RADIUS accounting.
     pub traffic: Traffic,
-    /// The number of seconds since the event, if the message is sent late.
+    /// The number of seconds since the accounting event, if its RADIUS message is sent late.
     pub delay_s: u32,
 }
 
 /// The kind of an accounting event (Acct-Status-Type).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// The session started.
+    /// The user's RADIUS accounting session has started.
     Start,
-    /// The session is still active after this many seconds.
+    /// The user's RADIUS accounting session is still active after this many seconds.
     Interim(u32),
-    /// The session ended after this many seconds.
+    /// The user's RADIUS accounting session ended after this many seconds.
     Stop(u32, Cause),
 }
 
-/// The reason why a session ended (RFC 2866 section 5.10).
+/// The reason why a RADIUS accounting session ended (RFC 2866 section 5.10).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The user closed the session.
+    /// The user closed the VPN session.
     UserRequest = 1,
-    /// The user stopped responding.
+    /// The VPN session ended because the user's client stopped responding.
     LostCarrier = 2,
-    /// The idle timeout expired.
+    /// The user's VPN session ended because its RADIUS idle timeout expired.
     IdleTimeout = 4,
-    /// The session timeout expired.
+    /// The user's VPN session ended because its RADIUS session timeout expired.
     SessionTimeout = 5,
-    /// An operator closed the session.
+    /// An operator closed the user's VPN session.
     AdminReset = 6,
 }
 
-/// The traffic counters of a user's session.
+/// The traffic counters of a user's session, for RADIUS accounting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Bytes from the user.
+    /// The number of bytes received from the user, for RADIUS accounting.
     pub octets_in: u64,
-    /// Bytes to the user.
+    /// The number of bytes sent to the user, for RADIUS accounting.
     pub octets_out: u64,
-    /// Packets from the user.
+    /// The number of packets received from the user, for RADIUS accounting.
     pub packets_in: u64,
-    /// Packets to the user.
+    /// The number of packets sent to the user, for RADIUS accounting.
     pub packets_out: u64,
 }
 

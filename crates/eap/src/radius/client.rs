@@ -28,22 +28,23 @@ use super::packet::{
 use super::{Accounting, Answer, Authorization, Conversation, Question};
 use crate::EapError;
 
-/// The number of client sockets. Each has 256 RADIUS identifiers. Together they are enough for
-/// every half-open IKE SA to wait for a second factor at once, and for accounting.
+/// The number of UDP sockets of the RADIUS client. Each has 256 identifiers. Together they are
+/// enough for every half-open IKE SA to wait for a second factor at once, and for accounting.
 pub const SOCKETS: u8 = 9;
 /// The default time to wait for a RADIUS server's response, in seconds; see [`Server::timeout_s`].
 pub const TIMEOUT_S_DEFAULT: u32 = 60;
 /// The longest configurable time to wait for a RADIUS server's response, in seconds; see
 /// [`Server::timeout_s`].
 pub const TIMEOUT_S_MAX: u32 = 300;
-/// Milliseconds between the retransmissions that follow the first [`ATTEMPTS`].
+/// Milliseconds between the retransmissions of a RADIUS request that follow the first [`ATTEMPTS`].
 const RETRANSMIT_LATE_MS: u64 = 5_000;
-/// Milliseconds before a request is retransmitted.
+/// Milliseconds before a RADIUS request is retransmitted.
 const RETRANSMIT_MS: u64 = 2_000;
 /// The number of transmissions of a RADIUS request, and how many of them go to the first server.
 const ATTEMPTS: u8 = 4;
 const ATTEMPTS_FIRST: u8 = 2;
-/// The maximum number of Class attributes kept for a user. They are replicated with the session.
+/// The maximum number of RADIUS Class attributes kept for a user. They are replicated with the
+/// session.
 const CLASSES_MAX: usize = 8;
 /// The maximum number of DNS servers kept for a user. They are replicated with the session.
 const DNS_MAX: usize = 4;
@@ -55,25 +56,25 @@ const EAP_MTU: u32 = 1_024;
 /// The Framed-IP-Address value that tells the gateway to choose the address (RFC 2865 section 5.8).
 const NAS_SELECTS_ADDRESS: Ipv4Addr = Ipv4Addr::new(255, 255, 255, 254);
 
-/// One RADIUS server.
+/// The addresses, shared secret and options of one RADIUS server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// The address for Access-Requests. The standard port is 1812.
+    /// The RADIUS server's address for Access-Requests. The standard port is 1812.
     pub access: SocketAddr,
     /// The address for Accounting-Requests, if the server does accounting.
     pub accounting: Option<SocketAddr>,
-    /// The shared secret.
+    /// The secret that the gateway shares with a RADIUS server.
     pub secret: SecretBytes,
-    /// The response timeout in seconds, which applies once the server has responded in the same
-    /// conversation.
+    /// The RADIUS response timeout in seconds, which applies once the server has responded in the
+    /// same conversation.
     pub timeout_s: u32,
-    /// Whether the operator guarantees that the server accepts a login only under the user's real
-    /// name.
+    /// Whether the operator guarantees that the RADIUS server accepts a login only under the user's
+    /// real name.
     pub trust_user_name: bool,
 }
 
 impl Server {
-    /// Creates a server without accounting, with the default options.
+    /// Creates the configuration of a RADIUS server without accounting, with the default options.
     #[must_use]
     pub const fn new(access: SocketAddr, secret: SecretBytes) -> Self {
         let timeout_s = TIMEOUT_S_DEFAULT;
@@ -81,7 +82,7 @@ impl Server {
     }
 }
 
-/// Information about a peer for the server's logs and policies.
+/// The outer address and session ID of a peer, for the RADIUS server's logs and policies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
     /// The peer's outer address (Calling-Station-Id).
@@ -90,13 +91,13 @@ pub struct Origin {
     pub session_id: String,
 }
 
-/// A datagram to or from a server.
+/// A datagram to or from a RADIUS server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Datagram {
-    /// The index of the local socket, below [`SOCKETS`]. A response arrives on the socket that sent
-    /// the request.
+    /// The index of the RADIUS client's socket, below [`SOCKETS`]. A response arrives on the socket
+    /// that sent the request.
     pub socket: u8,
-    /// The server's address.
+    /// The address of the RADIUS server that sends or receives the datagram.
     pub server: SocketAddr,
     /// The RADIUS packet.
     pub payload: Vec<u8>,
@@ -105,15 +106,16 @@ pub struct Datagram {
 /// The counters of the RADIUS client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Datagrams sent, including retransmissions.
+    /// The number of datagrams sent to RADIUS servers, including retransmissions.
     pub sent: u64,
     /// The number of valid responses from RADIUS servers.
     pub answered: u64,
-    /// Malformed datagrams, and responses that match no pending request.
+    /// The number of malformed RADIUS datagrams, and of responses that match no pending request.
     pub stray: u64,
-    /// Responses that failed verification, because of a different secret or a forgery.
+    /// The number of RADIUS responses that failed verification, because of a different secret or a
+    /// forgery.
     pub forged: u64,
-    /// Requests that no server answered.
+    /// The number of RADIUS requests that no server answered.
     pub silent: u64,
 }
 
@@ -122,7 +124,7 @@ pub struct Counters {
 pub struct Client {
     name: String,
     servers: Vec<Server>,
-    /// The index of the server that responded last, which new requests try first.
+    /// The index of the RADIUS server that responded last, which new requests try first.
     preferred: u8,
     open: BTreeMap<Slot, PendingRequest>,
     due: BTreeSet<(Nanos, Slot)>,
@@ -143,12 +145,12 @@ struct PendingRequest {
     server: u8,
     attempt: u8,
     due: Nanos,
-    /// The time at which a request within a conversation times out. Other requests end after
+    /// The time at which a RADIUS request within a conversation times out. Other requests end after
     /// [`ATTEMPTS`] transmissions.
     until: Option<Nanos>,
-    /// Whether an answer has failed verification.
+    /// Whether a response to this RADIUS request has failed verification.
     has_invalid_answer: bool,
-    /// The request as encoded for the current server.
+    /// The RADIUS request as encoded for the current server.
     payload: Vec<u8>,
 }
 
@@ -159,7 +161,7 @@ enum Subject {
 }
 
 impl Client {
-    /// Creates a client with the NAS-Identifier `name` that tries `servers` in order.
+    /// Creates a RADIUS client with the NAS-Identifier `name` that tries `servers` in order.
     #[must_use]
     pub fn new(name: &str, servers: Vec<Server>) -> Self {
         Self {
@@ -242,7 +244,8 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the first server that does accounting, starting at index `from` and wrapping around.
+    /// Returns the first RADIUS server that does accounting, starting at index `from` and wrapping
+    /// around.
     fn next_accounting_server(&self, from: u8) -> Result<u8, EapError> {
         let servers = u8::try_from(self.servers.len()).unwrap_or(u8::MAX);
         let takes = |server: &u8| {
@@ -315,8 +318,8 @@ impl Client {
         }
     }
 
-    /// Processes a datagram that arrived on one of the client's sockets. Only a verified response
-    /// from the server completes a pending request.
+    /// Processes a datagram that arrived on one of the RADIUS client's sockets. Only a verified
+    /// response from the server completes a pending request.
     pub fn handle_datagram(&mut self, datagram: &Datagram) {
         let Ok(packet) = Packet::parse(&datagram.payload) else {
             self.counters.stray += 1;
@@ -366,7 +369,7 @@ impl Client {
         }
     }
 
-    /// Retransmits requests or times them out. Call this at the time that
+    /// Retransmits RADIUS requests or times them out. Call this at the time that
     /// [`poll_timeout`](Self::poll_timeout) returns; extra calls are harmless.
     pub fn handle_timeout(&mut self, now: Nanos) {
         while let Some((at, slot)) = self.due.first().copied()
@@ -396,8 +399,8 @@ impl Client {
         }
     }
 
-    /// Cancels the request with this ticket, which frees its identifier. The request's answer is
-    /// [`Answer::Timeout`].
+    /// Cancels the RADIUS request with this ticket, which frees its identifier. The request's
+    /// answer is [`Answer::Timeout`].
     pub fn cancel(&mut self, ticket: u64) {
         let found = self.open.iter().find(|(_, open)| open.ticket == ticket);
         if let Some((due, slot)) = found.map(|(slot, open)| (open.due, *slot)) {
@@ -413,29 +416,30 @@ impl Client {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// Returns the next datagram to send.
+    /// Returns the next datagram to send to a RADIUS server.
     pub fn poll_datagram(&mut self) -> Option<Datagram> {
         self.datagrams.pop_front()
     }
 
-    /// Returns the next answer, with the ticket of its request.
+    /// Returns the result of the next finished RADIUS request, with the caller's ID (ticket) for
+    /// it.
     pub fn poll_answer(&mut self) -> Option<(u64, Answer)> {
         self.answers.pop_front()
     }
 
-    /// Returns the caller's IDs (tickets) of all pending requests.
+    /// Returns the caller's IDs (tickets) of all pending RADIUS requests.
     pub fn tickets(&self) -> impl Iterator<Item = u64> + '_ {
         self.open.values().map(|open| open.ticket)
     }
 
-    /// Returns the client's counters.
+    /// Returns the RADIUS client's counters of sent, answered and failed requests.
     #[must_use]
     pub const fn counters(&self) -> Counters {
         self.counters
     }
 }
 
-/// Converts a verified response into an [`Answer`].
+/// Converts a verified RADIUS response into an [`Answer`].
 fn read(
     packet: &Packet<'_>,
     server: u8,

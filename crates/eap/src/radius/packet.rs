@@ -38,17 +38,18 @@ pub(super) const FRAMED_IPV6_ADDRESS: u8 = 168;
 pub(super) const DNS_SERVER_IPV6_ADDRESS: u8 = 169;
 
 const HEADER_LEN: usize = 20;
-/// The maximum length of a packet in bytes (RFC 2865 section 3).
+/// The maximum length of a RADIUS packet in bytes (RFC 2865 section 3).
 const LEN_MAX: usize = 4_096;
-/// The maximum length of an attribute value in bytes.
+/// The maximum length of a RADIUS attribute value in bytes.
 pub(super) const VALUE_MAX: usize = 253;
-/// The position of the Authenticator field in a packet.
+/// The position of the Authenticator field in a RADIUS packet.
 const AUTHENTICATOR: std::ops::Range<usize> = 4..HEADER_LEN;
 /// Microsoft's vendor ID. Its MPPE key attributes carry the MSK (RFC 2548 section 2.4).
 const MICROSOFT: [u8; 4] = [0, 0, 1, 55];
 pub(super) const MPPE_SEND_KEY: u8 = 16;
 pub(super) const MPPE_RECV_KEY: u8 = 17;
-/// The first and second DNS server of a user (RFC 2548 sections 2.7.1 and 2.7.2).
+/// Microsoft's RADIUS attribute types for the first and second DNS server of a user (RFC 2548
+/// sections 2.7.1 and 2.7.2).
 pub(super) const MS_DNS: [u8; 2] = [28, 29];
 
 /// A builder for a RADIUS request.
@@ -62,7 +63,7 @@ impl Builder {
         Self(bytes)
     }
 
-    /// Appends an attribute, and truncates a value that is too long.
+    /// Appends a RADIUS attribute, and truncates a value that is too long.
     pub(super) fn put(&mut self, kind: u8, value: &[u8]) -> &mut Self {
         let value = value.get(..VALUE_MAX).unwrap_or(value);
         self.0.push(kind);
@@ -123,7 +124,7 @@ fn hmac(secret: &SecretBytes, parts: &[&[u8]]) -> [u8; 16] {
     mac.finalize().into_bytes().into()
 }
 
-/// A packet from a server; its attributes are well-formed.
+/// A parsed packet from a RADIUS server; its attributes are well-formed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Packet<'a> {
     pub(super) code: u8,
@@ -132,7 +133,7 @@ pub(super) struct Packet<'a> {
 }
 
 impl<'a> Packet<'a> {
-    /// Parses a datagram, which may have padding after the packet (RFC 2865 section 3).
+    /// Parses a RADIUS datagram, which may have padding after the packet (RFC 2865 section 3).
     pub(super) fn parse(datagram: &'a [u8]) -> Result<Self, EapError> {
         let mut reader = Reader::new(datagram);
         let (code, identifier, len) = (reader.u8()?, reader.u8()?, reader.u16()?);
@@ -149,7 +150,7 @@ impl<'a> Packet<'a> {
         Ok(packet)
     }
 
-    /// Returns all attributes in order.
+    /// Returns all attributes of a RADIUS packet in order.
     pub(super) fn attributes(&self) -> impl Iterator<Item = (u8, &'a [u8])> + use<'a> {
         let mut rest = Reader::new(self.bytes.get(HEADER_LEN..).unwrap_or_default());
         std::iter::from_fn(move || attribute(&mut rest).ok())
@@ -237,7 +238,7 @@ impl<'a> Packet<'a> {
     }
 }
 
-/// Reads the next attribute, and returns its type and its value.
+/// Reads the next RADIUS attribute, and returns its type and its value.
 fn attribute<'a>(reader: &mut Reader<'a>) -> Result<(u8, &'a [u8]), EapError> {
     let (kind, len) = (reader.u8()?, reader.u8()?);
     let len = len.checked_sub(2).ok_or(EapError::Malformed)?;

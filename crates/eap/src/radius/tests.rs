@@ -208,7 +208,7 @@ fn radius_server_that_has_answered_gets_its_full_timeout_and_identical_retransmi
 }
 
 #[test]
-fn unverifiable_responses_are_reported_as_invalid_instead_of_as_a_timeout() {
+fn unverifiable_radius_responses_are_reported_as_invalid_instead_of_as_a_timeout() {
     // The first answer has another secret, and the second has no Message-Authenticator.
     for (secret_of, proves) in [(2, true), (1, false)] {
         let mut client = client();
@@ -321,7 +321,7 @@ fn access_accept_yields_the_msk_and_the_authorization_attributes() {
 }
 
 #[test]
-fn ipv6_address_can_be_built_from_framed_prefix_and_interface_id() {
+fn ipv6_address_can_be_built_from_radius_framed_prefix_and_interface_id() {
     let address = |attributes: &[(u8, &[u8])]| match accepted(attributes) {
         Answer::Accept { terms, .. } => terms.address_v6.map(|address| address.to_string()),
         other => panic!("{other:?}"),
@@ -374,7 +374,7 @@ fn radius_packets_with_inconsistent_lengths_are_rejected() {
 }
 
 #[test]
-fn accounting_stop_carries_the_session_counters_and_is_acknowledged() {
+fn radius_accounting_stop_carries_the_session_counters_and_is_acknowledged() {
     let mut client = client();
     let accounting = Accounting {
         status: Status::Stop(90, Cause::LostCarrier),
@@ -407,7 +407,7 @@ fn accounting_stop_carries_the_session_counters_and_is_acknowledged() {
 }
 
 #[test]
-fn accounting_requests_go_only_to_servers_with_an_accounting_address() {
+fn radius_accounting_requests_go_only_to_servers_with_an_accounting_address() {
     let accounting = |status| Accounting {
         status,
         session_id: "5e55".into(),

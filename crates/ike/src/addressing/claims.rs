@@ -117,7 +117,7 @@ impl AddressClaims {
     }
 }
 
-/// A peer's Child SA that holds addresses which another peer requests.
+/// A peer's Child SA that holds inner addresses which another peer requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Holder {
     ike: IkeSpi,
@@ -178,7 +178,7 @@ impl SaTable {
         ends.max().or_else(|| (!self.claims.of_host(address).is_empty()).then_some(number))
     }
 
-    /// Returns the IKE SA of the peer that holds an address exclusively.
+    /// Returns the IKE SA of the peer that holds an inner address exclusively.
     pub(crate) fn claimant_of(&self, address: IpAddr) -> Option<&IkeSa> {
         let children = self.claims.conflicts(&AddressRange::only(address));
         self.of_child(*children.first()?)
@@ -349,8 +349,8 @@ fn width(connection: &Connection, range: &AddressRange) -> Option<u128> {
     around.map(|own| own.addresses.span()).min()
 }
 
-/// Returns the ranges that a peer claims exclusively: everything that it requests except entire
-/// networks of `remote_ts`, even if it requests such a network in parts.
+/// Returns the inner address ranges that a peer claims exclusively: everything that it requests
+/// except entire networks of `remote_ts`, even if it requests such a network in parts.
 fn claims(connection: &Connection, remote: &[TrafficSelector]) -> Vec<AddressRange> {
     let asked: Vec<AddressRange> = remote.iter().map(|selector| selector.addresses).collect();
     let networks = connection.remote_ts.iter().map(|own| own.addresses);
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn address_index_finds_the_child_sas_that_conflict_with_a_range() {
+    fn inner_address_index_finds_the_child_sas_that_conflict_with_a_range() {
         let range =
             |first, last| AddressRange::V4([10, 0, 0, first].into(), [10, 0, 0, last].into());
         let ends = || (0..6_u8).flat_map(|first| (0..6_u8).map(move |last| (first, last)));

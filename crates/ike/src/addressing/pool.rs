@@ -49,7 +49,7 @@ pub(crate) type NoLease = NotifyType;
 pub(crate) enum Leased {
     /// The peer needs no pool address, because its connection has no address pool.
     Unneeded,
-    /// The assigned addresses and the CFG_REPLY for the peer.
+    /// The pool addresses that were assigned, and the CFG_REPLY for the peer.
     Given(Vec<IpAddr>, ConfigurationReply),
     /// The peer's pool address cannot be chosen yet, so its request must be processed again
     /// shortly.
@@ -312,7 +312,8 @@ fn reply(
     reply
 }
 
-/// Returns whether a peer with these addresses has a full tunnel, which carries all its traffic.
+/// Returns whether a peer with these pool addresses has a full tunnel, which carries all its
+/// traffic.
 fn is_full_tunnel(connection: &Connection, lease: &[IpAddr]) -> bool {
     let is_whole = |own: &IpAddr| {
         let mut ranges = connection.local_ts.iter().map(|selector| selector.addresses);

@@ -28,9 +28,9 @@ pub const RSS_KEY: [u8; 52] = [
 /// second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EspKinds {
-    /// ESP as IP protocol 50.
+    /// Whether the set includes plain ESP (IP protocol 50), for IPv4 and for IPv6.
     pub plain: [bool; 2],
-    /// ESP in UDP (RFC 3948).
+    /// Whether the set includes ESP in UDP (RFC 3948), for IPv4 and for IPv6.
     pub in_udp: [bool; 2],
 }
 

@@ -47,7 +47,7 @@ impl SpiAllocator<'_> {
         }
     }
 
-    /// Allocates an inbound SPI that maps to any existing worker.
+    /// Allocates an inbound SPI that maps to any existing datapath worker.
     pub(crate) fn on_any_worker(&mut self) -> Spi {
         self.with_bits(0, 0)
     }
@@ -143,7 +143,7 @@ impl SpiAllocator<'_> {
 }
 
 impl Settings {
-    /// Returns the mask of the SPI bits that select a worker.
+    /// Returns the mask of the SPI bits that select a datapath worker.
     fn worker_mask(&self) -> u32 {
         let workers = self.config.workers.max(1);
         workers.checked_next_power_of_two().map_or(u32::MAX, |power| power - 1)

@@ -155,7 +155,7 @@ impl Settings {
     }
 }
 
-/// Returns whether a request asks for transport mode, or a response accepts it.
+/// Returns whether a Child SA request asks for transport mode, or a response accepts it.
 pub(crate) fn asks_for_transport(contents: &Payloads<'_>) -> bool {
     contents.notify(NotifyType::USE_TRANSPORT_MODE).is_some()
 }

@@ -26,9 +26,9 @@ const HOST_BITS_V6: u8 = 128;
 /// The attributes that a peer requests in a CFG_REQUEST.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ConfigurationRequest {
-    /// The requested IPv4 address. The unspecified address means any.
+    /// The inner IPv4 address that a peer requests. The unspecified address means any.
     pub(crate) v4: Option<Ipv4Addr>,
-    /// The requested IPv6 address. The unspecified address means any.
+    /// The inner IPv6 address that a peer requests. The unspecified address means any.
     pub(crate) v6: Option<Ipv6Addr>,
     /// Whether the peer requests the split DNS domains.
     pub(crate) domains: bool,
@@ -74,7 +74,7 @@ impl ConfigurationRequest {
         Ok((kind == CFG_REQUEST).then_some(request))
     }
 
-    /// Returns whether the peer requests an address.
+    /// Returns whether a CFG_REQUEST asks for an inner address.
     pub(crate) const fn wants_address(&self) -> bool {
         self.v4.is_some() || self.v6.is_some()
     }
@@ -95,7 +95,7 @@ impl ConfigurationReply {
         Self(writer)
     }
 
-    /// Adds an inner address for the peer.
+    /// Adds an inner address for the peer to a CFG_REPLY.
     pub(crate) fn address(&mut self, address: IpAddr) {
         match address {
             IpAddr::V4(address) => self.attribute(INTERNAL_IP4_ADDRESS, &address.octets()),
@@ -106,7 +106,7 @@ impl ConfigurationReply {
         }
     }
 
-    /// Adds a DNS server that is reachable through the tunnel.
+    /// Adds a DNS server that is reachable through the tunnel to a CFG_REPLY.
     pub(crate) fn dns(&mut self, server: IpAddr) {
         match server {
             IpAddr::V4(server) => self.attribute(INTERNAL_IP4_DNS, &server.octets()),
@@ -114,7 +114,7 @@ impl ConfigurationReply {
         }
     }
 
-    /// Adds a subnet that is reachable through the tunnel.
+    /// Adds a subnet that is reachable through the tunnel to a CFG_REPLY.
     pub(crate) fn network(&mut self, address: IpAddr, prefix_bits: u8) {
         match address {
             IpAddr::V4(address) => {
@@ -129,8 +129,8 @@ impl ConfigurationReply {
         }
     }
 
-    /// Adds an empty APPLICATION_VERSION, as section 2.20 allows. The real version would help only
-    /// attackers.
+    /// Adds an empty APPLICATION_VERSION, as RFC 7296 section 2.20 allows. The real version would
+    /// help only attackers.
     pub(crate) fn no_version(&mut self) {
         self.attribute(APPLICATION_VERSION, &[]);
     }

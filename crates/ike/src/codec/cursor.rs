@@ -98,13 +98,13 @@ impl Writer {
         self
     }
 
-    /// Writes a 16-bit length field. Larger values saturate, but our own messages are far smaller
-    /// than that.
+    /// Writes a 16-bit length field. Larger values saturate, but our own IKE messages are far
+    /// smaller than that.
     pub(crate) fn len16(&mut self, len: usize) -> &mut Self {
         self.u16(u16::try_from(len).unwrap_or(u16::MAX))
     }
 
-    /// Returns the written bytes.
+    /// Returns the bytes that were serialized into this buffer.
     pub(crate) fn into_bytes(self) -> Vec<u8> {
         self.0
     }
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cursor_reads_the_fields_that_writer_wrote() {
+    fn ike_codec_reads_back_the_big_endian_fields_that_it_wrote() {
         let mut writer = Writer::new();
         writer.u8(1).u16(2).u32(3).u64(4).bytes(&[5, 6]);
         let bytes = writer.into_bytes();
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn read_past_the_end_fails_without_advancing_the_cursor() {
+    fn ike_codec_read_past_the_end_fails_without_advancing_the_cursor() {
         let mut cursor = Cursor::new(&[1, 2, 3]);
         assert_eq!(cursor.u32(), Err(Malformed::Truncated));
         assert_eq!(cursor.take(4), Err(Malformed::Truncated));

@@ -36,7 +36,7 @@ const FLAG_RESPONSE: u8 = 0x20;
 /// The version byte of the IKE header: major version 2, minor version 0.
 const VERSION: u8 = 0x20;
 
-/// The Exchange Type field.
+/// The Exchange Type field of the IKE header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExchangeType {
     IkeSaInit,
@@ -47,7 +47,7 @@ pub(crate) enum ExchangeType {
     Intermediate,
     /// IKE_FOLLOWUP_KE (RFC 9370).
     FollowUpKe,
-    /// An unknown exchange type.
+    /// An unknown IKE exchange type.
     Other(u8),
 }
 
@@ -85,7 +85,7 @@ pub(crate) struct Header {
     pub(crate) spi_i: u64,
     /// SPI of the original responder; zero in the first message.
     pub(crate) spi_r: u64,
-    /// The exchange type.
+    /// The type of the IKE exchange that the message belongs to, such as IKE_AUTH.
     pub(crate) exchange: ExchangeType,
     /// Whether the sender is the original initiator of the IKE SA.
     pub(crate) from_initiator: bool,
@@ -137,7 +137,7 @@ impl Header {
         Ok((header, next_payload))
     }
 
-    /// Serializes the header for a message with a total of `length` bytes.
+    /// Serializes the IKE header for a message with a total of `length` bytes.
     pub(crate) fn emit(&self, next_payload: u8, length: usize) -> Vec<u8> {
         let initiator = if self.from_initiator { FLAG_INITIATOR } else { 0 };
         let flags = initiator | if self.response { FLAG_RESPONSE } else { 0 };
@@ -148,7 +148,7 @@ impl Header {
         writer.into_bytes()
     }
 
-    /// Returns the header of the response to this request.
+    /// Returns the IKE header of the response to this request.
     pub(crate) const fn reply(&self) -> Self {
         Self { from_initiator: !self.from_initiator, response: true, ..*self }
     }
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_minor_version_and_reserved_flags_are_ignored() {
+    fn ike_header_minor_version_and_reserved_flags_are_ignored() {
         let mut bytes = HEADER.emit(46, HEADER_LEN);
         bytes[17] = 0x2f;
         bytes[19] |= 0xc7;

@@ -67,7 +67,7 @@ impl NotifyType {
     /// The notification that marks a Child SA as one of several per-CPU SAs (RFC 9611 section 5.1).
     pub(crate) const SA_RESOURCE_INFO: Self = Self(16444);
 
-    /// Returns whether the type reports an error.
+    /// Returns whether the IKE notify message type reports an error.
     pub(crate) const fn is_error(self) -> bool {
         self.0 < 16384
     }
@@ -81,9 +81,9 @@ pub(crate) struct Notify<'a> {
     pub(crate) protocol: u8,
     /// The SPI of the SA that the notification refers to, or empty.
     pub(crate) spi: &'a [u8],
-    /// The notify message type.
+    /// The message type of an IKE Notify payload, which is an error or a status.
     pub(crate) kind: NotifyType,
-    /// The notification data, whose format depends on the type.
+    /// The data of an IKE Notify payload, whose format depends on the type.
     pub(crate) data: &'a [u8],
 }
 
@@ -125,7 +125,7 @@ impl<'a> Notify<'a> {
 /// SAs, so further SPIs are ignored.
 const DELETE_SPIS_MAX: usize = 256;
 
-/// One Delete payload.
+/// A parsed IKEv2 Delete payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Delete {
     /// Deletes the IKE SA that carries the payload.

@@ -9,12 +9,12 @@ use super::{
 pub(crate) const ENCODING_X509: u8 = 4;
 /// The length of the generic payload header, in bytes.
 pub(crate) const PAYLOAD_HEADER_LEN: usize = 4;
-/// The maximum number of payloads in one message. strongSwan's largest default message has about
-/// 20, mostly CERTREQ and Notify.
+/// The maximum number of payloads in one IKE message. strongSwan's largest default message has
+/// about 20, mostly CERTREQ and Notify.
 const PAYLOADS_MAX: usize = 128;
 const CRITICAL: u8 = 0x80;
 
-/// A payload type.
+/// The type number of an IKEv2 payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PayloadType(pub(crate) u8);
 
@@ -40,7 +40,7 @@ impl PayloadType {
     pub(crate) const SKF: Self = Self(53);
 }
 
-/// Serializes a generic payload header.
+/// Serializes a generic IKE payload header.
 pub(crate) fn payload_header(next: PayloadType, body_len: usize) -> Vec<u8> {
     let mut writer = Writer::new();
     writer.u8(next.0).u8(0).len16(PAYLOAD_HEADER_LEN + body_len);
@@ -50,7 +50,7 @@ pub(crate) fn payload_header(next: PayloadType, body_len: usize) -> Vec<u8> {
 /// The body of a Key Exchange payload (RFC 7296 section 3.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyExchange<'a> {
-    /// Transform ID of the group.
+    /// The transform ID of the Diffie-Hellman group or other method in a Key Exchange payload.
     pub(crate) group: u16,
     /// The sender's public key exchange value.
     pub(crate) public: &'a [u8],
@@ -81,7 +81,7 @@ pub(crate) struct Encrypted<'a> {
     pub(crate) fragment: bool,
     /// The bytes after the generic payload header: IV, ciphertext and ICV.
     pub(crate) body: &'a [u8],
-    /// The offset of `body` in the message, in bytes.
+    /// The offset of the Encrypted payload's `body` in the IKE message, in bytes.
     pub(crate) offset: usize,
 }
 
@@ -93,7 +93,8 @@ impl Encrypted<'_> {
     }
 }
 
-/// The payloads of a message, by type. Types that this implementation does not use are skipped.
+/// The payloads of an IKE message, by type. Types that this implementation does not use are
+/// skipped.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Payloads<'a> {
     sa: Option<&'a [u8]>,
@@ -235,7 +236,7 @@ impl<'a> Payloads<'a> {
         Ok((require(self.ts_i, PayloadType::TS_I)?, require(self.ts_r, PayloadType::TS_R)?))
     }
 
-    /// Returns the first Notify payload of a type.
+    /// Returns the first Notify payload of this type in an IKE message.
     pub(crate) fn notify(&self, kind: NotifyType) -> Option<&Notify<'a>> {
         self.notifies.iter().find(|notify| notify.kind == kind)
     }
@@ -250,17 +251,17 @@ fn require<T>(payload: Option<T>, kind: PayloadType) -> Result<T, Malformed> {
     payload.ok_or(Malformed::Missing(kind.0))
 }
 
-/// An ordered list of payloads to send.
+/// An ordered list of IKE payloads to send.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Chain(Vec<(PayloadType, Vec<u8>)>);
 
 impl Chain {
-    /// Creates an empty chain.
+    /// Creates an empty list of IKE payloads.
     pub(crate) const fn new() -> Self {
         Self(Vec::new())
     }
 
-    /// Appends a payload.
+    /// Appends a payload to the list of IKE payloads to send.
     pub(crate) fn push(&mut self, kind: PayloadType, body: Vec<u8>) -> &mut Self {
         self.0.push((kind, body));
         self
@@ -271,17 +272,17 @@ impl Chain {
         self.push(PayloadType::NOTIFY, notify.emit())
     }
 
-    /// Returns the body of the first payload of a type.
+    /// Returns the body of the first payload of this type in a list of IKE payloads.
     pub(crate) fn body(&self, kind: PayloadType) -> Option<&[u8]> {
         self.0.iter().find(|(found, _)| *found == kind).map(|(_, body)| body.as_slice())
     }
 
-    /// Returns the type of the first payload.
+    /// Returns the type of the first payload in a list of IKE payloads.
     pub(crate) fn first(&self) -> PayloadType {
         self.0.first().map_or(PayloadType::NONE, |(kind, _)| *kind)
     }
 
-    /// Serializes all payloads.
+    /// Serializes a list of IKE payloads, each with its generic header.
     pub(crate) fn emit(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let next = self.0.iter().skip(1).map(|(kind, _)| *kind).chain([PayloadType::NONE]);
@@ -292,7 +293,7 @@ impl Chain {
         bytes
     }
 
-    /// Creates a chain with one notification.
+    /// Creates a list of IKE payloads that has only one Notify payload.
     pub(crate) fn of(notify: &Notify<'_>) -> Self {
         Self::single(PayloadType::NOTIFY, notify.emit())
     }
@@ -341,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_payloads_are_skipped_unless_critical() {
+    fn unknown_ike_payloads_are_skipped_unless_critical() {
         let mut unknown = Chain::new();
         unknown.push(PayloadType(200), vec![1, 2, 3]);
         let mut bytes = unknown.emit();

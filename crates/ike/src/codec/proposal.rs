@@ -2,7 +2,7 @@
 
 use super::{Cursor, Malformed, Writer};
 
-/// The maximum number of proposals in one payload. Clients offer only a few, and each costs a
+/// The maximum number of proposals in one SA payload. Clients offer only a few, and each costs a
 /// comparison with our list.
 const PROPOSALS_MAX: usize = 32;
 /// The maximum number of transforms in all proposals together. strongSwan's default has about 70.
@@ -18,7 +18,7 @@ const ATTRIBUTE_SHORT: u16 = 0x8000;
 /// The transform ID that stands for no algorithm.
 pub(crate) const NONE: u16 = 0;
 
-/// An IPsec protocol (RFC 7296 section 3.3.1).
+/// The protocol that a proposal negotiates an SA for, such as IKE or ESP (RFC 7296 section 3.3.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Ike,
@@ -71,7 +71,7 @@ pub(crate) struct Transform {
     pub(crate) kind: TransformType,
     /// The transform ID, whose meaning depends on the type.
     pub(crate) id: u16,
-    /// The Key Length attribute.
+    /// The key length in bits, if the transform has a Key Length attribute.
     pub(crate) key_bits: Option<u16>,
     /// Whether the transform has an unknown attribute, which makes it unacceptable (RFC 7296
     /// section 3.3.6).
@@ -113,17 +113,17 @@ impl Transform {
     }
 }
 
-/// A proposal, either offered in a request or chosen in a response.
+/// A proposal of an IKEv2 SA payload, either offered in a request or chosen in a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Proposal {
     /// The proposal number, starting at 1. A response repeats the number of the offer that it
     /// accepts.
     pub(crate) number: u8,
-    /// The protocol, or `None` if it is unknown.
+    /// The protocol that the proposal is for, such as IKE or ESP, or `None` if it is unknown.
     pub(crate) protocol: Option<Protocol>,
     /// The sender's SPI for the new SA. Empty in IKE_SA_INIT.
     pub(crate) spi: Vec<u8>,
-    /// The proposed algorithms.
+    /// The transforms (algorithms) of one proposal in an SA payload.
     pub(crate) transforms: Vec<Transform>,
 }
 
@@ -220,7 +220,7 @@ impl Proposal {
         writer.into_bytes()
     }
 
-    /// Returns the transforms of one type, except those with unknown attributes.
+    /// Returns a proposal's transforms of one type, except those with unknown attributes.
     pub(crate) fn of(&self, kind: TransformType) -> impl Iterator<Item = &Transform> {
         self.transforms.iter().filter(move |transform| transform.kind == kind && !transform.foreign)
     }
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn response_proposal_follows_the_transform_types_of_the_offer() {
+    fn ike_response_proposal_has_the_transform_types_of_the_peers_offer() {
         let [aes, integrity, group, esn] = [
             (TransformType::ENCR, 20, Some(256)),
             (TransformType::INTEG, NONE, None),

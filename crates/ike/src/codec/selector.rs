@@ -8,9 +8,9 @@ use super::{Cursor, Malformed, Writer};
 
 const TS_IPV4_ADDR_RANGE: u8 = 7;
 const TS_IPV6_ADDR_RANGE: u8 = 8;
-/// The length of an IPv4 selector including its header, in bytes.
+/// The length of an IPv4 traffic selector including its header, in bytes.
 const IPV4_LEN: u16 = 16;
-/// The length of an IPv6 selector including its header, in bytes.
+/// The length of an IPv6 traffic selector including its header, in bytes.
 const IPV6_LEN: u16 = 40;
 
 /// Parses the body of a Traffic Selector payload. Skips unknown selector types, so that they do not
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_of_unknown_types_are_skipped() {
+    fn traffic_selectors_of_unknown_types_are_skipped() {
         let mut bytes = emit_selectors(&[selector()]);
         bytes[0] = 2;
         bytes.extend_from_slice(&[9, 0, 0, 40]);
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_with_reversed_port_ranges_are_skipped_except_opaque() {
+    fn traffic_selectors_with_reversed_port_ranges_are_skipped_except_opaque() {
         let mut opaque = selector();
         opaque.ports = TrafficSelector::OPAQUE_PORT;
         let mut reversed = selector();

@@ -24,9 +24,9 @@ const NON_ESP_MARKER_LEN: usize = 4;
 pub(crate) struct Settings {
     pub(crate) config: IkeConfig,
     pub(crate) connection_index: ConnectionIndex,
-    /// The CAs and signature hash algorithms to announce in IKE_SA_INIT.
+    /// The trusted CAs and signature hash algorithms to announce in IKE_SA_INIT.
     pub(crate) announcement: Announcement,
-    /// The algorithms that the connections allow.
+    /// The IKE SA algorithm suites that the configured connections allow.
     pub(crate) suites: Suites,
     /// The index for looking up the local EAP users of [`IkeConfig::users`] by their normalized
     /// names.
@@ -61,12 +61,12 @@ impl Settings {
         unix_s.saturating_add(now.ms_since(at) / 1_000)
     }
 
-    /// Returns the connection with this name.
+    /// Returns the configured IKE connection with this name.
     pub(crate) fn connection(&self, name: &str) -> Option<&Connection> {
         self.config.connections.iter().find(|connection| connection.name == name)
     }
 
-    /// Returns the time at which a request that is sent now is first retransmitted.
+    /// Returns the time at which an IKE request that is sent now is first retransmitted.
     pub(crate) fn first_retransmission(&self, now: Nanos) -> Nanos {
         now.plus_ms(self.config.retransmit.wait_ms(0).unwrap_or_default())
     }
@@ -77,7 +77,7 @@ impl Settings {
         connection.map(|connection| connection.for_lease(&sa.lease))
     }
 
-    /// Returns the maximum size of an unfragmented message to a peer, in bytes.
+    /// Returns the maximum size of an unfragmented IKE message to a peer, in bytes.
     pub(crate) fn unfragmented_len(&self, local_port: u16, peer: IpAddr) -> usize {
         let marker = if local_port == 500 { 0 } else { NON_ESP_MARKER_LEN };
         let headers = if peer.is_ipv4() { IP_AND_UDP_LEN } else { IPV6_AND_UDP_LEN };

@@ -1,7 +1,7 @@
 //! Counters for IKE events and for the reasons why input was refused.
 
 holdfast_packet::counter_enum! {
-    /// The reason why a datagram, or a request in it, was dropped or refused.
+    /// The reason why an IKE datagram, or a request in it, was dropped or refused.
     pub enum Refusal {
         Malformed, "malformed", "The datagram is not a well-formed IKE message.";
         Version, "version", "The message has an IKE major version other than 2, such as IKEv1.";
@@ -59,7 +59,8 @@ holdfast_packet::counter_enum! {
     }
 }
 
-/// The event counts since the [`crate::Ike`] was created.
+/// The counts of IKE events, such as established SAs, rekeys and refusals, since the [`crate::Ike`]
+/// was created.
 #[derive(Clone, Debug, Default)]
 pub struct IkeCounters {
     refusals: RefusalCounts,
@@ -73,11 +74,11 @@ pub struct IkeCounters {
     pub child_rekeys: u64,
     /// IKE SAs rekeyed, by either side.
     pub ike_rekeys: u64,
-    /// Messages that told a peer that it is sending to an unknown SPI.
+    /// Messages that notified a peer that it is sending to an unknown SPI.
     pub disowned: u64,
-    /// Responses that were retransmitted because the request was retransmitted.
+    /// IKE responses that were retransmitted because the request was retransmitted.
     pub repeated_responses: u64,
-    /// Retransmissions of our own requests.
+    /// Retransmissions of our own IKE requests.
     pub retransmissions: u64,
 }
 
@@ -92,13 +93,13 @@ impl Default for RefusalCounts {
 }
 
 impl IkeCounters {
-    /// Returns how often `reason` occurred.
+    /// Returns the number of IKE messages that were dropped or refused for `reason`.
     #[must_use]
     pub fn refused(&self, reason: Refusal) -> u64 {
         self.refusals.0.get(reason as usize).copied().unwrap_or_default()
     }
 
-    /// Returns every reason with its count.
+    /// Returns every reason for dropping or refusing an IKE message, with its count.
     pub fn refusals(&self) -> impl Iterator<Item = (Refusal, u64)> + '_ {
         Refusal::ALL.iter().map(|reason| (*reason, self.refused(*reason)))
     }

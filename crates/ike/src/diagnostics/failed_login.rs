@@ -23,9 +23,10 @@ use crate::{IkeSpi, Refusal};
 /// The event that ends a peer's login before its IKE SA is established.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Ending<'a> {
-    /// The gateway refuses a request, whose payloads are given if they could be parsed.
+    /// The gateway refuses an IKE request of the login, whose payloads are given if they could be
+    /// parsed.
     Refused(Refusal, Option<&'a Payloads<'a>>),
-    /// EAP has failed.
+    /// The login ends because EAP authentication has failed.
     Eap(Failure),
     /// The client gives up with an INFORMATIONAL request, with or without AUTHENTICATION_FAILED.
     Left {

@@ -16,17 +16,17 @@ const REMARKS_MAX: usize = 4_096;
 /// The maximum length in bytes of a diagnostic text, which is a few terminal lines.
 const TEXT_LEN_MAX: usize = 300;
 
-/// The details of a refused request from a peer.
+/// The details of a peer's refused IKE request, for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusedPeer {
-    /// The peer's address and port.
+    /// The address and port of the peer whose IKE request was refused.
     pub peer: SocketAddr,
-    /// The identity that the peer claimed, if it got that far.
+    /// The IKE identity that the refused peer claimed, if it got that far.
     pub identity: Option<Identity>,
     /// The name of the connection that refused the peer. Several names are separated by commas, and
     /// the string is empty if no connection matched.
     pub connection: String,
-    /// The reason for the refusal.
+    /// The reason why the gateway refused the peer's IKE request.
     pub reason: Refusal,
     /// A description of what the refused peer offered, such as its proposals or traffic selectors.
     pub offered: String,
@@ -34,22 +34,25 @@ pub struct RefusedPeer {
     pub accepted: String,
 }
 
-/// An event about a peer that should be reported to the operator.
+/// A diagnostic event about an IKE peer, such as a refusal or a duplicate identity, that should be
+/// reported to the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remark {
-    /// A peer was refused.
+    /// The gateway refused a peer's IKE request, which should be reported to the operator.
     Refused(RefusedPeer),
     /// Two peers at different addresses use the same identity.
     DuplicateIdentity {
         /// The IKE identity that two peers at different addresses both use.
         identity: Identity,
-        /// The connection that both peers use.
+        /// The name of the connection on which two peers use the same IKE identity.
         connection: String,
-        /// The address of the existing peer.
+        /// The address of the peer that was already using this IKE identity.
         known: SocketAddr,
-        /// The address of the new peer.
+        /// The address of the peer that has just logged in with an IKE identity that is already in
+        /// use.
         new: SocketAddr,
-        /// Whether the new peer replaces the existing peer.
+        /// Whether the new login replaces the IKE SA of the peer that was already using the same
+        /// identity.
         replaces: bool,
     },
 }

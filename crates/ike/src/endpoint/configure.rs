@@ -14,7 +14,8 @@ use crate::policy::credentials::Announcement;
 use crate::policy::ike_suites::Suites;
 
 impl Ike {
-    /// Replaces the connections. Existing SAs use the new settings when they are rekeyed.
+    /// Replaces the configured IKE connections. Existing SAs use the new settings when they are
+    /// rekeyed.
     pub fn set_connections(&mut self, connections: Vec<Connection>) {
         self.settings.suites = Suites::of(&connections);
         self.settings.connection_index = ConnectionIndex::of(&connections);
@@ -30,13 +31,13 @@ impl Ike {
         self.settings.config.connections = connections;
     }
 
-    /// Sets the newest record format that every cluster member can read. The default is the newest
-    /// format.
+    /// Sets the newest IKE SA record format that every cluster member can read. The default is the
+    /// newest format.
     pub const fn set_record_format(&mut self, known: RecordFormat) {
         self.settings.record_format = known;
     }
 
-    /// Replaces the users and their password hashes. Users who are already connected stay
+    /// Replaces the local EAP users and their password hashes. Users who are already connected stay
     /// connected.
     pub fn set_users(&mut self, users: impl IntoIterator<Item = (String, PasswordHash)>) {
         let previous =

@@ -239,7 +239,7 @@ impl Ike {
         }
     }
 
-    /// Handles a protected message for an IKE SA that we are initiating.
+    /// Handles an encrypted response for an IKE SA that we are initiating.
     pub(super) fn handle_auth_response(&mut self, now: Nanos, message: Message<'_>) {
         let Message { datagram, header, .. } = message;
         let spi = IkeSpi(header.spi_i);

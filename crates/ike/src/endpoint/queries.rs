@@ -46,7 +46,7 @@ impl Ike {
         self.sas.of_child(spi).is_some_and(|sa| is_closing(sa, spi))
     }
 
-    /// Returns the event counters.
+    /// Returns the counters of IKE events, such as established SAs, rekeys and refused messages.
     #[must_use]
     pub const fn counters(&self) -> &IkeCounters {
         &self.out.counters
@@ -130,7 +130,7 @@ impl Ike {
         source.unwrap_or(Source::UNVERIFIED)
     }
 
-    /// Returns the current state of a connection.
+    /// Returns whether a configured connection has an IKE SA and Child SAs, or is being initiated.
     #[must_use]
     pub fn connection_state(&self, connection: &str) -> ConnectionState {
         let is_initiating = self.initiator.by_spi.values().any(|begun| begun.is_for(connection));
@@ -172,7 +172,7 @@ impl Ike {
         Some(DuplicateSas { keep: keep.local_spi, close: close.local_spi, count })
     }
 
-    /// Returns whether the peer of an IKE SA has been heard from after `since`.
+    /// Returns whether the peer of an IKE SA has shown a sign of life after `since`.
     #[must_use]
     pub fn has_heard_since(&self, ike: IkeSpi, since: Nanos) -> bool {
         self.sas.by_spi.get(&ike).is_some_and(|sa| sa.liveness.heard_at() > since)

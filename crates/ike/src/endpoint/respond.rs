@@ -19,7 +19,8 @@ use crate::sa::{IkeSa, IkeSaParams};
 use crate::{Ike, IkeSpi, Refusal};
 
 impl Ike {
-    /// Answers an IKE_AUTH request, or holds it while the peer's addresses cannot be decided yet.
+    /// Answers an IKE_AUTH request, or holds it while the peer's inner addresses cannot be decided
+    /// yet.
     pub(crate) fn answer_auth(&mut self, now: Nanos, request: Request) {
         let Request { datagram, header, first, content } = &request;
         let spi = IkeSpi(header.spi_r);

@@ -47,7 +47,7 @@ impl SignedOctets<'_> {
         self.prf.prf(key.as_bytes(), &[self.message, self.nonce, id.as_bytes(), self.intermediate])
     }
 
-    /// Returns the bytes that a signature covers.
+    /// Returns the bytes that the signature in an AUTH payload covers.
     pub(crate) fn whole(&self) -> Vec<u8> {
         let id = self.prf.prf(self.p.as_bytes(), &[self.id]);
         [self.message, self.nonce, id.as_bytes(), self.intermediate].concat()
@@ -63,7 +63,7 @@ pub(crate) fn auth_body(mac: &SecretBytes) -> Vec<u8> {
 pub(crate) type Refused = (NotifyType, Refusal);
 pub(crate) const FAILED: NotifyType = NotifyType::AUTHENTICATION_FAILED;
 
-/// A peer whose authentication has succeeded.
+/// A peer whose authentication in IKE_AUTH has succeeded.
 pub(crate) struct Accepted {
     pub(crate) authenticated: Authenticated,
     pub(crate) connection: Connection,
@@ -229,7 +229,7 @@ impl IkeSa {
 }
 
 impl Payloads<'_> {
-    /// Returns the identity in IDi, which nobody has verified.
+    /// Returns the identity in IDi, which has not been authenticated.
     pub(crate) fn claimed_identity(&self) -> Option<Identity> {
         self.id_i().and_then(Identity::parse).ok()
     }
@@ -260,7 +260,7 @@ impl HalfOpen {
         }
     }
 
-    /// Returns the IDr, CERT and AUTH payloads of our response.
+    /// Returns the IDr, CERT and AUTH payloads of our IKE_AUTH response.
     pub(crate) fn own_auth_payloads(
         &self,
         config: &IkeConfig,

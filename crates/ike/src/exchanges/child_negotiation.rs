@@ -55,7 +55,7 @@ impl ChildRefusal {
 /// A Child SA that we negotiated as the responder of the exchange.
 #[derive(Debug)]
 pub(crate) struct NegotiatedChild {
-    /// The accepted proposal for the response, still without our SPI.
+    /// The accepted Child SA proposal for the response, still without our SPI.
     answer: Proposal,
     pub(crate) suite: ChildSuite,
     outbound_spi: Spi,
@@ -165,8 +165,8 @@ impl IkeSa {
         })
     }
 
-    /// Chooses the mode and the selectors: the part of the requested traffic that the connection
-    /// allows and that no other peer holds.
+    /// Chooses a Child SA's mode (tunnel or transport) and traffic selectors: the part of the
+    /// requested traffic that the connection allows and that no other peer holds.
     fn agree_coverage(
         &self,
         cx: &mut SaContext<'_>,
@@ -301,7 +301,7 @@ impl IkeSa {
         out.step.removed.push(spi);
     }
 
-    /// Removes all Child SAs.
+    /// Removes all Child SAs of an IKE SA.
     pub(crate) fn remove_children(&mut self, out: &mut Outbox, sas: &mut SaTable) {
         for spi in self.children.keys().copied().collect::<Vec<_>>() {
             self.remove_child(out, sas, spi);

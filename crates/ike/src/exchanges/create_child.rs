@@ -110,8 +110,8 @@ impl IkeSa {
         Ok(())
     }
 
-    /// Returns whether a request must wait while the current holders of the requested addresses are
-    /// probed.
+    /// Returns whether a CREATE_CHILD_SA request must wait for liveness checks of the peers that
+    /// hold the requested inner addresses.
     fn child_waits(
         &mut self,
         cx: &mut SaContext<'_>,

@@ -36,10 +36,11 @@ use crate::{IkeSpi, Outcome, Refusal};
 /// The timeout for the peer's next IKE_AUTH request during an EAP login, in milliseconds. The
 /// timeout restarts in each round.
 const ROUND_MS: u64 = 30_000;
-/// The timeout for the next request, in milliseconds, while the user retypes a password.
+/// The timeout for the next IKE_AUTH request of an EAP login, in milliseconds, while the user
+/// retypes a password.
 const TYPING_MS: u64 = 180_000;
-/// The timeout for a query to an external server, in milliseconds, including its time in a queue.
-/// The caller answers every query sooner, so this limit applies only if an answer is lost.
+/// The timeout for a query to a RADIUS or EAP-TLS server, in milliseconds, including its time in a
+/// queue. The caller answers every query sooner, so this limit applies only if an answer is lost.
 const QUESTION_MS: u64 = 45_000;
 /// The query timeout for a RADIUS server that may be waiting for a second factor.
 const SECOND_FACTOR_MS: u64 = QUESTION_MS + 1_000 * TIMEOUT_S_MAX as u64;
@@ -66,21 +67,23 @@ pub(crate) struct EapLogin {
     /// The connection that the login is recorded under. The peer's final connection depends on the
     /// name that it authenticates as.
     pub(crate) connection: String,
-    /// The first payload type and the payloads of the first request, which say what the peer
-    /// requests once it is authenticated.
+    /// The first payload type and the payloads of an EAP login's first IKE_AUTH request, which say
+    /// what the peer requests once it is authenticated.
     pub(crate) first: (PayloadType, Vec<u8>),
-    /// The body of our IDr.
+    /// The body of the IDr payload that the gateway sent in an EAP login.
     pub(crate) id_r: Vec<u8>,
     /// The Message ID of the peer's next IKE_AUTH request.
     pub(crate) next: u32,
-    /// The fingerprint of the last answered request, for recognising its retransmissions.
+    /// The hash of the last answered IKE_AUTH request of an EAP login, for recognising its
+    /// retransmissions.
     pub(crate) request_fingerprint: Option<Fingerprint>,
     /// The last IKE_AUTH response of an EAP login, kept for retransmission.
     pub(crate) answer: Vec<Vec<u8>>,
     /// The destination of an IKE_AUTH response that is being delayed after a wrong password. Not
     /// replicated: after a failover the response is sent at once.
     pub(crate) withheld: Option<Path>,
-    /// The request that is waiting for a RADIUS server. Not replicated: the peer retransmits it.
+    /// The IKE_AUTH request that is waiting for a RADIUS server. Not replicated: the peer
+    /// retransmits it.
     pub(crate) waiting: Option<(Path, Header)>,
     /// Whether the failure of this login was already reported. Not replicated: a new owner (the
     /// active node after a failover) reports it again.
@@ -90,7 +93,7 @@ pub(crate) struct EapLogin {
 
 #[derive(Debug)]
 pub(crate) enum Stage {
-    /// EAP is in progress.
+    /// The peer's EAP conversation is still in progress.
     InProgress(Authenticator),
     /// EAP has succeeded, and the peer must now prove that it has the MSK.
     Succeeded(Box<Success>),
@@ -103,7 +106,8 @@ impl HalfOpen {
         self.eap.as_ref().map_or_else(|| self.auth_id(), |rounds| Some(rounds.next))
     }
 
-    /// Returns whether a request is still unanswered and is not waiting for an external server.
+    /// Returns whether an IKE_AUTH request is still unanswered and is not waiting for a RADIUS or
+    /// EAP-TLS server.
     pub(crate) fn awaits(&self, header: &Header) -> bool {
         let asks_elsewhere = self.eap.as_ref().is_some_and(|rounds| rounds.waiting.is_some());
         !asks_elsewhere && self.next_request() == Some(header.message_id)
@@ -194,7 +198,8 @@ impl Responder {
         Ok(None)
     }
 
-    /// Answers the first request: authenticates the gateway and starts EAP.
+    /// Answers the first IKE_AUTH request of an EAP login: authenticates the gateway and starts
+    /// EAP.
     fn first_round(
         &mut self,
         cx: &mut Context<'_>,
@@ -250,8 +255,9 @@ impl Responder {
         Ok(())
     }
 
-    /// Deletes the record of a login, which continues on this cluster member alone. The deletion is
-    /// committed before the login's next answer is sent, so no successor can reuse an IV.
+    /// Deletes the replicated record of an EAP login, which continues on this cluster member alone.
+    /// The deletion is committed before the login's next answer is sent, so no successor can reuse
+    /// an IV.
     fn stop_recording(&mut self, out: &mut Outbox, spi: IkeSpi) {
         if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.eap.as_mut()) {
             rounds.is_recorded = false;
@@ -318,7 +324,8 @@ impl Responder {
         }
     }
 
-    /// Sends a response after a delay of `wait_ms`, and restarts the timeout for the next request.
+    /// Sends an IKE_AUTH response of an EAP login after a delay of `wait_ms`, and restarts the
+    /// timeout for the next request.
     fn answer_round(
         &mut self,
         cx: &mut Context<'_>,
@@ -408,7 +415,7 @@ impl Connection {
 }
 
 impl Identity {
-    /// Returns the identity as a user would type it.
+    /// Returns the IKE identity as text, as a user would type it.
     pub(crate) fn plain(&self) -> String {
         match self {
             Self::Fqdn(name) | Self::Email(name) => name.clone(),

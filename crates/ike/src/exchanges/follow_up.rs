@@ -51,7 +51,7 @@ pub(crate) struct PendingIkeSa {
     pub(crate) suite: IkeSuite,
     pub(crate) nonce_i: Vec<u8>,
     pub(crate) nonce_r: Vec<u8>,
-    /// The secret of the first key exchange.
+    /// The Diffie-Hellman secret of an IKE SA rekey, which precedes the additional key exchange.
     pub(crate) shared: SecretBytes,
 }
 

@@ -48,7 +48,8 @@ pub(crate) struct PendingChildSa {
 pub(crate) struct ChildFollowUp {
     /// The parameters of our CREATE_CHILD_SA request for the Child SA.
     pub(crate) asked: ChildRekey,
-    /// The relevant payloads of the CREATE_CHILD_SA response, with the type of the first one.
+    /// The payloads of the CREATE_CHILD_SA response that are needed after the additional key
+    /// exchange, with the type of the first one.
     answer: (PayloadType, Vec<u8>),
     /// The private key for decapsulating the IKE_FOLLOWUP_KE response.
     key: KemKey,

@@ -98,8 +98,9 @@ impl Responder {
         self.choose_suite(cx, message, &request, source)
     }
 
-    /// Returns the source to charge for a request, or `None` if the request is refused. Under load
-    /// only a request with a valid cookie gets further.
+    /// Returns the sender whose share of the half-open IKE SAs an IKE_SA_INIT request uses, or
+    /// `None` if the request is refused. Under load only a request with a valid cookie gets
+    /// further.
     fn source_of_init(
         &mut self,
         cx: &mut Context<'_>,
@@ -147,7 +148,8 @@ impl Responder {
         }
     }
 
-    /// Chooses the algorithms and prepares the key exchange, or refuses the request.
+    /// Chooses an IKE SA's algorithms and prepares the key exchange, or refuses the IKE_SA_INIT
+    /// request.
     fn choose_suite(
         &mut self,
         cx: &mut Context<'_>,
@@ -259,8 +261,8 @@ impl Responder {
 }
 
 impl Outbox {
-    /// Sends a stateless error response, in which the responder's SPI is zero (RFC 7296 section
-    /// 2.6).
+    /// Sends a stateless IKE_SA_INIT error response, in which the responder's SPI is zero (RFC 7296
+    /// section 2.6).
     fn refuse_init(&mut self, message: Message<'_>, notify: &Notify<'_>) {
         let response = plain_message(&message.header.reply(), &Chain::of(notify));
         self.send(message.path(), &[response]);
@@ -269,15 +271,15 @@ impl Outbox {
 
 /// The inputs for the notifications in an IKE_SA_INIT message.
 pub(crate) struct InitExtras {
-    /// The source address and port.
+    /// The source address and port of an IKE_SA_INIT message, for its NAT detection hash.
     pub(crate) local: SocketAddr,
-    /// The destination address and port.
+    /// The destination address and port of an IKE_SA_INIT message, for its NAT detection hash.
     pub(crate) remote: SocketAddr,
     /// Whether to announce IKE fragmentation.
     pub(crate) fragmentation: bool,
     /// Whether to announce IKE_INTERMEDIATE exchanges.
     pub(crate) intermediate: bool,
-    /// The signature hash algorithms to announce.
+    /// The signature hash algorithms to announce in IKE_SA_INIT.
     pub(crate) hashes: Hashes,
 }
 
@@ -300,7 +302,7 @@ impl InitExtras {
     }
 }
 
-/// Builds an unencrypted message.
+/// Builds an unencrypted IKE message.
 pub(crate) fn plain_message(header: &Header, chain: &Chain) -> Vec<u8> {
     let body = chain.emit();
     let mut message = header.emit(chain.first().0, HEADER_LEN + body.len());
@@ -321,7 +323,7 @@ impl crate::IkeProposal {
     }
 }
 
-/// Returns a random nonce.
+/// Returns a random nonce for an IKE exchange.
 pub(crate) fn draw_nonce(random: &mut ChaCha20Rng) -> Vec<u8> {
     let mut nonce = vec![0; NONCE_LEN];
     random.fill_bytes(&mut nonce);

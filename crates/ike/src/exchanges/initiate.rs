@@ -44,8 +44,8 @@ use crate::sa::reassembly::Reassembly;
 use crate::sa::{Path, SaTable};
 use crate::{IkeSpi, Outcome, Refusal};
 
-/// The number of retransmissions of one request before the peer is considered unreachable, about 30
-/// seconds with the default schedule.
+/// The number of retransmissions of one handshake request before the peer is considered
+/// unreachable, about 30 seconds with the default schedule.
 pub(crate) const INITIATION_ATTEMPTS: u32 = 5;
 /// The time, in milliseconds, during which a peer may still establish an IKE SA that we abandoned.
 /// Peers discard an incomplete handshake after 30 seconds.
@@ -58,12 +58,13 @@ const INIT_RETRIES_MAX: u8 = 3;
 /// old IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitiateParams {
-    /// The name of the connection, which provides the keys, proposals and allowed selectors.
+    /// The name of the connection to initiate, which provides the keys, proposals and allowed
+    /// selectors.
     pub connection: String,
-    /// The source address, or `None` for the primary common address (cluster VIP) of the peer's IP
-    /// version.
+    /// The address to initiate an IKE SA from, or `None` for the primary cluster VIP of the peer's
+    /// IP version.
     pub local: Option<IpAddr>,
-    /// The local UDP port.
+    /// The local UDP port from which an IKE SA is initiated.
     pub local_port: u16,
     /// The peer's address and port, as translated by a NAT if there is one.
     pub peer: SocketAddr,
@@ -72,14 +73,14 @@ pub struct InitiateParams {
     pub identity: Option<Identity>,
     /// The traffic selectors of the first Child SA.
     pub selectors: Selectors,
-    /// The IKE SA to replace, if there is one.
+    /// The existing IKE SA that the newly initiated IKE SA is to replace, if there is one.
     pub replaces: Option<IkeSpi>,
 }
 
 /// The IKE SAs that we are initiating.
 #[derive(Debug, Default)]
 pub(crate) struct Initiator {
-    /// The initiations by local SPI.
+    /// The attempts to initiate an IKE SA that are in progress, by local SPI.
     pub(crate) by_spi: BTreeMap<IkeSpi, Initiation>,
     pub(crate) timers: BTreeSet<(Nanos, IkeSpi)>,
     /// The queued public-key operations for IKE SAs that we are initiating, at most one for each
@@ -289,7 +290,8 @@ impl Initiation {
         DirectionKeys::new(&auth.suite, &auth.keys, true).seal(&header, &chain, limit, &mut iv).ok()
     }
 
-    /// Releases the inbound SPI that an initiation reserved, and deletes its record.
+    /// Releases the inbound SPI that an attempt to initiate an IKE SA reserved, and deletes the
+    /// attempt's replicated record.
     pub(crate) fn release(&self, out: &mut Outbox, sas: &mut SaTable, spi: IkeSpi) {
         if let Stage::Auth(auth) = &self.stage {
             sas.child_owners.remove(&auth.inbound);
@@ -297,7 +299,7 @@ impl Initiation {
         }
     }
 
-    /// Ends an initiation and reports the reason to the caller.
+    /// Ends an attempt to initiate an IKE SA and reports the reason to the caller.
     pub(crate) fn give_up(self, out: &mut Outbox, sas: &mut SaTable, spi: IkeSpi, reason: Refusal) {
         out.counters.count(reason);
         self.release(out, sas, spi);
@@ -311,7 +313,7 @@ pub(crate) enum Stage {
     Auth(Box<Auth>),
 }
 
-/// The state of an initiation during IKE_SA_INIT.
+/// The state of an IKE SA that we are initiating, during IKE_SA_INIT.
 #[derive(Debug)]
 pub(crate) struct Init {
     nonce: Vec<u8>,
@@ -324,7 +326,7 @@ pub(crate) struct Init {
     pub(crate) refused: Option<Refusal>,
 }
 
-/// The state of an initiation during IKE_AUTH.
+/// The state of an IKE SA that we are initiating, during IKE_AUTH.
 #[derive(Debug)]
 pub(crate) struct Auth {
     pub(crate) spi_r: u64,
@@ -334,7 +336,7 @@ pub(crate) struct Auth {
     pub(crate) nonce_r: Vec<u8>,
     /// The IKE_SA_INIT response, which the responder's AUTH covers.
     pub(crate) response: Vec<u8>,
-    /// The inbound SPI offered for the Child SA.
+    /// The inbound SPI that our IKE_AUTH request offers for the first Child SA.
     pub(crate) inbound: Spi,
     pub(crate) nat: Nat,
     pub(crate) fragmentation: bool,
@@ -343,7 +345,7 @@ pub(crate) struct Auth {
     /// Whether our IKE_AUTH request is known to carry INITIAL_CONTACT. The flag is not replicated,
     /// so it is false after a failover.
     pub(crate) has_initial_contact: bool,
-    /// The exact bytes of the request, for retransmission.
+    /// The exact bytes of our IKE_AUTH request, for retransmission.
     pub(crate) messages: Vec<Vec<u8>>,
 }
 

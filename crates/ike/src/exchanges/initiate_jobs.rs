@@ -34,7 +34,7 @@ pub(crate) struct InitResults {
 /// A decrypted IKE_AUTH response.
 #[derive(Debug)]
 pub(crate) struct AuthResponse {
-    /// The datagram that completed the message.
+    /// The datagram that carried the IKE_AUTH response, or the fragment that completed it.
     pub(crate) datagram: Datagram,
     pub(crate) first: PayloadType,
     pub(crate) content: Vec<u8>,

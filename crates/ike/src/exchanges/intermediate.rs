@@ -136,7 +136,7 @@ pub(crate) fn updated_keys(
 #[derive(Debug, Default)]
 pub(crate) struct Intermediate {
     pub(crate) covered: IntAuth,
-    /// The fingerprint of the request, for recognising its retransmissions.
+    /// The hash of the IKE_INTERMEDIATE request, for recognising its retransmissions.
     request_fingerprint: Option<Fingerprint>,
     answer: Vec<Vec<u8>>,
 }

@@ -9,10 +9,10 @@ use crate::sa::encryption::DirectionKeys;
 use crate::sa::reassembly::{Fragment, Reassembly};
 use crate::{Datagram, Refusal};
 
-/// A received message.
+/// A received IKE message with its header, its payloads and the datagram that carried it.
 #[derive(Clone, Copy)]
 pub(crate) struct Message<'a> {
-    /// The datagram that carried the message, or its last fragment.
+    /// The datagram that carried the IKE message, or its last fragment.
     pub(crate) datagram: &'a Datagram,
     pub(crate) header: &'a Header,
     /// The unencrypted payloads of an IKE message, or the inner payloads once the message has been
@@ -21,7 +21,8 @@ pub(crate) struct Message<'a> {
 }
 
 impl Message<'_> {
-    /// Returns the path on which the message arrived, and on which it is answered.
+    /// Returns the UDP addresses and ports with which an IKE message arrived, and with which it is
+    /// answered.
     pub(crate) const fn path(self) -> Path {
         Path::of(self.datagram)
     }

@@ -21,7 +21,7 @@ use crate::{Outcome, Refusal};
 
 /// Milliseconds before retrying a rekey after a temporary failure (RFC 7296 section 2.25).
 pub(crate) const RETRY_TEMPORARY_MS: u64 = 10_000;
-/// Milliseconds before retrying a rekey after any other failure.
+/// Milliseconds before retrying a rekey after a failure that is not temporary.
 pub(crate) const RETRY_REFUSED_MS: u64 = 60_000;
 /// Milliseconds of repeated TEMPORARY_FAILURE responses after which the peer's IKE SA state is
 /// assumed to be out of sync with ours (RFC 7296 section 2.25: "several minutes").
@@ -30,7 +30,8 @@ const TEMPORARY_FAILURE_LIMIT_MS: u64 = 300_000;
 /// SA's group, the group that the peer asks for, and one more.
 const GROUP_RETRIES_MAX: u8 = 3;
 
-/// The record of failed rekeys that can make us close an IKE SA. A new Child SA resets the record.
+/// The history of failed rekeys, which can make us close an IKE SA. A new Child SA resets the
+/// history.
 #[derive(Debug, Default)]
 pub(crate) struct RekeyFailures {
     /// Whether a Child SA expired without a replacement. Cleared when another Child SA is
@@ -400,8 +401,9 @@ pub(crate) fn accepted_spi(suite: &ChildSuite, chosen: &[Proposal]) -> Result<Sp
     }
 }
 
-/// Returns the selectors in the peer's response. They are checked against the current policy, not
-/// against the old SA: a peer should not narrow them in a rekey, but doing so is harmless.
+/// Returns the traffic selectors in the peer's response to our Child SA request. They are checked
+/// against the current policy, not against the old SA: a peer should not narrow them in a rekey,
+/// but doing so is harmless.
 pub(crate) fn accepted_selectors(
     connection: &Connection,
     contents: &Payloads<'_>,

@@ -11,7 +11,7 @@ use crate::overload::cookie::CookieJar;
 use crate::overload::fairness::FairRate;
 use crate::sa::half_open::HalfOpenTable;
 
-/// The handshakes that peers have initiated, and the limits on unauthenticated peers.
+/// The IKE handshakes that peers have initiated, and the limits on unauthenticated peers.
 #[derive(Debug)]
 pub(crate) struct Responder {
     pub(crate) half_open: HalfOpenTable,

@@ -26,7 +26,7 @@ const KEEPALIVE_S: u64 = 20;
 pub(crate) const INFORMATIONAL: ExchangeType = ExchangeType::Informational;
 
 impl Pending {
-    /// Returns the exchange type of the request.
+    /// Returns the exchange type of our outstanding IKE request.
     pub(crate) const fn exchange(&self) -> ExchangeType {
         match self {
             Self::Liveness
@@ -56,8 +56,8 @@ impl IkeSa {
         self.pending()?.child_request().map(|asked| asked.inbound)
     }
 
-    /// Checks a request against the window and decrypts it. Returns its payloads if it is a new
-    /// request that must be [answered](Self::answer_request).
+    /// Checks an IKE request against the Message ID window and decrypts it. Returns its payloads if
+    /// it is a new request that must be [answered](Self::answer_request).
     pub(crate) fn accept_request(
         &mut self,
         cx: &mut SaContext<'_>,
@@ -113,7 +113,7 @@ impl IkeSa {
         Some(request)
     }
 
-    /// Answers a new, authenticated request.
+    /// Answers a new, authenticated request on an established IKE SA.
     pub(crate) fn answer_request(
         &mut self,
         cx: &mut SaContext<'_>,
@@ -189,7 +189,7 @@ impl IkeSa {
         Fate::Keep
     }
 
-    /// Sends the response to a new request, and keeps it for retransmission.
+    /// Sends the response to a new IKE request, and keeps it for retransmission.
     pub(crate) fn respond(&mut self, cx: &mut SaContext<'_>, message: Message<'_>, chain: &Chain) {
         if let Some(messages) =
             self.seal_and_send(cx, message.path(), &message.header.reply(), chain)
@@ -199,7 +199,7 @@ impl IkeSa {
         }
     }
 
-    /// Encrypts a message and sends it on `path`. Returns the bytes of its fragments.
+    /// Encrypts an IKE message and sends it on `path`. Returns the bytes of its fragments.
     pub(crate) fn seal_and_send(
         &mut self,
         cx: &mut SaContext<'_>,
@@ -216,7 +216,7 @@ impl IkeSa {
         Some(messages)
     }
 
-    /// Sends a request. No other request may be outstanding.
+    /// Sends an IKE request. No other request may be outstanding.
     pub(crate) fn send_request(
         &mut self,
         cx: &mut SaContext<'_>,
@@ -230,8 +230,8 @@ impl IkeSa {
         }
     }
 
-    /// Sends a request with this Message ID and makes it the outstanding one. Returns whether the
-    /// request could be encrypted.
+    /// Sends an IKE request with this Message ID and makes it the outstanding one. Returns whether
+    /// the request could be encrypted.
     pub(crate) fn transmit(
         &mut self,
         cx: &mut SaContext<'_>,
@@ -294,7 +294,7 @@ impl IkeSa {
         fate
     }
 
-    /// Processes the response to our outstanding request.
+    /// Processes the response to our outstanding IKE request.
     fn process_response(
         &mut self,
         cx: &mut SaContext<'_>,
@@ -327,7 +327,7 @@ impl IkeSa {
         Fate::Keep
     }
 
-    /// Sends the most urgent queued request, unless a request is outstanding.
+    /// Sends the most urgent queued IKE request, unless a request is outstanding.
     pub(crate) fn start_next(&mut self, cx: &mut SaContext<'_>) {
         // An IKE SA must be closed before its Message IDs wrap around (section 2.2).
         if self.window.is_exhausted() {
@@ -390,7 +390,7 @@ impl IkeSa {
         self.note_alive(cx.settings, cx.now);
     }
 
-    /// Retransmits the outstanding request, or gives up on the peer.
+    /// Retransmits the outstanding IKE request, or gives up on the peer.
     fn repeat_request(&mut self, cx: &mut SaContext<'_>) -> Fate {
         let Some(outstanding) = &mut self.outstanding else { return Fate::Keep };
         outstanding.attempt = outstanding.attempt.saturating_add(1);

@@ -29,12 +29,12 @@ pub struct SyncSupport {
 }
 
 impl SyncSupport {
-    /// No synchronization support.
+    /// Support for neither kind of RFC 6311 counter synchronization.
     pub const NONE: Self = Self { message_id: false, replay_counter: false };
     /// Support for both Message ID and replay counter synchronization.
     pub const BOTH: Self = Self { message_id: true, replay_counter: true };
 
-    /// Returns the capabilities that an IKE_AUTH message announces.
+    /// Returns the RFC 6311 synchronization capabilities that an IKE_AUTH message announces.
     pub(crate) fn announced(contents: &Payloads<'_>) -> Self {
         let says = |kind| contents.notify(kind).is_some();
         Self {
@@ -43,7 +43,7 @@ impl SyncSupport {
         }
     }
 
-    /// Appends the notifications that announce these capabilities.
+    /// Appends the notifications that announce these RFC 6311 synchronization capabilities.
     pub(crate) fn append(self, chain: &mut Chain) {
         if self.message_id {
             chain.notify(&Notify::new(NotifyType::IKEV2_MESSAGE_ID_SYNC_SUPPORTED, &[]));
@@ -53,8 +53,8 @@ impl SyncSupport {
         }
     }
 
-    /// Returns the capabilities that both sides have. A responder announces only what the initiator
-    /// announced.
+    /// Returns the RFC 6311 synchronization capabilities that both sides have. A responder
+    /// announces only what the initiator announced.
     pub(crate) const fn and(self, other: Self) -> Self {
         Self {
             message_id: self.message_id && other.message_id,
@@ -74,7 +74,7 @@ pub(crate) struct MessageIdSync {
 }
 
 impl MessageIdSync {
-    /// The encoded length in bytes.
+    /// The length in bytes of the data of an IKEV2_MESSAGE_ID_SYNC notification.
     pub(crate) const LEN: usize = 12;
 
     pub(crate) fn parse(data: &[u8]) -> Result<Self, Malformed> {
@@ -171,8 +171,8 @@ impl IkeSa {
         true
     }
 
-    /// Retries the synchronization immediately at the peer's new address, and restarts the
-    /// retransmission schedule.
+    /// Retries the RFC 6311 counter synchronization immediately at the peer's new address, and
+    /// restarts the retransmission schedule.
     pub(crate) fn repeat_sync_there(&mut self, cx: &mut SaContext<'_>) {
         if let Some(outstanding) =
             self.outstanding.as_mut().filter(|_| self.phase != Phase::Closing)
@@ -220,8 +220,8 @@ impl IkeSa {
         out.outcomes.push_back(Outcome::Synchronised { ike: self.local_spi, counters });
     }
 
-    /// Answers a synchronization request from a peer that is a cluster. Returns `None` if the
-    /// message is not such a request.
+    /// Answers an RFC 6311 synchronization request from a peer that is a cluster. Returns `None` if
+    /// the message is not such a request.
     pub(crate) fn answer_sync(
         &mut self,
         cx: &mut SaContext<'_>,

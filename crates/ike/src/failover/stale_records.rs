@@ -43,7 +43,8 @@ use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::sa::encryption::IvSource;
 use crate::sa::{IkeSa, Outstanding, Pending, SaTable};
 
-/// The state of our knowledge of the Message ID that the peer expects next.
+/// Whether the Message ID that the peer expects next is known, lost in a stale restore, or
+/// recovered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum MessageIdState {
     /// The IKE SA's record has the Message ID that the peer expects next.
@@ -60,7 +61,7 @@ pub(crate) enum MessageIdState {
 /// The state of the search for the Message ID that the peer expects.
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
-    /// The confidence in the Message IDs, which may be stale after a restore.
+    /// Whether an IKE SA's Message IDs can be trusted, because they may be stale after a restore.
     pub(crate) footing: MessageIdState,
     /// The number of Message IDs before the most likely ID at which the Message ID search starts.
     lead: u32,
@@ -143,7 +144,7 @@ fn last_of_round(sa: &IkeSa, attempt: u32) -> u32 {
 }
 
 impl IkeSa {
-    /// Prepares an IKE SA for use when its record may be stale.
+    /// Prepares a restored IKE SA for use when its replicated record may be out of date.
     pub(crate) fn mark_stale(&mut self, random: &mut ChaCha20Rng, sas: &mut SaTable) {
         self.iv_counter = random.next_u64();
         self.recovery.footing = MessageIdState::Unknown;

@@ -34,7 +34,8 @@ impl IkeSa {
 }
 
 impl SaTable {
-    /// Charges a peer for the key exchange that its CREATE_CHILD_SA request asks for.
+    /// Charges a peer's CPU rate limit for the key exchange that its CREATE_CHILD_SA request asks
+    /// for.
     pub(crate) fn charge_exchange(
         &mut self,
         now: Nanos,

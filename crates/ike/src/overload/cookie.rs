@@ -14,7 +14,7 @@ use crate::addressing::nat::address_bytes;
 /// with the previous secret are still accepted.
 const SECRET_MS: u64 = 60_000;
 
-/// The current and the previous cookie secret.
+/// The current and the previous secret from which IKE cookies are computed.
 #[derive(Debug)]
 pub(crate) struct CookieJar {
     version: u8,
@@ -58,7 +58,7 @@ impl CookieJar {
         [&[version], hash.as_bytes()].concat()
     }
 
-    /// Returns the cookie that this initiator must echo.
+    /// Returns the IKE_SA_INIT cookie that this initiator must echo.
     pub(crate) fn demand(&self, nonce: &[u8], from: SocketAddr, spi_i: u64) -> Vec<u8> {
         Self::compute(self.version, &self.current, nonce, from, spi_i)
     }

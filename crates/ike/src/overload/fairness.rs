@@ -43,11 +43,12 @@ enum Site {
 }
 
 impl Source {
-    /// All senders whose address may be spoofed. They share one account, so the real owner of an
-    /// address is never charged.
+    /// The rate-limiting account of all senders whose address may be spoofed. They share one
+    /// account, so the real owner of an address is never charged.
     pub const UNVERIFIED: Self = Self { site: Site::Unverified, network: 0 };
 
-    /// Returns the source of a sender that has shown that it receives packets at `address`.
+    /// Returns the rate-limiting account of a sender that has shown that it receives packets at
+    /// `address`.
     #[must_use]
     pub const fn verified(address: IpAddr) -> Self {
         let network = network_of(address);
@@ -55,14 +56,14 @@ impl Source {
         Self { site, network }
     }
 
-    /// Returns the source of an authenticated peer, given the hash of its identity. Devices that
-    /// share an identity are told apart by their addresses.
+    /// Returns the rate-limiting account of an authenticated peer, given the hash of its identity.
+    /// Devices that share an identity are told apart by their addresses.
     pub(crate) const fn peer(identity: u64, address: IpAddr) -> Self {
         Self { site: Site::Peer(identity), network: network_of(address) }
     }
 }
 
-/// Returns an IPv4 address, or the /64 of an IPv6 address.
+/// Returns the network by which a sender is rate-limited: its IPv4 address or its IPv6 /64.
 const fn network_of(address: IpAddr) -> u64 {
     match address {
         IpAddr::V4(address) => address.to_bits() as u64,

@@ -22,10 +22,11 @@ use crate::exchanges::responder::Responder;
 use crate::sa::half_open::Request;
 use crate::{IkeSpi, Refusal};
 
-/// The estimated cost of a signature, and of checking one certificate, in the unit of [`cost_of`].
+/// The estimated CPU cost of a signature, and of checking one certificate, in the unit of
+/// [`cost_of`].
 const SIGNATURE_COST: u32 = 10;
 
-/// Returns the estimated cost of a key exchange. One unit is about 100 µs.
+/// Returns the estimated CPU cost of a key exchange. One unit is about 100 µs.
 pub(crate) const fn cost_of(group: Group) -> u32 {
     match group {
         Group::Curve25519 => 1,
@@ -46,7 +47,7 @@ pub struct Job {
     pub(crate) work: Box<Work>,
 }
 
-/// The result of a [`Job`], for [`Ike::job_done`](crate::Ike::job_done).
+/// The result of a public-key operation ([`Job`]), for [`Ike::job_done`](crate::Ike::job_done).
 #[derive(Debug)]
 pub struct JobResult {
     pub(crate) ike: IkeSpi,
@@ -56,9 +57,9 @@ pub struct JobResult {
 
 #[derive(Debug)]
 pub(crate) enum Work {
-    /// The key exchange of IKE_SA_INIT.
+    /// The Diffie-Hellman computation of IKE_SA_INIT.
     Agree { private: Arc<PrivateKey>, public: Vec<u8> },
-    /// The key exchange of IKE_INTERMEDIATE.
+    /// The key encapsulation for the additional key exchange of IKE_INTERMEDIATE.
     Encapsulate { kem: Kem, public: Vec<u8>, seed: SecretBytes },
     /// The check of the peer's certificate path, revocation status and signature.
     Verify {
@@ -84,7 +85,7 @@ pub(crate) enum Output {
     Signed(Signature),
 }
 
-/// Our signature, and the inputs that it is valid for.
+/// The signature for our AUTH payload, and the inputs that it is valid for.
 #[derive(Debug)]
 pub(crate) struct Signature {
     pub(crate) credential: Arc<Credential>,
@@ -92,10 +93,11 @@ pub(crate) struct Signature {
     pub(crate) auth: Option<AuthData>,
 }
 
-/// The public-key job state of one half-open IKE SA.
+/// The request of a half-open IKE SA that waits for a public-key operation, and the cached results
+/// of such operations.
 #[derive(Debug, Default)]
 pub(crate) struct Computed {
-    /// The request that waits for a public-key job.
+    /// The IKE handshake request that waits for a public-key operation to finish.
     pub(crate) waiting: Option<Request>,
     /// The plaintext of the IKE_AUTH request for which the cached certificate checks and signature
     /// were computed.

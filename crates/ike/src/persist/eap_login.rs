@@ -99,7 +99,8 @@ pub fn user_of(record: &[u8]) -> Option<String> {
 }
 
 impl RecordReader<'_> {
-    /// Reads an EAP login. The local address is left unspecified if it is the first cluster VIP.
+    /// Reads an unfinished EAP login from its replicated record. The local address is left
+    /// unspecified if it is the first cluster VIP.
     pub(crate) fn rounds(&mut self, spi_r: IkeSpi) -> Read<HalfOpen> {
         let until = self.now.plus_ms(self.cursor.u64()?);
         let mut half_open = HalfOpen {

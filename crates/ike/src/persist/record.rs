@@ -67,7 +67,8 @@ const IPV6_FOLLOWS: (Ipv4Addr, Ipv4Addr) = (Ipv4Addr::BROADCAST, Ipv4Addr::UNSPE
 /// A marker in place of an IPv4 host address, meaning that an IPv6 address follows. No host has
 /// this address.
 const IPV6_HOST_FOLLOWS: Ipv4Addr = Ipv4Addr::BROADCAST;
-/// The maximum number of items in any list of a record, far more than a real IKE SA has.
+/// The maximum number of items in any list of a serialized IKE SA record, far more than a real IKE
+/// SA has.
 const ITEMS_MAX: u32 = 4096;
 
 pub(crate) type Read<T> = Result<T, Malformed>;
@@ -155,14 +156,15 @@ pub(crate) fn decode(now: Nanos, spi: IkeSpi, bytes: &[u8]) -> Result<Record, &'
     Ok(record)
 }
 
-/// The content of a decoded record.
+/// The content of a decoded IKE SA record: an established SA, an SA being initiated or an EAP
+/// login.
 #[derive(Debug)]
 pub(crate) enum Record {
-    /// An established IKE SA.
+    /// The decoded record holds an established IKE SA.
     Sa(Box<IkeSa>),
-    /// An IKE SA that we are initiating.
+    /// The decoded record holds an IKE SA that we are initiating.
     Initiation(Box<Initiation>),
-    /// A half-open IKE SA whose peer is authenticating with EAP.
+    /// The decoded record holds a half-open IKE SA whose peer is authenticating with EAP.
     EapLogin(Box<HalfOpen>),
 }
 
@@ -178,8 +180,8 @@ pub(crate) const KIND_SA: u8 = 0;
 pub(crate) const KIND_INITIATION: u8 = 1;
 pub(crate) const KIND_EAP: u8 = 2;
 
-/// Returns an upper bound for the record size, so that the buffer never reallocates and leaves
-/// copies of keys in freed memory.
+/// Returns an upper bound for the size of a serialized IKE SA, so that the buffer never reallocates
+/// and leaves copies of keys in freed memory.
 fn size_estimate(sa: &IkeSa) -> usize {
     let messages = |messages: &[Vec<u8>]| messages.iter().map(|m| m.len() + 8).sum::<usize>();
     let outstanding = sa.outstanding.as_ref().map_or(0, |o| messages(&o.messages));
@@ -208,7 +210,8 @@ impl RecordWriter {
         }
     }
 
-    /// Writes an optional field of a record: a presence flag, and then the value if there is one.
+    /// Writes an optional field of an IKE SA record: a presence flag, and then the value if there
+    /// is one.
     pub(crate) fn optional<T>(&mut self, value: Option<T>, write: impl FnOnce(&mut Self, T)) {
         self.writer.u8(value.is_some().into());
         if let Some(value) = value {
@@ -382,7 +385,8 @@ impl RecordWriter {
         self.collision(collision.as_ref().map(|it| (it.made.get().into(), &it.lowest)));
     }
 
-    /// Writes the RFC 6311 state, which was added in format 2.
+    /// Writes the RFC 6311 synchronization state to an IKE SA record. The state was added in format
+    /// 2.
     fn sa_end(&mut self, sa: &IkeSa) {
         self.writer.u8(sa.sync.message_id.into()).u8(sa.sync.replay_counter.into());
         match sa.sync_seen {
@@ -523,7 +527,8 @@ impl<'a> RecordReader<'a> {
         Ok(())
     }
 
-    /// Reads the peer's SPI, the original initiator flag and the peer's identity.
+    /// Reads the peer's SPI, the original initiator flag and the peer's identity from an IKE SA
+    /// record.
     pub(crate) fn peer(&mut self) -> Read<((u64, bool), Identity)> {
         Ok(((self.cursor.u64()?, self.flag()?), Identity::parse(self.bytes()?)?))
     }
@@ -763,7 +768,8 @@ impl<'a> RecordReader<'a> {
     }
 }
 
-/// Rebuilds the previous owner's queued tasks from the lifecycle states of the SAs.
+/// Rebuilds the queue of IKE requests that the previous active node still had to send, from the
+/// lifecycle states of the restored SAs.
 fn resume_tasks(sa: &mut IkeSa) {
     // A rekey without any Child SA means that the old SA expired during the rekey.
     if sa.pending().and_then(Pending::child_request).is_some() && sa.children.is_empty() {

@@ -1,9 +1,9 @@
 //! Access control: decides which connection a peer gets, and whether it may keep it (invariant 7).
 //!
 //! ```text
-//!   login:   AUTH or EAP-Success --+                  +--> a connection, recorded with the evidence
+//!   login:   AUTH or EAP-Success --+                  +--> a connection, stored with the evidence
 //!                                  +--> Rules::choose +
-//!   review:  recorded evidence ----+                  +--> the SA stays, changes connection or ends
+//!   review:  recorded evidence ----+                  +--> SA stays, changes connection or ends
 //! ```
 //!
 //! A review depends on the record and the configuration alone. It reads no clock and does no

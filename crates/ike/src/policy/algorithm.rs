@@ -101,20 +101,20 @@ const fn integrity_id(integrity: IntegrityAlgorithm) -> u16 {
 /// The algorithms of one IKE SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IkeSuite {
-    /// The encryption algorithm.
+    /// The algorithm that encrypts the messages of an IKE SA.
     pub encryption: IkeEncryption,
-    /// The integrity algorithm, or `None` with an AEAD.
+    /// The integrity algorithm of an IKE SA, or `None` with an AEAD.
     pub integrity: Option<IntegrityAlgorithm>,
     /// The pseudorandom function (PRF) for key derivation.
     pub prf: PrfAlgorithm,
-    /// The Diffie-Hellman group.
+    /// The Diffie-Hellman group of an IKE SA.
     pub group: Group,
     /// The additional key exchange that follows Diffie-Hellman, if there is one (RFC 9370).
     pub additional: Option<Kem>,
 }
 
 impl IkeSuite {
-    /// Returns a proposal that offers or accepts exactly this suite.
+    /// Returns a proposal that offers or accepts exactly these IKE SA algorithms.
     pub(crate) fn proposal(&self, number: u8, spi: Vec<u8>) -> Proposal {
         let of = |kind, id| Transform::new(kind, id, None);
         let mut transforms = vec![self.encryption.transform()];
@@ -125,7 +125,7 @@ impl IkeSuite {
         Proposal { number, protocol: Some(Protocol::Ike), spi, transforms }
     }
 
-    /// Returns whether `offer` allows this suite.
+    /// Returns whether the proposal `offer` allows these IKE SA algorithms.
     pub(crate) fn is_in(&self, offer: &Proposal) -> bool {
         let has = |kind, id| offer.transforms.contains(&Transform::new(kind, id, None));
         offer.protocol == Some(Protocol::Ike)
@@ -142,20 +142,21 @@ impl IkeSuite {
 /// preference.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IkeProposal {
-    /// Encryption algorithms. AEAD and non-AEAD algorithms cannot be mixed.
+    /// The encryption algorithms that an IKE proposal allows. AEAD and non-AEAD algorithms cannot
+    /// be mixed.
     pub encryption: Vec<IkeEncryption>,
-    /// Integrity algorithms; empty with AEAD.
+    /// The integrity algorithms that an IKE proposal allows; empty with AEAD.
     pub integrity: Vec<IntegrityAlgorithm>,
-    /// Pseudorandom functions.
+    /// The pseudorandom functions (PRFs) that an IKE proposal allows.
     pub prf: Vec<PrfAlgorithm>,
-    /// Diffie-Hellman groups.
+    /// The Diffie-Hellman groups that an IKE proposal allows.
     pub groups: Vec<Group>,
     /// Additional key exchanges (RFC 9370). A `None` entry makes the additional exchange optional.
     pub additional: Vec<Option<Kem>>,
 }
 
 impl IkeProposal {
-    /// Returns the default proposals: AES-GCM first, then AES-CBC with HMAC-SHA2.
+    /// Returns the default IKE proposals: AES-GCM first, then AES-CBC with HMAC-SHA2.
     #[must_use]
     pub fn defaults() -> Vec<Self> {
         let gcm = [AeadAlgorithm::Aes256Gcm16, AeadAlgorithm::Aes128Gcm16];
@@ -178,7 +179,7 @@ impl IkeProposal {
         vec![gcm, cbc]
     }
 
-    /// Returns whether some suite is allowed by both proposals.
+    /// Returns whether two IKE proposals have a combination of algorithms in common.
     #[must_use]
     pub fn intersects(&self, other: &Self) -> bool {
         fn share<T: PartialEq>(own: &[T], other: &[T]) -> bool {
@@ -221,8 +222,8 @@ impl IkeProposal {
         Proposal { number, protocol: Some(Protocol::Ike), spi, transforms }
     }
 
-    /// Chooses an allowed suite from one offer. Prefers the group of the KE payload, because
-    /// another group would cost a round trip.
+    /// Chooses allowed IKE SA algorithms from one of the peer's proposals. Prefers the group of the
+    /// KE payload, because another group would cost a round trip.
     fn choose(&self, offer: &Proposal, ke_group: u16) -> Option<IkeSuite> {
         if offer.protocol != Some(Protocol::Ike) || !only_known_types(offer, IKE_TYPES) {
             return None;
@@ -288,7 +289,7 @@ pub(crate) fn choose_ike(
 /// Whether extended (64-bit) sequence numbers are negotiated (RFC 4303 section 2.2.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EsnPolicy {
-    /// Use only 32-bit sequence numbers.
+    /// Use only 32-bit ESP sequence numbers.
     Never,
     /// Use 64-bit sequence numbers if the peer offers them.
     #[default]
@@ -309,12 +310,12 @@ pub(crate) struct ChildSuite {
 }
 
 impl ChildSuite {
-    /// Creates a suite without a key exchange, as used in IKE_AUTH.
+    /// Creates a set of Child SA algorithms without a key exchange, as used in IKE_AUTH.
     pub(crate) const fn plain(cipher: AeadAlgorithm, esn: bool) -> Self {
         Self { cipher, esn, group: None, additional: None }
     }
 
-    /// Returns a proposal that offers or accepts exactly this suite.
+    /// Returns a proposal that offers or accepts exactly these Child SA algorithms.
     pub(crate) fn proposal(&self, number: u8, spi: Vec<u8>) -> Proposal {
         let of = |kind, id| Transform::new(kind, id, None);
         let mut transforms = vec![aead_transform(self.cipher)];
@@ -325,7 +326,8 @@ impl ChildSuite {
         Proposal { number, protocol: Some(Protocol::Esp), spi, transforms }
     }
 
-    /// Returns a proposal that offers this suite, with `groups` as alternatives to its own group.
+    /// Returns a proposal that offers these Child SA algorithms, with `groups` as alternatives to
+    /// their own Diffie-Hellman group.
     pub(crate) fn offer(&self, number: u8, spi: Vec<u8>, groups: &[Group]) -> Proposal {
         let mut proposal = self.proposal(number, spi);
         let others = groups.iter().filter(|group| self.group != Some(**group));
@@ -341,8 +343,8 @@ impl ChildSuite {
 /// preference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EspProposal {
-    /// Ciphers. AES-GMAC, which does not encrypt (RFC 4543), is used only if it is listed here
-    /// explicitly.
+    /// The ciphers that an ESP proposal allows. AES-GMAC, which does not encrypt (RFC 4543), is
+    /// used only if it is listed here explicitly.
     pub ciphers: Vec<AeadAlgorithm>,
     /// The Diffie-Hellman groups for PFS when rekeying. An empty list does not require PFS, but
     /// allows the groups in [`Connection::rekey_groups`](crate::Connection::rekey_groups).
@@ -352,8 +354,8 @@ pub struct EspProposal {
 }
 
 impl EspProposal {
-    /// Returns the default proposals: AES-GCM first, then AES-CBC with HMAC-SHA2-256, which every
-    /// implementation supports (RFC 8221 sections 5 and 6).
+    /// Returns the default ESP proposals: AES-GCM first, then AES-CBC with HMAC-SHA2-256, which
+    /// every implementation supports (RFC 8221 sections 5 and 6).
     #[must_use]
     pub fn defaults() -> Vec<Self> {
         let integrity = IntegrityAlgorithm::HmacSha256_128;
@@ -436,7 +438,7 @@ pub(crate) struct ChildRequest<'a> {
     /// The group of the KE payload. It is `Some(0)` in a CREATE_CHILD_SA without a KE payload, and
     /// `None` in IKE_AUTH.
     pub(crate) ke_group: Option<u16>,
-    /// The groups that are allowed if our proposal names none.
+    /// The Diffie-Hellman groups that are allowed for a Child SA if our ESP proposal names none.
     pub(crate) groups: &'a [Group],
 }
 

@@ -32,7 +32,8 @@ impl Start {
     /// All conditions under which the gateway can initiate a connection.
     pub const ALL: [Self; 3] = [Self::Never, Self::OnTraffic, Self::Now];
 
-    /// Returns the name used in the configuration and in API responses.
+    /// Returns the keyword for when a connection is initiated, as used in the configuration and in
+    /// API responses.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -43,7 +44,8 @@ impl Start {
     }
 }
 
-/// The current state of a connection.
+/// The status of a configured connection: whether it has an IKE SA and Child SAs, or is being
+/// initiated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConnectionState {
     /// An established IKE SA of the connection whose peer is responsive, if there is one.
@@ -84,8 +86,8 @@ impl SaContext<'_> {
     }
 }
 
-/// Returns the index key for a peer identity and a connection. The key is a hash, so collisions are
-/// possible.
+/// Returns the key under which IKE SAs are indexed for a peer identity and a connection. The key is
+/// a hash, so collisions are possible.
 pub(crate) fn peer_hash(identity: &Identity, connection: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     (identity, connection).hash(&mut hasher);
@@ -93,13 +95,13 @@ pub(crate) fn peer_hash(identity: &Identity, connection: &str) -> u64 {
 }
 
 impl IkeSa {
-    /// Returns whether the outstanding request has been retransmitted at least `UNANSWERED_MAX`
+    /// Returns whether the outstanding IKE request has been retransmitted at least `UNANSWERED_MAX`
     /// times.
     pub(crate) fn is_unanswered(&self) -> bool {
         self.outstanding.as_ref().is_some_and(|asked| asked.attempt >= UNANSWERED_MAX)
     }
 
-    /// Returns whether `other` has the same peer identity and address.
+    /// Returns whether the IKE SA `other` has the same peer identity and address.
     pub(crate) fn has_same_peer(&self, other: &Self) -> bool {
         self.authenticated.identity() == other.authenticated.identity()
             && self.path.remote.ip() == other.path.remote.ip()

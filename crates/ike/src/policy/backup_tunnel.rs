@@ -14,7 +14,8 @@ use crate::sa::{IkeSa, Phase, SaTable};
 const ASKED_AFTER: u32 = 3;
 
 impl Connection {
-    /// Returns whether both connections lead to the same network with different metrics.
+    /// Returns whether both connections are tunnels to the same remote network with different route
+    /// metrics.
     pub(crate) fn is_alternative_to(&self, other: &Self) -> bool {
         self.metric != other.metric && self.remote_ts == other.remote_ts
     }
@@ -60,7 +61,8 @@ impl IkeSa {
 }
 
 impl Settings {
-    /// Returns whether another connection leads to the same network with another metric.
+    /// Returns whether another connection is a tunnel to the same remote network with another route
+    /// metric.
     pub(crate) fn has_alternative_tunnels(&self, connection: &Connection) -> bool {
         self.config.connections.iter().any(|other| other.is_alternative_to(connection))
     }

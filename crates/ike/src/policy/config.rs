@@ -24,7 +24,7 @@ use crate::sa::Path;
 /// with the policy for its Child SAs.
 #[derive(Clone, Debug)]
 pub struct Connection {
-    /// The name that the operator gave the connection.
+    /// The name that the operator gave the IKE connection in the configuration.
     pub name: String,
     /// The identity, or the pattern of identities, that may use the connection; `None` admits every
     /// identity.
@@ -33,14 +33,14 @@ pub struct Connection {
     /// level 15), if that differs from `remote_identity`. Until the cluster reaches that level, the
     /// connection admits exactly this identity.
     pub previous_remote_id: Option<Identity>,
-    /// The gateway's authentication method.
+    /// The method by which the gateway authenticates itself to this connection's peers.
     pub local_auth: LocalAuth,
-    /// The peer's authentication method.
+    /// The method by which this connection's peers must authenticate.
     pub remote_auth: RemoteAuth,
     /// The pre-shared key, for each side that authenticates with one. Empty if neither side does.
     pub psk: SecretBytes,
-    /// Alternative keys that a peer may use, because the configured text can be interpreted in
-    /// several ways.
+    /// Alternative pre-shared keys that a peer may use, because the configured text can be
+    /// interpreted in several ways.
     pub other_keys: Vec<OtherKey>,
     /// The local traffic selectors: the networks that peers may reach.
     pub local_ts: Vec<TrafficSelector>,
@@ -82,12 +82,13 @@ pub struct Connection {
     pub liveness_s: Option<u32>,
     /// Size of the anti-replay window of Child SAs, in packets.
     pub replay_window: u32,
-    /// The policy that a new owner applies to the SAs after a failover.
+    /// The way in which the new active node resumes this connection's SAs after a failover, such as
+    /// by rekeying them or by synchronizing their counters.
     pub policy: TakeoverPolicy,
     /// The handling of a peer's other IKE SAs when it sends INITIAL_CONTACT.
     pub unique: Unique,
-    /// The only common address (cluster VIP) at which this connection accepts peers and from which
-    /// it is initiated. `None` allows all common addresses.
+    /// The only cluster VIP at which this connection accepts peers and from which it is initiated.
+    /// `None` allows all VIPs.
     pub common: Option<IpAddr>,
     /// The peer's addresses, which are tried in order when the gateway initiates.
     pub remote_addresses: Vec<IpAddr>,
@@ -99,7 +100,8 @@ pub struct Connection {
     /// Whether the gateway requests one Child SA for each pair of a local and a remote selector, as
     /// many site-to-site devices require, instead of one Child SA with all selectors.
     pub per_subnet_pair: bool,
-    /// The limits on the rate and the worker share of each Child SA, which the datapath enforces.
+    /// The limits on each Child SA's traffic rate and share of a worker, which the datapath
+    /// enforces.
     pub limits: Limits,
 }
 
@@ -149,7 +151,8 @@ impl TakeoverPolicy {
     /// All policies for handling inherited SAs after a failover.
     pub const ALL: [Self; 4] = [Self::Renew, Self::Sync, Self::Strict, Self::Reestablish];
 
-    /// Returns the name used in the configuration and in API responses.
+    /// Returns the keyword for this way of handling SAs after a failover, as used in the
+    /// configuration and in API responses.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -161,12 +164,12 @@ impl TakeoverPolicy {
     }
 }
 
-/// The retransmission schedule for unanswered requests, with exponential backoff (RFC 7296 section
-/// 2.4).
+/// The retransmission schedule for unanswered IKE requests, with exponential backoff (RFC 7296
+/// section 2.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetransmitSchedule {
-    /// The timeout before the first retransmission, in milliseconds. It doubles with each
-    /// retransmission.
+    /// The timeout before the first retransmission of an IKE request, in milliseconds. It doubles
+    /// with each retransmission.
     pub first_ms: u32,
     /// The maximum timeout between two retransmissions of an IKE request, in milliseconds.
     pub longest_ms: u32,
@@ -182,7 +185,8 @@ impl Default for RetransmitSchedule {
     }
 }
 
-/// The maximum number of attempts that count towards the total timeout of a schedule.
+/// The maximum number of IKE retransmissions that are counted when the total timeout of a request
+/// is computed.
 const ATTEMPTS_COUNTED: u32 = 64;
 
 impl RetransmitSchedule {
@@ -197,8 +201,8 @@ impl RetransmitSchedule {
         Some(wait.min(self.longest_ms.into()).max(1))
     }
 
-    /// Returns the total timeout in milliseconds, from the first transmission to the end of the
-    /// last wait.
+    /// Returns the total timeout of an IKE request in milliseconds, from the first transmission to
+    /// the end of the last wait.
     pub(crate) fn total_timeout_ms(&self) -> u64 {
         (0..=self.attempts.min(ATTEMPTS_COUNTED)).filter_map(|attempt| self.wait_ms(attempt)).sum()
     }
@@ -225,8 +229,8 @@ pub struct IkeConfig {
     /// the identity that the peer requests is preferred. Otherwise the first suitable certificate
     /// is used.
     pub credentials: Vec<Arc<Credential>>,
-    /// The connections. A peer gets the most specific connection that it authenticates for, or the
-    /// first of several equally specific ones.
+    /// The configured IKE connections. A peer gets the most specific connection that it
+    /// authenticates for, or the first of several equally specific ones.
     pub connections: Vec<Connection>,
     /// The password hashes of EAP users, by user name.
     pub users: BTreeMap<String, PasswordHash>,
@@ -248,12 +252,12 @@ pub struct IkeConfig {
     /// [`crate::RSS_KEY`]. Child SAs of these kinds are placed on that worker, and all others are
     /// spread evenly.
     pub hashed_esp: crate::EspKinds,
-    /// The retransmission schedule for unanswered requests.
+    /// The retransmission schedule for unanswered IKE requests.
     pub retransmit: RetransmitSchedule,
 }
 
 impl IkeConfig {
-    /// Creates a configuration with default settings and no connections.
+    /// Creates an IKE endpoint configuration with default settings and no connections.
     #[must_use]
     pub fn new(local: Ipv4Addr, local_identity: Identity) -> Self {
         Self {
@@ -297,7 +301,7 @@ impl IkeConfig {
         }
     }
 
-    /// Returns the local address and port of a path.
+    /// Returns the local address and port that an IKE SA with these UDP endpoints uses.
     pub(crate) fn local_end(&self, path: Path) -> SocketAddr {
         let common = || self.address_towards(path.remote.ip());
         SocketAddr::new(path.local.unwrap_or_else(common), path.local_port)
@@ -316,8 +320,8 @@ impl IkeConfig {
 }
 
 impl Connection {
-    /// Returns every key that a peer may use, with a description of its interpretation. Keys are
-    /// numbered from 0 in this order.
+    /// Returns every pre-shared key that a peer may use, with a description of its interpretation.
+    /// Keys are numbered from 0 in this order.
     pub(crate) fn keys(&self) -> impl Iterator<Item = (&SecretBytes, &'static str)> {
         let others = self.other_keys.iter().map(|other| (&other.psk, other.reading));
         std::iter::once((&self.psk, "as it is written")).chain(others)

@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!   IKE_SA_INIT   both sides announce their signature hash algorithms; we list our trusted CAs
-//!   IKE_AUTH      peer:     IDi, CERT..., AUTH --> PeerProof --Authenticated::verify--> Authenticated
-//!                 gateway:  the certificate for the requested identity --> IDr, CERT..., AUTH
+//!   IKE_AUTH      peer:     IDi, CERT..., AUTH -> PeerProof -Authenticated::verify-> Authenticated
+//!                 gateway:  the certificate for the requested identity -> IDr, CERT..., AUTH
 //! ```
 //!
 //! Each side of a connection has its own method: the gateway may present a certificate to peers
@@ -51,12 +51,13 @@ pub enum RemoteAuth {
     /// Peers authenticate with the connection's pre-shared key.
     #[default]
     Psk,
-    /// A certificate that one of these CAs issued and that contains the peer's identity.
+    /// Peers authenticate with a certificate that one of these CAs issued and that contains the
+    /// peer's identity.
     Certificate(Arc<Trust>),
-    /// EAP with these methods. The connection's identity is matched against the name that EAP
-    /// authenticates.
+    /// Peers authenticate with these EAP methods. The connection's identity is matched against the
+    /// name that EAP authenticates.
     Eap(Offer),
-    /// EAP-TLS with a certificate that one of these CAs issued.
+    /// Peers authenticate by EAP-TLS with a certificate that one of these CAs issued.
     EapTls(Arc<Trust>),
 }
 
@@ -99,7 +100,8 @@ impl From<&Name> for Identity {
     }
 }
 
-/// The certificate-related contents of IKE_SA_INIT. Empty if no connection uses certificates.
+/// The trusted CAs and signature hash algorithms that the gateway announces in IKE_SA_INIT. Empty
+/// if no connection uses certificates.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Announcement {
     /// The hash algorithms that we accept in signatures.
@@ -152,7 +154,7 @@ pub(crate) struct PeerProof<'a> {
     pub(crate) data: &'a [u8],
     certificates: &'a [&'a [u8]],
     unix_s: u64,
-    /// The cached verification results, one for each set of trusted CAs.
+    /// The cached results of verifying the peer's certificate, one for each set of trusted CAs.
     pub(crate) verdicts: Vec<(Arc<Trust>, Result<CertificatePath, Refusal>)>,
 }
 

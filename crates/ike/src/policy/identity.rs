@@ -25,7 +25,7 @@ pub enum Identity {
     Distinguished(DistinguishedName),
     /// An IKE identity that is an opaque byte string (ID_KEY_ID).
     KeyId(Vec<u8>),
-    /// Any other ID type, compared byte by byte.
+    /// An IKE identity of any other ID type, which is compared byte by byte.
     Other(u8, Vec<u8>),
     /// A wildcard pattern in `remote_id`, which matches a set of identities. A peer's identity is
     /// never a pattern.
@@ -64,7 +64,7 @@ impl Hash for Identity {
     }
 }
 
-/// The maximum length of an identity, in bytes. A longer identity cannot be configured either.
+/// The maximum length of an IKE identity, in bytes. A longer identity cannot be configured either.
 const IDENTITY_LEN_MAX: usize = 1024;
 
 impl Identity {
@@ -268,8 +268,8 @@ impl Pattern {
         self == other || self.matches(&other.0) || other.matches(&self.0)
     }
 
-    /// Returns a measure of how many identities match. It is comparable between patterns that match
-    /// the same identity.
+    /// Returns a measure of how many IKE identities match this wildcard pattern. It is comparable
+    /// between patterns that match the same identity.
     pub(crate) fn breadth(&self) -> usize {
         match &*self.0 {
             Identity::Fqdn(name) | Identity::Email(name) => {

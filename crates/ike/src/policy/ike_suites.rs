@@ -13,7 +13,7 @@ use crate::policy::algorithm::IkeSuite;
 use crate::policy::config::Connection;
 use crate::{IkeEncryption, IkeProposal};
 
-/// The allowed IKE suites, best first.
+/// The combinations of IKE SA algorithms that the connections allow, best first.
 #[derive(Debug, Default)]
 pub(crate) struct Suites {
     ranked: Vec<Ranked>,
@@ -22,7 +22,7 @@ pub(crate) struct Suites {
 #[derive(Clone, Copy, Debug)]
 struct Ranked {
     suite: IkeSuite,
-    /// The number of connections that allow the suite.
+    /// The number of configured connections that allow this combination of IKE SA algorithms.
     connections: usize,
 }
 
@@ -74,7 +74,7 @@ impl Suites {
     }
 }
 
-/// Returns every suite of a proposal, in order of preference.
+/// Returns every combination of algorithms that an IKE proposal allows, in order of preference.
 pub(crate) fn suites_of(proposal: &IkeProposal) -> Vec<IkeSuite> {
     let mut suites = Vec::new();
     for encryption in proposal.encryption.iter().copied() {
@@ -108,7 +108,7 @@ mod tests {
         connection
     }
 
-    /// Returns an offer of all default proposals, similar to strongSwan's.
+    /// Returns a test peer's offer of all default IKE proposals, similar to strongSwan's.
     fn everything() -> Vec<Proposal> {
         (1..).zip(IkeProposal::defaults()).map(|(n, own)| own.offer(n, Vec::new())).collect()
     }
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn suite_allowed_by_most_connections_wins_regardless_of_connection_order() {
+    fn ike_suite_allowed_by_most_connections_wins_regardless_of_connection_order() {
         let (any, old) = (connection(&[]), connection(&["aes256-sha256-modp2048"]));
         for connections in [[any.clone(), old.clone()], [old.clone(), any]] {
             let suite = chosen(&connections, Group::Curve25519);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn suite_ties_are_broken_by_configured_order_and_the_peers_ke_group() {
+    fn ike_suite_ties_are_broken_by_configured_order_and_the_peers_ke_group() {
         let connections = [connection(&[]), connection(&[])];
         for group in Group::STRONG {
             let suite = chosen(&connections, *group);

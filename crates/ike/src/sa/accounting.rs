@@ -32,20 +32,21 @@ const IDLE_POLLS: u32 = 6;
 /// the first interim updates of all sessions.
 const RESUMED_WITHIN_MS: u64 = 30_000;
 
-/// The accounting state that is stored with an IKE SA.
+/// The RADIUS accounting state that is stored with an IKE SA.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AccountingSession {
     /// The SPI of the session's first IKE SA, which is the session ID for the RADIUS servers.
     pub(crate) session: IkeSpi,
     pub(crate) class: Vec<Vec<u8>>,
     pub(crate) began_unix_s: u64,
-    /// The interim update interval and the idle timeout, in seconds. 0 disables either.
+    /// The RADIUS interim update interval and the idle timeout, in seconds. 0 disables either.
     pub(crate) interim_s: u32,
     pub(crate) idle_s: u32,
-    /// The end of the session in Unix seconds, or 0 for never. The time is absolute because a
-    /// record may be old when it is restored.
+    /// The end of the user's RADIUS session in Unix seconds, or 0 for never. The time is absolute
+    /// because a record may be old when it is restored.
     pub(crate) ends_unix_s: u64,
-    /// The traffic counters that were last written to the record.
+    /// The traffic counters of a RADIUS accounting session, as last written to the IKE SA's
+    /// replicated record.
     pub(crate) recorded: Traffic,
     /// The traffic counters of an accounting session at the time that this node restored it after a
     /// failover. This field and the following ones are not replicated.
@@ -60,50 +61,52 @@ pub(crate) struct AccountingSession {
     pub(crate) radius_attributes: Authorization,
 }
 
-/// An accounting event of a session.
+/// An event in a user's RADIUS accounting session, such as its start or its end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionEvent {
-    /// The session's current IKE SA.
+    /// The local SPI of the IKE SA that currently carries the RADIUS accounting session.
     pub ike: IkeSpi,
     /// The session ID for the RADIUS servers, which stays the same for the whole session.
     pub session: IkeSpi,
-    /// The user's name.
+    /// The name of the user that a RADIUS accounting event is about.
     pub user_name: String,
-    /// The user's outer IP address.
+    /// The user's outer IP address, for RADIUS accounting.
     pub peer: IpAddr,
     /// The pool addresses assigned to the user.
     pub lease: Vec<IpAddr>,
-    /// The Class attributes, which the server expects back in every accounting message.
+    /// The RADIUS Class attributes, which the server expects back in every accounting message.
     pub class: Vec<Vec<u8>>,
-    /// The duration of the session so far, in seconds.
+    /// The duration of the RADIUS accounting session so far, in seconds.
     pub time_s: u64,
-    /// The session's traffic before this cluster member took the session over.
+    /// The traffic of a RADIUS accounting session before this cluster member took it over in a
+    /// failover.
     pub before: Traffic,
-    /// The inbound SPIs of the session's Child SAs.
+    /// The inbound SPIs of the Child SAs whose traffic counts towards a RADIUS accounting session.
     pub children: Vec<Spi>,
-    /// The kind of event.
+    /// The change in the RADIUS accounting session that the event reports, such as its start or its
+    /// end.
     pub change: SessionChange,
 }
 
-/// The kind of an accounting event.
+/// The kind of a RADIUS accounting event, such as the start or the end of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionChange {
     /// A user's RADIUS accounting session has started.
     Started,
-    /// The session is due for a poll. Report its traffic counters with
+    /// The traffic counters of a RADIUS accounting session are due to be read. Report them with
     /// [`Ike::report_traffic`](crate::Ike::report_traffic).
     PollDue {
         /// Whether an interim update is due at the RADIUS servers.
         is_interim: bool,
     },
-    /// The single Child SA listed in the event is about to be removed.
+    /// The single Child SA listed in the accounting event is about to be removed.
     ChildRemoved,
-    /// The session ended for the given cause.
+    /// The user's RADIUS accounting session ended for the given cause.
     Ended(Cause),
 }
 
 impl AccountingSession {
-    /// Creates the session of a user whom a RADIUS server has just authenticated.
+    /// Creates the accounting session of a user whom a RADIUS server has just authenticated.
     pub(crate) fn of(now: Nanos, unix_s: u64, session: IkeSpi, success: &Success) -> Self {
         let terms = success.terms.clone();
         Self {
@@ -143,7 +146,8 @@ impl AccountingSession {
         self.poll_at = [self.interim_at, idle].into_iter().flatten().min();
     }
 
-    /// Starts the session's timers. The first interim update is due in `after_ms`.
+    /// Starts the timers of a RADIUS accounting session. The first interim update is due in
+    /// `after_ms`.
     fn begin(&mut self, now: Nanos, unix_s: u64, after_ms: u64) {
         let left_s = self.ends_unix_s.saturating_sub(unix_s);
         self.ends_at = (self.ends_unix_s > 0).then(|| now.plus_secs(left_s));
@@ -195,8 +199,8 @@ impl IkeSa {
         self.emit_session_event(cx, SessionChange::Started);
     }
 
-    /// Resumes a session that was restored from a record. `random` staggers the interim updates of
-    /// all restored sessions.
+    /// Resumes a RADIUS accounting session that was restored from a replicated record. `random`
+    /// staggers the interim updates of all restored sessions.
     pub(crate) fn resume_session(&mut self, settings: &Settings, now: Nanos, random: u64) {
         let unix_s = settings.unix_s(now);
         if let Some(account) = &mut self.account {
@@ -205,7 +209,7 @@ impl IkeSa {
         }
     }
 
-    /// Ends the session of an IKE SA that was removed without a replacement.
+    /// Ends the RADIUS accounting session of an IKE SA that was removed without a replacement.
     pub(crate) fn end_session(&mut self, cx: &mut SaContext<'_>) {
         let Some(account) = &self.account else { return };
         let by_us =
@@ -215,15 +219,16 @@ impl IkeSa {
         self.account = None;
     }
 
-    /// Reports that a Child SA of a session is about to be removed, together with its traffic
-    /// counters.
+    /// Reports that a Child SA of a RADIUS accounting session is about to be removed, together with
+    /// its traffic counters.
     pub(crate) fn report_child_removal(&self, out: &mut Outbox, spi: Spi) {
         let news = self.session_event(0, SessionChange::ChildRemoved);
         let news = news.map(|news| SessionEvent { children: vec![spi], ..news });
         out.outcomes.extend(news.map(|news| Outcome::Session(Box::new(news))));
     }
 
-    /// Handles a session's timers: requests a poll, or expires the IKE SA at the session timeout.
+    /// Handles the timers of a RADIUS accounting session: requests its traffic counters, or expires
+    /// the IKE SA at the session timeout.
     pub(crate) fn session_timeout(&mut self, cx: &mut SaContext<'_>) {
         let now = cx.now;
         let Some(account) = &mut self.account else { return };

@@ -24,7 +24,7 @@ pub(crate) struct DirectionKeys<'a> {
     a: &'a SecretBytes,
 }
 
-/// The position of a fragment in its message, counted from 1.
+/// The position of an IKE fragment in its message, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FragmentNumber {
     pub(crate) number: u16,
@@ -72,7 +72,7 @@ impl<'a> DirectionKeys<'a> {
         self.suite.integrity.map_or(GCM_TAG_LEN, |integrity| integrity.icv_len())
     }
 
-    /// Returns the number of padding bytes, excluding the Pad Length byte.
+    /// Returns the number of padding bytes in an Encrypted payload, excluding the Pad Length byte.
     fn padding(&self, content_len: usize) -> usize {
         match self.suite.encryption {
             IkeEncryption::Gcm(_) => 0,
@@ -119,8 +119,8 @@ impl<'a> DirectionKeys<'a> {
         Ok(messages)
     }
 
-    /// Returns the number of content bytes that fit into a fragment of `limit` bytes, but at least
-    /// one block's worth.
+    /// Returns the number of content bytes that fit into an IKE fragment of `limit` bytes, but at
+    /// least one block's worth.
     fn chunk_len(&self, limit: usize) -> usize {
         let room = limit.saturating_sub(self.message_len(0, true) - 1 - self.padding(0));
         match self.suite.encryption {
@@ -131,7 +131,7 @@ impl<'a> DirectionKeys<'a> {
         }
     }
 
-    /// Encrypts arbitrary content into a single message or fragment.
+    /// Encrypts arbitrary content into a single IKE message or fragment.
     pub(crate) fn seal_one(
         &self,
         header: &Header,
@@ -262,7 +262,7 @@ mod tests {
 
     /// RFC 7296 section 3.14 allows the sender to choose any padding length.
     #[test]
-    fn decryption_removes_cbc_padding_of_any_length() {
+    fn ike_message_decryption_removes_cbc_padding_of_any_length() {
         let suite = IkeSuite {
             encryption: IkeEncryption::Cbc128,
             integrity: Some(IntegrityAlgorithm::HmacSha256_128),

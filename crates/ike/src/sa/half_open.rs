@@ -70,18 +70,21 @@ pub(crate) struct HalfOpen {
     /// The hash algorithms that the peer accepts in signatures.
     pub(crate) hashes: Hashes,
     pub(crate) fragments: Option<Box<Reassembly>>,
-    /// The number of messages encrypted so far, which is the IV counter.
+    /// The number of messages that a half-open IKE SA has encrypted so far, which is the IV
+    /// counter.
     pub(crate) iv_counter: u64,
     /// The fingerprint of the IKE_AUTH request or of its first fragment, for recognising
     /// retransmissions (RFC 7383 section 2.6.1).
     pub(crate) request_fingerprint: Option<Fingerprint>,
-    /// The time at which IKE_AUTH started to wait for the peers that hold the requested addresses.
+    /// The time at which IKE_AUTH started to wait for the peers that hold the requested inner
+    /// addresses.
     pub(crate) address_conflict_since: Option<Nanos>,
     /// The IKE_AUTH request that cannot be answered yet.
     pub(crate) held: Option<Request>,
-    /// Our authentication payloads for the held request, which are cached because signing is slow.
+    /// Our authentication payloads for an IKE_AUTH request that cannot be answered yet, which are
+    /// cached because signing is slow.
     pub(crate) proof: Option<(Option<Fingerprint>, Chain)>,
-    /// The state of the additional key exchange.
+    /// The state of a half-open IKE SA's additional key exchange in IKE_INTERMEDIATE.
     pub(crate) intermediate: Intermediate,
     /// The time at which the half-open IKE SA expires.
     pub(crate) until: Nanos,
@@ -100,7 +103,7 @@ pub(crate) struct PendingInit {
     pub(crate) datagram: Datagram,
     pub(crate) spi_i: u64,
     pub(crate) suite: IkeSuite,
-    /// The number of the chosen proposal.
+    /// The number of the proposal that was chosen from the peer's IKE_SA_INIT request.
     pub(crate) number: u8,
     pub(crate) source: Source,
     /// The time at which an IKE_SA_INIT request that still waits for its key exchange is dropped.
@@ -116,8 +119,8 @@ pub(crate) struct Request {
     pub(crate) content: Vec<u8>,
 }
 
-/// The hash of a message, for recognising an exact retransmission. Only the message's sender could
-/// craft a collision.
+/// The hash of an IKE message, for recognising an exact retransmission. Only the message's sender
+/// could craft a collision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fingerprint(pub(crate) [u8; 20]);
 
@@ -127,7 +130,8 @@ impl Fingerprint {
     }
 }
 
-/// The state that remains after IKE_AUTH was answered.
+/// The state that remains of a half-open IKE SA after IKE_AUTH was answered, for handling
+/// retransmissions.
 #[derive(Debug)]
 struct Answered {
     remote: SocketAddr,
@@ -224,7 +228,7 @@ impl HalfOpenTable {
         self.queue_job(spi, Box::new(work));
     }
 
-    /// Removes and returns a request that waits for its key exchange.
+    /// Removes and returns an IKE_SA_INIT request that waits for its key exchange.
     pub(crate) fn take_pending(&mut self, spi: IkeSpi) -> Option<PendingInit> {
         let init = self.pending.remove(&spi)?;
         self.release(spi, init.until, OPEN_BYTES + init.datagram.payload.len());
@@ -402,7 +406,7 @@ impl HalfOpenTable {
         }
     }
 
-    /// Holds a request that cannot be answered yet, to be retried shortly.
+    /// Holds an IKE_AUTH request that cannot be answered yet, to be retried shortly.
     pub(crate) fn hold(&mut self, now: Nanos, request: Request) {
         let spi = IkeSpi(request.header.spi_r);
         if let Some(open) = self.open.get_mut(&spi)
@@ -412,7 +416,7 @@ impl HalfOpenTable {
         }
     }
 
-    /// Returns the next held request that is due for a retry.
+    /// Returns the next postponed IKE_AUTH request that is due for a retry.
     pub(crate) fn next_held(&mut self, now: Nanos) -> Option<Request> {
         while let Some((at, spi)) = self.held_until.first().copied()
             && at <= now
@@ -425,7 +429,8 @@ impl HalfOpenTable {
         None
     }
 
-    /// Returns the earliest expiry or retry time.
+    /// Returns the earliest time at which a half-open IKE SA expires or its postponed request is
+    /// retried.
     pub(crate) fn deadline(&self) -> Option<Nanos> {
         let first = |entries: &BTreeSet<(Nanos, IkeSpi)>| entries.first().map(|(at, _)| *at);
         let all = [&self.open_until, &self.answered_until, &self.held_until];
@@ -541,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn large_requests_reach_the_half_open_memory_limit_sooner() {
+    fn large_ike_sa_init_requests_reach_the_half_open_memory_limit_sooner() {
         let mut table = HalfOpenTable::new(2_000);
         let long = 60_000;
         let mut number = 0;

@@ -91,8 +91,9 @@ pub(crate) struct ChildKeys {
 }
 
 impl ChildKeys {
-    /// Computes `KEYMAT = prf+(SK_d, [g^ir (new) |] Ni | Nr)` and splits it into the two keys. The
-    /// secret of an additional key exchange, if any, follows the nonces (RFC 9370 section 2.2.4).
+    /// Computes `KEYMAT = prf+(SK_d, [g^ir (new) |] Ni | Nr)` and splits it into a Child SA's two
+    /// keys. The secret of an additional key exchange, if any, follows the nonces (RFC 9370 section
+    /// 2.2.4).
     pub(crate) fn derive(
         prf: PrfAlgorithm,
         d: &SecretBytes,

@@ -24,8 +24,8 @@ use crate::{IkeSpi, Outcome};
 
 /// Milliseconds that the caller gets to report ESP traffic before a liveness check is sent.
 const TRAFFIC_CHECK_MS: u64 = 250;
-/// Milliseconds in which a peer must answer a liveness check to keep an address or a device slot
-/// that another peer needs.
+/// Milliseconds in which a peer must answer a liveness check to keep an inner address, or a place
+/// within its user's device limit, that another peer needs.
 const ANSWER_MS: u64 = 2_000;
 /// Milliseconds between the transmissions of a fast liveness check, in addition to the normal
 /// retransmissions.
@@ -43,7 +43,7 @@ const START_MS: u64 = 400;
 /// check changes a record, and all share one entry of the replicated log.
 pub(crate) const STARTS_MAX: usize = 32;
 
-/// The DPD state of an IKE SA.
+/// The dead peer detection (DPD) timers and state of an IKE SA.
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
     /// The time of the next liveness check (DPD).
@@ -51,7 +51,7 @@ pub(crate) struct Liveness {
     /// The time, shortly before `check_at`, at which the caller is asked to check for ESP
     /// traffic.
     traffic_check_at: Option<Nanos>,
-    /// The time of the peer's last sign of life.
+    /// The time of the peer's last sign of life, for dead peer detection.
     heard_at: Nanos,
     /// Whether this cluster member answered the peer's only IKE_AUTH request and has had no sign of
     /// life since. Not part of the record: a new owner (the active node after a failover) cannot
@@ -63,7 +63,7 @@ pub(crate) struct Liveness {
 }
 
 impl Liveness {
-    /// Records a sign of life, and schedules the next check in `interval_ms`.
+    /// Records a sign of life from the peer, and schedules the next DPD check in `interval_ms`.
     pub(crate) fn heard(&mut self, now: Nanos, interval_ms: Option<u64>) {
         (self.heard_at, self.is_unconfirmed) = (now, false);
         self.schedule(now, interval_ms);
@@ -223,7 +223,8 @@ impl IkeSa {
         }
     }
 
-    /// Sends an empty request, or retransmits the outstanding request at once.
+    /// Checks that the peer is alive (DPD): sends an empty IKE request, or retransmits the
+    /// outstanding request at once.
     fn send_liveness_check(&mut self, cx: &mut SaContext<'_>) {
         match &mut self.outstanding {
             Some(outstanding) => {

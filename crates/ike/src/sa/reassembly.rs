@@ -7,15 +7,15 @@ use holdfast_packet::Nanos;
 use crate::codec::PayloadType;
 use crate::sa::encryption::FragmentNumber;
 
-/// The maximum number of fragments per message. 64 fragments of 576 bytes hold more than any useful
-/// message.
+/// The maximum number of fragments per IKE message. 64 fragments of 576 bytes hold more than any
+/// useful message.
 const FRAGMENTS_MAX: u16 = 64;
-/// The maximum size of a reassembled message's content, in bytes.
+/// The maximum size of a reassembled IKE message's content, in bytes.
 const CONTENT_MAX: usize = 32 * 1024;
-/// The time after which an incomplete message is discarded, in milliseconds.
+/// The time after which an IKE message with missing fragments is discarded, in milliseconds.
 const INCOMPLETE_MS: u64 = 30_000;
 
-/// The authenticated fragments of one message that have arrived so far.
+/// The authenticated fragments of one IKE message that have arrived so far.
 #[derive(Debug)]
 pub(crate) struct Reassembly {
     message_id: u32,
@@ -25,16 +25,16 @@ pub(crate) struct Reassembly {
     chunks: BTreeMap<u16, Vec<u8>>,
 }
 
-/// The error for an invalid fragment.
+/// The error for an invalid IKE fragment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct InvalidFragment;
 
-/// One authenticated fragment.
+/// One decrypted and authenticated fragment of an IKE message (RFC 7383).
 #[derive(Debug)]
 pub(crate) struct Fragment {
     pub(crate) message_id: u32,
     pub(crate) place: FragmentNumber,
-    /// The type of the first inner payload. Only fragment 1 carries it.
+    /// The type of the first inner payload of a fragmented IKE message. Only fragment 1 carries it.
     pub(crate) first: PayloadType,
     pub(crate) content: Vec<u8>,
 }
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn fragments_are_reassembled_in_any_order() {
+    fn ike_fragments_are_reassembled_in_any_order() {
         let mut slot = None;
         let now = Nanos::ZERO;
         assert_eq!(Reassembly::accept(&mut slot, now, fragment(3, 3, b"c")), Ok(None));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn higher_fragment_total_restarts_reassembly() {
+    fn ike_fragment_with_a_higher_total_count_restarts_reassembly() {
         let mut slot = None;
         let now = Nanos::ZERO;
         assert_eq!(Reassembly::accept(&mut slot, now, fragment(1, 2, b"a")), Ok(None));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_fragment_numbers_and_oversized_messages_are_rejected() {
+    fn invalid_ike_fragment_numbers_and_oversized_messages_are_rejected() {
         let now = Nanos::ZERO;
         for (number, total) in [(0, 1), (2, 1), (1, 0), (1, FRAGMENTS_MAX + 1)] {
             let refused = Reassembly::accept(&mut None, now, fragment(number, total, b"a"));
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn incomplete_fragmented_message_is_discarded_after_the_timeout() {
+    fn incomplete_fragmented_ike_message_is_discarded_after_the_timeout() {
         let mut slot = None;
         assert_eq!(Reassembly::accept(&mut slot, Nanos::ZERO, fragment(1, 2, b"a")), Ok(None));
         let late = Nanos::from_ms(INCOMPLETE_MS + 1);

@@ -33,7 +33,7 @@ pub(crate) struct SaTable {
     timers: BTreeSet<(Nanos, IkeSpi)>,
     /// IKE SAs by the peer's outer address.
     pub(crate) by_address: BTreeSet<(IpAddr, IkeSpi)>,
-    /// IKE SAs by connection name.
+    /// The index of IKE SAs by the name of their configured connection.
     by_connection: BTreeMap<String, BTreeSet<IkeSpi>>,
     /// IKE SAs by the [hash](peer_hash) of peer identity and connection name.
     by_peer: BTreeSet<(u64, IkeSpi)>,
@@ -45,7 +45,7 @@ pub(crate) struct SaTable {
     pub(crate) child_owners: BTreeMap<Spi, IkeSpi>,
     /// The inner addresses that peers hold exclusively.
     pub(crate) claims: AddressClaims,
-    /// The assignments of pool addresses.
+    /// The leased pool addresses, and the IKE SAs that hold each of them.
     pub(crate) leases: Leases,
     /// Whether more IKE SAs remain to be restored, so that not all held addresses are known yet.
     pub(crate) is_partial: bool,
@@ -111,7 +111,7 @@ impl SaTable {
         self.spis_at(address).filter_map(|spi| self.by_spi.get(&spi).map(Box::as_ref))
     }
 
-    /// Returns the earliest timer deadline.
+    /// Returns the earliest timer deadline of all IKE SAs in the table.
     pub(crate) fn deadline(&self) -> Option<Nanos> {
         self.timers.first().into_iter().chain(self.closed_until.front()).map(|(at, _)| *at).min()
     }

@@ -9,12 +9,13 @@ const LAST_MESSAGE_ID: u32 = u32::MAX - 1_000;
 /// longer response contains certificates and is dropped as soon as ESP arrives.
 const AUTH_RESPONSE_KEPT_BYTES: usize = 512;
 
-/// The message window. A stored response always answers the request before the expected one.
+/// The Message ID window of an IKE SA. A stored response always answers the request before the
+/// expected one.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
     /// The Message ID of the next request from the peer.
     expected_request: u32,
-    /// The exact response to the peer's previous request, for retransmission.
+    /// The exact response to the peer's previous IKE request, for retransmission.
     last_response: Vec<Vec<u8>>,
     /// Whether the peer has been notified that the Child SA in `last_response` no longer exists.
     /// Not replicated.
@@ -44,12 +45,13 @@ impl Window {
         &self.last_response
     }
 
-    /// Returns whether the stored response answers the request with this Message ID.
+    /// Returns whether the stored IKE response answers the request with this Message ID.
     pub(crate) fn is_retransmission(&self, message_id: u32) -> bool {
         message_id.checked_add(1) == Some(self.expected_request) && !self.last_response.is_empty()
     }
 
-    /// Moves the window past a request of the peer, and keeps the response for retransmission.
+    /// Moves the IKE Message ID window past a request of the peer, and keeps the response for
+    /// retransmission.
     pub(crate) fn store_response(&mut self, message_id: u32, response: Vec<Vec<u8>>) {
         *self = Self::new(message_id.saturating_add(1), self.next_request, response);
     }
@@ -97,7 +99,7 @@ impl Window {
         self.answered_last(ExchangeType::CreateChildSa)
     }
 
-    /// Returns whether our last response belongs to this exchange type.
+    /// Returns whether our last IKE response belongs to this exchange type.
     fn answered_last(&self, exchange: ExchangeType) -> bool {
         let header = self.last_response.first().and_then(|message| Header::parse(message).ok());
         header.is_some_and(|(header, _)| header.exchange == exchange)

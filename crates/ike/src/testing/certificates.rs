@@ -8,19 +8,19 @@ use holdfast_pki::{Credential, PkiError, Trust};
 /// The initial Unix time of test clocks, in seconds: a day at the end of 2026.
 pub const UNIX_S: u64 = 1_798_000_000;
 
-/// The CA that issued all end-entity certificates here except [`UNTRUSTED_CLIENT`].
+/// The test CA that issued all end-entity test certificates except [`UNTRUSTED_CLIENT`].
 pub const CA: &str = include_str!("certificates/authority.pem");
 /// The CA that issued [`UNTRUSTED_CLIENT`].
 pub const OTHER_CA: &str = include_str!("certificates/other-authority.pem");
-/// A certificate for `gateway.example.org` and 198.51.100.100.
+/// A test certificate for `gateway.example.org` and 198.51.100.100.
 pub const GATEWAY: &str = include_str!("certificates/gateway.pem");
-/// An RSA certificate for `gateway.example.org` and `vpn.example.org`.
+/// A test RSA certificate for `gateway.example.org` and `vpn.example.org`.
 pub const GATEWAY_RSA: &str = include_str!("certificates/gateway-rsa.pem");
-/// A certificate for `client@example.org`, `client.example.org` and `O=Example, CN=client`.
+/// A test certificate for `client@example.org`, `client.example.org` and `O=Example, CN=client`.
 pub const CLIENT: &str = include_str!("certificates/client.pem");
-/// An RSA certificate for `client@example.org`.
+/// A test RSA certificate for `client@example.org`.
 pub const CLIENT_RSA: &str = include_str!("certificates/client-rsa.pem");
-/// A certificate for `client@example.org`, issued by [`OTHER_CA`].
+/// A test certificate for `client@example.org`, issued by [`OTHER_CA`].
 pub const UNTRUSTED_CLIENT: &str = include_str!("certificates/stranger.pem");
 
 /// Parses a certificate and its private key from one PEM text.

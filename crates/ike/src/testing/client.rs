@@ -43,17 +43,17 @@ pub use rekey_refusal::RekeyRefusal;
 /// The configuration of a test [`Client`].
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// The client's address.
+    /// The test client's outer IP address.
     pub address: IpAddr,
-    /// The gateway's address.
+    /// The IP address of the gateway that the test client connects to.
     pub gateway: IpAddr,
     /// The gateway's port for IKE_SA_INIT, and the port that the client switches to behind a NAT.
     pub gateway_ports: (u16, u16),
-    /// The client's IKE identity.
+    /// The test client's IKE identity.
     pub identity: Identity,
     /// The gateway identity that the client requests in IDr, if any.
     pub asks_for: Option<Identity>,
-    /// The pre-shared key.
+    /// The pre-shared key with which the test client authenticates.
     pub psk: SecretBytes,
     /// The certificate that the client authenticates with instead of the pre-shared key.
     pub credential: Option<Arc<Credential>>,
@@ -61,7 +61,8 @@ pub struct ClientConfig {
     pub trust: Option<Arc<Trust>>,
     /// Whether the client supports only the legacy signature methods, as Windows does.
     pub legacy_signatures: bool,
-    /// The EAP user. If set, only the gateway authenticates with the pre-shared key.
+    /// The EAP user that the test client logs in as. If set, only the gateway authenticates with
+    /// the pre-shared key.
     pub eap: Option<Peer>,
     /// Whether the client announces EAP-only authentication (RFC 5998). It still requires the
     /// gateway's AUTH payload.
@@ -69,23 +70,24 @@ pub struct ClientConfig {
     /// The number of IKE_AUTH responses after which the test client abandons its login, and the way
     /// in which it does so.
     pub leaves_after: Option<(u32, AbortMethod)>,
-    /// Whether the client sends a certificate request.
+    /// Whether the test client sends a certificate request.
     pub asks_for_certificate: bool,
-    /// The traffic selectors for the client's side.
+    /// The traffic selectors that the test client requests for its own side.
     pub local_ts: Vec<TrafficSelector>,
-    /// The traffic selectors for the gateway's side.
+    /// The traffic selectors that the test client requests for the gateway's side.
     pub remote_ts: Vec<TrafficSelector>,
-    /// The suites offered for the IKE SA, one proposal each.
+    /// The algorithm suites that the test client offers for the IKE SA, one proposal each.
     pub ike_suites: Vec<IkeSuite>,
-    /// The Diffie-Hellman group of the first KE payload.
+    /// The Diffie-Hellman group of the test client's first KE payload.
     pub ke_group: Group,
-    /// The ciphers offered for the Child SA.
+    /// The ciphers that the test client offers for the Child SA.
     pub ciphers: Vec<AeadAlgorithm>,
     /// Whether extended sequence numbers are offered in addition to 32-bit ones.
     pub esn: bool,
     /// Whether the client fakes a NAT to force UDP encapsulation of ESP.
     pub pretend_nat: bool,
-    /// The largest IP datagram size in bytes. Longer messages are fragmented.
+    /// The largest IP datagram that the test client sends, in bytes. Longer IKE messages are
+    /// fragmented.
     pub fragment_size: u16,
     /// Whether the client supports IKE fragmentation (RFC 7383).
     pub fragmentation: bool,
@@ -101,11 +103,11 @@ pub struct ClientConfig {
     pub mobike: bool,
     /// Whether the client sends NO_NATS_ALLOWED.
     pub forbids_nat: bool,
-    /// The body of the Configuration payload. If empty, no such payload is sent.
+    /// The body of the test client's Configuration payload. If empty, no such payload is sent.
     pub configuration: Vec<u8>,
     /// The number of filler bytes that lengthen the IKE_AUTH request.
     pub filler_bytes: usize,
-    /// The retransmission timers of the handshake.
+    /// The retransmission schedule of the test client's handshake requests.
     pub retransmit: RetransmitSchedule,
 }
 
@@ -168,7 +170,7 @@ impl ClientConfig {
     }
 }
 
-/// A test peer that connects to a gateway and then maintains the SAs.
+/// An IKE client for tests that connects to a gateway and then maintains the SAs.
 #[derive(Debug)]
 pub struct Client {
     config: ClientConfig,
@@ -177,7 +179,7 @@ pub struct Client {
     datagrams: VecDeque<Datagram>,
     readies: u64,
     rekey_refusal: Option<RekeyRefusal>,
-    /// The EAP state of the current handshake.
+    /// The EAP state of the test client's current handshake.
     user: Option<Peer>,
 }
 
@@ -221,7 +223,7 @@ struct Auth {
     hashes: Hashes,
     fragments: Option<Box<crate::sa::reassembly::Reassembly>>,
     sealed: u64,
-    /// The number of IKE_AUTH requests before the current one.
+    /// The number of IKE_AUTH requests that the test client sent before the current one.
     rounds: u32,
     messages: Vec<Vec<u8>>,
     repeat: Repeat,
@@ -258,7 +260,7 @@ impl Repeat {
 }
 
 impl Client {
-    /// Creates a client that has not connected yet.
+    /// Creates a test IKE client that has not connected yet.
     #[must_use]
     pub fn new(config: ClientConfig, seed: [u8; 32]) -> Self {
         let mut connection = Connection::new("gateway", config.psk.clone());
@@ -291,7 +293,7 @@ impl Client {
         }
     }
 
-    /// Starts the handshake.
+    /// Starts the test client's IKE handshake with the gateway.
     pub fn connect(&mut self, now: Nanos) {
         self.user.clone_from(&self.config.eap);
         let spi = self.ike.sa_context(now).draw_ike_spi();
@@ -321,12 +323,12 @@ impl Client {
         self.config.local_ts = local_ts;
     }
 
-    /// Returns the state machine that maintains the SAs after the handshake.
+    /// Returns the IKE endpoint that maintains the test client's SAs after the handshake.
     pub const fn ike(&mut self) -> &mut Ike {
         &mut self.ike
     }
 
-    /// Returns whether the handshake has succeeded.
+    /// Returns whether the test client's IKE handshake has succeeded.
     #[must_use]
     pub const fn established(&self) -> bool {
         matches!(self.handshake, Handshake::Established)
@@ -341,7 +343,7 @@ impl Client {
         }
     }
 
-    /// Processes a received datagram.
+    /// Processes an IKE datagram that the test client has received.
     pub fn handle_datagram(&mut self, now: Nanos, datagram: &Datagram) {
         match std::mem::replace(&mut self.handshake, Handshake::Idle) {
             Handshake::Init(init) => self.handshake = self.init_answered(now, init, datagram),
@@ -355,7 +357,7 @@ impl Client {
         }
     }
 
-    /// Processes expired timers.
+    /// Processes the test client's expired timers.
     pub fn handle_timeout(&mut self, now: Nanos) {
         let (due, messages) = match &mut self.handshake {
             Handshake::Init(init) => (init.repeat.due(now), vec![init.request.clone()]),
@@ -443,7 +445,7 @@ impl Client {
         waiting.map(|sa| IkeSpi(sa.remote_spi))
     }
 
-    /// Returns all Child SAs, from the client's point of view.
+    /// Returns all Child SAs, from the test client's point of view.
     pub fn children(&self) -> impl Iterator<Item = &ChildSaParameters> {
         self.ike
             .sas
@@ -869,7 +871,7 @@ impl Client {
 }
 
 impl Auth {
-    /// Returns the header of the next request.
+    /// Returns the IKE header of the test client's next handshake request.
     const fn header(&self, exchange: ExchangeType) -> Header {
         Header {
             spi_i: self.spi.0,

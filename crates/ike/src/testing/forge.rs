@@ -6,7 +6,8 @@ use crate::sa::encryption::{FragmentNumber, IvSource};
 use crate::testing::Client;
 use crate::{Ike, IkeSpi};
 
-/// The type of the first encrypted payload, and the plaintext, which need not be valid payloads.
+/// The type of the first encrypted payload of an IKE message that a test forges, and the plaintext,
+/// which need not be valid payloads.
 pub type Inside<'a> = (u8, &'a [u8]);
 
 impl Client {

@@ -44,7 +44,7 @@ pub(crate) fn falsify(mut sa: IkeSa) -> IkeSa {
     sa
 }
 
-/// Sets the mutation to apply to IKE SAs that are restored on this thread from now on.
+/// Sets the fault to inject into IKE SAs that are restored on this thread from now on.
 pub fn set_mutation(mutation: Option<Mutation>) {
     MUTATION.set(mutation);
 }

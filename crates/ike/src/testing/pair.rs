@@ -23,37 +23,39 @@ const REFUSAL_MS: u64 = 15_000;
 /// Milliseconds of virtual time within which every wait in a test must end. Both ends give up on a
 /// request sooner.
 const WAIT_MS: u64 = 300_000;
-/// The maximum number of steps in one wait, which applies even if virtual time stands still.
+/// The maximum number of simulation steps for which a test may wait for a condition, which applies
+/// even if virtual time stands still.
 const WAIT_STEPS: u32 = 100_000;
 
 /// The behavior of the simulated network.
 #[derive(Clone, Copy, Debug)]
 pub struct Network {
-    /// The base latency in milliseconds.
+    /// The base latency of the simulated network, in milliseconds.
     pub latency_ms: u64,
-    /// The bound on random extra latency in milliseconds. A nonzero value can reorder datagrams.
+    /// The bound on random extra latency of the simulated network, in milliseconds. A nonzero value
+    /// can reorder datagrams.
     pub jitter_ms: u64,
-    /// The percentage of datagrams that are lost.
+    /// The percentage of datagrams that the simulated network loses.
     pub loss_percent: u32,
-    /// The percentage of datagrams that are duplicated.
+    /// The percentage of datagrams that the simulated network duplicates.
     pub duplicate_percent: u32,
 }
 
 impl Network {
-    /// A network with 10 ms latency and no loss.
+    /// A simulated network with 10 ms latency and no loss.
     pub const GOOD: Self =
         Self { latency_ms: 10, jitter_ms: 0, loss_percent: 0, duplicate_percent: 0 };
-    /// A network with 33% loss, 20% duplication and heavy reordering.
+    /// A simulated network with 33% loss, 20% duplication and heavy reordering.
     pub const BAD: Self =
         Self { latency_ms: 10, jitter_ms: 400, loss_percent: 33, duplicate_percent: 20 };
 }
 
-/// The state that the gateway has committed.
+/// The IKE SA and Child SA records that the gateway under test has committed.
 #[derive(Clone, Debug, Default)]
 pub struct Committed {
-    /// The serialized IKE SAs.
+    /// The serialized IKE SAs that the gateway under test has committed.
     pub ike_sas: BTreeMap<IkeSpi, SecretBytes>,
-    /// The Child SAs, each with the IKE SA that owns it.
+    /// The Child SAs that the gateway under test has committed, each with the IKE SA that owns it.
     pub children: BTreeMap<Spi, (IkeSpi, ChildSaParameters)>,
     /// The old SPI for each Child SA that the peer created by a rekey.
     replaces: BTreeMap<Spi, Spi>,
@@ -69,7 +71,8 @@ impl Committed {
         pairs.map(|(new, old)| (*new, *old)).collect()
     }
 
-    /// Applies changes in order.
+    /// Applies the gateway's SA record changes, in order, to the test's copy of the committed
+    /// state.
     pub fn apply(&mut self, changes: &[Change]) {
         for change in changes {
             match change {
@@ -106,17 +109,18 @@ enum End {
 /// A gateway, a client, and the simulated network between them.
 #[derive(Debug)]
 pub struct Pair {
-    /// The gateway's state machine.
+    /// The IKE endpoint of the gateway under test.
     pub gateway: Ike,
     /// The test client that connects to the gateway.
     pub client: Client,
     /// The current virtual time.
     pub now: Nanos,
-    /// The network behavior, which may be changed at any time.
+    /// The latency, loss and duplication of the simulated network, which a test may change at any
+    /// time.
     pub network: Network,
-    /// The state that the gateway has committed.
+    /// The IKE SA and Child SA records that the gateway under test has committed.
     pub committed: Committed,
-    /// All sent datagrams, each with `true` if the gateway sent it.
+    /// All datagrams sent on the simulated network, each with `true` if the gateway sent it.
     pub sent: Vec<(bool, Datagram)>,
     /// Milliseconds within which a login must succeed if the network loses nothing.
     pub login_ms: u64,
@@ -130,7 +134,8 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// Creates both ends without connecting them. All randomness is derived from `seed`.
+    /// Creates a simulated gateway and client without connecting them. All randomness is derived
+    /// from `seed`.
     #[must_use]
     pub fn new(config: IkeConfig, client: ClientConfig, seed: u64) -> Self {
         let mut random = ChaCha20Rng::seed_from_u64(seed);
@@ -161,7 +166,7 @@ impl Pair {
         }
     }
 
-    /// Puts the client behind a NAT with this public address.
+    /// Puts the test client behind a simulated NAT with this public address.
     pub fn translate(&mut self, address: impl Into<IpAddr>) {
         self.client_address = address.into();
     }
@@ -207,7 +212,7 @@ impl Pair {
         self.client.established() || self.client.failure().is_some()
     }
 
-    /// Runs for `ms` of virtual time.
+    /// Runs the simulated gateway and client for `ms` of virtual time.
     pub fn run_ms(&mut self, ms: u64) {
         let end = self.now.plus_ms(ms);
         self.waiting = None;
@@ -309,8 +314,8 @@ impl Pair {
         self.gateway.handle_datagram(self.now, datagram);
     }
 
-    /// Commits the gateway's steps and returns their datagrams unsent, as if it crashed right after
-    /// the commit.
+    /// Commits the gateway's pending record changes and returns the datagrams unsent, as if the
+    /// gateway crashed right after the commit.
     pub fn commit_without_sending(&mut self) -> Vec<Datagram> {
         let mut unsent = Vec::new();
         while let Some(ready) = self.gateway.poll_ready() {
@@ -320,7 +325,8 @@ impl Pair {
         unsent
     }
 
-    /// Commits and sends the pending output of both ends.
+    /// Commits the pending record changes, and puts the datagrams of the gateway and the client on
+    /// the simulated network.
     pub fn collect(&mut self) {
         while let Some(ready) = self.gateway.poll_ready() {
             self.committed.apply(&ready.changes);

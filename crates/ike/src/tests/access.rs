@@ -96,7 +96,7 @@ fn verdict(pair: &mut Pair, config: &IkeConfig) -> Verdict {
 }
 
 #[test]
-fn connection_is_selected_by_authentication_method_regardless_of_order() {
+fn ike_connection_is_selected_by_authentication_method_regardless_of_order() {
     for (first, second) in KINDS.iter().flat_map(|a| KINDS.map(|b| (*a, b))) {
         for proof in KINDS {
             let (client, name) = peer_for(proof);
@@ -118,7 +118,7 @@ fn connection_is_selected_by_authentication_method_regardless_of_order() {
 }
 
 #[test]
-fn an_exact_identity_wins_over_patterns_and_a_longer_pattern_over_a_shorter_one() {
+fn connection_selection_prefers_an_exact_remote_id_and_then_the_longest_wildcard() {
     let all = [
         "psk",
         "psk *@other.org",
@@ -133,7 +133,7 @@ fn an_exact_identity_wins_over_patterns_and_a_longer_pattern_over_a_shorter_one(
 }
 
 #[test]
-fn a_connection_bound_to_one_vip_or_with_fewer_cas_wins() {
+fn ike_peer_gets_the_connection_that_is_bound_to_one_vip_or_trusts_fewer_cas() {
     let mut config = gateway(&["certificate", "certificate *"]);
     let both = trust(&[CA, OTHER_CA].concat()).unwrap();
     config.connections[0].remote_auth = RemoteAuth::Certificate(both);
@@ -179,7 +179,7 @@ fn user_name_that_radius_did_not_confirm_gets_neither_its_connection_nor_a_broad
 }
 
 #[test]
-fn first_matching_connection_wins_in_an_old_cluster_and_the_upgrade_ends_no_session() {
+fn ike_peer_gets_the_first_matching_connection_before_an_upgrade_and_keeps_its_session() {
     let config = gateway(&["psk", "psk client@example.org"]);
     let mut pair = log_in_at(RecordFormat::Accounts, config.clone(), peer_for("psk").0);
     assert_eq!(connection_of(&pair).unwrap(), "psk");
@@ -280,7 +280,7 @@ fn changing_auth_or_remote_id_ends_a_session_but_renaming_the_connection_does_no
 }
 
 #[test]
-fn a_radius_server_cannot_vouch_for_a_local_user() {
+fn radius_server_cannot_authenticate_a_peer_under_the_name_of_a_local_user() {
     let mut pair = log_in(gateway(&["radius"]), peer_for("radius").0);
     let mut config = gateway(&["eap"]);
     config.users.insert("Bob".to_owned(), PasswordHash::of("another"));
@@ -318,7 +318,7 @@ fn a_peer_with_the_previous_psk_does_not_match_a_connection_with_only_the_new_ps
 }
 
 #[test]
-fn a_session_moves_to_a_new_narrower_connection_only_if_its_selectors_are_allowed() {
+fn an_ike_sa_moves_to_a_new_narrower_connection_only_if_its_selectors_are_allowed() {
     let mut config = gateway(&["psk", "psk client@example.org"]);
     let pair = || log_in(gateway(&["psk"]), peer_for("psk").0);
     assert_eq!(verdict(&mut pair(), &config), Verdict::Moves(config.connections[1].name.clone()));
@@ -369,7 +369,7 @@ fn a_peer_that_ignores_the_delete_loses_its_child_sas_at_once_and_cannot_prolong
 }
 
 #[test]
-fn a_login_fails_if_the_password_changes_after_it_was_checked() {
+fn an_eap_login_fails_if_the_password_changes_after_it_was_checked() {
     // The third response is MSCHAPv2's Success, and the fourth is EAP-Success.
     for response in [3, 4] {
         for (name, is_in) in [("alice", false), ("carol", true)] {
@@ -415,7 +415,7 @@ fn identities_in_strongswan_syntax_are_parsed_and_matched() {
 }
 
 #[test]
-fn a_connection_is_shadowed_only_by_an_equivalent_earlier_connection() {
+fn config_check_reports_a_connection_as_shadowed_only_by_an_equivalent_earlier_connection() {
     let mut all = connections(&["radius", "eap", "radius *", "eap Al", "eap al", "psk", "psk *"]);
     assert_eq!(shadowed_connections(&all), [(2, 0), (4, 3), (6, 5)]);
     all[2].common = Some(super::GATEWAY.into());

@@ -93,7 +93,7 @@ fn an_inner_address_stays_with_the_first_peer_that_requested_it() {
 }
 
 #[test]
-fn a_peer_with_the_whole_network_yields_addresses_and_keeps_its_selectors_on_rekey() {
+fn peer_with_a_whole_subnet_lets_others_claim_addresses_in_it_and_keeps_its_selectors() {
     let mut crowd = Crowd::new(config());
     assert_eq!(crowd.connect(peer(2, network(16))), [network(16)]);
     assert_eq!(crowd.connect(peer(1, inner(5))), [inner(5)]);

@@ -32,8 +32,8 @@ struct Crowd {
     jobs: VecDeque<(Nanos, Job)>,
     clients: BTreeMap<SocketAddr, Client>,
     under_way: VecDeque<(Nanos, Datagram)>,
-    /// The request that a flooding host repeats with a new SPI each time. `flooders` has its
-    /// addresses.
+    /// The IKE_SA_INIT request that a flooding host repeats with a new SPI each time. `flooders`
+    /// has its addresses.
     template: Vec<u8>,
     flooders: BTreeSet<IpAddr>,
     flooded: u64,
@@ -58,7 +58,7 @@ impl Crowd {
         }
     }
 
-    /// Adds a client, which connects at once.
+    /// Adds a simulated client, which connects at once.
     fn join(&mut self, address: IpAddr, number: u16, eap: Option<Peer>) {
         let inner = Ipv4Addr::from_bits(0x0a4d_0001 + u32::from(number));
         let config = ClientConfig {
@@ -214,7 +214,7 @@ fn a_thousand_clients_behind_one_nat_reconnect_within_30_seconds() {
 }
 
 #[test]
-fn a_thousand_users_behind_one_nat_log_in_within_30_seconds() {
+fn a_thousand_eap_users_behind_one_nat_log_in_within_30_seconds() {
     for flood in [Flood::Before, Flood::Simultaneously] {
         reconnect_behind_one_nat(true, flood);
     }
@@ -240,7 +240,7 @@ fn a_client_connects_while_an_ipv6_48_prefix_floods_the_half_open_table() {
 }
 
 #[test]
-fn spoofed_requests_neither_evict_nor_limit_the_real_owner_of_an_address() {
+fn spoofed_ike_sa_init_requests_neither_evict_nor_limit_the_real_owner_of_an_address() {
     let mut crowd = Crowd::new(IkeConfig { half_open_limit: 100, ..config() });
     let attack = |crowd: &mut Crowd| (0..200).for_each(|_| crowd.flood(NAT, true));
     attack(&mut crowd);
@@ -251,7 +251,7 @@ fn spoofed_requests_neither_evict_nor_limit_the_real_owner_of_an_address() {
 }
 
 #[test]
-fn a_full_table_of_replicated_logins_makes_room_for_a_new_source() {
+fn a_full_table_of_replicated_eap_logins_makes_room_for_a_new_sender() {
     let mut crowd = Crowd::new(with_passwords());
     let office = |number: u16| IpAddr::from(Ipv4Addr::from_bits(0xc000_0200 + u32::from(number)));
     (0..500).for_each(|number| crowd.join(office(number / 10), number, user(number)));
@@ -275,7 +275,7 @@ fn a_full_table_of_replicated_logins_makes_room_for_a_new_source() {
 }
 
 #[test]
-fn a_request_burst_from_one_peer_is_rate_limited_and_answered_later() {
+fn an_ike_request_burst_from_one_peer_is_rate_limited_and_answered_later() {
     let mut pair = connected(4001);
     pair.network.latency_ms = 0;
     let spi = pair.client.ike().sas().next().unwrap().spi;

@@ -40,7 +40,7 @@ fn unproven() -> Authorization {
 }
 
 #[test]
-fn a_requested_free_address_is_ignored_if_radius_assigns_addresses() {
+fn a_requested_free_pool_address_is_ignored_if_radius_assigns_addresses() {
     let mut crowd = with_server(pool());
     assert_eq!(log_in(&mut crowd, "admin", at(1), assigning(5)), [inner(5)]);
     crowd.log_out(1);
@@ -49,7 +49,7 @@ fn a_requested_free_address_is_ignored_if_radius_assigns_addresses() {
 }
 
 #[test]
-fn a_user_whose_assigned_address_is_in_use_gets_no_other() {
+fn a_user_whose_radius_assigned_address_is_in_use_gets_no_other() {
     let mut crowd = with_server(pool());
     assert_eq!(log_in(&mut crowd, "bob", at(1), assigning(5)), [inner(5)]);
     assert!(log_in(&mut crowd, "bob", at(2), assigning(5)).is_empty());
@@ -63,7 +63,7 @@ fn a_user_whose_assigned_address_is_in_use_gets_no_other() {
 }
 
 #[test]
-fn an_assigned_address_is_not_inherited_by_claiming_the_name_of_its_silent_holder() {
+fn radius_assigned_address_is_not_given_to_a_peer_that_only_claims_its_dead_holders_name() {
     let mut crowd = with_server(pool());
     log_in(&mut crowd, "admin", at(1), assigning(5));
     crowd.vanish(1);
@@ -81,7 +81,7 @@ fn fixed_pool_address_is_given_only_if_the_user_name_was_authenticated() {
 }
 
 #[test]
-fn a_fixed_address_that_another_peer_holds_is_reported_with_its_holder() {
+fn a_fixed_pool_address_that_another_peer_holds_is_reported_with_its_holder() {
     let ann: Identity = "ann@example.org".parse().unwrap();
     let anns_device = |n| ClientConfig { identity: ann.clone(), ..at(n) };
     let cases = [(8, vec![inner(8)], "; the user got 10.9.0.8 instead"), (7, vec![], "")];
@@ -119,7 +119,7 @@ fn refusal_report_names_no_substitute_address_if_the_user_got_no_pool_address() 
 }
 
 #[test]
-fn fixed_names_match_users_in_the_normal_form_and_other_identities_exactly() {
+fn fixed_pool_addresses_match_normalized_user_names_and_other_identities_exactly() {
     let entries = [("OFFICE\\Bob", 7), ("JÜRG", 8), ("OFFICE\\Ann@Example.org", 9)];
     let fixed = entries.map(|(name, n)| (name.parse().unwrap(), inner(n))).to_vec();
     let pool = AddressPool { fixed, ..pool() };
@@ -132,7 +132,7 @@ fn fixed_names_match_users_in_the_normal_form_and_other_identities_exactly() {
 }
 
 #[test]
-fn reserved_addresses_go_only_to_users_for_whom_they_are_assigned_or_fixed() {
+fn reserved_pool_addresses_go_only_to_users_for_whom_they_are_assigned_or_fixed() {
     let fixed = vec![(Identity::Fqdn("ann".to_owned()), inner(2))];
     let pool =
         AddressPool { ranges: vec![range(1, 4)], reserved: vec![range(1, 3)], fixed, ..pool() };
@@ -169,7 +169,7 @@ fn radius_address_outside_the_pool_is_reported_and_replaced_unless_the_pool_rese
 }
 
 #[test]
-fn an_assigned_ipv6_address_is_treated_like_an_ipv4_address() {
+fn a_radius_assigned_ipv6_address_is_treated_like_an_ipv4_address() {
     let mut both = pool();
     both.ranges.push(v6("fd00:9::", 64).addresses);
     let address = "fd00:9::5".parse().unwrap();

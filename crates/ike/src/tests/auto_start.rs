@@ -57,7 +57,7 @@ fn initiating_a_connection_establishes_exactly_one_ike_sa() {
 }
 
 #[test]
-fn new_active_node_completes_an_initiation_after_a_failover() {
+fn new_active_node_completes_an_ike_sa_initiation_after_a_failover() {
     let mut pair = apart(701);
     dial(&mut pair);
     // Run until our IKE_AUTH request is committed, then crash before it is sent.
@@ -78,7 +78,7 @@ fn new_active_node_completes_an_initiation_after_a_failover() {
 }
 
 #[test]
-fn a_failed_initiation_reports_its_reason() {
+fn a_failed_ike_sa_initiation_reports_its_reason() {
     let failure = |pair: &mut Pair| {
         dial(pair);
         pair.run_ms(60_000);

@@ -260,7 +260,7 @@ fn the_cached_ike_auth_response_is_dropped_once_the_peer_sends_esp() {
 /// A login that requests another peer's address waits for a liveness probe, and is processed
 /// repeatedly in the meantime.
 #[test]
-fn a_login_that_waits_for_an_address_is_signed_only_once() {
+fn ike_auth_response_that_waits_for_an_inner_address_is_signed_only_once() {
     let mut ours = gateway();
     let of_keys = config().connections.remove(0);
     ours.connections[0].name = "by certificate".to_owned();

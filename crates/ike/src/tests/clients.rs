@@ -17,18 +17,20 @@ use crate::policy::algorithm::{ChildRequest, choose_child, choose_ike};
 use crate::testing::{ClientConfig, Pair};
 use crate::{Connection, Datagram, EsnPolicy, Ike};
 
-/// The default proposals of a client.
+/// The default IKE and ESP proposals of a real VPN client, and the algorithms that it should
+/// negotiate.
 struct Shipped {
     name: &'static str,
-    /// The IKE SA proposals. `guess` is the group of the first KE payload.
+    /// The IKE SA proposals that a real VPN client sends by default. `guess` is the group of the
+    /// first KE payload.
     ike: &'static [&'static str],
     guess: &'static str,
-    /// The proposals for the first Child SA.
+    /// The proposals that a real VPN client sends by default for the first Child SA.
     esp: &'static [&'static str],
     /// The IKE and ESP proposals that the operator must configure. An empty string means the
     /// defaults.
     named: [&'static str; 2],
-    /// The expected IKE and ESP algorithms.
+    /// The IKE and ESP algorithms that the gateway is expected to negotiate with a client.
     agreed: [&'static str; 2],
 }
 
@@ -394,7 +396,7 @@ fn default_proposals_of_common_clients_negotiate_the_expected_algorithms() {
 }
 
 #[test]
-fn weak_algorithms_are_refused_unless_configured() {
+fn weak_ike_algorithms_are_refused_unless_configured() {
     let by_default = connection(NOTHING);
     for shipped in CLIENTS {
         let [ike, esp] = shipped.named;

@@ -19,7 +19,7 @@ const LOGIN_MS: u64 = 3_000;
 /// The EAP master session key that the simulated RADIUS server returns.
 pub(super) const MSK: [u8; 64] = [5; 64];
 
-/// A gateway and its peers, by their outer addresses.
+/// A simulated gateway and its test clients, by their outer addresses.
 pub(super) struct Crowd {
     config: IkeConfig,
     pub(super) gateway: Ike,
@@ -33,7 +33,7 @@ pub(super) struct Crowd {
     /// The user name and the authorization attributes with which the simulated RADIUS server
     /// accepts the next login.
     pub(super) accept: (String, Authorization),
-    /// The number of clients so far, which makes each seed unique.
+    /// The number of test clients created so far, which makes each client's random seed unique.
     clients: u64,
 }
 
@@ -58,7 +58,7 @@ impl Crowd {
         }
     }
 
-    /// Starts a login. The new client replaces any other at its outer address.
+    /// Starts a test client's login. The new client replaces any other at its outer address.
     pub(super) fn start(&mut self, peer: ClientConfig) -> IpAddr {
         self.clients += 1;
         let mut seed = [0; 32];
@@ -99,12 +99,12 @@ impl Crowd {
         self.held_by(address)
     }
 
-    /// Removes a peer without telling the gateway.
+    /// Removes a test client without notifying the gateway.
     pub(super) fn vanish(&mut self, n: u8) {
         self.peers.remove(&outer(n)).unwrap();
     }
 
-    /// Makes a peer delete its IKE SA.
+    /// Makes a test client delete its IKE SA.
     pub(super) fn log_out(&mut self, n: u8) {
         let ike = self.peers.get_mut(&outer(n)).unwrap().ike();
         let spi = ike.sas().next().unwrap().spi;

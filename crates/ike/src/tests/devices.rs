@@ -30,7 +30,7 @@ pub(super) fn at(n: u8) -> ClientConfig {
     device([198, 51, 100, n].into())
 }
 
-/// Returns a device with a unique identity.
+/// Returns the configuration of a test client with a unique identity.
 fn other_user(n: u8) -> ClientConfig {
     ClientConfig { identity: format!("user{n}@example.org").parse().unwrap(), ..at(n) }
 }
@@ -41,7 +41,7 @@ pub(super) fn wishing(device: ClientConfig, wish: IpAddr) -> ClientConfig {
     ClientConfig { configuration, ..device }
 }
 
-/// Makes a device ask for an IPv4 and an IPv6 address.
+/// Makes a test client request both an IPv4 and an IPv6 pool address.
 pub(super) fn dual_stack(mut device: ClientConfig) -> ClientConfig {
     device.configuration.extend([0, 8, 0, 0]);
     device.local_ts.push(v6("::", 0));
@@ -66,7 +66,7 @@ fn is_served(crowd: &Crowd, n: u8) -> bool {
 }
 
 #[test]
-fn second_and_returning_devices_get_addresses_with_every_authentication_method() {
+fn second_and_returning_devices_get_pool_addresses_with_every_authentication_method() {
     let by_key = gateway(pool());
     let mut by_certificate = certificates::gateway();
     by_certificate.connections[0].remote_ts = pool().selectors();
@@ -102,7 +102,7 @@ fn second_and_returning_devices_get_addresses_with_every_authentication_method()
 }
 
 #[test]
-fn each_of_four_devices_returns_to_its_own_addresses() {
+fn each_of_a_users_four_devices_gets_its_own_pool_addresses_back_on_reconnecting() {
     let mut both = pool();
     both.ranges.push(v6("fd00:9::", 64).addresses);
     for initial_contact in [false, true] {
@@ -120,7 +120,7 @@ fn each_of_four_devices_returns_to_its_own_addresses() {
 }
 
 #[test]
-fn the_requested_address_selects_among_the_leases_of_several_dead_devices() {
+fn client_gets_the_pool_address_it_requests_among_those_of_its_users_dead_devices() {
     for returning in 0..3 {
         let mut crowd = Crowd::new(gateway(pool()));
         let leases: Vec<_> = (1..=3).map(|n| crowd.log_in(at(n))).collect();
@@ -130,7 +130,7 @@ fn the_requested_address_selects_among_the_leases_of_several_dead_devices() {
 }
 
 #[test]
-fn a_second_device_that_reauthenticates_keeps_its_address() {
+fn a_second_device_that_reauthenticates_keeps_its_pool_address() {
     let mut crowd = Crowd::new(gateway(pool()));
     crowd.log_in(at(1));
     let second = crowd.log_in(at(2));
@@ -140,7 +140,7 @@ fn a_second_device_that_reauthenticates_keeps_its_address() {
 }
 
 #[test]
-fn probing_a_lease_holder_retransmits_its_outstanding_request_immediately() {
+fn liveness_check_of_a_pool_address_holder_retransmits_the_outstanding_request_immediately() {
     for comes_back in [false, true] {
         let mut crowd = Crowd::new(gateway(pool()));
         let first = crowd.log_in(at(1));
@@ -179,7 +179,7 @@ fn rekey_and_vanish(crowd: &mut Crowd, n: u8) {
 }
 
 #[test]
-fn many_clients_sharing_an_identity_log_in_concurrently_with_few_probes() {
+fn many_clients_sharing_an_identity_log_in_concurrently_with_few_liveness_checks() {
     const CLIENTS: u8 = 48;
     let mut config = gateway(pool());
     config.half_open_cookie_threshold = 1_000;
@@ -221,7 +221,7 @@ fn a_full_pool_reclaims_only_the_address_of_a_dead_peer() {
 }
 
 #[test]
-fn no_address_is_leased_before_a_new_owner_has_loaded_all_sas() {
+fn no_pool_address_is_leased_before_the_new_active_node_has_loaded_all_sas() {
     let mut crowd = Crowd::new(gateway(pool()));
     crowd.gateway.set_partial(true);
     crowd.start(at(1));
@@ -232,7 +232,7 @@ fn no_address_is_leased_before_a_new_owner_has_loaded_all_sas() {
 }
 
 #[test]
-fn address_allocation_skips_a_subnet_held_by_a_site_to_site_peer() {
+fn pool_address_allocation_skips_a_subnet_held_by_a_site_to_site_peer() {
     let network = v6("fd00:9::", 64).addresses;
     let spare = "fd00:a::1".parse().unwrap();
     let mut config =
@@ -262,7 +262,7 @@ fn limited(devices_per_user: usize) -> Crowd {
 }
 
 #[test]
-fn a_login_beyond_the_device_limit_is_refused_and_reported() {
+fn a_login_beyond_the_limit_of_devices_per_user_is_refused_and_reported() {
     let mut crowd = limited(2);
     crowd.log_in(at(1));
     crowd.log_in(at(2));
@@ -280,7 +280,7 @@ fn a_login_beyond_the_device_limit_is_refused_and_reported() {
 }
 
 #[test]
-fn a_silent_device_is_replaced_at_the_device_limit() {
+fn new_login_replaces_an_unresponsive_device_at_the_limit_of_devices_per_user() {
     let mut crowd = limited(2);
     crowd.log_in(at(1));
     let phone = crowd.log_in(at(2));
@@ -294,7 +294,7 @@ fn a_silent_device_is_replaced_at_the_device_limit() {
 }
 
 #[test]
-fn reauthentications_and_rekeys_do_not_count_as_devices() {
+fn reauthentications_and_rekeys_do_not_count_towards_the_limit_of_devices_per_user() {
     let mut crowd = limited(1);
     let again = ClientConfig { initial_contact: false, ..at(1) };
     let lease = crowd.log_in(at(1));

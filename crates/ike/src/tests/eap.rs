@@ -37,8 +37,8 @@ fn alice() -> ClientConfig {
     user("alice", &["wonderland"])
 }
 
-/// Takes one step. A wait that never ends fails after ten minutes of virtual time, or as soon as
-/// nothing is due.
+/// Advances the simulated gateway and client by one event. A wait that never ends fails after ten
+/// minutes of virtual time, or as soon as nothing is due.
 fn step(pair: &mut Pair) {
     let before = (pair.now, pair.sent.len());
     pair.step();
@@ -52,7 +52,7 @@ fn run_to_answer(pair: &mut Pair, number: usize) {
 }
 
 #[test]
-fn a_user_logs_in_by_name_and_password() {
+fn an_eap_user_logs_in_by_name_and_password() {
     let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 1);
     assert!(pair.connect(), "{:?}", pair.gateway.counters());
     assert_agreement(&mut pair);
@@ -120,7 +120,7 @@ fn new_active_node_resends_an_eap_response_that_was_committed_but_not_sent() {
 }
 
 #[test]
-fn a_stale_restore_drops_unfinished_eap_logins() {
+fn restoring_stale_ike_sa_records_drops_unfinished_eap_logins() {
     let mut pair = Pair::new(gateway(Offer::Passwords), alice(), 5);
     pair.client.connect(pair.now);
     run_to_answer(&mut pair, 3);
@@ -132,7 +132,7 @@ fn a_stale_restore_drops_unfinished_eap_logins() {
 }
 
 #[test]
-fn a_mistyped_password_can_be_retried_after_a_delay() {
+fn a_mistyped_eap_password_can_be_retried_after_a_delay() {
     let mistyped = user("alice", &["wonderlan", "wonderland"]);
     let mut pair = Pair::new(gateway(Offer::Passwords), mistyped, 6);
     let begun = pair.now;
@@ -291,7 +291,7 @@ fn a_radius_login_with_a_mismatched_msk_is_refused() {
 }
 
 #[test]
-fn a_client_gets_eap_failure_when_no_server_answers() {
+fn a_client_gets_eap_failure_when_no_radius_server_answers() {
     let mut pair = Pair::new(gateway(Offer::Relay), user("bob", &["builder"]), 15);
     pair.client.connect(pair.now);
     let ike = loop {
@@ -308,7 +308,8 @@ fn a_client_gets_eap_failure_when_no_server_answers() {
     assert!(pair.committed.ike_sas.is_empty());
 }
 
-/// Runs a client's first two exchanges, and returns the changes that the gateway commits.
+/// Runs the first two IKE exchanges of an EAP client, and returns the changes that the gateway
+/// commits.
 fn begin(gateway: &mut Ike, number: u8) -> Vec<Change> {
     let now = holdfast_packet::Nanos::from_ms(1);
     let mut client = Client::new(alice(), [number; 32]);

@@ -247,7 +247,7 @@ fn the_matching_psk_selects_the_connection() {
 }
 
 #[test]
-fn a_suite_forbidden_by_the_peers_connection_returns_no_proposal_chosen() {
+fn an_ike_suite_forbidden_by_the_peers_connection_returns_no_proposal_chosen() {
     let mut ours = config();
     let mut strict = ours.connections[0].clone();
     strict.name = "strict".to_owned();
@@ -499,7 +499,7 @@ fn a_peer_may_have_a_child_sa_for_each_pair_of_six_subnets() {
 }
 
 #[test]
-fn either_side_can_delete_sas() {
+fn either_side_can_delete_child_and_ike_sas() {
     let mut pair = connected(19);
     pair.gateway.delete_child(pair.now, the_child(&pair)).unwrap();
     pair.run_ms(1_000);
@@ -606,7 +606,7 @@ fn a_request_from_a_new_nat_port_updates_the_ike_sa_and_its_child_sa() {
 }
 
 #[test]
-fn handshake_and_rekeys_succeed_on_a_lossy_network() {
+fn ike_handshake_and_rekeys_succeed_on_a_lossy_network() {
     for seed in 100..140 {
         let mut pair = Pair::new(config(), client(), seed);
         pair.network = Network::BAD;

@@ -6,8 +6,8 @@ use super::{assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::testing::Pair;
 use crate::{Outcome, Refusal};
 
-/// Returns a pair whose IKE SA uses Curve25519, and whose client requires `proposal` for Child SA
-/// rekeys.
+/// Returns a simulated gateway and client whose IKE SA uses Curve25519, and whose client requires
+/// `proposal` for Child SA rekeys.
 fn with_group(proposal: &str, seed: u64) -> Pair {
     let mut pair = connected(seed);
     pair.client.insist_on(proposal);

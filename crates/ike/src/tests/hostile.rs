@@ -8,11 +8,12 @@ use crate::codec::{Chain, Delete, Notify, NotifyType, PayloadType};
 use crate::testing::{Committed, Pair};
 use crate::{Datagram, Ike, Refusal};
 
-/// The wire values of the exchange types.
+/// The wire values of the IKE exchange types.
 const CREATE_CHILD_SA: u8 = 36;
 const INFORMATIONAL: u8 = 37;
 
-/// Runs a session with all exchanges, and returns every datagram that the client sent.
+/// Runs a test session with every kind of IKE exchange, and returns every datagram that the client
+/// sent.
 fn session() -> (Pair, Vec<Datagram>) {
     let mut pair = connected(40);
     pair.gateway.rekey_child(pair.now, the_child(&pair)).unwrap();
@@ -61,7 +62,7 @@ fn accounted(pair: &Pair) -> u64 {
 }
 
 #[test]
-fn every_message_for_a_deleted_ike_sa_is_counted() {
+fn every_message_for_a_deleted_ike_sa_is_counted_as_refused_or_retransmitted() {
     let mut pair = connected(42);
     let now = pair.now;
     let theirs = pair.client.ike().sas().next().unwrap().spi;
@@ -160,7 +161,7 @@ fn unknown_critical_payloads_are_refused_and_harmless() {
 /// Checks that an invalid Diffie-Hellman public value in a request or a response ends the IKE SA
 /// (RFC 6989 section 2.5).
 #[test]
-fn an_illegal_public_value_ends_the_ike_sa_on_both_sides() {
+fn an_illegal_dh_public_value_ends_the_ike_sa_on_both_sides() {
     let group = holdfast_crypto::Group::Curve25519;
     let theirs = target().0.client.children().next().unwrap().clone();
     let cipher = theirs.inbound_key.algorithm();
@@ -240,7 +241,7 @@ proptest! {
     }
 
     #[test]
-    fn mutated_authentic_payloads_never_panic_or_touch_other_sas(
+    fn mutated_authenticated_ike_payloads_never_panic_or_touch_other_sas(
         which in 0..2_usize,
         exchange in prop_oneof![Just(CREATE_CHILD_SA), Just(INFORMATIONAL)],
         edits in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..8),

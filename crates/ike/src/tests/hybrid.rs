@@ -34,7 +34,7 @@ fn assert_hybrid(pair: &mut Pair) {
     assert_eq!((suite.group, suite.additional), (Group::Curve25519, Some(Kem::MlKem768)));
 }
 
-/// Counts the messages of this exchange type. A fragmented message counts once.
+/// Counts the sent IKE messages of this exchange type. A fragmented message counts once.
 fn messages(pair: &Pair, exchange: ExchangeType) -> usize {
     let headers = pair.sent.iter().filter_map(|(_, it)| Header::parse(&it.payload).ok());
     let of_type = headers.map(|(header, _)| header).filter(|header| header.exchange == exchange);
@@ -86,7 +86,7 @@ fn hybrid_key_exchange_works_with_fragmentation_on_a_lossy_network() {
 }
 
 #[test]
-fn a_hybrid_ike_sa_survives_failovers_and_is_rekeyed_by_the_new_owner() {
+fn a_hybrid_ike_sa_survives_failovers_and_is_rekeyed_by_the_new_active_node() {
     let mut pair = connected(830);
     for _ in 0..2 {
         pair.take_over();
@@ -132,7 +132,7 @@ fn a_peer_restarts_its_half_finished_hybrid_ike_rekey_after_a_failover() {
 }
 
 #[test]
-fn a_failover_during_a_hybrid_handshake_requires_a_new_handshake() {
+fn a_failover_during_a_hybrid_key_exchange_handshake_requires_a_new_handshake() {
     let mut pair = Pair::new(config(), hybrid_client(), 833);
     pair.client.connect(pair.now);
     while messages(&pair, ExchangeType::Intermediate) < 2 {

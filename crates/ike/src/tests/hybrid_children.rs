@@ -13,8 +13,8 @@ use crate::{IkeConfig, Refusal};
 
 const HYBRID: &str = "aes256gcm16-curve25519-ke1_mlkem768";
 
-/// Returns a pair whose client accepts only hybrid Child SA rekeys, regardless of which side
-/// initiates.
+/// Returns a simulated gateway with a client that accepts only hybrid Child SA rekeys, regardless
+/// of which side initiates.
 fn connected(ours: IkeConfig, seed: u64) -> Pair {
     let mut pair = Pair::new(ours, client(), seed);
     assert!(pair.connect(), "seed {seed}: {:?}", pair.gateway.counters());

@@ -161,7 +161,7 @@ fn ike_initiator_offloads_its_crypto_jobs_and_connects_despite_discarded_results
 }
 
 #[test]
-fn an_initiator_ignores_the_job_result_for_a_dropped_response() {
+fn ike_initiator_ignores_the_crypto_job_result_for_a_dropped_response() {
     let mut pair = initiating_pair();
     run_jobs(&mut pair, 2);
     let stale = next_job(&mut pair).run();

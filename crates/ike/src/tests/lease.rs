@@ -58,7 +58,7 @@ fn come_with(pair: &mut Pair, device: ClientConfig) {
     pair.client = Client::new(device, [7; 32]);
 }
 
-/// Returns the leases as pairs of outer address and leased address.
+/// Returns the gateway's pool leases as pairs of outer address and leased address.
 fn leases(pair: &Pair) -> Vec<(IpAddr, IpAddr)> {
     let of = |sa: IkeSaSummary| sa.lease.into_iter().map(move |address| (sa.peer.ip(), address));
     let leases: BTreeSet<_> = pair.gateway.sas().flat_map(of).collect();
@@ -72,7 +72,7 @@ fn protected(pair: &Pair) -> Vec<TrafficSelector> {
 }
 
 #[test]
-fn a_lease_outlives_rekeys_and_takeovers_and_ends_with_its_ike_sa() {
+fn a_pool_address_lease_survives_rekeys_and_failovers_and_ends_with_its_ike_sa() {
     let mut pair = connected(pool(), device(PHONE), 1001);
     let [(_, address)] = leases(&pair)[..] else { panic!("{:?}", leases(&pair)) };
     let only = vec![TrafficSelector::any_of(AddressRange::only(address))];
@@ -107,7 +107,7 @@ fn a_reconnecting_peer_gets_the_same_pool_address() {
 }
 
 #[test]
-fn devices_of_one_user_have_an_address_each() {
+fn devices_of_one_user_each_get_their_own_pool_address() {
     let mut pair = connected(pool(), device(PHONE), 1003);
     let child = the_child(&pair);
     come_with(&mut pair, device(TABLET));

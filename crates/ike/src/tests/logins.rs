@@ -19,7 +19,7 @@ use crate::{
     RemoteAuth,
 };
 
-/// The IKE identity of the clients.
+/// The IKE identity of the test clients.
 const DEVICE: Ipv4Addr = Ipv4Addr::new(192, 168, 1, 5);
 const TLS: u8 = 13;
 const ORDERS: [[&str; 3]; 6] = [
@@ -66,7 +66,7 @@ pub(super) fn laptop() -> Peer {
     Peer { certificate: Some(SecretBytes::new(vec![5; 64])), ..Peer::new("eve", &[]) }
 }
 
-/// The behavior of the RADIUS server, on which every user's password is "builder".
+/// The behavior of the simulated RADIUS server, on which every user's password is "builder".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Directory {
     ProposesMschapv2,
@@ -75,11 +75,11 @@ pub(super) enum Directory {
     IsSilent,
     /// The caller never reports the result of the RADIUS query.
     IsLost,
-    /// The server delays its Access-Accept by this many milliseconds.
+    /// The simulated RADIUS server delays its Access-Accept by this many milliseconds.
     Confirms(u64),
 }
 
-/// A client and a gateway, with the RADIUS server and the TLS server behind it.
+/// A simulated client and gateway, with the RADIUS server and the TLS server behind it.
 pub(super) struct Scene {
     pub(super) pair: Pair,
     directory: Directory,
@@ -95,7 +95,8 @@ impl Scene {
         Self { pair, directory, server: None, relayed: Vec::new() }
     }
 
-    /// Runs until `is_done`, which must take less than `limit_ms` of virtual time.
+    /// Runs the simulated login until `is_done`, which must take less than `limit_ms` of virtual
+    /// time.
     fn run(&mut self, limit_ms: u64, is_done: impl Fn(&Pair) -> bool) {
         let end = self.pair.now.plus_ms(limit_ms);
         while !is_done(&self.pair) {
@@ -183,7 +184,7 @@ impl Scene {
         iter::from_fn(|| self.pair.gateway.poll_remark()).filter_map(row).collect()
     }
 
-    /// Returns the SPI of the only login.
+    /// Returns the SPI of the half-open IKE SA of the test's only login.
     fn spi(&self) -> IkeSpi {
         let (_, last) = self.pair.sent.last().unwrap();
         IkeSpi(Header::parse(&last.payload).unwrap().0.spi_r)
@@ -249,7 +250,7 @@ fn a_local_user_name_is_not_relayed_to_radius_for_another_eap_method() {
 }
 
 #[test]
-fn without_a_radius_connection_only_non_password_methods_are_relayed() {
+fn without_a_radius_connection_only_non_password_eap_methods_are_relayed() {
     let mut scene = Scene::new(gateway(&["eap"]), device(bob()), Directory::ProposesMschapv2);
     assert_eq!((scene.log_in(3_000), scene.relayed.len()), (None, 0));
     let mut scene = Scene::new(gateway(&["eap"]), device(laptop()), Directory::ProposesTls);
@@ -331,14 +332,14 @@ fn user_name_counts_as_unauthenticated_if_the_radius_eap_method_hides_it() {
 }
 
 #[test]
-fn a_login_waits_a_minute_for_a_second_factor() {
+fn a_radius_login_waits_a_minute_for_a_second_factor() {
     let mut scene = Scene::new(gateway(&["radius"]), device(bob()), Directory::Confirms(59_000));
     assert_eq!(scene.log_in(60_000), Some(("bob".to_owned(), true)));
     assert_eq!(scene.relayed.len(), 3, "the client's retransmissions are not relayed");
 }
 
 #[test]
-fn no_request_is_processed_during_the_delay_after_a_wrong_password() {
+fn no_ike_auth_request_is_processed_during_the_delay_after_a_wrong_password() {
     let guesser = device(Peer::new("alice", &["wrong", "wonderland"]));
     let mut scene = Scene::new(gateway(&["eap"]), guesser, Directory::IsSilent);
     scene.run(1_000, |pair| !pair.gateway.responder.withheld.is_empty());
@@ -356,7 +357,7 @@ fn no_request_is_processed_during_the_delay_after_a_wrong_password() {
 }
 
 #[test]
-fn an_abandoned_login_is_acknowledged_and_reported_once() {
+fn eap_login_that_the_client_abandons_is_acknowledged_and_reported_once() {
     use AbortMethod::{AuthenticationFailed as Rejects, Delete, Silence};
     use Refusal::{AuthenticationFailed, GatewayUntrusted, HalfOpenTimeout, LoginAbandoned};
     let wrong = |name| Peer::new(name, &["wrong"]);
@@ -392,7 +393,7 @@ fn an_abandoned_login_is_acknowledged_and_reported_once() {
 }
 
 #[test]
-fn a_refused_login_is_reported_once() {
+fn a_refused_eap_login_is_reported_to_the_operator_once() {
     use Directory::{IsSilent, ProposesMschapv2, RejectsEveryName};
     use Refusal::{AuthenticationFailed, NoServerAnswer};
     let all = &ORDERS[0][..];
@@ -434,7 +435,7 @@ fn a_client_that_rejects_our_auth_payload_after_ike_auth_is_reported_once() {
 }
 
 #[test]
-fn an_evicted_or_interrupted_login_is_reported_once() {
+fn an_evicted_or_interrupted_eap_login_is_reported_once() {
     let evict = |scene: &mut Scene| {
         // The table is full, and a second client returns a cookie.
         let mut other = Client::new(client(), [7; 32]);
@@ -473,7 +474,7 @@ fn an_evicted_or_interrupted_login_is_reported_once() {
 }
 
 #[test]
-fn a_login_that_expires_while_waiting_for_an_address_is_reported_once() {
+fn a_login_that_expires_while_waiting_for_an_inner_address_is_reported_once() {
     for (config, client, name) in
         [(gateway(&["eap"]), device(alice()), "alice"), (config(), client(), "client@example.org")]
     {

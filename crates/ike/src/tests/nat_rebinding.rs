@@ -26,7 +26,7 @@ fn follow(pair: &mut Pair, place: SocketAddr) -> bool {
 }
 
 #[test]
-fn an_esp_source_change_updates_the_sas_and_survives_a_failover() {
+fn nat_rebinding_seen_in_esp_updates_the_sas_and_survives_a_failover() {
     let mut pair = connected(40);
     let child = the_child(&pair);
     assert!(follow(&mut pair, elsewhere()));
@@ -72,7 +72,7 @@ fn an_ike_rekey_or_delete_from_a_new_address_also_updates_the_child_sas() {
 /// Checks that an address change rekeys the Child SA while an older cluster member may be unable to
 /// update the SA's record in place.
 #[test]
-fn with_the_old_record_format_an_address_change_rekeys_the_child_sa() {
+fn nat_rebinding_rekeys_the_child_sa_while_the_cluster_uses_the_old_record_format() {
     let mut pair = connected(46);
     let child = the_child(&pair);
     pair.gateway.set_record_format(RecordFormat::Fourth);
@@ -91,7 +91,7 @@ fn with_the_old_record_format_an_address_change_rekeys_the_child_sa() {
 /// Checks that the peer's next packet undoes an address change that an attacker caused by
 /// forwarding an intercepted packet from another address.
 #[test]
-fn a_spoofed_address_change_is_undone_by_the_peers_next_packet() {
+fn a_spoofed_peer_address_change_is_undone_by_the_peers_next_packet() {
     let mut pair = connected(47);
     let (child, home) = (the_child(&pair), pair.gateway.sas().next().unwrap().peer);
     assert!(follow(&mut pair, elsewhere()));
@@ -103,7 +103,7 @@ fn a_spoofed_address_change_is_undone_by_the_peers_next_packet() {
 }
 
 #[test]
-fn an_outstanding_request_is_resent_immediately_after_an_address_change() {
+fn an_outstanding_ike_request_is_resent_immediately_after_nat_rebinding() {
     let mut pair = connected(41);
     let (now, ike) = (pair.now, the_ike_sa(&pair));
     pair.network.loss_percent = 100;
@@ -118,7 +118,7 @@ fn an_outstanding_request_is_resent_immediately_after_an_address_change() {
 }
 
 #[test]
-fn esp_source_changes_apply_only_if_the_peer_is_behind_a_nat_and_we_are_not() {
+fn nat_rebinding_is_followed_only_if_the_peer_is_behind_a_nat_and_we_are_not() {
     let mut direct = client();
     direct.pretend_nat = false;
     let mut pair = Pair::new(config(), direct, 42);
@@ -144,7 +144,7 @@ fn esp_source_changes_apply_only_if_the_peer_is_behind_a_nat_and_we_are_not() {
 }
 
 #[test]
-fn esp_source_changes_are_limited_to_one_in_ten_seconds() {
+fn nat_rebinding_seen_in_esp_is_followed_at_most_once_in_ten_seconds() {
     let mut pair = connected(44);
     assert!(follow(&mut pair, elsewhere()));
     pair.run_ms(9_000);

@@ -48,7 +48,7 @@ fn reestablishment_creates_a_new_ike_sa_and_deletes_the_old_one_at_the_peer() {
 }
 
 #[test]
-fn reestablishment_retries_after_cookie_and_invalid_ke_payload() {
+fn ike_sa_reestablishment_retries_after_cookie_and_invalid_ke_payload() {
     let mut pair = connected(61);
     let old = the_ike_sa(&pair);
     let peer = pair.client.ike();
@@ -66,7 +66,7 @@ fn reestablishment_retries_after_cookie_and_invalid_ke_payload() {
 }
 
 #[test]
-fn reestablishment_succeeds_on_a_lossy_network() {
+fn ike_sa_reestablishment_succeeds_on_a_lossy_network() {
     for seed in 900..930 {
         let mut pair = connected(seed);
         let old = the_ike_sa(&pair);
@@ -185,7 +185,7 @@ fn a_peer_that_reconnects_during_reestablishment_keeps_its_new_ike_sa() {
 }
 
 #[test]
-fn reestablishment_retries_with_other_interpretations_of_the_psk() {
+fn ike_sa_reestablishment_retries_with_other_interpretations_of_the_psk() {
     let mut ours = config();
     ours.connections[0].psk = b"0x6162"[..].into();
     ours.connections[0].other_keys = vec![
@@ -248,7 +248,7 @@ fn reestablishment_without_the_old_keys_removes_the_old_sa_by_initial_contact() 
 }
 
 #[test]
-fn reestablishment_fails_if_the_connection_is_not_configured() {
+fn ike_sa_reestablishment_fails_if_the_connection_is_not_configured() {
     let mut pair = connected(67);
     let old = the_ike_sa(&pair);
     let mut no_connection = config();

@@ -34,7 +34,7 @@ fn a_tunnel_survives_the_renaming_of_its_connection() {
 }
 
 #[test]
-fn records_without_a_key_fingerprint_follow_a_rename_only_by_exact_remote_id() {
+fn ike_sa_without_a_key_fingerprint_follows_a_connection_rename_only_by_exact_remote_id() {
     for named in [true, false] {
         let mut pair = connected(731);
         pair.gateway.set_record_format(RecordFormat::Fourth);
@@ -88,7 +88,7 @@ fn a_new_child_sa_is_deleted_if_its_connection_was_removed_during_the_rekey() {
 }
 
 #[test]
-fn a_tunnel_without_a_connection_is_deleted_at_both_ends_when_it_expires() {
+fn a_tunnel_whose_connection_was_removed_is_deleted_at_both_ends_when_it_expires() {
     let mut ours = config();
     ours.connections[0].child_lifetime_s = 100;
     let mut pair = crate::testing::Pair::new(ours.clone(), client(), 734);

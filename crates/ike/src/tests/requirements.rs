@@ -63,7 +63,7 @@ fn order(first: u8, mut octets: &[u8]) -> Vec<u8> {
 
 /// Checks that the payloads of an IKE message are accepted in any order (RFC 7296 section 2.5).
 #[test]
-fn payloads_may_come_in_any_order() {
+fn ike_payloads_are_accepted_in_any_order() {
     let mut pair = connected(1200);
     let theirs = pair.client.children().next().unwrap().clone();
     let suite = ChildSuite::plain(theirs.inbound_key.algorithm(), true);
@@ -85,7 +85,7 @@ fn payloads_may_come_in_any_order() {
 /// Checks that the gateway sends payloads in the order of RFC 7296 sections 1, 1.2, 2.23 and
 /// appendix C.
 #[test]
-fn payloads_are_sent_in_the_order_of_the_rfc() {
+fn ike_payloads_are_sent_in_the_order_of_the_rfc() {
     let ours = IkeConfig { fragment_size: 9_000, ..certificates::gateway() };
     let theirs = certificates::with(crate::testing::certificates::CLIENT);
     let mut pair = Pair::new(ours, theirs, 1201);
@@ -187,7 +187,7 @@ fn ike_sa_init_requires_only_the_initiator_spi_and_message_id_zero() {
 /// Checks that a cookie sent from another address is answered with a new cookie (RFC 7296 section
 /// 2.6).
 #[test]
-fn a_cookie_from_another_address_is_answered_with_a_new_cookie() {
+fn an_ike_cookie_from_another_address_is_answered_with_a_new_cookie() {
     let ours = IkeConfig { half_open_cookie_threshold: 0, ..config() };
     let mut pair = Pair::new(ours, client(), 1205);
     assert!(pair.connect());
@@ -261,7 +261,7 @@ const UNKNOWN: PayloadType = PayloadType(200);
 
 /// Checks that a response with an unknown critical payload is rejected (RFC 7296 section 2.5).
 #[test]
-fn a_response_with_an_unknown_critical_payload_is_rejected() {
+fn an_ike_response_with_an_unknown_critical_payload_is_rejected() {
     assert!(takes(AES, (UNKNOWN, 0, vec![1])));
     assert!(!takes(AES, (UNKNOWN, 0x80, vec![1])));
 }
@@ -311,13 +311,13 @@ fn an_unknown_error_in_ike_auth_means_that_there_is_no_child_sa() {
 /// Checks that a response which chooses a cipher that was not offered is rejected (RFC 7296 section
 /// 3.3.6).
 #[test]
-fn a_response_with_a_cipher_that_was_not_offered_is_rejected() {
+fn a_rekey_response_with_a_cipher_that_was_not_offered_is_rejected() {
     assert!(!takes(AeadAlgorithm::Aes128Gcm16, (UNKNOWN, 0, vec![1])));
 }
 
 /// Checks that IKE retransmissions back off exponentially (RFC 7296 section 2.4).
 #[test]
-fn retransmissions_back_off_exponentially() {
+fn ike_retransmissions_back_off_exponentially() {
     let schedule = RetransmitSchedule::default();
     let waits: Vec<u64> = (0..).map_while(|attempt| schedule.wait_ms(attempt)).collect();
     let longest = u64::from(schedule.longest_ms);
@@ -343,7 +343,7 @@ fn the_initiator_switches_to_port_4500_after_detecting_a_nat() {
 /// Checks that IKE messages are not fragmented for a peer that does not support fragmentation
 /// (RFC 7383 section 2.4).
 #[test]
-fn messages_are_not_fragmented_for_a_peer_without_fragmentation_support() {
+fn ike_messages_are_not_fragmented_for_a_peer_without_fragmentation_support() {
     for fragmentation in [false, true] {
         let ours = IkeConfig { fragment_size: 160, ..config() };
         let mut pair = Pair::new(ours, ClientConfig { fragmentation, ..client() }, 1212);
@@ -358,7 +358,7 @@ fn messages_are_not_fragmented_for_a_peer_without_fragmentation_support() {
 /// Checks that a retransmitted fragmented request gets exactly one response (RFC 7383 section
 /// 2.6.1).
 #[test]
-fn a_retransmitted_fragmented_request_gets_exactly_one_response() {
+fn a_retransmitted_fragmented_ike_request_gets_exactly_one_response() {
     let theirs = ClientConfig { fragment_size: 160, ..client() };
     let mut pair = Pair::new(config(), theirs, 1213);
     assert!(pair.connect());

@@ -112,7 +112,7 @@ fn an_ike_sa_record_round_trips_through_restore() {
 }
 
 #[test]
-fn truncated_and_unknown_format_records_are_reported_and_not_restored() {
+fn truncated_and_unknown_format_ike_sa_records_are_reported_and_not_restored() {
     let pair = connected(35);
     let (spi, state) = pair.committed.ike_sas.first_key_value().unwrap();
     let whole = state.as_bytes();

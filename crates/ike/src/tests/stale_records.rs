@@ -6,7 +6,8 @@ use super::{client, config, connected, the_child, the_ike_sa};
 use crate::testing::{Committed, Network, Pair};
 use crate::{Datagram, Ike, Outcome, SyncSupport, TakeoverPolicy};
 
-/// Rolls the cluster back to `copy`, as after a restore from backup or a power loss.
+/// Rolls the gateway's committed SA records back to `copy`, as after a restore from backup or a
+/// power loss.
 fn put_back(pair: &mut Pair, copy: Committed) {
     pair.committed = copy;
     pair.take_over_stale();
@@ -35,7 +36,7 @@ fn outcomes(pair: &mut Pair) -> Vec<Outcome> {
 }
 
 #[test]
-fn message_id_search_finds_a_peer_up_to_100_requests_ahead() {
+fn message_id_search_after_a_stale_restore_finds_a_peer_up_to_100_requests_ahead() {
     for ahead in [0, 1, 2, 7, 8, 30, 100] {
         let mut pair = connected(800 + u64::from(ahead));
         let copy = pair.committed.clone();
@@ -52,7 +53,7 @@ fn message_id_search_finds_a_peer_up_to_100_requests_ahead() {
 }
 
 #[test]
-fn message_id_search_succeeds_on_a_lossy_network() {
+fn ike_message_id_search_after_a_stale_restore_succeeds_on_a_lossy_network() {
     for seed in 820..850 {
         let mut pair = connected(seed);
         let copy = pair.committed.clone();
@@ -112,7 +113,7 @@ fn a_restored_rekey_request_does_not_recreate_the_same_child_sa_keys() {
 }
 
 #[test]
-fn requests_with_higher_message_ids_are_answered_after_the_search_succeeds() {
+fn peers_requests_with_higher_message_ids_are_answered_after_recovery_from_a_stale_record() {
     let mut pair = connected(880);
     let copy = pair.committed.clone();
     for _ in 0..5 {
@@ -154,7 +155,7 @@ fn failed_message_id_search_after_a_stale_restore_reports_the_message_ids_as_los
 }
 
 #[test]
-fn repeated_stale_restores_send_identical_search_requests() {
+fn repeated_stale_restores_send_identical_probes_for_the_peers_message_id() {
     let mut pair = connected(895);
     let copy = pair.committed.clone();
     let child = the_child(&pair);
@@ -170,7 +171,7 @@ fn repeated_stale_restores_send_identical_search_requests() {
 /// Search requests may stay in flight for a long time. The peer would treat a new request with the
 /// same Message ID as a retransmission.
 #[test]
-fn new_active_node_skips_message_ids_used_by_a_search() {
+fn new_active_node_skips_ike_message_ids_that_were_used_to_probe_the_peer() {
     for seed in 910..916 {
         let mut pair = connected(seed);
         let copy = pair.committed.clone();
@@ -204,7 +205,7 @@ fn message_id((_, datagram): &(bool, Datagram)) -> u32 {
 }
 
 #[test]
-fn a_stale_restore_abandons_unfinished_initiations() {
+fn restoring_stale_records_abandons_ike_sas_that_are_still_being_initiated() {
     let mut pair = connected(897);
     let old = the_ike_sa(&pair);
     pair.gateway.reestablish(pair.now, old).unwrap();
@@ -218,7 +219,7 @@ fn a_stale_restore_abandons_unfinished_initiations() {
     assert_eq!((successor.initiations(), successor.sas().count()), (0, 1));
 }
 
-/// Returns a connected pair that has negotiated RFC 6311 synchronization.
+/// Returns a connected test gateway and client that have negotiated RFC 6311 synchronization.
 fn synchronised(seed: u64) -> Pair {
     let (mut ours, mut theirs) = (config(), client());
     ours.connections[0].policy = TakeoverPolicy::Sync;
@@ -230,7 +231,7 @@ fn synchronised(seed: u64) -> Pair {
 }
 
 #[test]
-fn message_id_search_succeeds_after_a_lost_sync_request() {
+fn message_id_search_succeeds_after_a_lost_rfc_6311_sync_request() {
     for (seed, unanswered_ms) in (890..).zip([0, 300]) {
         let mut pair = synchronised(seed);
         pair.take_over();
@@ -247,8 +248,8 @@ fn message_id_search_succeeds_after_a_lost_sync_request() {
     }
 }
 
-/// Returns a pair whose gateway initiated a second IKE SA and abandoned it after a stale restore.
-/// The IKE_AUTH request is still in flight.
+/// Returns a test client and a gateway that initiated a second IKE SA and abandoned it after a
+/// stale restore. The IKE_AUTH request is still in flight.
 fn given_up(seed: u64) -> Pair {
     let mut pair = connected(seed);
     let old = the_ike_sa(&pair);
@@ -261,7 +262,7 @@ fn given_up(seed: u64) -> Pair {
 }
 
 #[test]
-fn an_abandoned_initiation_is_deleted_if_the_peer_completes_it() {
+fn an_abandoned_ike_sa_initiation_is_deleted_if_the_peer_completes_it() {
     let mut pair = given_up(898);
     let old = the_child(&pair);
     while pair.client.ike().sas().count() < 2 {
@@ -275,7 +276,7 @@ fn an_abandoned_initiation_is_deleted_if_the_peer_completes_it() {
 }
 
 #[test]
-fn an_abandoned_initiation_is_deleted_even_if_the_ike_auth_response_was_lost() {
+fn an_abandoned_ike_sa_initiation_is_deleted_even_if_the_ike_auth_response_was_lost() {
     let mut pair = given_up(899);
     pair.network = Network { loss_percent: 100, ..Network::GOOD };
     pair.run_ms(10);
@@ -294,7 +295,7 @@ fn an_abandoned_initiation_is_deleted_even_if_the_ike_auth_response_was_lost() {
 }
 
 #[test]
-fn an_abandoned_initiation_expires_after_30_seconds() {
+fn an_abandoned_ike_sa_initiation_expires_after_30_seconds() {
     let mut pair = given_up(900);
     let old = the_ike_sa(&pair);
     pair.network = Network { loss_percent: 100, ..Network::GOOD };

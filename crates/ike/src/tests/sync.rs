@@ -39,7 +39,7 @@ fn assert_both_may_ask(pair: &mut Pair) {
 }
 
 #[test]
-fn sync_support_is_negotiated_only_if_both_sides_announce_it() {
+fn rfc_6311_sync_support_is_negotiated_only_if_both_sides_announce_it() {
     for policy in TakeoverPolicy::ALL {
         for asserted in [SyncSupport::NONE, SyncSupport::BOTH] {
             let mut ours = config();
@@ -57,7 +57,7 @@ fn sync_support_is_negotiated_only_if_both_sides_announce_it() {
 }
 
 #[test]
-fn sync_uses_message_id_zero_and_advances_the_peers_sequence_numbers() {
+fn rfc_6311_sync_uses_message_id_zero_and_advances_the_peers_sequence_numbers() {
     let mut pair = pair(41, SyncSupport::BOTH);
     pair.take_over();
     let (sa, sent) = (the_ike_sa(&pair), pair.sent.len());
@@ -72,7 +72,7 @@ fn sync_uses_message_id_zero_and_advances_the_peers_sequence_numbers() {
 }
 
 #[test]
-fn an_unanswered_sync_is_retried_with_a_new_request_and_replays_are_dropped() {
+fn an_unanswered_rfc_6311_sync_is_retried_with_a_new_request_and_replays_are_dropped() {
     let mut pair = pair(42, SyncSupport::BOTH);
     let sa = the_ike_sa(&pair);
     pair.gateway.synchronise(pair.now, sa, 7).unwrap();
@@ -97,7 +97,7 @@ fn an_unanswered_sync_is_retried_with_a_new_request_and_replays_are_dropped() {
 }
 
 #[test]
-fn a_late_response_to_an_earlier_sync_request_is_dropped() {
+fn a_late_response_to_an_earlier_rfc_6311_sync_request_is_dropped() {
     let mut pair = pair(43, SyncSupport::BOTH);
     pair.network = Network { latency_ms: 400, ..Network::GOOD };
     let sa = the_ike_sa(&pair);
@@ -110,7 +110,7 @@ fn a_late_response_to_an_earlier_sync_request_is_dropped() {
 }
 
 #[test]
-fn repeated_failovers_never_send_the_same_sync_request_twice() {
+fn repeated_failovers_never_send_the_same_rfc_6311_sync_request_twice() {
     for seed in 44..54 {
         let mut pair = pair(seed, SyncSupport::BOTH);
         let sa = the_ike_sa(&pair);
@@ -134,7 +134,7 @@ fn repeated_failovers_never_send_the_same_sync_request_twice() {
 }
 
 #[test]
-fn the_peer_reissues_its_outstanding_request_after_a_sync() {
+fn the_peer_reissues_its_outstanding_request_after_a_message_id_sync() {
     let mut pair = pair(55, SyncSupport::BOTH);
     let (now, sa) = (pair.now, the_ike_sa(&pair));
     let theirs = pair.client.children().next().unwrap().inbound_spi;
@@ -183,7 +183,7 @@ fn message_ids_are_not_synced_while_the_peer_may_await_a_rekey_response() {
 }
 
 #[test]
-fn a_rekey_request_that_crosses_a_sync_gets_temporary_failure() {
+fn a_rekey_request_that_crosses_a_message_id_sync_gets_temporary_failure() {
     for seed in 60..70 {
         let mut pair = pair(seed, SyncSupport::BOTH);
         pair.take_over();
@@ -249,7 +249,7 @@ fn synchronise_unheard(pair: &mut Pair) -> Vec<crate::Datagram> {
 /// active node after a failover) must therefore synchronize again, even if its caller does not ask
 /// for that.
 #[test]
-fn new_active_node_restarts_an_unanswered_sync() {
+fn new_active_node_restarts_an_unanswered_message_id_sync() {
     for takeovers in 1..4 {
         let mut pair = pair(81, SyncSupport::BOTH);
         for _ in 0..takeovers {
@@ -266,7 +266,7 @@ fn new_active_node_restarts_an_unanswered_sync() {
 /// deleting its Child SA. Each makes the peer abandon its request and resend it with a new Message
 /// ID. Only the peer's first request arrives.
 #[test]
-fn late_sync_requests_of_previous_owners_leave_message_ids_consistent() {
+fn late_rfc_6311_sync_requests_of_previously_active_nodes_leave_message_ids_consistent() {
     for arrive in 1..4 {
         let mut pair = pair(82, SyncSupport::BOTH);
         let mut late = Vec::new();
@@ -295,7 +295,7 @@ fn late_sync_requests_of_previous_owners_leave_message_ids_consistent() {
 }
 
 #[test]
-fn a_new_owners_sync_replaces_the_unanswered_sync_of_the_previous_owner() {
+fn message_id_sync_of_the_new_active_node_replaces_the_unanswered_one_of_its_predecessor() {
     let mut pair = pair(83, SyncSupport::BOTH);
     synchronise_unheard(&mut pair);
     pair.take_over();

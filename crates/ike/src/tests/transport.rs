@@ -138,7 +138,7 @@ fn transport_mode_through_a_nat_substitutes_the_observed_addresses() {
 }
 
 #[test]
-fn reestablishment_keeps_transport_mode() {
+fn ike_sa_reestablishment_keeps_transport_mode() {
     for address in [CLIENT, PRIVATE] {
         let mut pair = if address == PRIVATE {
             behind_nat(&[(NAT, 32)], 84)
@@ -187,7 +187,7 @@ fn a_second_host_behind_the_same_nat_does_not_get_transport_mode() {
 }
 
 #[test]
-fn the_record_version_depends_on_the_cluster_format_and_on_transport_mode() {
+fn ike_sa_record_version_depends_on_the_cluster_format_and_on_transport_mode() {
     use RecordFormat::{Fourth, Newest, Sixth};
     for (known, transport, version) in
         [(Fourth, false, 2), (Fourth, true, 4), (Sixth, false, 5), (Newest, false, 7)]

@@ -43,12 +43,12 @@ fn a_client_that_is_silent_after_ike_auth_is_reported_as_distrusting_the_gateway
 }
 
 #[test]
-fn no_refusal_is_reported_for_a_client_that_answered_dpd_once() {
+fn client_that_answered_dpd_once_is_not_reported_as_distrusting_the_gateway() {
     assert_eq!(rows_after_dpd(|crowd| crowd.run_ms(31_000)), []);
 }
 
 #[test]
-fn no_refusal_is_reported_for_a_client_that_sent_esp() {
+fn client_that_sent_esp_is_not_reported_as_distrusting_the_gateway() {
     let rows = rows_after_dpd(|crowd| {
         let child = crowd.gateway.sas().next().unwrap().children[0];
         crowd.gateway.report_alive_since(crowd.now, child, Nanos::ZERO);
@@ -57,7 +57,7 @@ fn no_refusal_is_reported_for_a_client_that_sent_esp() {
 }
 
 #[test]
-fn no_refusal_is_reported_for_a_client_whose_esp_predates_a_pending_probe() {
+fn client_that_sent_esp_before_a_pending_dpd_is_not_reported_as_distrusting_the_gateway() {
     let rows = rows_after_dpd(|crowd| {
         let (spi, child) = crowd.gateway.sas().map(|sa| (sa.spi, sa.children[0])).next().unwrap();
         let mut inquiry = ProbePass::with_deadline(crowd.now, crowd.now);
@@ -69,7 +69,7 @@ fn no_refusal_is_reported_for_a_client_whose_esp_predates_a_pending_probe() {
 }
 
 #[test]
-fn no_refusal_is_reported_for_an_eap_client_that_goes_silent_after_login() {
+fn eap_client_that_goes_silent_after_login_is_not_reported_as_distrusting_the_gateway() {
     let mut config = config();
     config.connections[0].remote_auth = RemoteAuth::Eap(Offer::Passwords);
     config.users = [("alice".to_owned(), PasswordHash::of("wonderland"))].into();
@@ -78,6 +78,6 @@ fn no_refusal_is_reported_for_an_eap_client_that_goes_silent_after_login() {
 }
 
 #[test]
-fn new_active_node_reports_no_client_that_may_have_sent_esp_to_the_previous_owner() {
+fn client_that_may_have_sent_esp_before_a_failover_is_not_reported_as_distrusting_us() {
     assert_eq!(rows_after_dpd(Crowd::take_over), []);
 }

@@ -17,7 +17,7 @@ fn forget_child(pair: &mut Pair) -> (IkeSpi, Spi) {
 }
 
 #[test]
-fn a_peer_is_told_to_delete_a_child_sa_that_we_no_longer_have() {
+fn a_peer_is_sent_a_delete_for_a_child_sa_that_we_no_longer_have() {
     let mut pair = connected(1);
     let (ike, child) = forget_child(&mut pair);
     assert_eq!(pair.client.children().count(), 1);
@@ -59,7 +59,7 @@ fn an_spi_in_use_is_never_reported_as_invalid_even_if_allocated_later() {
 }
 
 #[test]
-fn lookup_by_peer_address_follows_rekeys_failovers_and_deletes() {
+fn ike_sa_lookup_by_peer_address_follows_rekeys_failovers_and_deletes() {
     let mut pair = connected(4);
     let first = the_ike_sa(&pair);
     assert_eq!(pair.gateway.only_peer_at(CLIENT.into()), Some(first));

@@ -75,7 +75,7 @@ fn private_key_is_read_as_pkcs8_sec1_or_pkcs1() {
 }
 
 #[test]
-fn chain_is_loaded_in_any_order_and_sent_leaf_first_without_the_root() {
+fn certificate_chain_is_loaded_in_any_order_and_sent_leaf_first_without_the_root() {
     let root = TestCa::root(ca_parameters("root"));
     let middle = root.below(ca_parameters("middle"));
     let key = KeyPair::generate().unwrap();

@@ -72,7 +72,7 @@ fn private_keys_are_read_in_every_supported_format() {
 }
 
 #[test]
-fn chains_are_read_in_every_supported_format_without_including_the_private_key() {
+fn certificate_chains_are_read_in_every_supported_format_without_including_the_private_key() {
     let (_, issuing) = root_and_issuing();
     let pair = KeyPair::generate().unwrap();
     let own = alice().signed_by(&pair, &issuing.issuer).unwrap();
@@ -122,7 +122,7 @@ fn pkcs12_bundle_encrypted_with_rc2_is_reported_as_obsolete() {
 }
 
 #[test]
-fn plain_pem_is_unchanged_and_disabled_certificates_stay_disabled() {
+fn pem_conversion_leaves_plain_pem_unchanged_and_disabled_certificates_stay_disabled() {
     let (root, issuing) = root_and_issuing();
     let disabled = format!("# {}\n", issuing.pem.replace('\n', "\n# "));
     let text = format!("Our CA\r\n{}{disabled}", root.pem.replace('\n', "\r\n"));

@@ -26,7 +26,7 @@ fn verdict(trust: &Trust, issuer: &TestCa, names_keys: bool, others: &str) -> Op
 }
 
 #[test]
-fn certificates_that_share_a_name_produce_few_and_short_paths() {
+fn certificates_that_share_a_name_produce_few_and_short_candidate_chains() {
     let root = TestCa::root(ca("root", false));
     let decoys: Vec<_> = (0..7).map(|_| TestCa::root(ca("root", false))).collect();
     let pem: String = decoys.iter().map(|decoy| decoy.pem.as_str()).collect();

@@ -35,7 +35,7 @@ fn certificate_path_stored_in_format_version_1_is_still_read_correctly() {
 }
 
 #[test]
-fn stored_path_stays_trusted_unless_its_ca_is_removed_or_a_certificate_is_revoked() {
+fn stored_certificate_path_stays_trusted_unless_its_ca_is_removed_or_a_certificate_is_revoked() {
     let (root, issuing) = root_and_issuing();
     let namesake = TestCa::root(ca_parameters("issuing"));
     let reissued = |change: fn(&mut CertificateParams)| {
@@ -88,7 +88,7 @@ fn crl_applies_to_connections_that_do_not_reference_its_ca_entry() {
 }
 
 #[test]
-fn allow_missing_crl_applies_to_each_ca_entry_separately() {
+fn allow_missing_crl_applies_to_each_configured_ca_separately() {
     let (root, issuing) = root_and_issuing();
     let other = TestCa::root(ca_parameters("other"));
     for (allow_missing, expected) in [(false, Err(PkiError::NotInCrl)), (true, Ok(()))] {

@@ -28,9 +28,9 @@ pub(super) fn extension(number: u8, is_critical: bool, value: &[u8]) -> Vec<u8> 
 pub(super) struct List {
     issuer: Vec<u8>,
     revoked: Vec<u8>,
-    /// The month of 2026 in which the CRL was issued.
+    /// The month of 2026 in which the test CRL was issued.
     month: u8,
-    /// The two-digit year in which the CRL becomes stale.
+    /// The two-digit year in which the test CRL becomes stale.
     pub(super) until: u8,
     is_version_1: bool,
     extensions: Vec<Vec<u8>>,
@@ -80,7 +80,8 @@ pub(super) fn numbered(parameters: CertificateParams, serial: u64) -> Certificat
     with(parameters, |it| it.serial_number = Some(SerialNumber::from(serial)))
 }
 
-/// Returns a peer with this serial number, which sends the certificate of its issuer along.
+/// Returns a test peer whose certificate has this serial number, and which sends the certificate of
+/// its issuer along.
 pub(super) fn peer(ca: &TestCa, serial: u64) -> Credential {
     ca.issue(&numbered(alice(), serial), &KeyPair::generate().unwrap(), &ca.pem)
 }
@@ -132,7 +133,7 @@ fn version_1_crls_and_crls_without_extensions_are_applied() {
 }
 
 #[test]
-fn an_issuer_without_a_crl_is_refused_if_there_are_crls() {
+fn certificate_whose_issuer_has_no_crl_is_refused_if_other_crls_are_configured() {
     let (root, issuing) = root_and_issuing();
     let other = TestCa::root(ca_parameters("other"));
     assert_eq!(verdicts(&trust(&[&root], &[&crl(&other, &[7])]), &root), UNKNOWN);
@@ -251,7 +252,7 @@ fn crls_that_cannot_be_applied_are_refused_with_the_reason() {
 }
 
 #[test]
-fn the_crl_of_a_new_key_revokes_certificates_of_the_old_key_but_does_not_cover_them() {
+fn the_crl_of_a_new_ca_key_revokes_certificates_of_the_old_key_but_does_not_cover_them() {
     let [old, new] = [(); 2].map(|()| TestCa::root(ca_parameters("root")));
     let both = trust(&[&old, &new], &[&crl(&old, &[]), &crl(&new, &[7])]);
     assert_eq!(verdicts(&both, &old), ONLY_7_REVOKED);

@@ -75,7 +75,7 @@ fn eap_tls_user_with_an_untrusted_or_missing_certificate_is_rejected() {
 }
 
 #[test]
-fn every_kind_of_key_signs_for_tls() {
+fn every_supported_private_key_type_can_sign_an_eap_tls_handshake() {
     let root = TestCa::root(ca_parameters("root"));
     for key in [
         rsa_key(),

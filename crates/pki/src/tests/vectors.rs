@@ -88,7 +88,7 @@ fn ecdsa_and_ed25519_verification_match_the_wycheproof_vectors() {
 }
 
 #[test]
-fn unknown_curves_are_not_supported() {
+fn public_keys_on_unknown_elliptic_curves_are_rejected_as_unsupported() {
     let name = wycheproof::ecdsa::TestName::EcdsaSecp256k1Sha256;
     let set = wycheproof::ecdsa::TestSet::load(name).unwrap();
     let (group, identifier) = (&set.test_groups[0], hex::decode(ECDSA_SHA256).unwrap());

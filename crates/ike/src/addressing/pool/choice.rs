@@ -14,8 +14,8 @@ use crate::policy::config::Connection;
 use crate::sa::liveness::{Presence, ProbePass};
 use crate::sa::{IkeSa, SaTable};
 
-/// The number of obstacles after which the search for a free address gives up. An obstacle is a run
-/// of leases, a fixed address, or a range that a Child SA holds, whatever its size.
+/// The number of obstacles after which the search for a free pool address gives up. An obstacle is
+/// a run of leases, a fixed address, or a range that a Child SA holds, whatever its size.
 const SEARCH_STEPS_MAX: usize = 16_384;
 /// The maximum number of address holders that one login checks when the pool is full.
 const HOLDERS_MAX: usize = 256;
@@ -33,7 +33,7 @@ pub(super) enum Choice {
     Pending,
     /// The pool has no free address of the requested IP version.
     Exhausted,
-    /// The RADIUS server assigned this address, which belongs to somebody else.
+    /// The RADIUS server assigned this inner address to the user, but it belongs to another peer.
     AssignedTaken(IpAddr),
     /// Another peer holds the pool address that is `fixed` for the user who logs in. The user gets
     /// a dynamic address as a `substitute` if one is left.
@@ -47,7 +47,7 @@ struct Dynamic {
 }
 
 impl IkeSa {
-    /// Returns the address that the RADIUS server assigned to the user.
+    /// Returns the inner address that the RADIUS server assigned to the user.
     pub(super) fn assigned(&self, is_v6: bool) -> Option<IpAddr> {
         self.account.as_ref()?.address(is_v6).filter(|address| !address.is_unspecified())
     }
@@ -195,7 +195,7 @@ impl SaTable {
         self.leases.holders(address).filter_map(|spi| self.by_spi.get(&spi).map(Box::as_ref))
     }
 
-    /// Returns the IKE SAs of other devices that hold an address.
+    /// Returns the IKE SAs of other devices that hold a pool address.
     pub(super) fn other_holders(&self, sa: &IkeSa, address: IpAddr) -> Vec<IkeSpi> {
         let others = self.holders_of(address).filter(|holder| !holder.is_same_device(sa));
         others.map(|holder| holder.local_spi).collect()

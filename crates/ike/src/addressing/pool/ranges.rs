@@ -10,7 +10,7 @@ use crate::policy::config::Identity;
 /// The inner addresses for the peers of a connection, and the settings that are sent with them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AddressPool {
-    /// The operator's name for the pool.
+    /// The operator's name for the address pool.
     pub name: String,
     /// The pool's IPv4 and IPv6 address ranges. A peer gets at most one address of each version.
     pub ranges: Vec<AddressRange>,
@@ -18,8 +18,8 @@ pub struct AddressPool {
     pub reserved: Vec<AddressRange>,
     /// The pool addresses that are always assigned to one peer identity, each with that identity.
     pub fixed: Vec<(Identity, IpAddr)>,
-    /// The number of devices that one identity may have connected to one connection; 0 for no
-    /// limit.
+    /// The maximum number of devices that one user may have logged in at once through one
+    /// configured connection; 0 for no limit.
     pub devices_per_user: usize,
     /// The DNS servers that are reachable through the tunnel.
     pub dns: Vec<IpAddr>,
@@ -28,7 +28,7 @@ pub struct AddressPool {
 }
 
 impl AddressPool {
-    /// Returns selectors for all addresses of the pool.
+    /// Returns traffic selectors for all addresses of the pool.
     #[must_use]
     pub fn selectors(&self) -> Vec<TrafficSelector> {
         let index = RangeIndex::of(&self.ranges);
@@ -64,7 +64,7 @@ impl AddressPool {
         self.fixed.iter().filter(|(entry, _)| is_own(entry)).map(|(_, address)| *address).collect()
     }
 
-    /// Returns the addresses of one IP version that are not reserved.
+    /// Returns the pool addresses of one IP version that are not reserved.
     pub(super) fn unreserved(&self, is_v6: bool) -> Ranges {
         let of_version = |range: &&AddressRange| range.first().is_ipv6() == is_v6;
         let reserved = RangeIndex::of(self.reserved.iter().filter(of_version));
@@ -83,8 +83,9 @@ impl AddressPool {
     }
 }
 
-/// Ranges in the order of their first addresses, for a binary search. The ranges may overlap, so
-/// each entry has its first address and the highest last address of all ranges up to it.
+/// Address ranges in the order of their first addresses, for a binary search. The ranges may
+/// overlap, so each entry has its first address and the highest last address of all ranges up to
+/// it.
 struct RangeIndex(Vec<(IpAddr, (bool, u128))>);
 
 impl RangeIndex {
@@ -114,11 +115,11 @@ impl RangeIndex {
     }
 }
 
-/// Ranges of addresses of one IP version, as numbers.
+/// Ranges of pool addresses of one IP version, as integers.
 #[derive(Debug)]
 pub(super) struct Ranges {
     pub(super) is_v6: bool,
-    /// The first and the last address of each range.
+    /// The first and the last address of each range of pool addresses, as integers.
     pub(super) ends: Vec<(u128, u128)>,
 }
 
@@ -132,7 +133,8 @@ impl Ranges {
         self.ends.first().map(|(first, _)| address_of(self.is_v6, *first))
     }
 
-    /// Returns the same addresses, rotated to start at a position selected by `hash`.
+    /// Returns the same ranges of pool addresses, rotated to start at a position selected by
+    /// `hash`.
     pub(super) fn starting_at(&self, hash: u128) -> Self {
         let size = |(first, last): &(u128, u128)| last.saturating_sub(*first).saturating_add(1);
         let total = self.ends.iter().map(size).fold(0, u128::saturating_add);
@@ -159,7 +161,7 @@ pub(super) fn default_address_hash(identity: &Identity) -> u128 {
     bytes.fold(OFFSET_BASIS, |hash, byte| (hash ^ u128::from(byte)).wrapping_mul(PRIME))
 }
 
-/// Returns whether an address is an IPv6 address, and its number.
+/// Returns whether an address is an IPv6 address, and the address as an integer.
 pub(super) fn number_of(address: IpAddr) -> (bool, u128) {
     (address.is_ipv6(), AddressRange::only(address).ends().0)
 }
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fixed_address_gets_a_selector_only_if_it_is_outside_all_ranges() {
+    fn a_fixed_pool_address_gets_a_traffic_selector_only_if_it_is_outside_all_ranges() {
         let v4 = |first: u32, last: u32| AddressRange::V4(first.into(), last.into());
         let v6 = |first: u128, last: u128| AddressRange::V6(first.into(), last.into());
         let ranges = vec![v6(14, 15), v4(12, 12), v4(2, 9), v4(3, 4), v6(5, 6), v4(8, 10)];
@@ -198,7 +200,7 @@ mod tests {
     /// Computing the selectors of a large pool must be fast. Comparing each fixed address with each
     /// range would take 40 billion steps.
     #[test]
-    fn the_selectors_of_a_large_pool_are_found_quickly() {
+    fn traffic_selectors_of_a_large_address_pool_are_found_quickly() {
         let numbers = || (0..200_000).map(|n: u128| n * 2);
         let ranges = numbers().map(|n| AddressRange::only(address_of(false, n))).collect();
         let pool = pool_of(ranges, numbers().map(|n| address_of(false, n + 1)));
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn reserved_ranges_may_be_unordered_and_nested_and_end_at_the_last_address() {
+    fn reserved_pool_ranges_may_be_unordered_and_nested_and_end_at_the_last_address() {
         let range = |first: u128, last: u128| AddressRange::V6(first.into(), last.into());
         let pool = AddressPool {
             ranges: vec![range(20, u128::MAX), range(0, 12)],

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use super::ranges::{Ranges, address_of, number_of};
 use crate::IkeSpi;
 
-/// The leased addresses, and the IKE SAs that hold each of them.
+/// The leased pool addresses, and the IKE SAs that hold each of them.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     holders: BTreeMap<IpAddr, BTreeSet<IkeSpi>>,
@@ -53,7 +53,7 @@ impl Leases {
         (number <= *last).then_some((*first, *last))
     }
 
-    /// Returns the leased addresses in some ranges, in the order of the ranges.
+    /// Returns the leased pool addresses in the given ranges, in the order of the ranges.
     pub(super) fn within(&self, ranges: &Ranges) -> impl Iterator<Item = IpAddr> {
         let address = |number: &u128| address_of(ranges.is_v6, *number);
         let ends = ranges.ends.iter().map(move |(first, last)| address(first)..=address(last));

@@ -20,7 +20,7 @@ pub struct FairQueue<K, T> {
 }
 
 impl<K: Copy + Ord, T> FairQueue<K, T> {
-    /// Creates an empty queue for `capacity` items.
+    /// Creates an empty queue for `capacity` items, which serves their senders fairly.
     #[must_use]
     pub const fn new(capacity: usize) -> Self {
         Self {
@@ -58,7 +58,7 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
         victim
     }
 
-    /// Removes the item of a key, if there is one.
+    /// Removes the queued item that has this key, if there is one.
     pub fn remove(&mut self, key: K) -> Option<T> {
         let source = self.table.source_of(key)?;
         self.table.remove(key);
@@ -70,12 +70,12 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
         self.items.remove(&key).map(|(item, _)| item)
     }
 
-    /// Removes and returns the item whose turn it is.
+    /// Removes and returns the next queued item, taking turns fairly among senders.
     pub fn pop(&mut self) -> Option<(K, T)> {
         self.pop_if(|_| true).map(|(key, _, item)| (key, item))
     }
 
-    /// Removes and returns the next item whose source is accepted by `may_start`.
+    /// Removes and returns the next queued item whose sender is accepted by `may_start`.
     pub fn pop_if(&mut self, may_start: impl Fn(Source) -> bool) -> Option<(K, Source, T)> {
         let (turn, source, key) = self.turns.iter().find_map(|(turn, site)| {
             let (_, network) = *self.sites.get(site)?;

@@ -11,7 +11,8 @@ use super::{Site, Source};
 #[derive(Debug)]
 pub(crate) struct FairRate {
     per_second: u32,
-    /// The amount that every network may spend in a second, however much the others have spent.
+    /// The amount of the work budget that each sender's network may spend in a second, however much
+    /// the others have spent.
     guaranteed: u32,
     until: Nanos,
     total: u32,
@@ -31,7 +32,7 @@ impl FairRate {
         }
     }
 
-    /// Returns whether `source` may cause more work now.
+    /// Returns whether the sender `source` is within its fair share of the rate limit.
     pub(crate) fn allows(&self, now: Nanos, source: Source) -> bool {
         let site = self.sites.get(&source.site).copied().unwrap_or(0);
         let network = self.networks.get(&source).copied().unwrap_or(0);
@@ -40,7 +41,7 @@ impl FairRate {
             || (network < self.guaranteed && site < self.per_second)
     }
 
-    /// Charges `source` for work that was done.
+    /// Deducts work that was done for the sender `source` from its share of the rate limit.
     pub(crate) fn charge(&mut self, now: Nanos, source: Source, cost: u32) {
         if now >= self.until {
             *self = Self { until: now.plus_secs(1), ..Self::new(self.per_second, self.guaranteed) };

@@ -15,7 +15,8 @@ const SMALL_SHARE: usize = 16;
 #[derive(Debug)]
 pub struct FairTable<K> {
     capacity: usize,
-    /// The number of insertions so far, which serves as a timestamp.
+    /// The number of insertions into the table so far, which serves as a timestamp for ordering
+    /// entries by age.
     insertions: u64,
     entries: BTreeMap<K, (Source, u64)>,
     by_age: BTreeMap<(Source, u64), K>,
@@ -24,7 +25,7 @@ pub struct FairTable<K> {
 }
 
 impl<K: Copy + Ord> FairTable<K> {
-    /// Creates an empty table for `capacity` entries.
+    /// Creates the empty accounting for a table of `capacity` entries that senders share fairly.
     #[must_use]
     pub const fn new(capacity: usize) -> Self {
         Self {
@@ -37,25 +38,25 @@ impl<K: Copy + Ord> FairTable<K> {
         }
     }
 
-    /// Returns the number of entries.
+    /// Returns the number of entries of all senders in the fairly shared table.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Returns whether there are no entries.
+    /// Returns whether the fairly shared table has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Returns whether another entry fits only after an eviction.
+    /// Returns whether the fairly shared table is full, so that another entry needs an eviction.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.len() >= self.capacity
     }
 
-    /// Returns the source that is charged for an entry.
+    /// Returns the sender whose share of the table an entry counts against.
     #[must_use]
     pub fn source_of(&self, key: K) -> Option<Source> {
         self.entries.get(&key).map(|(source, _)| *source)
@@ -67,7 +68,8 @@ impl<K: Copy + Ord> FairTable<K> {
         self.sites.count((), source.site)
     }
 
-    /// Returns whether `source` may add an entry without an eviction.
+    /// Returns whether the sender `source` may add an entry to the shared table without an
+    /// eviction.
     #[must_use]
     pub fn has_room_for(&self, source: Source) -> bool {
         let free = self.capacity.saturating_sub(self.len());
@@ -77,7 +79,8 @@ impl<K: Copy + Ord> FairTable<K> {
                 || self.larger_site(source).is_some())
     }
 
-    /// Returns whether `source` may add an entry, if necessary by an eviction.
+    /// Returns whether the sender `source` may add an entry to the shared table, if necessary by an
+    /// eviction.
     #[must_use]
     pub fn admits(&self, source: Source) -> bool {
         if self.is_full() { self.victim_for(source).is_some() } else { self.has_room_for(source) }
@@ -111,7 +114,8 @@ impl<K: Copy + Ord> FairTable<K> {
         victim
     }
 
-    /// Adds an entry or makes an existing entry the newest, regardless of the capacity.
+    /// Adds an entry to the fairly shared table or makes an existing entry the newest, regardless
+    /// of the capacity.
     pub(crate) fn force(&mut self, key: K, source: Source) {
         self.remove(key);
         self.insertions += 1;
@@ -121,7 +125,7 @@ impl<K: Copy + Ord> FairTable<K> {
         self.networks.add(source.site, source.network, self.insertions);
     }
 
-    /// Removes an entry, and returns whether it existed.
+    /// Removes an entry from the fairly shared table, and returns whether it existed.
     pub fn remove(&mut self, key: K) -> bool {
         let Some((source, age)) = self.entries.remove(&key) else { return false };
         self.by_age.remove(&(source, age));
@@ -159,13 +163,15 @@ const fn outweighs(larger: usize, smaller: usize) -> bool {
     larger > smaller.saturating_mul(2)
 }
 
-/// Entry counts for the members `M` of groups `G`, ranked within each group.
+/// The numbers of table entries that the senders `M` in the groups `G` hold, ranked within each
+/// group.
 #[derive(Debug)]
 struct Tally<G, M> {
-    /// The entry count of each member of each group, and the time of its last insertion.
+    /// The number of table entries of each sender in each group, and the time of its last
+    /// insertion.
     counts: BTreeMap<(G, M), (usize, u64)>,
-    /// The members of each group, ordered by entry count. Among members with equal counts, the
-    /// member that has been idle longest ranks highest.
+    /// The senders in each group, ordered by their number of table entries. Among senders with
+    /// equal numbers, the sender that has been idle longest ranks highest.
     ranks: BTreeMap<(G, usize, Reverse<u64>), M>,
 }
 

@@ -30,13 +30,13 @@ fn offer(
 }
 
 #[test]
-fn one_address_or_ipv6_network_can_fill_only_half_of_a_fair_table() {
+fn one_address_or_ipv6_network_can_fill_only_half_of_a_table_shared_among_ike_senders() {
     assert_eq!(offer(&mut FairTable::new(100), 0..500, |_| v4(1)), (50, vec![]));
     assert_eq!(offer(&mut FairTable::new(100), 0..500, |host| v6(1, 1, host)), (50, vec![]));
 }
 
 #[test]
-fn a_full_table_evicts_the_oldest_entry_of_the_largest_source() {
+fn full_fair_share_table_evicts_the_oldest_entry_of_the_sender_with_the_most_entries() {
     let mut table = FairTable::new(100);
     offer(&mut table, 0..60, |key| v4(100 + u32::from(key)));
     offer(&mut table, 60..100, |key| v4(u32::from(key < 76) + 2 * u32::from(key >= 90)));
@@ -54,7 +54,7 @@ fn fair_table_evicts_the_oldest_entry_among_senders_with_equal_shares() {
 }
 
 #[test]
-fn a_flood_from_one_ipv6_48_prefix_evicts_only_its_own_entries() {
+fn a_flood_from_one_ipv6_48_prefix_evicts_only_its_own_entries_from_a_fair_share_table() {
     let mut table = FairTable::new(100);
     offer(&mut table, 0..20, |_| v4(1));
     let (_, evicted) = offer(&mut table, 20..1_000, |network| v6(1, network, 1));
@@ -81,7 +81,7 @@ fn fair_queue_backlog_delays_only_its_own_sender_and_costly_items_are_served_les
 }
 
 #[test]
-fn a_full_queue_drops_an_item_of_the_largest_source() {
+fn full_fair_queue_drops_an_item_of_the_sender_with_the_most_items() {
     let mut queue = FairQueue::new(3);
     let dropped: Vec<_> = (0..4).map(|key| queue.push(key, v4(1), 1, ())).collect();
     assert_eq!(dropped, [None, None, None, Some(3)]);
@@ -90,7 +90,7 @@ fn a_full_queue_drops_an_item_of_the_largest_source() {
 }
 
 #[test]
-fn fair_rate_limits_only_heavy_sources_and_resets_every_second() {
+fn fair_share_rate_limiter_limits_only_heavy_senders_and_resets_every_second() {
     let mut rate = FairRate::new(1_000, 10);
     let mut spend = |ms, source| {
         let now = Nanos::from_ms(ms);

@@ -29,7 +29,8 @@ pub(crate) struct Authenticated {
     pub(crate) login: Option<Arc<Login>>,
 }
 
-/// The details of a login that determine which connections accept it.
+/// The authentication method and the contacted gateway address of a peer's login, which determine
+/// the connections that accept the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Login {
     pub(crate) evidence: Evidence,
@@ -118,7 +119,7 @@ impl Authenticated {
         &self.identity
     }
 
-    /// Returns the name of the peer's connection.
+    /// Returns the name of the configured connection that the peer authenticated for.
     pub(crate) fn connection(&self) -> &str {
         &self.connection
     }

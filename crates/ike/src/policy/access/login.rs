@@ -161,7 +161,7 @@ const fn vagueness(refusal: Refusal) -> u8 {
     }
 }
 
-/// Returns the connection of a peer whose EAP conversation has succeeded.
+/// Selects the configured connection for a peer whose EAP conversation has succeeded.
 fn by_eap<'a>(
     rules: &Rules<'a>,
     half_open: &HalfOpen,

@@ -17,7 +17,7 @@ use crate::policy::config::Connection;
 use crate::sa::{Child, IkeSa, Phase, SaTable};
 use crate::{IkeSpi, RecordFormat};
 
-/// The effect of a configuration on one IKE SA.
+/// The effect of a new configuration on an existing IKE SA, which stays, moves or ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The IKE SA is still allowed by the configuration, and stays unchanged.
@@ -27,11 +27,11 @@ pub enum Verdict {
     Moves(String),
     /// These Child SAs end, because they are outside the connection's selectors.
     Loses(Vec<Spi>),
-    /// The IKE SA and all its Child SAs end.
+    /// The configuration no longer allows the IKE SA, so the SA and all its Child SAs are deleted.
     Ends,
 }
 
-/// A configuration that is not active, used to preview its effect on recorded SAs.
+/// A configuration that is not active, used to preview its effect on the existing IKE SAs.
 #[derive(Debug)]
 pub struct AccessPolicy {
     connections: Vec<Connection>,
@@ -42,7 +42,8 @@ pub struct AccessPolicy {
 }
 
 impl AccessPolicy {
-    /// Prepares a configuration for a cluster whose members all read `format`.
+    /// Prepares a configuration for a preview of its effect on IKE SAs, in a cluster whose members
+    /// all read the record format `format`.
     #[must_use]
     pub fn new(
         connections: Vec<Connection>,
@@ -53,7 +54,7 @@ impl AccessPolicy {
         Self { connections, index, users, user_names, format }
     }
 
-    /// Returns the connections.
+    /// Returns the IKE connections of the configuration that is being previewed.
     #[must_use]
     pub fn connections(&self) -> &[Connection] {
         &self.connections
@@ -181,7 +182,7 @@ impl Connection {
 }
 
 impl IkeSa {
-    /// Returns whether the SA is being deleted and has no Child SA left.
+    /// Returns whether the IKE SA is being deleted and has no Child SA left.
     pub(crate) fn is_cut_off(&self) -> bool {
         self.phase == Phase::Closing && self.children.is_empty()
     }

@@ -102,19 +102,20 @@ fn key_of(identity: &Identity) -> u64 {
 
 /// The result of selecting the connection for an authenticating peer with [`Rules::choose`].
 pub(super) enum Choice<'a, T> {
-    /// The peer's connection, with the result of checking the proof against it.
+    /// The connection selected for the peer, with the result of checking the peer's authentication
+    /// against it.
     Connection(&'a Connection, T),
     /// The narrowest connection that accepts the peer is otherwise unsuitable. There is no fallback
     /// to a broader connection.
     Unsuitable,
-    /// No connection accepts the peer's proof.
+    /// No configured connection accepts the peer's authentication.
     None,
 }
 
 /// A connection that may admit a peer, with the measure of how many peers it matches.
 pub(super) type Candidate<'a> = (Breadth, &'a Connection);
 
-/// The parts of the configuration that control access.
+/// The parts of the configuration that decide which connection an authenticating peer gets.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules<'a> {
     pub(super) connections: &'a [Connection],
@@ -220,7 +221,7 @@ impl<'a> Rules<'a> {
         narrower.into_iter().any(|(_, connection)| opens(connection))
     }
 
-    /// Returns the connection with this name.
+    /// Returns the configured IKE connection with this name.
     pub(super) fn named(&self, name: &str) -> Option<Candidate<'a>> {
         self.candidate(*self.index.by_name.get(name)?)
     }

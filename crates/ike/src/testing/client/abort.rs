@@ -3,20 +3,20 @@
 use super::{Auth, Client, Handshake};
 use crate::codec::{Chain, Delete, ExchangeType, Notify, NotifyType, PayloadType};
 
-/// The way in which a client abandons its login.
+/// The way in which a test client abandons its login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AbortMethod {
-    /// The client sends nothing more.
+    /// The test client abandons its login by sending nothing more.
     Silence,
-    /// The client sends AUTHENTICATION_FAILED in an INFORMATIONAL request, as strongSwan does (RFC
-    /// 7296 section 2.21.2).
+    /// The test client sends AUTHENTICATION_FAILED in an INFORMATIONAL request, as strongSwan does
+    /// (RFC 7296 section 2.21.2).
     AuthenticationFailed,
-    /// The client deletes the IKE SA in an INFORMATIONAL request.
+    /// The test client abandons its login by deleting the IKE SA in an INFORMATIONAL request.
     Delete,
 }
 
 impl Client {
-    /// Ends the handshake instead of sending the next request.
+    /// Makes the test client abandon its IKE handshake instead of sending the next request.
     pub(super) fn leave(&mut self, mut auth: Box<Auth>, farewell: AbortMethod) -> Handshake {
         let kind = NotifyType::AUTHENTICATION_FAILED;
         let mut chain = Chain::new();

@@ -7,17 +7,17 @@ use crate::codec::{ExchangeType, Header, Notify, NotifyType, Payloads};
 use crate::exchanges::message::Message;
 use crate::{Datagram, IkeSpi};
 
-/// The client's reaction to a rekey request from the gateway.
+/// The test client's reaction to a rekey request from the gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RekeyRefusal {
-    /// The client responds with an error notification of this type.
+    /// The test client answers a rekey request with an error notification of this type.
     Refuses(u16),
-    /// The client does not respond.
+    /// The test client ignores the gateway's rekey requests.
     IsSilent,
 }
 
 impl Client {
-    /// Makes the client reject all rekey requests from now on.
+    /// Makes the test client reject all rekey requests from now on.
     pub const fn refuse_rekeys(&mut self, stubborn: RekeyRefusal) {
         self.rekey_refusal = Some(stubborn);
     }
