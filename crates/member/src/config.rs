@@ -20,11 +20,11 @@ use std::sync::Arc;
 /// the same on all members; the ID and MAC addresses are specific to this member.
 #[derive(Debug, Clone)]
 pub struct MemberConfig {
-    /// This member's ID.
+    /// The ID of this cluster member.
     pub id: MemberId,
     /// The boot counter of this member, written and synced before this start.
     pub incarnation: Incarnation,
-    /// All members, including this member.
+    /// The IDs of all cluster members, including this member.
     pub members: Vec<MemberId>,
     /// The members that vote but never become the owner.
     pub witnesses: BTreeSet<MemberId>,
@@ -41,16 +41,16 @@ pub struct MemberConfig {
     pub epoch_floor: u64,
     /// The highest feature level that the cluster may reach while this member runs.
     pub level_max: u32,
-    /// Whether the feature level rises only on an operator's command.
+    /// Whether the cluster's feature level rises only on an operator's command.
     pub level_by_hand: bool,
     /// The timing of elections and leases.
     pub timing: Timing,
     /// The settings needed to forward traffic. `None` makes this member a witness, which votes and
     /// stores the log but never becomes the owner.
     pub traffic: Option<Traffic>,
-    /// Secret of the Maglev table.
+    /// The secret seed of the Maglev load-balancing table.
     pub maglev_seed: u64,
-    /// Secret of the flow hash.
+    /// The secret seed of the hash function for flows.
     pub flow_seed: u64,
     /// The policy for choosing the owner among eligible members.
     pub succession: SuccessionPolicy,
@@ -106,7 +106,7 @@ pub struct SharedConfig {
     pub connection_digests: Option<BTreeMap<String, u64>>,
     /// The local users and their password hashes.
     pub users: BTreeMap<String, PasswordHash>,
-    /// The RADIUS servers that the I/O shell asks about other users.
+    /// The RADIUS servers that authenticate users who are not configured locally.
     pub radius: Vec<Server>,
     /// The targets (backends).
     pub targets: Vec<TargetConfig>,
@@ -114,7 +114,7 @@ pub struct SharedConfig {
     pub tunnel: TunnelRules,
     /// The policy for choosing the owner among eligible members.
     pub succession: SuccessionPolicy,
-    /// The changed sections that take effect at this member's next start, for example
+    /// The changed configuration sections that take effect at this member's next start, for example
     /// `[addresses]`.
     pub at_next_start: Vec<String>,
 }
@@ -131,7 +131,7 @@ impl MemberConfig {
         self.traffic.as_ref().map_or(&[], |traffic| &traffic.ike.connections)
     }
 
-    /// Returns the targets. A witness has none.
+    /// Returns the configured load-balancing targets. A witness has none.
     pub(crate) fn targets(&self) -> &[TargetConfig] {
         self.traffic.as_ref().map_or(&[], |traffic| &traffic.targets)
     }
@@ -225,7 +225,7 @@ impl MemberConfig {
         IkeConfig { ike_sas_max: holdfast_cluster::limits::IKE_SAS_MAX, ..ike }
     }
 
-    /// Returns the number of workers; 0 on a witness.
+    /// Returns the number of worker threads; 0 on a witness.
     pub(crate) fn workers(&self) -> u32 {
         self.traffic.as_ref().map_or(0, |traffic| traffic.workers)
     }
@@ -386,9 +386,9 @@ impl Addresses {
 /// The configuration of a target (backend).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TargetConfig {
-    /// The unique, stable ID.
+    /// The unique, stable ID of the load-balancing target.
     pub id: TargetId,
-    /// The unique name shown to the operator.
+    /// The target's unique name, which is shown to the operator.
     pub name: String,
     /// The target's address, on the inside network or behind a router there. An IPv6 target must be
     /// on the inside network.
@@ -396,11 +396,11 @@ pub struct TargetConfig {
     /// The router to the target, if the target is in another network. Such a target receives marked
     /// packets.
     pub behind: Option<Ipv4Addr>,
-    /// The relative share of new flows; 0 for none.
+    /// The target's relative share of new flows; 0 for none.
     pub weight: u32,
-    /// The packet delivery method.
+    /// Whether packets reach the target unencapsulated or GUE-encapsulated and authenticated.
     pub delivery: Delivery,
-    /// Whether the weight decreases with the load that the target reports.
+    /// Whether the target's load-balancing weight decreases with the load that the target reports.
     pub follows_load: bool,
     /// The grace period for an unresponsive target, after which its flows move to other targets.
     pub patience_ms: u64,
@@ -416,23 +416,23 @@ pub struct TargetConfig {
 /// An active health check of a target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Check {
-    /// The target must accept a TCP connection.
+    /// A health check in which the target must accept a TCP connection.
     Tcp {
-        /// The TCP port.
+        /// The TCP port that the target's health check connects to.
         port: u16,
     },
     /// The target must answer an HTTP request with a status from 200 to 399.
     Http {
-        /// The TCP port.
+        /// The TCP port that the HTTP health check connects to.
         port: u16,
-        /// The path to request.
+        /// The URL path that the HTTP health check requests.
         path: String,
     },
     /// The target must complete a TLS handshake with a certificate for the given name.
     Tls {
-        /// The TCP port.
+        /// The TCP port that the TLS health check connects to.
         port: u16,
-        /// The name expected in the certificate.
+        /// The name that the TLS health check expects in the target's certificate.
         name: String,
     },
 }
@@ -459,9 +459,10 @@ pub enum Delivery {
 /// The policy for choosing the owner among healthy members. It is the same on all members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SuccessionPolicy {
-    /// The failback mode.
+    /// The failback mode, which decides when ownership returns to a preferred member.
     pub takeback: Takeback,
-    /// Members in order of preference. Unlisted members follow in ID order.
+    /// The cluster members in order of preference for becoming the owner. Unlisted members follow
+    /// in ID order.
     pub preference: Vec<MemberId>,
     /// The time for which the preferred member must have been healthy, and the owner must have been
     /// the owner, before a failback.
@@ -495,7 +496,7 @@ pub enum Takeback {
 }
 
 impl Takeback {
-    /// Returns the mode's name in the configuration file.
+    /// Returns the failback mode's name in the configuration file.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -20,7 +20,7 @@ pub(crate) struct Context {
     pub(crate) config: MemberConfig,
     pub(crate) replica: Replica,
     pub(crate) ownership: Ownership,
-    /// The earliest time at which a proposal is retried.
+    /// The earliest time at which a rejected Raft proposal is retried.
     pub(crate) propose_retry: Nanos,
     pub(crate) out: Outputs,
 }
@@ -51,7 +51,8 @@ impl Context {
     }
 }
 
-/// The outputs that the I/O shell has not taken yet, in the order in which it must perform them.
+/// The member's requested actions that the daemon or simulator has not taken yet, in the order in
+/// which it must perform them.
 pub(crate) struct Outputs {
     queue: VecDeque<Output>,
     workers: u32,
@@ -78,12 +79,12 @@ impl Outputs {
         self.len() >= limits::OUTPUTS_MAX
     }
 
-    /// Queues a line for the log.
+    /// Queues an event for the daemon's log.
     pub(crate) fn event(&mut self, event: MemberEvent) {
         self.push(Output::Event(event));
     }
 
-    /// Drops the queued lines for the log, and keeps all other outputs.
+    /// Drops the queued log events, and keeps the member's other pending actions.
     pub(crate) fn discard_events(&mut self) {
         self.queue.retain(|output| !matches!(output, Output::Event(_)));
     }

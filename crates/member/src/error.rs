@@ -18,7 +18,7 @@ pub enum MemberError {
     /// Too many targets are configured.
     #[error("{0} targets are configured, but the limit is {max}", max = limits::TARGETS_MAX)]
     TooManyTargets(usize),
-    /// Two targets have the same ID, name or address.
+    /// A configuration error: two targets have the same ID, name or address.
     #[error(
         "target {0} has the same ID, name or address as another target; make each target unique"
     )]

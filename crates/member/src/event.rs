@@ -33,36 +33,36 @@ pub enum VacateCause {
 pub enum MemberEvent {
     /// This member became the owner of the common address.
     OwnershipTaken {
-        /// The new ownership.
+        /// The member, boot counter and epoch of the cluster's new owner.
         owner: Owner,
-        /// The previous ownership.
+        /// The member, boot counter and epoch of the cluster's previous owner, if there was one.
         previous: Option<Owner>,
-        /// The number of adopted Child SAs.
+        /// The number of Child SAs that the new owner took over.
         child_sas: usize,
     },
     /// No majority of the members that elected this owner could confirm that its log is complete.
     /// The keys of all Child SAs are therefore retired, and each Child SA is rekeyed.
     KeysSpent {
-        /// The number of Child SAs.
+        /// The number of Child SAs whose keys are retired, and which must be rekeyed.
         child_sas: usize,
     },
     /// This member is no longer the owner of the common address.
     OwnershipLost {
-        /// The ownership that ended.
+        /// The member, boot counter and epoch under which this member was the owner until now.
         owner: Owner,
-        /// The reason for the logged event, as shown to the operator.
+        /// The reason why this member stopped being the cluster's owner.
         cause: LossCause,
     },
     /// Another member became the owner of the common address.
     OwnerChanged {
-        /// The new owner.
+        /// The member that now owns the cluster's addresses, with its epoch.
         owner: Owner,
     },
     /// This member detected that the owner failed, and the other members agreed.
     OwnerFailed {
-        /// The failed owner.
+        /// The cluster's owner (active member) that was declared failed.
         owner: Owner,
-        /// The symptom of the failure.
+        /// The symptom by which the owner's failure was detected.
         cause: FailureCause,
         /// The time from the owner's last message until it was declared failed.
         detected_in_ms: u64,
@@ -71,7 +71,7 @@ pub enum MemberEvent {
     LeaderChanged {
         /// The Raft term.
         term: u64,
-        /// The leader, if known.
+        /// The new Raft leader, if known.
         leader: Option<MemberId>,
     },
     /// The ownership lease expired or was given up although this member is still the leader. The
@@ -83,11 +83,11 @@ pub enum MemberEvent {
     SaEstablished {
         /// The gateway's inbound SPI of the Child SA.
         spi: Spi,
-        /// The IKE SA it belongs to.
+        /// The IKE SA that the new Child SA belongs to.
         ike: IkeSpi,
-        /// The configured connection.
+        /// The name of the configured connection that the new Child SA belongs to.
         connection: String,
-        /// The peer's tunnel end.
+        /// The peer's outer IP address for the new Child SA.
         peer: IpAddr,
     },
     /// A Child SA pair was removed.
@@ -112,27 +112,27 @@ pub enum MemberEvent {
     },
     /// An IKE SA is being re-established after a failover.
     IkeReestablishing {
-        /// The old IKE SA.
+        /// The SPI of the IKE SA that is being re-established after a failover.
         ike: IkeSpi,
     },
     /// An IKE SA was re-established, and the old IKE SA is being deleted.
     IkeReestablished {
-        /// The old IKE SA.
+        /// The SPI of the IKE SA that was replaced after a failover.
         old: IkeSpi,
-        /// The new IKE SA.
+        /// The SPI of the IKE SA that replaced an old IKE SA after a failover.
         new: IkeSpi,
     },
     /// An IKE SA could not be re-established.
     IkeNotReestablished {
-        /// The old IKE SA.
+        /// The SPI of the IKE SA that could not be re-established after a failover.
         ike: IkeSpi,
-        /// The reason for the logged event, as shown to the operator.
+        /// The reason why the IKE SA could not be re-established.
         reason: String,
     },
     /// A connection accepts several variants of its pre-shared key, and a peer authenticated with
     /// one of them. Reported once.
     KeyRead {
-        /// The configured connection.
+        /// The name of the connection whose pre-shared key the peer used.
         connection: String,
         /// A description of the pre-shared key variant that the peer used.
         reading: &'static str,
@@ -175,13 +175,13 @@ pub enum MemberEvent {
         /// The target's effective load-balancing weight, in quarters of its configured weight.
         quarters: u32,
     },
-    /// A target acknowledged the owner.
+    /// A target's agent acknowledged the announcement of the cluster's current owner.
     TargetAcknowledged {
         /// The target's ID.
         target: TargetId,
         /// The target's configured name.
         name: String,
-        /// The acknowledged epoch.
+        /// The ownership epoch that the target acknowledged.
         epoch: Epoch,
     },
     /// A target refused an owner announcement because it knows of a newer owner.
@@ -190,9 +190,9 @@ pub enum MemberEvent {
         target: TargetId,
         /// The target's configured name.
         name: String,
-        /// The announced epoch.
+        /// The ownership epoch in the announcement that the target refused.
         epoch: Epoch,
-        /// The newer epoch that the target knows.
+        /// The newer ownership epoch that the target knows.
         known: Epoch,
     },
     /// A target started or stopped draining.
@@ -204,11 +204,12 @@ pub enum MemberEvent {
         /// Whether the target is now draining, that is, gets no new flows.
         draining: bool,
     },
-    /// Flows must leave a target.
+    /// Existing flows must be moved from a load-balancing target to other targets.
     TargetVacated {
         /// The target's name.
         target: String,
-        /// The reason, which decides whether TCP connections leave too.
+        /// The reason why flows must leave the target, which decides whether TCP connections leave
+        /// too.
         cause: VacateCause,
     },
     /// New flows began or ceased to go to targets that fail their health checks.
@@ -228,16 +229,16 @@ pub enum MemberEvent {
     AddressClaimed {
         /// The network, outside or inside, that the address is on.
         side: Side,
-        /// The claimed address.
+        /// The IP address of this member that another host also claims.
         address: IpAddr,
-        /// The other host's MAC address.
+        /// The MAC address of the host that claims this member's IP address.
         by: MacAddr,
     },
     /// This member has detected a local fault, or such a fault has cleared.
     HealthChanged {
         /// The health fault that appeared or cleared on this cluster member.
         fault: Fault,
-        /// Whether the fault is present now.
+        /// Whether this member's health fault has appeared, as opposed to having cleared.
         present: bool,
     },
     /// This member stops leading, so that the others elect a member that can serve.
@@ -247,23 +248,23 @@ pub enum MemberEvent {
     },
     /// A switchover was started.
     HandoverStarted {
-        /// The chosen successor.
+        /// The member that was chosen to take over in the switchover.
         to: MemberId,
-        /// The reason for the logged event, as shown to the operator.
+        /// The reason why the switchover was started.
         cause: HandoverCause,
     },
     /// A switchover failed.
     HandoverFailed {
-        /// The chosen successor.
+        /// The member that should have taken over in the failed switchover.
         to: MemberId,
-        /// The reason for the logged event, as shown to the operator.
+        /// The reason why the switchover failed.
         reason: String,
     },
     /// The current owner adopted SA records of an earlier owner.
     RecordsCarriedOn {
-        /// The earlier ownership.
+        /// The earlier owner, with its epoch, whose SA records were adopted.
         from: Owner,
-        /// The number of records.
+        /// The number of SA records that were adopted from the earlier owner.
         records: usize,
     },
     /// The current owner has adopted every SA record, so a successor will find no older records.
@@ -272,26 +273,27 @@ pub enum MemberEvent {
         owner: Owner,
         /// The number of replicated SA records.
         records: usize,
-        /// The time since the failover.
+        /// The time from the failover until every SA record was adopted, in milliseconds.
         after_ms: u64,
     },
     /// An SA is inactive and its record is kept for a limited time, or the SA is active again.
     RecordHeld {
         /// The name of the replicated IKE SA or Child SA record.
         record: RecordName,
-        /// The reason and duration of the hold; `None` if the SA is active again.
+        /// The reason and duration for which an inactive SA's record is kept; `None` if the SA is
+        /// active again.
         hold: Option<Hold>,
     },
     /// A switchover completed.
     HandoverDone {
-        /// The new owner.
+        /// The member that became the owner in the switchover, with its epoch.
         owner: Owner,
-        /// The time from the request until the new ownership, in microseconds.
+        /// The time from the switchover request until the new ownership, in microseconds.
         took_us: u64,
-        /// The part of that time in which frames were relayed to the new owner, in microseconds; 0
-        /// for a switchover without relaying.
+        /// The part of the switchover's duration in which frames were relayed to the new owner, in
+        /// microseconds; 0 for a switchover without relaying.
         passed_on_us: u64,
-        /// The number of relayed frames.
+        /// The number of frames that were relayed to the new owner during the switchover.
         frames: u64,
     },
     /// The sequence numbers reported for a switchover contradict the SA records, so the successor
@@ -303,9 +305,9 @@ pub enum MemberEvent {
     SpiDisowned {
         /// The unknown SPI in the peer's ESP packets.
         spi: Spi,
-        /// The source address of the packets.
+        /// The source address of the ESP packets with an unknown SPI.
         peer: IpAddr,
-        /// Whether the SPI belonged to a deleted Child SA.
+        /// Whether the unknown SPI belonged to a deleted Child SA.
         deleted: bool,
     },
     /// A peer's ESP packets show that its NAT mapping changed. All its traffic now goes to the new
@@ -323,19 +325,19 @@ pub enum MemberEvent {
         /// The path MTU in bytes.
         mtu: u16,
     },
-    /// A peer's request was refused, wholly or in part.
+    /// A peer's IKE request was refused, wholly or in part.
     PeerRefused(Box<RefusedPeerReply>),
     /// Two peers at different addresses use the same identity.
     IdentityInTwoPlaces {
         /// The IKE identity that both peers use.
         identity: String,
-        /// The connection both use.
+        /// The name of the connection that both peers with the same identity use.
         connection: String,
-        /// The address of the existing peer.
+        /// The address of the peer that was already using this IKE identity.
         known: SocketAddr,
-        /// The address of the new peer.
+        /// The address of the second peer that connected with the same IKE identity.
         new: SocketAddr,
-        /// Whether the new peer replaces the existing peer.
+        /// Whether the new peer replaces the peer that was already using the same IKE identity.
         replaces: bool,
     },
     /// The IKE state machine disagreed with the replicated records and was reloaded from them.
@@ -350,21 +352,21 @@ pub enum MemberEvent {
     MemberMessageRefused {
         /// The cluster member that sent the message.
         from: MemberId,
-        /// The reason for the logged event, as shown to the operator.
+        /// The reason why the other member's message was rejected.
         reason: String,
     },
     /// No other member could take over immediately.
     NoSuccessor {
-        /// The common address.
+        /// The common address (cluster VIP) that no standby could take over.
         address: Ipv4Addr,
         /// The reason why each standby cannot take over, as text.
         missing: String,
     },
     /// At least one other member could take over again.
     SuccessorReady {
-        /// The common address.
+        /// The common address (cluster VIP) that a standby could take over again.
         address: Ipv4Addr,
-        /// The number of ready standbys.
+        /// The number of standbys that are ready to take over.
         ready: usize,
     },
     /// More flows deviate from the load-balancing table than can be replicated to the standbys. The
@@ -373,23 +375,24 @@ pub enum MemberEvent {
         /// The number of flows whose targets are not replicated to the standbys.
         connections: u64,
     },
-    /// Members, their addresses, or who votes changed.
+    /// The cluster's membership changed: its members, their addresses or the set of Raft voters.
     MembersChanged {
         /// The voting members; during a membership change, the future voters.
         voters: Vec<MemberId>,
         /// The non-voting members (Raft learners).
         learners: Vec<MemberId>,
-        /// Whether a majority of the old voters is needed as well.
+        /// Whether Raft is in a joint configuration, which needs a majority of the old voters as
+        /// well.
         joint: bool,
     },
     /// Writing to the disk failed.
     StorageFailed {
-        /// The operating system's error message.
+        /// The operating system's error message for the failed disk write.
         reason: String,
     },
     /// IKE datagrams or frames were dropped because a queue is full.
     QueueFull {
-        /// A description of the queue.
+        /// A description of the full queue that dropped IKE datagrams or frames.
         queue: &'static str,
     },
     /// This member switched to another revision of the shared configuration.
@@ -400,9 +403,9 @@ pub enum MemberEvent {
     /// This member cannot use the shared configuration, and is not eligible as a successor until it
     /// can.
     SettingsUnusable {
-        /// The revision in force.
+        /// The number of the active configuration revision that this member cannot use.
         generation: u64,
-        /// The reason for the logged event, as shown to the operator.
+        /// The reason why this member cannot use the cluster-wide configuration.
         problem: String,
     },
     /// A connection that the gateway initiated is established.
@@ -416,40 +419,40 @@ pub enum MemberEvent {
     NotDialled {
         /// The name of the configured IKE connection.
         connection: String,
-        /// The peer address that was tried.
+        /// The peer address that the gateway failed to initiate the connection to.
         address: IpAddr,
-        /// The reason for the logged event, as shown to the operator.
+        /// The reason why the gateway could not initiate the IKE connection.
         reason: String,
     },
     /// The peer refused one of a connection's several Child SAs.
     ChildNotOpened {
         /// The name of the configured IKE connection.
         connection: String,
-        /// The traffic selectors, local side first.
+        /// The traffic selectors of the Child SA that the peer refused, local side first.
         pair: String,
-        /// The reason for the logged event, as shown to the operator.
+        /// The reason why the peer refused the Child SA.
         reason: String,
     },
     /// An operator asked to close or rekey SAs, and every required exchange has been started or
     /// abandoned.
     SasOrdered {
-        /// The requested action.
+        /// Whether the operator asked to close or to rekey the SAs.
         change: SaChange,
-        /// The number of IKE SAs.
+        /// The number of IKE SAs that the operator's close or rekey command selected.
         ike_sas: usize,
-        /// The number of Child SA pairs.
+        /// The number of Child SA pairs that the operator's close or rekey command selected.
         child_sas: usize,
         /// The number of requested IKE exchanges that had not begun when another member took over.
         left: usize,
     },
     /// The members' local files were not adopted as the shared configuration.
     SettingsRefused {
-        /// The reason for the logged event, as shown to the operator.
+        /// The reason why the members' local files did not become the cluster-wide configuration.
         reason: String,
     },
 }
 
-/// The reason why an ownership ended.
+/// The reason why a member stopped being the cluster's owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LossCause {
     /// This member is no longer the Raft leader.
@@ -470,7 +473,7 @@ pub enum FailureCause {
 }
 
 impl FailureCause {
-    /// Returns the name used in the log.
+    /// Returns the name of the owner's failure symptom for the log.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -24,8 +24,8 @@ use holdfast_packet::{MacAddr, Nanos, Side};
 use holdfast_replica::{ProposalId, ProposeError};
 use std::net::SocketAddr;
 
-/// The IKE steps that await replication or sending, and the list of refused peers. Only this module
-/// releases IKE datagrams.
+/// The IKE results (state changes and datagrams) that await replication or sending, and the list of
+/// refused peers. Only this module releases IKE datagrams.
 #[derive(Debug)]
 pub(crate) struct Exchanges {
     outbox: Outbox,
@@ -40,27 +40,29 @@ impl Exchanges {
         Self { outbox, level: level::LEVEL, refused_peers }
     }
 
-    /// Notes that this owner's log entry with IKE steps was applied, or refused by every replica.
+    /// Notes that this owner's log entry with IKE state changes was applied, or refused by every
+    /// replica.
     pub(crate) fn applied(&mut self, id: ProposalId, refused: bool) {
         self.outbox.applied(id, refused);
     }
 
-    /// Returns whether all IKE steps so far have been committed and sent.
+    /// Returns whether all IKE state changes and datagrams so far have been committed and sent.
     pub(crate) fn are_done(&self) -> bool {
         self.outbox.is_empty()
     }
 
-    /// Returns whether IKE steps are ready to be proposed.
+    /// Returns whether IKE state changes are ready to be proposed to the Raft log.
     pub(crate) fn want_proposal(&self) -> bool {
         self.outbox.has_waiting()
     }
 
-    /// Drops the pending steps. The next owner continues from the replicated records.
+    /// Drops the IKE results that are not yet committed or sent. The next owner continues from the
+    /// replicated records.
     pub(crate) fn abandon(&mut self) {
         self.outbox.clear();
     }
 
-    /// Returns the refused peers, most recent first.
+    /// Returns the IKE peers that the gateway refused, most recent first.
     pub(crate) fn refused_peers(&self) -> Vec<RefusedPeerReply> {
         self.refused_peers.list()
     }
@@ -70,13 +72,14 @@ impl Exchanges {
         self.refused_peers.of_established(peer, identity)
     }
 
-    /// Returns the number of pending steps.
+    /// Returns the number of IKE results that wait to be committed or sent.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn steps(&self) -> usize {
         self.outbox.len()
     }
 
-    /// Moves the steps of IKE into the outbox, and charges them to `source`.
+    /// Moves the IKE engine's results into the queue for commit and sending, and counts them
+    /// against the share of `source`.
     fn take_steps(&mut self, engine: &mut Ike, source: Source) {
         while !self.outbox.is_full()
             && let Some(ready) = engine.poll_ready()
@@ -148,8 +151,8 @@ impl Member {
         self.exchanges.take_steps(&mut self.ike, source);
     }
 
-    /// Passes the result of a job to IKE, unless this member may not answer now. The peer then
-    /// retransmits its request.
+    /// Passes the result of an offloaded public-key operation to IKE, unless this member may not
+    /// answer now. The peer then retransmits its request.
     pub(crate) fn on_job_done(&mut self, now: Nanos, result: JobResult) {
         if self.cx.is_active_owner(now) && self.ike_serves() && self.ike_is_complete() {
             self.ike.set_partial(false);
@@ -180,8 +183,8 @@ impl Member {
         }
     }
 
-    /// Moves IKE's steps into the outbox, and reloads IKE if it disagrees with the replicated
-    /// records.
+    /// Moves the IKE engine's results into the queue for commit and sending, and reloads IKE if it
+    /// disagrees with the replicated records.
     pub(crate) fn run_ike(&mut self) {
         if self.exchanges.level != self.cx.level() {
             self.exchanges.level = self.cx.level();

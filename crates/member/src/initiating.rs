@@ -28,17 +28,17 @@ use std::net::IpAddr;
 pub struct DialReply {
     /// The connection's name.
     pub connection: String,
-    /// The configured trigger for initiating.
+    /// The configured trigger for initiating the IKE connection.
     pub start: Start,
     /// Whether the connection is down, being initiated or established.
     pub state: DialState,
     /// The peer address of the current or next attempt.
     pub address: Option<IpAddr>,
-    /// The reason why the last attempt failed.
+    /// The reason why the last attempt to initiate the connection failed.
     pub refusal: Option<Refusal>,
 }
 
-/// An operator's start request that is waiting for its result.
+/// A pending operator request to initiate a connection.
 #[derive(Debug)]
 struct StartRequest {
     operator: u64,
@@ -51,22 +51,22 @@ struct StartRequest {
 pub(crate) struct Initiator {
     connections: BTreeMap<String, ConnectionInitiator>,
     waiting: Vec<StartRequest>,
-    /// The time at which the connections are next reviewed.
+    /// The time at which the gateway next checks which IKE connections to initiate.
     due: Nanos,
     reviewed: Nanos,
     seed: u64,
 }
 
 impl Initiator {
-    /// Creates the state for `connections`. The seed adds jitter to the retries.
+    /// Creates the IKE initiator's state for `connections`. The seed adds jitter to the retries.
     pub(crate) fn new(now: Nanos, connections: &[Connection], seed: u64) -> Self {
         let mut initiator = Self { seed, ..Self::default() };
         initiator.follow(now, connections);
         initiator
     }
 
-    /// Applies a new configuration and forgets earlier failures, because the change may have fixed
-    /// them.
+    /// Applies a new configuration and forgets earlier failures to initiate connections, because
+    /// the change may have fixed them.
     pub(crate) fn follow(&mut self, now: Nanos, connections: &[Connection]) {
         let updated = connections.iter().filter_map(|connection| {
             let name = connection.name.clone();
@@ -82,13 +82,13 @@ impl Initiator {
         self.due = now;
     }
 
-    /// Returns the time at which pending work is next checked, or `None` if there is none.
+    /// Returns the time at which the IKE initiator next has work to do, or `None` if it has none.
     pub(crate) fn due(&self) -> Option<Nanos> {
         (!self.connections.is_empty()).then_some(self.due)
     }
 
-    /// Schedules a review after an IKE SA was added or removed. Reviews are rate-limited, because
-    /// thousands of SAs may change at once.
+    /// Schedules a check for connections to initiate after an IKE SA was added or removed. These
+    /// checks are rate-limited, because thousands of SAs may change at once.
     pub(crate) fn review_soon(&mut self, now: Nanos) {
         self.due = self.due.min(self.reviewed.plus_ms(limits::INITIATE_PAUSE_MS).max(now));
     }
@@ -106,7 +106,8 @@ impl Initiator {
         self.follow(now, connections);
     }
 
-    /// Fails the pending start requests when this member loses ownership.
+    /// Fails the pending operator requests to initiate connections when this member loses
+    /// ownership.
     pub(crate) fn end_ownership(&mut self, out: &mut Outputs) {
         for waiting in std::mem::take(&mut self.waiting) {
             out.refuse_failed(
@@ -116,7 +117,7 @@ impl Initiator {
         }
     }
 
-    /// Returns whether this member is the owner and has to review its connections.
+    /// Returns whether this member is the owner and has to check which IKE connections to initiate.
     pub(crate) fn is_due(&self, cx: &Context, now: Nanos) -> bool {
         cx.is_owner() && self.due().is_some_and(|due| due <= now)
     }
@@ -293,7 +294,8 @@ impl Initiator {
         Failure::new(FailureKind::Usage, &message, &next_action)
     }
 
-    /// Answers the start requests that have succeeded, failed or timed out.
+    /// Answers each operator request to initiate a connection once it has succeeded, failed or
+    /// timed out.
     fn answer_starts(&mut self, out: &mut Outputs, now: Nanos) {
         for waiting in std::mem::take(&mut self.waiting) {
             let StartRequest { operator, connection, until } = &waiting;

@@ -24,7 +24,7 @@ pub enum Input {
         /// The encoded message between two cluster members.
         bytes: Vec<u8>,
     },
-    /// The transport to a member broke.
+    /// The replication connection to another cluster member broke.
     MemberDown(MemberId),
     /// A member's guardian (crash monitor) proved that the member's process is dead and will never
     /// send again.
@@ -34,14 +34,14 @@ pub enum Input {
         /// The random ID of the process; see [`crate::Member::process`].
         process: u64,
     },
-    /// The transfer of a snapshot on [`Lane::Snapshot`] completed or failed.
+    /// The transfer of a Raft snapshot on [`Lane::Snapshot`] completed or failed.
     SnapshotDelivered {
         /// The cluster member that the message is addressed to.
         to: MemberId,
         /// Whether the whole Raft snapshot reached the other member.
         delivered: bool,
     },
-    /// The write batch of this number and all before it are on stable storage.
+    /// The Raft log write batch of this number and all before it are on stable storage.
     Persisted(u64),
     /// The disk failed: nothing after the last [`Input::Persisted`] will be stored.
     StorageFailed(String),
@@ -49,7 +49,7 @@ pub enum Input {
     Worker {
         /// The worker's index.
         worker: u32,
-        /// The event.
+        /// The event that the worker thread reported to the control plane.
         event: WorkerEvent,
     },
     /// A worker stopped polling, or polls again.
@@ -66,7 +66,8 @@ pub enum Input {
         /// Whether the port has a link.
         up: bool,
     },
-    /// The state of a resource that only the I/O shell can see has changed.
+    /// A local health condition changed, such as a stuck NIC queue, a stalled disk or the BGP
+    /// session.
     Resources(Resources),
     /// The workers have just fallen behind with the frames of a port: too many arrived, or a worker
     /// had no CPU.
@@ -86,7 +87,7 @@ pub enum Input {
     Target {
         /// The target, as authenticated by the transport.
         target: TargetId,
-        /// The event.
+        /// The message or connection change from the target's agent.
         event: TargetEvent,
     },
     /// The daemon has parsed the cluster-wide configuration that [`Output::ReadSettings`] gave it.
@@ -100,7 +101,7 @@ pub enum Input {
     ServerAnswered {
         /// The IKE SA being authenticated.
         ike: holdfast_ike::IkeSpi,
-        /// The server's answer, or the absence of an answer.
+        /// The RADIUS server's answer, or the absence of an answer.
         answer: Answer,
     },
     /// Another thread has finished the public-key operation in [`Output::RunJob`].
@@ -108,9 +109,9 @@ pub enum Input {
     /// An operator request. It is answered, possibly later, by exactly one [`Output::Operator`]
     /// with the same ID.
     Operator {
-        /// The request ID, chosen by the I/O shell.
+        /// The ID of the operator's request, chosen by the I/O shell.
         id: u64,
-        /// The request.
+        /// The command that the operator sent to this member.
         request: OperatorRequest,
     },
 }
@@ -152,7 +153,7 @@ pub enum Output {
     Lease(Nanos),
     /// The reply to the operator request `id`.
     Operator {
-        /// The request ID, chosen by the I/O shell.
+        /// The ID of the operator's request, chosen by the I/O shell.
         id: u64,
         /// The reply to the operator's command.
         reply: OperatorReply,
@@ -167,7 +168,7 @@ pub enum Output {
     /// Parse the shared configuration outside the time-critical thread, then answer with
     /// [`Input::SettingsRead`].
     ReadSettings {
-        /// The purpose, to be returned with the result.
+        /// The reason for parsing the configuration, to be returned with the result.
         purpose: ReadingPurpose,
         /// The configuration texts, which contain secret keys.
         settings: SettingMap,
@@ -178,7 +179,7 @@ pub enum Output {
         ike: holdfast_ike::IkeSpi,
         /// The peer's address.
         peer: SocketAddr,
-        /// The request.
+        /// The authentication request to send to the RADIUS server.
         question: Box<Question>,
     },
     /// Run a public-key operation on another thread, then answer with [`Input::JobDone`]. Emitted
@@ -188,11 +189,11 @@ pub enum Output {
     Account(Box<Accounting>),
     /// Drop the value outside the time-critical thread.
     Discard(Discarded),
-    /// A line for the log.
+    /// Write an event to the daemon's log.
     Event(MemberEvent),
     /// Exit the process, because the member cannot continue. A standby takes over.
     Halt {
-        /// The reason for the logged event, as shown to the operator.
+        /// The reason why the member cannot continue and its process must exit.
         reason: String,
     },
 }
@@ -205,7 +206,8 @@ pub struct Discarded {
 }
 
 impl Discarded {
-    /// Wraps `value`. `what` describes it in debug output.
+    /// Wraps `value`, so that it is dropped outside the time-critical thread. `what` describes it
+    /// in debug output.
     pub fn new(what: &'static str, value: impl Send + 'static) -> Self {
         Self { what, _value: Box::new(value) }
     }

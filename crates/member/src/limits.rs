@@ -110,8 +110,8 @@ pub const STEPS_ENTRY_BYTES: usize = 128 * 1024;
 /// The value of [`PENDING_READY_MAX`] in simulations with small limits, so that they reach it.
 pub const PENDING_READY_SMALL: usize = 3;
 
-/// The time for which grant requests are batched. It keeps log entries few at any packet rate and
-/// adds little delay.
+/// The time for which requests for ESP sequence numbers are batched. It keeps log entries few at
+/// any packet rate and adds little delay.
 pub const GRANT_BATCH_MS: u64 = 2;
 
 /// A request for more ESP sequence numbers is urgent if the SA's remaining numbers last for less
@@ -122,7 +122,8 @@ pub const GRANT_URGENT_MS: u64 = 5;
 /// cause to 4000 a second.
 pub const GRANT_URGENT_PAUSE_US: u64 = 250;
 
-/// Up to this many grant requests a second, each SA gets the smallest step that its rate allows.
+/// Up to this many requests for ESP sequence numbers a second, each SA gets the smallest grant that
+/// its rate allows.
 pub const GRANTS_PER_S_RELAXED: u64 = 100_000;
 
 /// The number of further grant requests per second, above [`GRANTS_PER_S_RELAXED`], for which the
@@ -136,7 +137,7 @@ pub const GRANT_DOUBLINGS_MAX: u64 = 6;
 /// grants lengthen the range that a new owner must reject as possible replays.
 pub const GRANT_STRETCH_MS_MAX: u64 = 2_000;
 
-/// The time over which the grant requests a second are averaged.
+/// The time over which the rate of requests for ESP sequence numbers is averaged.
 pub const GRANT_DEMAND_MS: u64 = 250;
 
 /// The rate that a worker reported for an SA counts as current for this long. A busy SA reports
@@ -154,10 +155,11 @@ pub const GRANT_COMMIT_ORDINARY_MS: u64 = 4;
 /// are sized for. Slower commits cost the lease.
 pub const GRANT_COMMIT_COVERED_MS_MAX: u64 = 50;
 
-/// The time after which an unanswered grant request is assumed lost and repeated.
+/// The time after which an unanswered request for ESP sequence numbers is assumed lost and
+/// repeated.
 pub const GRANT_RETRY_MS: u64 = 100;
 
-/// The delay before a rejected proposal is retried.
+/// The delay before a rejected Raft proposal is retried.
 pub const PROPOSE_RETRY_MS: u64 = 2;
 
 /// The maximum number of concurrent renewals. With a round trip of 10 ms this allows 6400 per
@@ -165,15 +167,15 @@ pub const PROPOSE_RETRY_MS: u64 = 2;
 /// heartbeats.
 pub const RENEWALS_OUTSTANDING_MAX: usize = 64;
 
-/// The maximum number of renewals started per round, so that the key exchanges do not delay a
-/// heartbeat.
+/// The maximum number of post-failover SA rekeys started per round, so that the key exchanges do
+/// not delay a heartbeat.
 pub const RENEWALS_PER_ROUND_MAX: usize = 8;
 
 /// The interval between batches of SA rekeys after a failover.
 pub const RENEWAL_ROUND_MS: u64 = 2;
 
-/// The number of concurrent renewals from which only urgent ones are started, so that unresponsive
-/// peers do not delay peers that are sending.
+/// The number of concurrent post-failover SA rekeys from which only urgent ones are started, so
+/// that unresponsive peers do not delay peers that are sending.
 pub const RENEWALS_PLANNED_MAX: usize = 48;
 
 /// The time after which an unfinished renewal stops counting against the limits, although IKE keeps
@@ -181,15 +183,16 @@ pub const RENEWALS_PLANNED_MAX: usize = 48;
 /// thousands of dead peers.
 pub const RENEWAL_TIMEOUT_MS: u64 = 2_000;
 
-/// The base of the backoff for failed renewals. Retries wait twice this long, then four times, and
-/// so on, plus up to 100% jitter.
+/// The base of the backoff for failed SA rekeys after a failover. Retries wait twice this long,
+/// then four times, and so on, plus up to 100% jitter.
 pub const RENEWAL_RETRY_MS: u64 = 1_000;
 
 /// Like [`RENEWAL_RETRY_MS`], for a peer that keeps sending and loses those packets meanwhile. A
 /// peer that is busy with its own exchange retransmits within about half a second.
 pub const URGENT_RENEWAL_RETRY_MS: u64 = 100;
 
-/// The number of failures after which a renewal is abandoned and shown as failed.
+/// The number of failures after which an SA's rekey or synchronization after a failover is
+/// abandoned and shown as failed.
 pub const RENEWAL_ATTEMPTS_MAX: u32 = 6;
 
 /// The window after a takeover in which recently active SAs are renewed, unless they pass the
@@ -220,7 +223,7 @@ pub const SKIPPED_PACKETS_MAX: u64 = 1 << 24;
 /// The window after a takeover in which IKE SAs are re-established.
 pub const REESTABLISH_MS: (u64, u64) = (0, 1_000);
 
-/// The window after a takeover in which idle SAs are renewed, spread evenly by jitter.
+/// The window after a takeover in which idle SAs are rekeyed, spread evenly by jitter.
 pub const IDLE_RENEWAL_MS: (u64, u64) = (60_000, 360_000);
 
 /// The number of Child SAs loaded per slice after a takeover. A slice takes 1 to 2 ms, so no
@@ -243,7 +246,7 @@ pub const LOAD_HOLD_MS: u64 = 2_000;
 /// millisecond.
 pub const WARM_CHILDREN_PER_ROUND: usize = 128;
 
-/// The shortest pause between slices in which a standby prepares SAs.
+/// The shortest pause between the batches in which a standby prepares SAs for a failover.
 pub const WARM_PAUSE_MS: u64 = 2;
 
 /// The pause between preparation slices as a multiple of a slice's duration, up to
@@ -254,14 +257,14 @@ pub const WARM_PAUSE_MS: u64 = 2;
 /// new owner.
 pub const WARM_PAUSE_TIMES: u64 = 4;
 
-/// The longest pause between slices in which a standby prepares SAs.
+/// The longest pause between the batches in which a standby prepares SAs for a failover.
 pub const WARM_PAUSE_MS_MAX: u64 = 10;
 
 /// Child SAs whose policies are reviewed in one call after the whole state was replaced, every
 /// [`WARM_PAUSE_MS`]: a fraction of a millisecond.
 pub const REVIEW_POLICIES_PER_ROUND: usize = 256;
 
-/// The delay before retrying a renewal whose IKE SA is not loaded yet.
+/// The delay before retrying a post-failover rekey whose IKE SA is not loaded yet.
 pub const RENEWAL_POSTPONED_MS: u64 = 25;
 
 /// The number of IKE SAs loaded per slice after a takeover, limited so that no heartbeat is late.
@@ -276,7 +279,8 @@ pub const ADOPTED_PER_BATCH: usize = 1_024;
 /// exchanges, grants and heartbeats. Adopting 100,000 Child SAs and as many IKE SAs takes a second.
 pub const ADOPT_PAUSE_MS: u64 = 5;
 
-/// The number of records that are put on hold or expired per round. Each needs its own log entry.
+/// The number of SA records that are marked inactive (put on hold) or expired per round. Each needs
+/// its own log entry.
 pub const HOLDS_PER_ROUND: usize = 64;
 
 /// The time for which a record is kept if its SA could be neither adopted nor re-established. It is
@@ -333,14 +337,16 @@ pub const WARMING_CHECK_MS: u64 = 25;
 /// The age at which a member's status message is stale: four lost messages.
 pub const STATUS_MESSAGE_STALE_MS: u64 = 1_100;
 
-/// The minimum interval at which this member sends its list entries to a member whose lists differ.
+/// The minimum interval at which this member sends the digests of its configured connections and
+/// targets to a member whose lists differ.
 pub const ENTRIES_PAUSE_MS: u64 = 5_000;
 
 /// The number of connection and target digest lists kept for comparing another member's
 /// configuration: its current lists and those that it may have next.
 pub const LISTS_KEPT: usize = 4;
 
-/// The maximum number of differing entries shown for one list of another member.
+/// The maximum number of differing connections or targets shown per list when comparing another
+/// member's configuration.
 pub const DIFFERENCES_SHOWN: usize = 8;
 
 /// The number of round-trip times kept per member, which covers about two seconds of status
@@ -364,7 +370,7 @@ pub const FLOW_LISTS_MAX: usize = 8;
 /// the Maglev table. They take 3 MiB on each member. Further flows would move in a takeover.
 pub const PLACEMENTS_MAX: usize = 65_536;
 
-/// The number of flow placements per message, which is then a few packets long.
+/// The number of flow-to-target assignments per message, which is then a few packets long.
 pub const PLACEMENTS_PER_PART: usize = 128;
 
 /// The delay between a change of the target table and the owner's scan for flows that differ from
@@ -378,7 +384,8 @@ pub const FIRST_FLOW_SCAN_MS: u64 = 2_000;
 /// The interval between flow scans when nothing changes, which removes flows that have ended.
 pub const FLOW_SCAN_MS: u64 = 60_000;
 
-/// The timeout after which a missing part of the placement list is requested again.
+/// The timeout after which a missing part of the owner's list of flow-to-target assignments is
+/// requested again.
 pub const PLACEMENT_PART_TIMEOUT_MS: u64 = 200;
 
 /// The maximum number of Child SAs in a status response.
@@ -436,12 +443,12 @@ pub const SETTINGS_REQUEST_TIMEOUT_MS: u64 = 15_000;
 /// after a member could not use it.
 pub const FILE_IMPORT_RETRY_MS: u64 = 60_000;
 
-/// Steps in one slice of the search for SAs that a configuration forbids. Looking at one record is
-/// one step.
+/// The units of work (steps) in one batch of the search for SAs that a configuration forbids.
+/// Looking at one record is one step.
 pub const SWEEP_STEPS: usize = 1_024;
 
-/// The steps that closing one SA counts as, so that a slice closes no more SAs than a round of an
-/// operator's command.
+/// The units of work that closing one SA counts as, so that one batch of the search for forbidden
+/// SAs closes no more SAs than a round of an operator's command.
 pub const CLOSING_STEPS: usize = SWEEP_STEPS / CLOSED_PER_ROUND;
 
 /// The pause between slices of the search for forbidden SAs, which leaves time for other exchanges.
@@ -505,7 +512,7 @@ pub const PATH_MTU_MIN: u16 = 576;
 /// The time after which a path MTU expires, because it may have increased (RFC 1191, 6.3).
 pub const PATH_MEMORY_MS: u64 = 600_000;
 
-/// SPIs of deleted Child SAs that are remembered: a peer that sends to one is told to delete its
+/// SPIs of deleted Child SAs that are remembered: a peer that sends to one is asked to delete its
 /// half.
 pub const DELETED_SPIS_MAX: usize = 4_096;
 
@@ -577,8 +584,8 @@ pub const EXTRA_CHILD_RETRY_MS: u64 = 60_000;
 /// millisecond or not at all.
 pub const SESSIONS_COUNTED_MAX: usize = 4_096;
 
-/// The pause between health probes while any member is in doubt, before half a lease is added: 50
-/// ms by default.
+/// The pause between health probes while any member suspects a network fault, before half a lease
+/// is added: 50 ms by default.
 pub const HEALTH_PROBE_FAST_MS: u64 = 38;
 
 /// The number of outcomes kept for each probed path. At the fast rate they are the window in which
@@ -600,7 +607,8 @@ pub const HEALTH_PROBES_PER_GAP: usize = 3;
 /// The time before a silence in which gaps count for [`HEALTH_PROBES_PER_GAP`].
 pub const HEALTH_GAPS_REMEMBERED_MS: u64 = 1_000;
 
-/// The most probes that must be lost in a row for silence, however lossy the port is.
+/// The most health probes that must be lost in a row before a port counts as dead, however lossy
+/// the port is.
 pub const HEALTH_PROBES_LOST_MAX: usize = 24;
 
 /// Probes in a row that must be answered before a silent port is healthy again.
@@ -647,8 +655,8 @@ pub const HEALTH_SLOW_REVIEWS: u32 = 4;
 /// round trip of their own.
 pub const HEALTH_STUCK_REVIEWS: u32 = 7;
 
-/// Reviews for which a fault of the disk or the replication link is held against a member without
-/// new evidence.
+/// The number of periodic health reviews for which a fault of the disk or the replication link is
+/// held against a member without new evidence.
 pub const HEALTH_HOLD_REVIEWS: u32 = 20;
 
 /// The time without the ownership lease, between two periodic health reviews, that counts as a gap

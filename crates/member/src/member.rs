@@ -35,7 +35,7 @@ pub struct Member {
     pub(crate) cx: Context,
     /// The IKE state machine. Its output is sent only through `exchanges`.
     pub(crate) ike: Ike,
-    /// The workers' lookup tables, to which nearly every component contributes.
+    /// The workers' policy and forwarding tables, to which nearly every component contributes.
     pub(crate) tables: TablesKeeper,
     now: Nanos,
 
@@ -127,7 +127,8 @@ impl Member {
         self.ike.set_clock(now, unix_s);
     }
 
-    /// Handles one input. `now` must not decrease, and must have been read after the input arrived.
+    /// Handles one event for the member, such as a message or a worker's report. `now` must not
+    /// decrease, and must have been read after the input arrived.
     pub fn handle(&mut self, now: Nanos, input: Input) {
         let now = self.advance_to(now);
         match input {
@@ -242,7 +243,8 @@ impl Member {
         always.into_iter().flatten().chain(leading).min()
     }
 
-    /// Returns the next output. After every other call, call this until it returns `None`.
+    /// Returns the next action that the member asks the daemon or simulator to perform. After every
+    /// other call, call this until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.cx.out.pop()
     }
@@ -321,7 +323,8 @@ impl Member {
         self.cx.is_active_owner(now)
     }
 
-    /// Advances all components until they have no more work, up to a limited number of rounds.
+    /// Advances all of the member's components until they have no more work, up to a limited number
+    /// of rounds.
     pub(crate) fn run_until_idle(&mut self, now: Nanos) {
         self.sas.load(&mut self.cx, &mut self.ike, &self.tables, now);
         self.succession.review_health(&mut self.cx, &mut self.networks, &self.targets, now);
@@ -357,7 +360,7 @@ impl Member {
         self.cx.replica.set_healthy(is_fit);
     }
 
-    /// Handles all outputs of the replica. Returns whether there were any.
+    /// Handles all outputs of the Raft replica. Returns whether there were any.
     pub(crate) fn drain_replica(&mut self, now: Nanos) -> bool {
         let mut had_output = false;
         while let Some(output) = self.cx.replica.poll_output() {

@@ -27,7 +27,8 @@ use std::net::IpAddr;
 pub(crate) struct Networks {
     outside: Neighbours,
     inside: Neighbours,
-    /// The announcement schedule, present while this member is the owner.
+    /// The schedule of gratuitous ARP and neighbour advertisements, present while this member is
+    /// the owner.
     announcer: Option<Announcer>,
     defence: Defence,
     /// The time until which further conflicts over this member's own addresses are not reported.
@@ -76,7 +77,7 @@ impl Networks {
         }
     }
 
-    /// Replaces the set of targets to resolve.
+    /// Replaces the set of targets whose MAC addresses are resolved by ARP or neighbour discovery.
     pub(crate) fn set_targets(&mut self, now: Nanos, targets: &[TargetConfig]) {
         let addresses = targets.iter().map(TargetConfig::hop).collect();
         self.inside.keep(Interest::Target, &addresses);
@@ -139,13 +140,13 @@ impl Networks {
         self.outside.is_resolved() && self.inside.is_resolved()
     }
 
-    /// Restarts the announcement schedule, because another member may have announced itself in the
-    /// meantime.
+    /// Restarts the gratuitous ARP schedule, because another member may have announced itself in
+    /// the meantime.
     pub(crate) fn restart_announcements(&mut self, now: Nanos) {
         self.announcer = Some(Announcer::new(now));
     }
 
-    /// Stops announcing and drops the frames that wait for a next hop.
+    /// Stops announcing the floating addresses, and drops the frames that wait for a next hop.
     pub(crate) fn stop_announcing(&mut self) {
         self.announcer = None;
         for side in Side::ALL {
@@ -160,7 +161,8 @@ impl Networks {
         questions.into_iter().chain(memory).flatten().min()
     }
 
-    /// Returns the time of the next address announcement.
+    /// Returns the time of the next gratuitous ARP or neighbour advertisement for the floating
+    /// addresses.
     pub(crate) fn announcement_due(&self) -> Option<Nanos> {
         self.announcer.as_ref().map(Announcer::due).into_iter().chain(self.defence.due()).min()
     }

@@ -38,7 +38,7 @@ use targets::TargetReply;
 /// A request from an operator to a member.
 #[derive(Debug, Clone, PartialEq)]
 pub enum OperatorRequest {
-    /// A request as it arrived on the control socket.
+    /// An operator's API request as it arrived on the control socket.
     Api(RequestKind),
     /// A change of the shared configuration, or its preview. The I/O shell has replaced the digests
     /// in it with the keys that they stand for.
@@ -62,7 +62,7 @@ pub enum OperatorReply {
     /// A change was made. Its operation ID is the index of its log entry, the new revision of the
     /// configuration, or the epoch of the new ownership.
     Done(Done),
-    /// The request was refused, or it failed.
+    /// The operator's request was refused, or it failed.
     Refused(Failure),
     /// An API response that is complete, so that the daemon passes it to the operator unchanged.
     Response(ResponseKind),
@@ -70,24 +70,24 @@ pub enum OperatorReply {
     Status(Box<StatusReply>),
     /// The status of the replication and the members.
     ClusterStatus(Box<ClusterStatusReply>),
-    /// The targets in ID order.
+    /// The status of the load-balancing targets, in ID order.
     TargetList(Vec<TargetReply>),
-    /// The refused peers, most recent first.
+    /// The IKE peers that the gateway refused, most recent first.
     RefusedPeers(Vec<RefusedPeerReply>),
     /// The connections that the gateway can initiate, or only the connection that was started.
     Dials(Vec<DialReply>),
     /// A page of the replicated SA records.
     StoreList {
-        /// The page, without the start time of the ownership.
+        /// The page of replicated SA records, without the start time of the ownership.
         list: Box<StoreList>,
         /// The time at which this member learned of the current owner.
         owner_since: Option<Nanos>,
     },
     /// The shared configuration.
     Settings {
-        /// The configuration, which contains secret keys.
+        /// The cluster-wide configuration, which contains secret keys.
         reply: Box<SettingsReply>,
-        /// Whether the operator asked to see the keys.
+        /// Whether the operator asked to see the secret keys in the configuration.
         with_keys: bool,
     },
 }
@@ -180,12 +180,12 @@ pub(crate) struct Operations {
     explaining: Vec<PendingExplanation>,
     counting: Vec<PendingCounters>,
     sa_changes: Vec<SaChangeRequest>,
-    /// Refused commands by reason.
+    /// The number of replicated commands that all members refused, by reason.
     refusals: BTreeMap<&'static str, u64>,
 }
 
 impl Operations {
-    /// Returns the earliest deadline of the requests in progress.
+    /// Returns the earliest deadline of the operator requests in progress.
     pub(crate) fn due(&self) -> Option<Nanos> {
         let changes = self.changes.iter().map(|change| change.until);
         let pages = self.flow_pages.iter().map(|page| page.until);
@@ -195,7 +195,7 @@ impl Operations {
         changes.chain(pages).chain(explaining).chain(counting).chain(sa_changes).min()
     }
 
-    /// Ends the requests that have timed out.
+    /// Ends the operator requests that have timed out.
     pub(crate) fn expire(&mut self, cx: &mut Context, now: Nanos) {
         self.expire_flow_pages(cx, now);
         self.expire_explaining(&mut cx.out, now);
@@ -230,7 +230,7 @@ impl Outputs {
         self.reply(id, OperatorReply::Refused(Failure::new(kind, message, next_action)));
     }
 
-    /// Reports that a request failed, typically because the owner changed.
+    /// Reports that an operator's request failed, typically because the owner changed.
     pub(crate) fn refuse_failed(&mut self, operator: u64, why: &str) {
         let next_action = "run `holdfast cluster status` to see which member is the owner now";
         self.refuse(operator, FailureKind::Failed, why, next_action);

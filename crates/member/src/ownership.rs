@@ -15,25 +15,26 @@ use holdfast_cluster::{Command, MemberId, Owner};
 use holdfast_packet::Nanos;
 use holdfast_replica::Continuity;
 
-/// This member's ownership state.
+/// Whether this member is a standby, is claiming the cluster's addresses, or owns them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OwnershipState {
-    /// This member is not the leader.
+    /// This member is a standby, because it is not the Raft leader.
     Standby,
-    /// This member leads and is not the owner yet.
+    /// This member is the Raft leader, but is not the owner yet.
     Claiming {
-        /// The ownership being claimed.
+        /// The member, boot counter and epoch under which this leader claims the cluster's
+        /// addresses.
         owner: Owner,
-        /// Whether the claim is in the log.
+        /// Whether this leader's claim to become the owner has been proposed to the Raft log.
         proposed: bool,
-        /// The previous owner, once the claim is applied.
+        /// The previous owner, once this leader's ownership claim is applied from the Raft log.
         applied: Option<Option<Owner>>,
     },
     /// This member is the owner. It may send while its lease is valid.
     Owning {
         /// The member, boot and epoch under which this member owns the cluster's addresses.
         owner: Owner,
-        /// Whether the lease was found to have expired.
+        /// Whether the ownership lease was found to have expired.
         lapsed: bool,
     },
 }
@@ -44,9 +45,10 @@ pub(crate) struct Ownership {
     stance: OwnershipState,
     /// The time at which this member learned of the current owner.
     since: Option<Nanos>,
-    /// The lease end last published to the workers.
+    /// The expiry time of the ownership lease that was last published to the workers.
     lease_published: Nanos,
-    /// Whether the pending or last applied claim retires all existing keys.
+    /// Whether the pending or last applied ownership claim retires the keys of all existing Child
+    /// SAs.
     claim_retires_keys: bool,
     suspicion: Suspicion,
     jitter_seed: u64,
@@ -66,7 +68,7 @@ impl Ownership {
         }
     }
 
-    /// Returns this member's ownership, if it is the owner.
+    /// Returns this member's ownership (its ID, boot counter and epoch), if it is the owner.
     pub(crate) const fn owner(&self) -> Option<Owner> {
         match self.stance {
             OwnershipState::Standby | OwnershipState::Claiming { .. } => None,

@@ -19,7 +19,7 @@ mod tests {
     use super::counted;
 
     #[test]
-    fn only_a_count_of_one_is_singular() {
+    fn message_formatting_uses_the_singular_noun_only_for_a_count_of_one() {
         let texts = [0, 1, 11].map(|count| counted(count, "IKE SA"));
         assert_eq!(texts, ["0 IKE SAs", "1 IKE SA", "11 IKE SAs"]);
     }

@@ -92,17 +92,18 @@ pub(crate) struct Received {
 }
 
 impl Sas {
-    /// Notes that a log entry of this ownership was applied, or rejected by every replica.
+    /// Notes that a Raft log entry that this owner proposed was applied, or rejected by every
+    /// replica.
     pub(crate) fn applied(&mut self, id: ProposalId) {
         self.adoption.applied(id);
     }
 
-    /// Notes that a record was put on hold, released or deleted.
+    /// Notes that an SA record was marked inactive (put on hold), released or deleted.
     pub(crate) fn note_record(&mut self, now: Nanos, record: RecordName, hold: Option<&Hold>) {
         self.adoption.set_hold(now, record, hold);
     }
 
-    /// Notes that a grant was refused, so that it can be requested again.
+    /// Notes that a grant of ESP sequence numbers was refused, so that it can be requested again.
     pub(crate) fn note_refused_grant(&mut self, spi: Spi, direction: Direction) {
         self.grants.answered(spi, direction);
     }
@@ -117,7 +118,8 @@ impl Sas {
         self.removals.is_empty()
     }
 
-    /// Sets, in each deletion, the ownership that the record is expected to belong to.
+    /// Sets, in each deletion of an SA record, the owner and epoch that the record is expected to
+    /// belong to.
     pub(crate) fn set_expected_owners(
         &self,
         changes: &mut [StateChange],
@@ -132,7 +134,8 @@ impl Sas {
         self.adoption.proposed(id, records);
     }
 
-    /// Delays all proposals and the next batch of grants, because the log accepts none now.
+    /// Delays all Raft proposals and the next batch of sequence number grants, because the log
+    /// accepts none now.
     pub(crate) fn postpone(&mut self, cx: &mut Context, now: Nanos) {
         cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS);
         self.grants.postpone(now);
@@ -148,12 +151,12 @@ impl Sas {
         self.warming.begin(state);
     }
 
-    /// Prepares the next slice of Child SAs, if it is due.
+    /// Prepares the next batch of Child SAs for a failover, if it is due.
     pub(crate) fn warm_some(&mut self, now: Nanos, state: &State) {
         self.warming.step(now, state);
     }
 
-    /// Returns when the next slice of Child SAs is due to be prepared.
+    /// Returns when the next batch of Child SAs is due to be prepared for a failover.
     pub(crate) fn warming_due(&self) -> Option<Nanos> {
         self.warming.due()
     }
@@ -194,7 +197,8 @@ impl Sas {
         self.renewals.ambiguous(spi, sequence);
     }
 
-    /// Notes that a peer sent a sequence number above the ambiguous zone.
+    /// Notes that a peer sent a sequence number above the ambiguous zone, the range that the
+    /// previous owner may have accepted.
     pub(crate) fn note_in_use(&mut self, spi: Spi) {
         self.renewals.passed_ambiguous_zone(spi);
     }
@@ -204,7 +208,7 @@ impl Sas {
         self.renewals.continuity(spi)
     }
 
-    /// Returns the number of Child SAs in each renewal state.
+    /// Returns the number of Child SAs in each state of rekeying after a failover.
     pub(crate) fn renewal_counts(&self) -> RenewalCounts {
         self.renewals.counts()
     }
@@ -305,8 +309,8 @@ impl Sas {
         wear
     }
 
-    /// Requests a higher horizon for an SA that is approaching its current one, and returns the
-    /// state of its lifetime.
+    /// Requests a higher inbound sequence number limit (horizon) for an SA that is approaching its
+    /// current one, and returns the state of its lifetime.
     pub(crate) fn on_horizon_low(
         &mut self,
         cx: &Context,
@@ -354,14 +358,16 @@ impl Sas {
         life.state(&carried, spi)
     }
 
-    /// Returns the time of traffic by which a horizon moves. No successor is elected in less time.
-    /// Slow commits use up a part of each step before it arrives, so their delay is added.
+    /// Returns the time of traffic by which an inbound sequence number limit (horizon) moves. No
+    /// successor is elected in less time. Slow commits use up a part of each step before it
+    /// arrives, so their delay is added.
     fn horizon_ahead_ms(&self, cx: &Context) -> u64 {
         let promise_ms = cx.config.timing.promise_ns() / 1_000_000;
         promise_ms + self.grants.commit_delay_ms().min(promise_ms)
     }
 
-    /// Returns the grants that the horizons of busy SAs lack to last for `ms`.
+    /// Returns the grants that the inbound sequence number limits (horizons) of busy SAs need to
+    /// last for `ms`.
     pub(crate) fn horizon_shortfalls(&self, cx: &Context, now: Nanos, ms: u64) -> Vec<GrantItem> {
         let shortfall = |(spi, needed): (Spi, u64)| {
             let horizon = cx.replica.state().child(spi)?.horizon;
@@ -430,7 +436,8 @@ impl Sas {
         }
     }
 
-    /// Proposes the grants that are due. Returns `false` if the log accepts no proposals now.
+    /// Proposes the sequence number grants that are due. Returns `false` if the log accepts no
+    /// proposals now.
     pub(crate) fn propose_grants(&mut self, cx: &mut Context, now: Nanos, owner: Owner) -> bool {
         let grants = self.grants.batch(now);
         if !grants.is_empty() {
@@ -473,12 +480,12 @@ impl Member {
 
 #[cfg(test)]
 impl Sas {
-    /// Returns the number of prepared SA pairs.
+    /// Returns the number of SA pairs that are prepared for a failover.
     pub(crate) fn prepared(&self) -> usize {
         self.warming.prepared()
     }
 
-    /// Returns the number of unanswered grant requests.
+    /// Returns the number of unanswered requests for ESP sequence numbers.
     pub(crate) fn outstanding_grants(&self) -> usize {
         self.grants.outstanding()
     }

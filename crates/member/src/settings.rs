@@ -46,10 +46,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub enum ReadingPurpose {
     /// An operator wants a preview of a change.
     Plan {
-        /// The request ID, chosen by the I/O shell.
+        /// The ID of the operator's request, chosen by the I/O shell.
         operator: u64,
     },
-    /// The configuration is the proposal with this number.
+    /// The configuration to parse is the proposed change with this number.
     Proposal(u64),
     /// The configuration is the active revision with this number.
     InForce(u64),
@@ -58,13 +58,13 @@ pub enum ReadingPurpose {
 /// One member's verdict on a proposed configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Verdict {
-    /// The number of the proposal; 0 for none.
+    /// The number of the proposed configuration change; 0 for none.
     pub(crate) proposal: u64,
-    /// The reason why the member cannot use the proposal; empty if it can.
+    /// The reason why the member cannot use the proposed configuration; empty if it can.
     pub(crate) problem: String,
 }
 
-/// The party that awaits the result of a change.
+/// The party that awaits the result of a configuration change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Requester {
     /// An operator of this member, with a remark that is appended to the answer if the change
@@ -112,7 +112,7 @@ impl Requester {
 struct Change {
     requester: Requester,
     generation: u64,
-    /// The reason why the change is being withdrawn.
+    /// The reason why the proposed configuration change is being withdrawn.
     reason: Option<String>,
 }
 
@@ -124,41 +124,44 @@ pub(crate) struct Keeper {
     asked: (u64, u64),
     /// The revision of the cluster-wide configuration that this member uses.
     used: u64,
-    /// The reason why this member cannot use the active revision.
+    /// The reason why this member cannot use the active configuration revision.
     unusable: Option<String>,
-    /// The changed sections that take effect at this member's next start.
+    /// The changed configuration sections that take effect at this member's next start.
     at_next_start: Vec<String>,
     verdict: Verdict,
-    /// The latest verdicts of the other members.
+    /// The other members' latest verdicts on whether they can use the proposed configuration.
     verdicts: BTreeMap<MemberId, Verdict>,
     change: Option<Change>,
     /// The current proposal's number, when the wait for verdicts began, and whether its outcome has
     /// been proposed.
     proposal: Option<(Option<u64>, Nanos, bool)>,
-    /// The unconfirmed revision, and the time of its rollback.
+    /// The unconfirmed configuration revision, and the time of its rollback.
     trial: Option<(u64, Nanos)>,
-    /// Revisions that this member saw as a proposal or as the end of a trial, and does not use yet.
+    /// Configuration revisions that this member saw as a proposal or as the end of a trial, and
+    /// does not use yet.
     watched: BTreeSet<u64>,
     forwarded: request::Forwarded,
     plans: plan::Plans,
     sweep: Sweep,
-    /// The earliest time at which the local files may be proposed again.
+    /// The earliest time at which the members' local files may again be proposed as the
+    /// cluster-wide configuration.
     files_due: Nanos,
     due: Nanos,
 }
 
 impl Keeper {
-    /// Creates the state of a member started with revision `used`; 0 means its local file.
+    /// Creates the state of a member started with configuration revision `used`; 0 means its local
+    /// file.
     pub(crate) fn new(now: Nanos, used: u64) -> Self {
         Self { started: now, asked: (used, 0), used, ..Self::default() }
     }
 
-    /// Returns this member's verdict on the proposal, for its status messages.
+    /// Returns this member's verdict on the proposed configuration, for its status messages.
     pub(crate) const fn verdict(&self) -> &Verdict {
         &self.verdict
     }
 
-    /// Records the verdict from another member's status message.
+    /// Records the verdict on a proposed configuration from another member's status message.
     pub(crate) fn record_verdict(&mut self, now: Nanos, from: MemberId, verdict: Verdict) {
         let before = self.verdicts.insert(from, verdict);
         if before.as_ref() != self.verdicts.get(&from) {
@@ -171,28 +174,29 @@ impl Keeper {
         self.due = now;
     }
 
-    /// Returns whether this member uses the active revision, or is about to.
+    /// Returns whether this member uses the active configuration revision, or is about to.
     pub(crate) const fn is_usable(&self) -> bool {
         self.unusable.is_none()
     }
 
-    /// Returns the reason why this member cannot use the active revision.
+    /// Returns the reason why this member cannot use the active configuration revision.
     pub(crate) fn problem(&self) -> Option<&str> {
         self.unusable.as_deref()
     }
 
-    /// Returns the changed sections that take effect at this member's next start.
+    /// Returns the changed configuration sections that take effect at this member's next start.
     pub(crate) fn at_next_start(&self) -> &[String] {
         &self.at_next_start
     }
 
-    /// Returns the revision that this member uses.
+    /// Returns the revision of the cluster-wide configuration that this member uses.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) const fn used(&self) -> u64 {
         self.used
     }
 
-    /// Returns the time at which pending work is next checked, or `None` if there is none.
+    /// Returns the time at which pending work on configuration changes is next checked, or `None`
+    /// if there is none.
     pub(crate) fn due(&self) -> Option<Nanos> {
         let waits = self.proposal.is_some() || self.trial.is_some() || self.change.is_some();
         let own = waits.then_some(self.due);
@@ -299,8 +303,8 @@ impl Keeper {
         }
     }
 
-    /// Returns the command that activates or withdraws the current proposal, once its outcome is
-    /// known.
+    /// Returns the command that activates or withdraws the proposed configuration, once its outcome
+    /// is known.
     fn end_of_proposal(
         &mut self,
         cx: &Context,
@@ -340,8 +344,8 @@ impl Keeper {
         })
     }
 
-    /// Returns whether all running members can use a proposal, or `None` while a verdict is
-    /// outstanding.
+    /// Returns whether all running members can use a proposed configuration, or `None` while a
+    /// verdict is outstanding.
     fn judgement(
         &self,
         cx: &Context,
@@ -406,7 +410,8 @@ impl Keeper {
         Some(SettingsCommand::Revert { generation, unix_s: self.unix_s(cx, now) })
     }
 
-    /// Returns whether it is time to try [`Self::import_local_files`].
+    /// Returns whether it is time to propose the members' local files as the cluster-wide
+    /// configuration; see [`Self::import_local_files`].
     fn may_import(&self, cx: &Context, now: Nanos) -> bool {
         let settings = cx.replica.state().settings();
         settings.generation() == 0
@@ -508,7 +513,8 @@ impl Keeper {
         self.change = Some(Change { requester, generation, reason: None });
     }
 
-    /// Proposes the confirmation of a revision on behalf of `requester`. Runs on the owner.
+    /// Proposes the confirmation of a configuration revision on behalf of `requester`. Runs on the
+    /// owner.
     fn begin_confirmation(
         &mut self,
         cx: &mut Context,
@@ -536,7 +542,8 @@ impl Keeper {
         }
     }
 
-    /// Answers the requester if an applied or refused step ends the change in progress.
+    /// Answers the requester if an applied or refused step ends the configuration change in
+    /// progress.
     pub(crate) fn on_step(
         &mut self,
         cx: &mut Context,
@@ -608,14 +615,15 @@ fn too_large(refusal: &Refusal) -> Failure {
     }
 }
 
-/// Truncates a note to the maximum length.
+/// Truncates the operator's note on a configuration change to the maximum length.
 fn shortened(mut note: String) -> String {
     let end = note.floor_char_boundary(holdfast_cluster::limits::SETTINGS_NOTE_BYTES_MAX);
     note.truncate(end);
     note
 }
 
-/// Splits edits into groups that each fit into one log entry. Returns at least one group.
+/// Splits configuration edits into groups that each fit into one log entry. Returns at least one
+/// group.
 fn in_parts(edits: Vec<SettingEdit>) -> Vec<Vec<SettingEdit>> {
     let mut parts = vec![Vec::new()];
     let mut bytes = 0_usize;
@@ -639,11 +647,11 @@ fn in_parts(edits: Vec<SettingEdit>) -> Vec<Vec<SettingEdit>> {
 pub struct SettingsReply {
     /// The settings, the change in progress and the earlier revisions.
     pub settings: std::sync::Arc<Settings>,
-    /// The revision that this member uses; 0 for its own file.
+    /// The configuration revision that this member uses; 0 for its own file.
     pub used: u64,
-    /// The reason why this member cannot use the active revision.
+    /// The reason why this member cannot use the active configuration revision.
     pub problem: Option<String>,
-    /// The changed sections that take effect at this member's next start.
+    /// The changed configuration sections that take effect at this member's next start.
     pub at_next_start: Vec<String>,
     /// The contents of this member's local file, while there is no replicated configuration.
     pub of_file: SettingMap,

@@ -6,7 +6,7 @@
 
 use holdfast_ike::{EspKinds, RSS_KEY};
 
-/// The key size of a driver that reports none.
+/// The RSS key size that is assumed for a NIC driver that reports none.
 const KEY_BYTES_USUAL: usize = 40;
 
 /// The only UDP port on which a NIC recognizes ESP by itself (RFC 3948).
@@ -15,24 +15,24 @@ const ESP_UDP_PORT: u16 = 4500;
 /// The RSS capabilities of a NIC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RssLimits {
-    /// The size of the key, or 0 if the driver does not report it.
+    /// The size of the NIC's RSS key, or 0 if the driver does not report it.
     pub key_bytes: u8,
-    /// The size of the redirection table.
+    /// The size of the NIC's RSS redirection table.
     pub table_entries: u16,
     /// The kinds of ESP that are hashed by their addresses and, in UDP, also by their ports. A hash
     /// without the ports does not count: placing SAs by it would put all peers behind one NAT on
     /// one worker.
     pub hashes: EspKinds,
-    /// Whether the key is always [`RSS_KEY`].
+    /// Whether the NIC's RSS key is always [`RSS_KEY`].
     pub has_standard_key: bool,
 }
 
-/// The calls of a NIC's driver that steering needs.
+/// The calls of a NIC's driver that are needed to steer ESP packets to their workers' queues.
 pub trait SteeredNic {
     /// The error with which the NIC driver rejects an RSS setting.
     type Error;
 
-    /// Returns the RSS capabilities.
+    /// Returns the NIC's RSS capabilities.
     fn rss_limits(&self) -> RssLimits;
 
     /// Sets the RSS key.
@@ -89,7 +89,8 @@ pub fn steer<N: SteeredNic>(nic: &mut N, queues: u16, udp_port: u16) -> Steering
     Steering { by_spi: EspKinds { plain, in_udp }, by_hash, refusal }
 }
 
-/// Sets the key and the table. Returns the kinds of ESP that then reach the queue `hash % queues`.
+/// Sets the NIC's RSS key and redirection table. Returns the kinds of ESP that then reach the queue
+/// `hash % queues`.
 fn set_rss<N: SteeredNic>(nic: &mut N, queues: u16) -> Result<EspKinds, N::Error> {
     let RssLimits { key_bytes, table_entries, hashes, has_standard_key } = nic.rss_limits();
     if hashes == EspKinds::default() || table_entries < queues || table_entries % queues != 0 {

@@ -441,7 +441,7 @@ impl Member {
         }
     }
 
-    /// Returns the extended fields of this member's status message.
+    /// Returns the fields of this member's status message that earlier releases do not read.
     fn extension(&self, now: Nanos) -> StatusExtension {
         let Succession { health, others, .. } = &self.succession;
         StatusExtension {
@@ -563,7 +563,7 @@ impl Member {
     }
 }
 
-/// Returns all members, most preferred first.
+/// Returns all members, in order of preference for becoming the owner.
 fn by_preference(cx: &Context) -> impl Iterator<Item = MemberId> {
     let members = cx.replica.configuration().members();
     let preferred = &cx.config.succession.preference;

@@ -52,7 +52,7 @@ impl Targets {
         self.mark_secret.forget_proposal();
     }
 
-    /// Stops the owner announcements.
+    /// Stops announcing this member as the owner to the targets.
     pub(crate) fn end_ownership(&mut self) {
         self.notices.end();
     }
@@ -62,7 +62,8 @@ impl Targets {
         self.notices.due()
     }
 
-    /// Returns the time at which the owner next collects the flow placements.
+    /// Returns the time at which the owner next collects the flow-to-target assignments from its
+    /// workers.
     pub(crate) fn scan_due(&self) -> Nanos {
         self.placements.due()
     }
@@ -82,7 +83,7 @@ impl Targets {
         self.notices.status(now, target)
     }
 
-    /// Returns the ID of this member's flow placement list; 0 for none.
+    /// Returns the ID of this member's list of flow-to-target assignments; 0 for none.
     pub(crate) const fn list_number(&self) -> u64 {
         self.placements.number()
     }

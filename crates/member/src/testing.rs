@@ -29,7 +29,7 @@ pub const fn replica_mut(member: &mut Member) -> &mut Replica {
     &mut member.cx.replica
 }
 
-/// Returns the ownership that the member holds.
+/// Returns the member's ID, boot counter and epoch as the owner, if it is the owner.
 #[must_use]
 pub const fn owner(member: &Member) -> Option<Owner> {
     member.cx.ownership.owner()

@@ -304,7 +304,7 @@ fn edit(difference: Difference) -> fn(&mut MemberConfig) {
     }
 }
 
-/// Returns whether an action lasts for a time and must be reverted.
+/// Returns whether a simulated fault or action lasts for a time and must be reverted.
 pub(crate) fn ends(action: &Action) -> bool {
     !matches!(
         action,

@@ -8,13 +8,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The maximum number of failed seeds recorded.
+/// The maximum number of failed simulation seeds that a campaign records.
 const FAILED_MAX: usize = 100;
 
-/// The interval between progress reports.
+/// The interval between progress reports while simulation seeds run.
 const PROGRESS_MS: u64 = 1_000;
 
-/// The range of seeds to run, and the options for running them.
+/// The range of simulation seeds to run, and the options for running them.
 #[derive(Debug, Clone, Copy)]
 pub struct Campaign {
     /// The first simulation seed of the range to run.
@@ -23,24 +23,24 @@ pub struct Campaign {
     pub seeds: u64,
     /// The number of threads that run simulation seeds in parallel.
     pub jobs: usize,
-    /// A bug to inject on purpose.
+    /// A bug to inject into the simulated cluster on purpose, to show that the checks detect it.
     pub mutation: Option<Mutation>,
 }
 
 /// The combined results of running many simulation seeds.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
-    /// The number of seeds run.
+    /// The number of simulation seeds that were run.
     pub seeds: u64,
-    /// The number of seeds that failed.
+    /// The number of simulation seeds that failed.
     pub failures: u64,
-    /// The first failed seeds, each with its first failure.
+    /// The first failed simulation seeds, each with its first failure.
     pub failed: Vec<(u64, String)>,
     /// The total number of simulation steps.
     pub steps: u64,
-    /// The total number of takeovers.
+    /// The total number of failovers in all simulation runs.
     pub takeovers: u64,
-    /// The virtual outages, as defined in the crate documentation.
+    /// The failover outages in simulated time, as defined in the crate documentation.
     pub outages: Vec<Outage>,
 }
 
@@ -95,7 +95,7 @@ fn percentile_ms(ns: impl Iterator<Item = u64>, per_mille: u64) -> Option<f64> {
     sorted.get(rank).map(|ns| *ns as f64 / 1e6)
 }
 
-/// Runs all seeds of a campaign, and calls `progress` about once per second.
+/// Runs all simulation seeds of a campaign, and calls `progress` about once per second.
 pub fn campaign(campaign: Campaign, progress: impl Fn(&Report, Duration)) -> Report {
     let next = AtomicU64::new(0);
     let report = Mutex::new(Report::default());
@@ -163,14 +163,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_names_its_seed_and_counts_as_a_failure() {
+    fn simulator_names_the_seed_of_a_panic_and_counts_it_as_a_failure() {
         let name = || Outcome::failed(std::thread::current().name().unwrap().to_owned());
         assert_eq!(on_named_thread(7, name).failures, ["seed 7"]);
         assert_eq!(on_named_thread(7, || panic!("on purpose")).failures, ["the run panicked"]);
     }
 
     #[test]
-    fn outage_percentiles_are_actual_samples() {
+    fn simulator_reports_actual_samples_as_outage_percentiles() {
         let outage = |ms: u64| Outage { answered_ns: ms * 1_000_000, ..Outage::default() };
         let report = Report { outages: (1..=100).map(outage).collect(), ..Report::default() };
         assert_eq!(report.outage_ms(500), Some(51.0));

@@ -12,13 +12,14 @@ use crate::run::{LIVENESS_MS, Run};
 use holdfast_cluster::MemberId;
 use holdfast_member::{OperatorReply, OperatorRequest, RequestedSettings, SettingsRequest};
 
-/// The interval at which the progress of a change is polled.
+/// The interval at which the simulator polls the progress of a configuration change.
 const LOOK_MS: u64 = 10;
 
-/// The number of the first change after healing, which is above the number of any fault.
+/// The number of the first configuration change after all simulated faults are healed, which is
+/// above the number of any fault.
 const LAST_CHANGES: usize = 1_000;
 
-/// The highest weight a target gets.
+/// The highest load-balancing weight that a simulated configuration change gives a target.
 const WEIGHTS: usize = 90;
 
 /// An operator's configuration change. No such change revokes a peer's access.
@@ -67,12 +68,12 @@ fn note(number: usize) -> String {
     format!("change {number}")
 }
 
-/// The pending and completed change requests of operators.
+/// The pending and completed configuration changes of the simulated operators.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     /// The pending requests: the member, the request ID and the number of the change.
     asked: Vec<(MemberId, u64, usize)>,
-    /// Revisions that are in force, with the number of the change.
+    /// The configuration revisions that took effect, with the number of the change.
     done: Vec<(u64, usize)>,
 }
 
@@ -83,7 +84,8 @@ impl Run<'_> {
         self.changes.asked.push((member, question, number));
     }
 
-    /// Collects the available replies, which a member would lose in a restart.
+    /// Collects the members' replies to configuration requests, which a member would lose in a
+    /// restart.
     pub(crate) fn collect_replies(&mut self) {
         let (world, done) = (&mut self.world, &mut self.changes.done);
         self.changes.asked.retain(|(member, question, number)| {
@@ -164,7 +166,7 @@ impl Run<'_> {
         None
     }
 
-    /// Checks that each change that was reported as done is among the revisions.
+    /// Checks that each configuration change that was reported as done is in the revision history.
     fn find_what_was_done(&self) -> Result<(), String> {
         let owner = self.world.owner().and_then(|owner| self.world.node(owner));
         let Some(owner) = owner else { return Ok(()) };
@@ -181,7 +183,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Requests a change, waits for the reply, and returns whether the change took effect.
+    /// Requests a configuration change, waits for the reply, and returns whether the change took
+    /// effect.
     fn is_done(&mut self, member: MemberId, change: Change, number: usize) -> bool {
         self.request_change(member, change, number);
         for _ in 0..LIVENESS_MS / LOOK_MS {

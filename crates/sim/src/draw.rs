@@ -11,10 +11,10 @@ use holdfast_packet::testing::Prng;
 const FAULTS_MIN: u64 = 2;
 const FAULTS_MAX: u64 = 12;
 
-/// The longest time a fault lasts.
+/// The longest time a random fault in the simulation lasts.
 const FAULT_MS_MAX: u64 = 350;
 
-/// A generator of random faults.
+/// A generator of random faults for a simulation run.
 pub(crate) struct FaultGenerator {
     pub(crate) random: Prng,
     pub(crate) members: u64,

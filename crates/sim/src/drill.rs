@@ -15,32 +15,35 @@ use holdfast_ike::TakeoverPolicy;
 use holdfast_packet::testing::Prng;
 pub use partial::PartialFailure;
 
-/// The timeout for any step of a drill.
+/// The timeout for any step of a scripted failure scenario (drill) in the simulator.
 const TIMEOUT_MS: u64 = 3_000;
 
 /// A scripted failure scenario for the simulator, with its parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Drill {
-    /// A port, link or disk has a lasting partial failure.
+    /// A simulator scenario in which a port, link or disk has a lasting partial failure.
     Partial(PartialFailure),
     /// The network splits at the moment when only the leader knows that a joint configuration is
     /// committed.
     SplitWhileJoint,
-    /// A crash report arrives after a new process of the same member has become the owner.
+    /// A simulator scenario in which a crash report arrives after a new process of the same member
+    /// has become the owner.
     LateDeath,
-    /// A new owner is asked to hand over while its workers are still loading SAs.
+    /// A simulator scenario in which a new owner is asked to hand over while its workers are still
+    /// loading SAs.
     HandoverWhileLoading,
-    /// A member requests votes at about the time when the voters' promises to the owner expire or
-    /// are lost.
+    /// A simulator scenario in which a member requests votes at about the time when the voters'
+    /// lease promises to the owner expire or are lost.
     VoteWhilePromised,
     /// A voter's disk is restored to before its last vote, and a member that missed that election
     /// becomes a candidate.
     ForgottenVote,
-    /// An owner that is cut off uses up its last sequence numbers.
+    /// A simulator scenario in which an owner that is cut off uses up its last sequence numbers.
     LastNumbers,
-    /// An owner dies while its own IKE request has no answer.
+    /// A simulator scenario in which an owner dies while its own IKE request has no answer.
     UnansweredRequest,
-    /// The operator changes who has access at about the time when the ownership moves.
+    /// A simulator scenario in which the operator changes who has access at about the time when the
+    /// ownership moves.
     Access(AccessChange),
 }
 
@@ -62,8 +65,8 @@ impl Drill {
         })
     }
 
-    /// Runs the drill with the delays and the mutation of `plan`. Returns the failures and the
-    /// cluster.
+    /// Runs the scripted failure scenario with the delays and the mutation of `plan`. Returns the
+    /// failures and the cluster.
     pub(crate) fn run(self, plan: &Setup) -> (Vec<String>, Option<World>) {
         let Setup { seed, delay_us, jitter_us, sync_us, lan_us, esn, mutation, .. } = *plan;
         let setup =

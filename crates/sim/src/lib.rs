@@ -85,10 +85,10 @@
 //!
 //! The wait comes from the traffic pattern. Peers send one request every 2 to 16 ms, and their SAs
 //! are only 0.1 s old, so their sequence numbers are in the ambiguous zone, where the new owner
-//! cannot tell them from replays. The first such request triggers a rekey (two commits and two
-//! round trips), and the first request on the new SA is answered. This usually takes two intervals.
-//! With the `strict` policy there is no rekey, and the peer leaves the zone at one sequence number
-//! per interval. That policy causes every outage above 90 ms.
+//! cannot distinguish them from replays. The first such request triggers a rekey (two commits and
+//! two round trips), and the first request on the new SA is answered. This usually takes two
+//! intervals. With the `strict` policy there is no rekey, and the peer leaves the zone at one
+//! sequence number per interval. That policy causes every outage above 90 ms.
 //!
 //! # Guarantees and assumptions
 //!

@@ -16,7 +16,7 @@ use holdfast_ike::TakeoverPolicy;
 use holdfast_member::{OperatorReply, OperatorRequest};
 use row::Tally;
 
-/// The times that the members' disks take to sync.
+/// The times that the simulated disks take to sync in the line-rate scenarios, in microseconds.
 pub const DISKS_US: [u64; 4] = [500, 2_000, 10_000, 25_000];
 
 /// The controller's time for a worker's request, for passing the committed grant back, and for
@@ -25,7 +25,8 @@ const EVENT_NS: u64 = 1_000;
 const GRANT_NS: u64 = 1_000;
 const INSTALL_US: u64 = 1;
 
-/// The rate of the single tunnel in each direction, and the frames that stand for it.
+/// The packet rate of the single simulated tunnel in each direction, and the frames that represent
+/// it.
 const TUNNEL_PPS: u64 = 10_000_000;
 const TUNNEL_FRAME_PACKETS: u16 = 500;
 const TUNNEL_INTERVAL_US: u64 = TUNNEL_FRAME_PACKETS as u64 * 1_000_000 / TUNNEL_PPS;
@@ -46,23 +47,24 @@ const IDLE_MS: u64 = 1_500;
 /// horizon.
 const DRAIN_MS: u64 = 150;
 
-/// The timeout for any step of a scenario.
+/// The timeout for any step of a simulated line-rate scenario.
 const TIMEOUT_MS: u64 = 10_000;
 
-/// A scenario's result, or the reason why it could not be run.
+/// A simulated line-rate scenario's result, or the reason why it could not be run.
 type Outcome<T = ()> = Result<T, String>;
 
 /// A scenario with one tunnel at 10 Mpps. Unless stated, the outbound packets are the targets'
 /// answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OneTunnel {
-    /// The traffic starts at its full rate after a silence, and then stays steady.
+    /// A line-rate scenario in which the traffic starts at its full rate after a silence, and then
+    /// stays steady.
     FromIdle,
-    /// The peer rekeys the Child SA.
+    /// A line-rate scenario in which the peer rekeys the Child SA.
     RekeyByPeer,
-    /// The cluster rekeys the Child SA.
+    /// A line-rate scenario in which the cluster rekeys the Child SA.
     RekeyByCluster,
-    /// An operator moves the ownership.
+    /// A line-rate scenario in which an operator requests a switchover.
     Switchover,
     /// The traffic starts from idle, and an operator moves the ownership. The outbound packets are
     /// not answers here, so they also go on while the inbound ones wait.
@@ -89,7 +91,7 @@ impl OneTunnel {
         Self::Kill,
     ];
 
-    /// Runs the scenario with disks that take `disk_us` to sync.
+    /// Runs the line-rate scenario with simulated disks that take `disk_us` to sync.
     #[must_use]
     pub fn run(self, disk_us: u64) -> Row {
         let name = match self {
@@ -150,20 +152,20 @@ impl OneTunnel {
 /// The scenario with many SAs of 1000 packets per second in each direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ManySas {
-    /// The number of SAs.
+    /// The number of Child SAs that carry traffic in the line-rate simulation.
     pub sas: u32,
-    /// The workers of each member.
+    /// The number of worker threads of each simulated member.
     pub workers: u32,
     /// The number of real packets that one simulated frame represents.
     pub frame_packets: u16,
-    /// The time in which the SAs start, one after another.
+    /// The time in which the simulated SAs start sending, one after another.
     pub ramp_ms: u64,
     /// The duration of the steady traffic. The traffic after the switchover lasts half as long.
     pub steady_ms: u64,
 }
 
 impl ManySas {
-    /// 100 Mpps over 100000 SAs.
+    /// The full-size line-rate scenario: 100 Mpps over 100000 SAs.
     pub const FULL: Self =
         Self { sas: 100_000, workers: 32, frame_packets: 16, ramp_ms: 1_000, steady_ms: 600 };
 
@@ -221,7 +223,8 @@ impl ManySas {
     }
 }
 
-/// Returns the time of several commits and several steps of a horizon.
+/// Returns the time that several Raft commits and several raises of an inbound sequence number
+/// limit take.
 const fn settle_ms(disk_us: u64) -> u64 {
     disk_us / 125 + 80
 }

@@ -69,7 +69,7 @@ struct Json {
     takeovers: u64,
     virtual_outage_ms: Option<OutageMs>,
     virtual_outages: usize,
-    /// The outages of clusters with crash monitors.
+    /// The failover outages of simulated clusters with crash monitors.
     virtual_guarded_outage_ms: Option<OutageMs>,
 }
 

@@ -1,8 +1,15 @@
 //! The phases of a simulated outage.
 //!
 //! ```text
-//!   kill --detect--> leader elected --agree--> address owned --wait--> first answered --serve--> reply
-//!        (election timeout)   (commit, lease)  and announced (interval) request is sent  (rekey)
+//!   kill
+//!    | detect (election timeout)
+//!   leader elected
+//!    | agree (commit, lease)
+//!   address owned and announced
+//!    | wait (request interval, rekey)
+//!   first answered request is sent
+//!    | serve
+//!   reply
 //! ```
 
 use crate::world::{Peer, World};
@@ -16,7 +23,7 @@ pub struct Outage {
     pub elected_ns: u64,
     /// The time at which the successor owned and announced the address.
     pub owned_ns: u64,
-    /// The time at which the first answered request was sent.
+    /// The send time of the first request that was answered after the simulated failover.
     pub asked_ns: u64,
     /// The time at which the first reply arrived, which is the length of the outage.
     pub answered_ns: u64,
@@ -25,7 +32,7 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// Returns the name and duration of each phase.
+    /// Returns the name and duration of each phase of a simulated failover outage.
     #[must_use]
     pub const fn parts(&self) -> [(&'static str, u64); 4] {
         let Self { elected_ns, owned_ns, asked_ns, answered_ns, .. } = *self;

@@ -15,7 +15,7 @@ use holdfast_packet::testing::Prng;
 use holdfast_replica::Timing;
 use std::fmt;
 
-/// Faults begin within this time after the tunnels are established.
+/// Simulated faults begin within this time after the tunnels are established.
 pub(crate) const SAFETY_MS: u64 = 1_200;
 
 /// The time reserved for killing the owner of an undisturbed cluster, before other faults begin.
@@ -35,28 +35,28 @@ const LOGIN_MESSAGES: u64 = 14;
 /// as long as an election.
 const LOAD_PEERS_MIN: u8 = 3;
 
-/// A fault, or an action of an operator or a peer.
+/// A simulated fault, or an action of an operator or a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// The process is killed. Everything that it wrote stays on disk.
+    /// A simulated member's process is killed. Everything that it wrote stays on disk.
     Kill(MemberId),
-    /// The machine loses power, and unsynced writes are lost.
+    /// A simulated member's machine loses power, and unsynced writes are lost.
     PowerLoss(MemberId),
-    /// The current owner is killed.
+    /// The simulator kills the cluster's current owner.
     KillOwner,
-    /// All machines lose power at once and come back.
+    /// All simulated machines lose power at once and come back.
     Blackout,
-    /// The process is suspended and later resumed (SIGSTOP, SIGCONT).
+    /// A simulated member's process is suspended and later resumed (SIGSTOP, SIGCONT).
     Freeze(MemberId),
-    /// The current owner is suspended and later resumed.
+    /// The simulator suspends the current owner's process and later resumes it.
     FreezeOwner,
-    /// The controller gets no CPU time, but the workers keep running.
+    /// A simulated member's control thread gets no CPU time, but the workers keep running.
     StallController(MemberId),
-    /// The owner's controller gets no CPU time.
+    /// The simulated owner's control thread gets no CPU time.
     StallOwner,
-    /// The process is restarted immediately.
+    /// A simulated member's process is restarted immediately.
     Restart(MemberId),
-    /// One direction of the management network is cut.
+    /// One direction of the simulated management network is cut.
     Cut(MemberId, MemberId),
     /// The owner cannot send to this member on the management network.
     CutOwnerTo(MemberId),
@@ -66,19 +66,19 @@ pub enum Action {
     RestartOthers(MemberId),
     /// Both directions between this member and all others are cut.
     Isolate(MemberId),
-    /// The owner is cut off from all others.
+    /// The simulator cuts the owner off from all other members.
     IsolateOwner,
     /// One direction of the management network is delayed by this many microseconds.
     Slow(MemberId, MemberId, u64),
-    /// A network loses, duplicates, corrupts and delays packets.
+    /// A simulated network loses, duplicates, corrupts and delays packets.
     Weather(Network, Weather),
-    /// A port has no link.
+    /// A simulated member's port loses its link.
     PortDown(MemberId, Side),
-    /// The disk is slow, or its syncs never complete.
+    /// A simulated member's disk is slow, or its syncs never complete.
     Disk(MemberId, DiskHealth),
     /// The disk rejects all writes, and the member exits. It later restarts with the same disk.
     DiskFailed(MemberId),
-    /// A worker does not poll for a while.
+    /// A simulated member's worker thread does not poll for a while.
     WorkerStalled(MemberId),
     /// The disks of all members are slow or stuck.
     AllDisks(DiskHealth),
@@ -89,25 +89,25 @@ pub enum Action {
     Handover(Option<MemberId>),
     /// An attacker replays every packet recorded on the outside network.
     Replay,
-    /// A peer rekeys its Child SA.
+    /// A simulated peer rekeys its Child SA.
     RekeyChild(usize),
-    /// A peer rekeys its IKE SA.
+    /// A simulated peer rekeys its IKE SA.
     RekeyIke(usize),
-    /// A peer deletes its Child SA, and connects again.
+    /// A simulated peer deletes its Child SA, and connects again.
     DeleteChild(usize),
-    /// A peer deletes its IKE SA, and connects again.
+    /// A simulated peer deletes its IKE SA, and connects again.
     DeleteIke(usize),
     /// A peer requests another Child SA for the same traffic, as for another CPU.
     AddChild(usize),
-    /// A peer neither sends nor receives for a while.
+    /// A simulated peer neither sends nor receives for a while.
     Silence(usize),
-    /// A peer pauses its traffic.
+    /// A simulated peer pauses its traffic.
     Pause(usize),
-    /// A peer sends as fast as it can for a while.
+    /// A simulated peer sends as fast as it can for a while.
     Rush(usize),
-    /// A peer sends packets its selectors do not allow.
+    /// A simulated peer sends packets its selectors do not allow.
     Spoof(usize),
-    /// A target is off for a while.
+    /// A simulated load-balancing target is powered off for a while.
     TargetOff(usize),
     /// The owner's machine and clock are paused and later resumed.
     PauseOwner,
@@ -119,7 +119,7 @@ pub enum Action {
     Unlike(MemberId, Difference),
     /// All messages between a member and the other members are delayed by this many microseconds.
     Far(MemberId, u64),
-    /// A new member replaces this member.
+    /// The simulated operator replaces this cluster member with a new member.
     Replace(MemberId),
     /// A peer sends, but receives nothing from the cluster.
     Deaf(usize),
@@ -136,17 +136,17 @@ pub enum Action {
 /// A difference between one member's configuration file and the other members' files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Difference {
-    /// The connection of the peers is missing.
+    /// One simulated member's configuration file lacks the peers' IKE connection.
     Connection,
-    /// The connection has a different pre-shared key.
+    /// One simulated member's configuration file has a different pre-shared key.
     Key,
-    /// A target has another weight.
+    /// One simulated member's configuration file gives a target another weight.
     Weight,
-    /// A target is missing.
+    /// One simulated member's configuration file lacks a target.
     Target,
-    /// The election timing is faster.
+    /// One simulated member's configuration file has faster election timing.
     Timing,
-    /// The common address is different.
+    /// One simulated member's configuration file has a different common address (cluster VIP).
     Address,
 }
 
@@ -156,14 +156,14 @@ impl Difference {
         [Self::Connection, Self::Key, Self::Weight, Self::Target, Self::Timing, Self::Address];
 }
 
-/// An action with its start time and duration.
+/// A simulated fault or action with its start time and duration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
     /// The fault's number in the plan, for `--keep`.
     pub number: usize,
-    /// The start time, counted from when the tunnels are established.
+    /// The simulated fault's start time, counted from when the tunnels are established.
     pub at_us: u64,
-    /// The duration, which instantaneous actions ignore.
+    /// The simulated fault's duration, which instantaneous actions ignore.
     pub lasts_us: u64,
     /// The fault or operator action to inject into the simulation.
     pub action: Action,
@@ -177,23 +177,23 @@ impl fmt::Display for Fault {
     }
 }
 
-/// The parameters that fully determine a run.
+/// The parameters that fully determine a simulation run.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// The seed that generated the plan.
+    /// The seed that generated the simulation's cluster setup and faults.
     pub seed: u64,
     /// The parameters of the simulated cluster.
     pub setup: Setup,
     /// Microseconds between two requests of each peer.
     pub interval_us: u64,
-    /// The faults, sorted by start time.
+    /// The faults to inject into the simulation, sorted by start time.
     pub faults: Vec<Fault>,
-    /// The drill that runs afterwards on a separate cluster.
+    /// The scripted failure scenario (drill) that runs afterwards on a separate cluster.
     pub drill: Option<Drill>,
 }
 
 impl Plan {
-    /// Generates the plan for `seed`.
+    /// Generates the simulation's cluster setup and faults for `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let mut random = Prng::new(seed ^ 0x686f_6c64_6661_7374);
@@ -237,7 +237,7 @@ impl Plan {
         Self { seed, setup, interval_us, faults, drill: Drill::of_seed(seed) }
     }
 
-    /// Returns a copy of this plan with only the faults that have these numbers.
+    /// Returns a copy of this simulation plan with only the faults that have these numbers.
     #[must_use]
     pub fn keep(&self, numbers: &[usize]) -> Self {
         let mut plan = self.clone();
@@ -253,7 +253,7 @@ impl Plan {
         self.faults.iter().any(goes_back)
     }
 
-    /// Returns the numbers of the plan's faults.
+    /// Returns the numbers of the faults in the simulation plan.
     #[must_use]
     pub fn numbers(&self) -> Vec<usize> {
         self.faults.iter().map(|fault| fault.number).collect()
@@ -308,7 +308,7 @@ fn setup(seed: u64, random: &mut Prng) -> Setup {
     Setup { peers, small_numbers: true, ..setup }
 }
 
-/// Adds certificate and password logins to one plan in four.
+/// Adds certificate and password logins to one simulation plan in four.
 fn plan_logins(setup: Setup) -> Setup {
     let mut random = Prng::new(setup.seed ^ 0x6c6f_6769_6e73_2121);
     if !random.chance(250) {

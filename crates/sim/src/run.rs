@@ -34,12 +34,12 @@ pub const QUIET_MS: u64 = 60;
 /// The minimum time before a killed member is restarted.
 const BOOT_US: u64 = 5_000;
 
-/// The result of a run.
+/// The result of a simulation run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// The failed checks. Empty if the run passed.
+    /// The simulation's failed checks. Empty if the run passed.
     pub failures: Vec<String>,
-    /// A hash of all events.
+    /// A hash of all events of the simulation run, for checking determinism.
     pub trace_hash: u64,
     /// The number of simulation steps.
     pub steps: u64,
@@ -52,13 +52,13 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Returns the outcome of a run that did not come to a verdict.
+    /// Returns the outcome of a simulation run that failed before its checks were complete.
     pub(crate) fn failed(failure: String) -> Self {
         Self { failures: vec![failure], ..Self::default() }
     }
 }
 
-/// The start or end of a fault.
+/// The start or end of a simulated fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Event {
     Begin(Fault),
@@ -68,7 +68,7 @@ enum Event {
 pub(crate) struct Run<'a> {
     pub(crate) plan: &'a Plan,
     pub(crate) world: World,
-    /// The pending events, sorted by time and then by insertion order.
+    /// The pending starts and ends of simulated faults, sorted by time and then by insertion order.
     events: BTreeMap<(Nanos, usize), Event>,
     scheduled: usize,
     /// The member that each fault affected, by fault number.
@@ -77,7 +77,7 @@ pub(crate) struct Run<'a> {
     pub(crate) copies: BTreeMap<usize, Vec<(MemberId, Disk)>>,
     pub(crate) failures: Vec<String>,
     pub(crate) changes: Changes,
-    /// The number of active faults.
+    /// The number of simulated faults that are currently active.
     under_way: usize,
     disturbed: Nanos,
     /// The time at which the owner of a healthy cluster was killed. Cleared at the next fault
@@ -86,13 +86,13 @@ pub(crate) struct Run<'a> {
     outages: Vec<Outage>,
 }
 
-/// Runs a plan.
+/// Runs the simulation that a plan describes.
 #[must_use]
 pub fn run(plan: &Plan) -> Outcome {
     run_all(plan, false)
 }
 
-/// Runs a plan and returns the log even if the run passes.
+/// Runs the simulation that a plan describes, and returns the log even if the run passes.
 #[must_use]
 pub fn run_verbose(plan: &Plan) -> Outcome {
     run_all(plan, true)

@@ -10,14 +10,14 @@ use crate::world::{DiskHealth, Setup};
 use holdfast_cluster::MemberId;
 use holdfast_packet::testing::Prng;
 
-/// The number of plans per thousand that get no series.
+/// The number of simulation plans per thousand that get no scripted series of faults.
 const PLAIN_PER_MILLE: u64 = 200;
 /// One in this many plans isolates its owners while their sequence numbers run low.
 const CUT_OFF_EVERY: u64 = 25;
 /// One in this many plans makes voters lose their recorded votes.
 const FORGETTING_EVERY: u64 = 25;
 
-/// Returns the fault series of a plan, which may be empty.
+/// Returns the scripted series of faults for a simulation plan, which may be empty.
 pub(crate) fn series(setup: &Setup, start_us: u64) -> Vec<Fault> {
     let mut random = Prng::new(setup.seed ^ 0x6f6e_6520_616e_6420);
     if random.chance(PLAIN_PER_MILLE) {
@@ -67,13 +67,13 @@ struct Series {
     peers: usize,
     /// The duration of a voter's promise not to vote. The faults are timed relative to it.
     promise_us: u64,
-    /// The start time of the next round.
+    /// The start time of the next round in a series of simulated faults.
     at_us: u64,
     faults: Vec<Fault>,
 }
 
 impl Series {
-    /// Adds a fault that begins `in_us` after the start of the round.
+    /// Adds a simulated fault that begins `in_us` after the start of the round.
     fn add(&mut self, in_us: u64, lasts_us: u64, action: Action) {
         self.faults.push(Fault { number: 0, at_us: self.at_us + in_us, lasts_us, action });
     }

@@ -3,7 +3,7 @@
 use crate::plan::Plan;
 use crate::run::run;
 
-/// The maximum number of runs for one failure, which take a few seconds.
+/// The maximum number of simulation runs for minimizing one failure, which take a few seconds.
 const RUNS_MAX: usize = 400;
 
 /// Removes faults from a failing plan as long as it still fails, first in halves and finally one by

@@ -80,7 +80,7 @@ use setup::{COMMON, INSIDE, address_of, inject_mutation, member_config, peer_set
 use std::collections::{BTreeMap, BTreeSet};
 use trace::Trace;
 
-/// The number of steps between two runs of the expensive checks.
+/// The number of simulation steps between two runs of the expensive invariant checks.
 const INSPECT_STEPS: u64 = 512;
 
 /// The longest interval between two polls of a worker, so that its timers run.
@@ -165,9 +165,9 @@ pub struct World {
     livelock: LivelockDetector,
     trace: Trace,
     questions: u64,
-    /// The number of snapshots delivered.
+    /// The number of Raft snapshots that were delivered between simulated members.
     snapshots: u64,
-    /// Each member's applied index at its last inspection.
+    /// Each member's applied Raft index when the simulator last checked its state.
     inspected: BTreeMap<MemberId, u64>,
 }
 
@@ -268,13 +268,13 @@ impl World {
         self.now
     }
 
-    /// Returns the node with the given ID, if it exists.
+    /// Returns the simulated machine with the given ID, if it exists.
     #[must_use]
     pub fn node(&self, id: MemberId) -> Option<&Node> {
         self.nodes.get(&id)
     }
 
-    /// Returns all nodes with their IDs.
+    /// Returns all simulated member machines with their IDs.
     pub fn nodes(&self) -> impl Iterator<Item = (MemberId, &Node)> {
         self.nodes.iter().map(|(id, node)| (*id, node))
     }
@@ -296,7 +296,7 @@ impl World {
         &self.targets
     }
 
-    /// Returns a target mutably, for example to switch it off.
+    /// Returns a simulated target mutably, for example to switch it off.
     pub fn target_mut(&mut self, number: usize) -> Option<&mut Target> {
         self.targets.get_mut(number)
     }
@@ -383,7 +383,7 @@ impl World {
         next.unwrap_or(Nanos::MAX).max(self.now)
     }
 
-    /// Processes the next event or deadline.
+    /// Processes the simulation's next event or deadline.
     pub fn step(&mut self) {
         self.step_at(self.next_moment());
     }

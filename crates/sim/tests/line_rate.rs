@@ -12,7 +12,7 @@ fn assert_clean(rows: &[Row]) {
     }
 }
 
-/// Runs a scenario with the fastest and the slowest disk.
+/// Runs a single-tunnel line-rate scenario with the fastest and the slowest simulated disk.
 fn assert_clean_tunnel(scenario: OneTunnel) {
     let [fastest, .., slowest] = DISKS_US;
     assert_clean(&[fastest, slowest].map(|disk_us| scenario.run(disk_us)));
@@ -60,8 +60,9 @@ fn the_outage_after_a_kill_at_10_mpps_is_close_to_an_idle_clusters() {
 }
 
 #[test]
-fn many_busy_sas_lose_no_packet_and_do_not_saturate_the_controller() {
-    // A frame must stand for much less than the smallest step, or it waits for its horizon where packets would not.
+fn many_busy_sas_lose_no_packet_and_do_not_saturate_the_control_thread() {
+    // A frame must stand for much less than the smallest grant, or it waits for its horizon where
+    // packets would not.
     let small = ManySas { sas: 4_000, workers: 4, frame_packets: 16, ramp_ms: 300, steady_ms: 300 };
     let mut rows = Vec::new();
     small.run(2_000, |row| rows.push(row));

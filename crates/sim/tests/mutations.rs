@@ -14,7 +14,7 @@
 use holdfast_sim::world::{Setup, Violation, World};
 use holdfast_sim::{Mutation, Plan, run};
 
-/// The number of seeds within which each mutation must be detected.
+/// The number of simulation seeds within which each injected bug (mutation) must be detected.
 const SEEDS: u64 = 500;
 
 /// Returns the first seed that fails under `mutation` with a failure that `wanted` accepts, and
@@ -145,7 +145,7 @@ assert_detected_as! {
 /// Checks that the simulator reports a member that halts. A halt requires a disk that has lost
 /// synced data and a leader that knows about the data.
 #[test]
-fn halt_after_a_disk_rollback_is_reported_as_a_violation() {
+fn simulator_reports_a_member_that_halts_after_a_disk_rollback() {
     let mut world = World::new(Setup::default()).expect("a world");
     world.run_until(3_000, |world| world.owner().is_some()).expect("an owner");
     let owner = world.owner();

@@ -75,7 +75,7 @@ fn simulator_compares_member_states_only_after_recovery_from_a_disk_rollback() {
 /// Regression: a member was suspended when its configuration file was corrected, and resumed with
 /// the old file.
 #[test]
-fn corrected_config_file_also_applies_to_a_suspended_member() {
+fn simulator_applies_a_corrected_config_file_to_a_suspended_member_too() {
     let outcome = run(&Plan::new(7_000_932).keep(&[0, 1, 3]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
@@ -83,7 +83,7 @@ fn corrected_config_file_also_applies_to_a_suspended_member() {
 /// Regression: disks were rolled back while a response was in flight, so the peer learned of a
 /// Child SA that no member knew.
 #[test]
-fn ike_response_in_flight_during_a_disk_rollback_is_not_a_violation() {
+fn simulator_tolerates_an_ike_response_in_flight_during_a_disk_rollback() {
     let outcome = run(&Plan::new(9_101_015).keep(&[0, 1, 6, 7, 8, 9]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
@@ -116,7 +116,7 @@ fn sole_holder_of_log_entries_lost_in_a_rollback_adopts_the_majoritys_log() {
 }
 
 #[test]
-fn two_runs_of_a_seed_are_the_same() {
+fn simulator_is_deterministic_for_a_given_seed() {
     let mut before = 0;
     for seed in 1..=8 {
         let [first, second] = [(); 2].map(|()| run(&Plan::new(seed)));

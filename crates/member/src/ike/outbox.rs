@@ -38,17 +38,19 @@ struct Step {
     datagrams: Vec<Datagram>,
 }
 
-/// The IKE steps that are waiting to be committed or sent.
+/// The queue of IKE results (steps) whose state changes must be committed before their datagrams
+/// are sent.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     steps: VecDeque<Step>,
-    /// The source that caused each step. Steps that no datagram caused directly count as
-    /// [`Source::UNVERIFIED`].
+    /// The source that caused each queued IKE result (step). Steps that no datagram caused directly
+    /// count as [`Source::UNVERIFIED`].
     sources: FairTable<u64>,
     /// The IKE_SA_INIT responses to send without waiting for a commit. The list is emptied after
     /// every input.
     init_responses: Vec<Datagram>,
-    /// Whether a step was refused. IKE and the records then disagree until IKE is reloaded.
+    /// Whether the replicas refused an IKE state change. IKE and the records then disagree until
+    /// IKE is reloaded.
     stale: bool,
 }
 
@@ -66,7 +68,8 @@ impl Outbox {
         self.steps.len()
     }
 
-    /// Returns whether the queue is full, in which case IKE must not be given more work.
+    /// Returns whether the queue of IKE results is full, in which case IKE must not be given more
+    /// work.
     pub(crate) fn is_full(&self) -> bool {
         self.steps.len() >= capacity() && !mutated(Mutation::QueueUnbounded)
     }
@@ -88,7 +91,8 @@ impl Outbox {
         self.steps.is_empty()
     }
 
-    /// Returns whether a step was refused and IKE has not been reloaded since.
+    /// Returns whether the replicas refused an IKE state change and IKE has not been reloaded
+    /// since.
     pub(crate) fn is_stale(&self) -> bool {
         self.stale
     }
@@ -135,7 +139,8 @@ impl Outbox {
         (steps > 0).then_some((changes, steps))
     }
 
-    /// Returns whether few enough entries are in flight to propose another.
+    /// Returns whether few enough Raft log entries with IKE changes are in flight to propose
+    /// another.
     fn may_propose(&self) -> bool {
         let mut entries = 0;
         let mut last = None;
@@ -149,13 +154,14 @@ impl Outbox {
         entries < limits::STEPS_ENTRIES_MAX
     }
 
-    /// Records that the `steps` steps from [`Self::next_proposal`] were proposed as `id`.
+    /// Records that the `steps` IKE results from [`Self::next_proposal`] were proposed as `id`.
     pub(crate) fn proposed(&mut self, id: ProposalId, steps: usize) {
         let waiting = self.steps.iter_mut().filter(|it| matches!(it.stage, Stage::Waiting(_)));
         waiting.take(steps).for_each(|step| step.stage = Stage::Proposed(id));
     }
 
-    /// Records that the entry `id` was applied, or refused by every replica.
+    /// Records that the Raft log entry `id` with IKE state changes was applied, or refused by every
+    /// replica.
     pub(crate) fn applied(&mut self, id: ProposalId, refused: bool) {
         let is_of = |step: &&mut Step| matches!(step.stage, Stage::Proposed(of) if of == id);
         let mut is_ours = false;
@@ -185,7 +191,7 @@ impl Outbox {
         self.stale && !self.steps.iter().any(|step| matches!(step.stage, Stage::Proposed(_)))
     }
 
-    /// Removes and returns the datagrams that may be sent now.
+    /// Removes and returns the queued IKE datagrams that may be sent now.
     pub(crate) fn release(&mut self) -> Vec<Datagram> {
         let mut datagrams = Vec::new();
         while self.steps.front().is_some_and(|step| matches!(step.stage, Stage::Free)) {
@@ -201,7 +207,8 @@ impl Outbox {
         self.steps.iter().any(|step| matches!(step.stage, Stage::Waiting(_))) && self.may_propose()
     }
 
-    /// Drops all steps. IKE is then reloaded from the records, here or on the next owner.
+    /// Drops all queued IKE results. IKE is then reloaded from the records, here or on the next
+    /// owner.
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
@@ -212,7 +219,7 @@ pub(crate) fn capacity() -> usize {
     small(limits::PENDING_READY_MAX, limits::PENDING_READY_SMALL)
 }
 
-/// Returns a generous estimate of a change's encoded size in bytes.
+/// Returns a generous estimate of an IKE state change's encoded size in bytes.
 fn estimated_bytes(change: &StateChange) -> usize {
     match change {
         StateChange::PutIkeSa { state, .. } => 512 + state.len(),
@@ -299,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn ike_steps_are_batched_while_log_entries_are_in_flight() {
+    fn ike_state_changes_are_batched_while_raft_entries_are_in_flight() {
         let mut outbox = Outbox::default();
         for number in 1..=limits::STEPS_ENTRIES_MAX {
             outbox.push(ready(number as u64, true), ANYBODY);
@@ -322,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn batched_ike_steps_respect_the_log_entry_size_limit() {
+    fn batched_ike_state_changes_respect_the_log_entry_size_limit() {
         let mut outbox = Outbox::default();
         let state = holdfast_crypto::SecretBytes::new(vec![7; limits::STEPS_ENTRY_BYTES / 2]);
         for spi in 1..=3 {
@@ -334,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn one_source_cannot_fill_the_outbox_while_a_commit_is_pending() {
+    fn one_peer_cannot_fill_the_ike_send_queue_while_a_commit_is_pending() {
         let [noisy, quiet] = [1, 2].map(|host| Source::verified([192, 0, 2, host].into()));
         let mut outbox = Outbox::default();
         outbox.push(ready(0, true), quiet);
@@ -351,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_to_ike_sa_init_take_no_room_and_wait_for_no_commit() {
+    fn ike_sa_init_responses_bypass_the_send_queue_and_wait_for_no_commit() {
         let mut outbox = Outbox::default();
         outbox.push(ready(1, true), ANYBODY);
         let mut cookie = ready(2, false);
@@ -363,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn ike_step_without_state_changes_is_sent_immediately() {
+    fn ike_datagram_without_state_changes_is_sent_immediately() {
         let mut outbox = Outbox::default();
         outbox.push(ready(1, false), ANYBODY);
         assert_eq!(sent(&mut outbox), [1]);

@@ -15,7 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 /// A peer that was refused, and what would have been accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefusedPeerReply {
-    /// The peer's latest address.
+    /// The refused IKE peer's latest address.
     pub peer: SocketAddr,
     /// The identity that the peer claimed; empty if the exchange did not get that far.
     pub identity: String,
@@ -26,13 +26,13 @@ pub struct RefusedPeerReply {
     pub reason: &'static str,
     /// The proposals or traffic selectors that the refused peer offered, as text.
     pub offered: String,
-    /// The offers that the gateway would accept.
+    /// The proposals or traffic selectors that the gateway would accept.
     pub accepted: String,
-    /// The number of refusals.
+    /// The number of times that this IKE peer was refused for this reason.
     pub count: u64,
-    /// The time of the first refusal.
+    /// The time at which this IKE peer was first refused.
     pub first: Nanos,
-    /// The time of the latest refusal.
+    /// The time at which this IKE peer was last refused.
     pub last: Nanos,
 }
 
@@ -54,13 +54,14 @@ impl fmt::Display for RefusedPeerReply {
     }
 }
 
-/// The priority of a row when the table is full. The lowest priority is evicted first.
+/// The priority of a row when the table of refused IKE peers is full. The lowest priority is
+/// evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
     /// The sender did not go on after IKE_SA_INIT, as scanners and spoofed packets do. Such a row
     /// is not logged.
     InitOnly,
-    /// The sender gave no name, so its address may be spoofed.
+    /// The refused IKE peer gave no identity, so its address may be spoofed.
     Nameless,
     Named,
 }
@@ -118,7 +119,7 @@ pub(crate) struct RefusedPeers {
 }
 
 impl RefusedPeers {
-    /// Counts a refusal. Returns its row if the refusal should be logged.
+    /// Counts the refusal of an IKE peer. Returns its row if the refusal should be logged.
     fn add(&mut self, now: Nanos, refused: RefusedPeer) -> Option<&RefusedPeerReply> {
         let identity = refused.identity.map(|identity| identity.to_string()).unwrap_or_default();
         let reason = refused.reason.name();
@@ -155,7 +156,8 @@ impl RefusedPeers {
         *lines <= limits::REFUSED_PEERS_LINES_A_MINUTE
     }
 
-    /// Evicts a row of the lowest priority: the oldest row of the site that has the most rows.
+    /// Evicts a lowest-priority row from the table of refused peers: the oldest row of the site
+    /// that has the most rows.
     fn forget_one(&mut self) {
         // The rows are sorted by address, so those of one site are adjacent.
         let rows: Vec<_> = self.rows.iter().collect();
@@ -266,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_from_many_addresses_are_bounded_in_table_and_log() {
+    fn refused_peer_table_and_log_stay_bounded_under_ike_failures_from_many_addresses() {
         let (mut peers, now) = (RefusedPeers::default(), Nanos::from_secs(100));
         peers.add(now, refused(0, Some("a client to help")));
         let lines = (1..10_000).filter(|n| peers.add(now, refused(*n, None)).is_some()).count();

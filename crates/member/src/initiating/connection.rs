@@ -19,19 +19,19 @@ use std::net::IpAddr;
 /// The state of a connection that the gateway can initiate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DialState {
-    /// No IKE SA exists.
+    /// The connection is down: it has no IKE SA.
     Down {
-        /// The time of the next attempt; `None` while nothing triggers the connection.
+        /// The time of the next attempt to initiate; `None` while nothing triggers the connection.
         next: Option<Nanos>,
     },
     /// The connection is being initiated.
     Dialling {
-        /// The start of the attempt, or the time of a later failover.
+        /// The start of the attempt to initiate the connection, or the time of a later failover.
         since: Nanos,
     },
     /// The connection is established, by either side.
     Up {
-        /// The time of establishment, or of a later failover.
+        /// The time at which the connection was established, or the time of a later failover.
         since: Nanos,
     },
 }
@@ -42,9 +42,10 @@ pub(super) struct ConnectionInitiator {
     pub(super) start: Start,
     addresses: Vec<IpAddr>,
     state: DialState,
-    /// The number of consecutive failed attempts.
+    /// The number of consecutive failed attempts to initiate the connection.
     failures: u32,
-    /// The remaining attempts requested by traffic or an operator.
+    /// The number of remaining attempts to initiate the connection, as requested by traffic or an
+    /// operator.
     requested_attempts: u32,
     refusal: Option<Refusal>,
     /// The time of the last request for missing Child SAs, and the number of requests since the
@@ -95,7 +96,7 @@ impl ConnectionInitiator {
         }
     }
 
-    /// Returns the connection's state.
+    /// Returns whether the IKE connection is down, being initiated or established.
     pub(super) fn state(&self) -> DialState {
         match self.state {
             DialState::Down { .. } if !self.is_wanted() => DialState::Down { next: None },
@@ -103,17 +104,18 @@ impl ConnectionInitiator {
         }
     }
 
-    /// Returns the reason why the last attempt failed, unless the connection has come up since.
+    /// Returns the reason why the last attempt to initiate failed, unless the connection has come
+    /// up since.
     pub(super) const fn refusal(&self) -> Option<Refusal> {
         self.refusal
     }
 
-    /// Returns whether a requested attempt is pending or in progress.
+    /// Returns whether a requested attempt to initiate the connection is pending or in progress.
     pub(super) const fn is_requested(&self) -> bool {
         self.requested_attempts > 0
     }
 
-    /// Returns the peer address for the next attempt.
+    /// Returns the peer address for the next attempt to initiate the connection.
     pub(super) fn address(&self) -> Option<IpAddr> {
         let addresses = self.addresses.len().max(1);
         let place = usize::try_from(self.failures).unwrap_or(0) % addresses;
@@ -218,7 +220,7 @@ impl ConnectionInitiator {
         self.completed.is_some_and(|(_, asked)| asked <= 1)
     }
 
-    /// Returns the time of the next attempt.
+    /// Returns the time of the next attempt to initiate the connection.
     pub(super) fn due(&self) -> Option<Nanos> {
         match self.state() {
             DialState::Down { next } => next,
@@ -226,20 +228,22 @@ impl ConnectionInitiator {
         }
     }
 
-    /// Records the start of an attempt.
+    /// Records the start of an attempt to initiate the connection.
     pub(super) const fn begun(&mut self, now: Nanos) {
         self.state = DialState::Dialling { since: now };
     }
 
-    /// Records a failed attempt. Returns whether the reason changed and should be logged.
+    /// Records a failed attempt to initiate the connection. Returns whether the reason changed and
+    /// should be logged.
     pub(super) fn failed(&mut self, now: Nanos, reason: Refusal) -> bool {
         self.requested_attempts = self.requested_attempts.saturating_sub(1);
         self.wait(now);
         self.refusal.replace(reason) != Some(reason)
     }
 
-    /// Schedules the next attempt. The next address is tried immediately. After the last address
-    /// the backoff doubles, and jitter shortens it by up to half.
+    /// Schedules the next attempt to initiate the connection. The next address is tried
+    /// immediately. After the last address the backoff doubles, and jitter shortens it by up to
+    /// half.
     fn wait(&mut self, now: Nanos) {
         self.failures = self.failures.saturating_add(1);
         let rounds = self.failures / self.all_addresses().max(1);
@@ -363,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn operator_start_request_skips_the_backoff() {
+    fn operator_request_to_initiate_a_connection_skips_the_retry_backoff() {
         let mut initiator = initiator(Start::Now, 1);
         attempts(&mut initiator, 12);
         let now = Nanos::from_ms(1);

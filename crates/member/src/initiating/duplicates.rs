@@ -83,7 +83,7 @@ impl Duplicates {
         self.closed_at_count = None;
     }
 
-    /// Returns the number of IKE SAs that are kept because closing one is of no use.
+    /// Returns the number of duplicate IKE SAs that are kept because closing one is of no use.
     pub(super) fn kept(&self) -> Option<usize> {
         self.seen.filter(|_| self.is_kept).map(|(double, _)| double.count)
     }

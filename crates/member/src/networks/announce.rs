@@ -18,13 +18,14 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 /// packets, and each of them points its receiver back to the old owner.
 const SCHEDULE_MS: [u64; 9] = [0, 1, 10, 50, 200, 400, 500, 600, 700];
 
-/// The number of seconds for which announcements then continue once per second.
+/// The number of seconds for which gratuitous ARP announcements continue once per second.
 const SECONDS: usize = 60;
 
-/// Milliseconds between announcements after the schedule: a tenth of the usual age-out of switches.
+/// Milliseconds between gratuitous ARP announcements after the initial schedule: a tenth of the
+/// usual age-out of switches.
 const REFRESH_MS: u64 = 30_000;
 
-/// The schedule of address announcements.
+/// The schedule of gratuitous ARP and neighbour advertisements for the floating addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Announcer {
     since: Nanos,
@@ -33,12 +34,12 @@ pub(crate) struct Announcer {
 }
 
 impl Announcer {
-    /// Creates a schedule whose first announcement is due at `now`.
+    /// Creates a gratuitous ARP schedule whose first announcement is due at `now`.
     pub(crate) fn new(now: Nanos) -> Self {
         Self { since: now, done: 0, last: now }
     }
 
-    /// Returns the time of the next announcement.
+    /// Returns the time of the next gratuitous ARP announcement.
     pub(crate) fn due(&self) -> Nanos {
         let seconds = self.done.saturating_sub(SCHEDULE_MS.len()).saturating_add(1);
         match SCHEDULE_MS.get(self.done) {
@@ -48,8 +49,8 @@ impl Announcer {
         }
     }
 
-    /// Returns whether to send an announcement now. A late call replaces all missed announcements
-    /// with one.
+    /// Returns whether to send a gratuitous ARP announcement now. A late call replaces all missed
+    /// announcements with one.
     pub(crate) fn fire(&mut self, now: Nanos) -> bool {
         let mut fired = false;
         while self.done < SCHEDULE_MS.len().saturating_add(SECONDS) && self.due() <= now {
@@ -84,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn address_announcements_follow_the_schedule_and_then_repeat_every_30_s() {
+    fn gratuitous_arp_follows_the_schedule_and_then_repeats_every_30_s() {
         let start = Nanos::from_ms(7);
         let mut announcer = Announcer::new(start);
         let mut sent_ms = Vec::new();
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn missed_address_announcements_are_replaced_by_a_single_one() {
+    fn missed_gratuitous_arp_announcements_are_replaced_by_a_single_one() {
         let mut announcer = Announcer::new(Nanos::ZERO);
         assert!(announcer.fire(Nanos::from_ms(100)));
         assert!(!announcer.fire(Nanos::from_ms(100)));

@@ -20,9 +20,10 @@ use std::net::IpAddr;
 /// The kind of message that mapped an IP address to a MAC address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Evidence {
-    /// A reply, which a proxy may send for another host.
+    /// An ARP or neighbour discovery reply, which a proxy may send for another host.
     Reply,
-    /// A request or an announcement, which only a host that has the address sends.
+    /// An ARP or neighbour discovery request or an announcement, which only a host that has the
+    /// address sends.
     Claim,
     /// The active member's neighbour cache, as reported to a standby.
     OwnerReport,
@@ -34,11 +35,13 @@ impl Evidence {
     }
 }
 
-/// The progress of a rival towards a conflict. It takes three steps, because the last reply of a
-/// host that has just moved can arrive after the first packet from its new MAC address.
+/// The progress of a second MAC address for a neighbour (a rival) towards an address conflict. It
+/// takes three steps, because the last reply of a host that has just moved can arrive after the
+/// first packet from its new MAC address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The MAC address in use has not answered since the rival appeared.
+    /// The MAC address in use has not answered since a second MAC address appeared for the
+    /// neighbour.
     Unanswered,
     /// The MAC address in use has answered since a second MAC address appeared for the neighbour.
     Answered,
@@ -70,8 +73,8 @@ struct Displaced {
 pub(super) struct ConflictState {
     rival: Option<Rival>,
     displaced: Option<Displaced>,
-    /// A rival triggers no probe before this time. Rivals answer probes too, so probing would
-    /// otherwise never end.
+    /// A second MAC address for the neighbour (a rival) triggers no probe before this time. Rivals
+    /// answer probes too, so probing would otherwise never end.
     next_probe: Nanos,
 }
 
@@ -80,12 +83,13 @@ impl ConflictState {
         self.rival.filter(|rival| now.ms_since(rival.heard) < limits::CONFLICT_MS)
     }
 
-    /// Returns whether a rival has appeared and the MAC address in use has not answered since.
+    /// Returns whether a second MAC address for the neighbour has appeared and the MAC address in
+    /// use has not answered since.
     pub(super) fn is_open(&self, now: Nanos) -> bool {
         self.rival(now).is_some_and(|rival| rival.stage == Stage::Unanswered)
     }
 
-    /// Returns whether `mac` was displaced and gets the traffic back.
+    /// Returns whether `mac` is the neighbour's previous MAC address and gets the traffic back.
     fn returns_to(&self, now: Nanos, mac: MacAddr) -> bool {
         self.displaced.is_some_and(|displaced| displaced.mac == mac && now < displaced.until)
     }
@@ -106,7 +110,7 @@ impl ConflictState {
         }
     }
 
-    /// Records that the MAC address in use was heard.
+    /// Records that a neighbour answered from the MAC address that is in use for it.
     pub(super) fn defend(&mut self, now: Nanos, evidence: Evidence) {
         if let Some(rival) = &mut self.rival
             && rival.stage == Stage::Unanswered
@@ -121,8 +125,8 @@ impl ConflictState {
         }
     }
 
-    /// Records that a rival was heard. Returns whether a conflict begins with this, and whether to
-    /// probe now.
+    /// Records that a second MAC address was heard for a neighbour. Returns whether a conflict
+    /// begins with this, and whether to probe now.
     pub(super) fn challenge(
         &mut self,
         now: Nanos,
@@ -166,14 +170,14 @@ impl ConflictState {
     }
 }
 
-/// Two hosts that answer for one address.
+/// An IP address conflict, in which two hosts answer ARP or neighbour discovery for one address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressConflict {
     /// The neighbour as the operator knows it, such as `target web1`.
     pub neighbour: String,
     /// The IP address that two hosts answer for.
     pub address: IpAddr,
-    /// The MAC address that gets the traffic.
+    /// The MAC address that gets the traffic for an IP address that two hosts claim.
     pub used: MacAddr,
     /// The second MAC address that answers for the IP address, and gets no traffic.
     pub other: MacAddr,

@@ -9,7 +9,7 @@ use holdfast_packet::{
 };
 use std::net::{IpAddr, SocketAddr};
 
-/// The parsed content of a punted frame.
+/// The parsed content of a frame that a worker passed to the control plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Punted {
     /// An ARP packet.

@@ -28,8 +28,8 @@ impl Identities {
         &self.policies
     }
 
-    /// Adds a Child SA. If several Child SAs cover the same addresses, the one with the highest
-    /// `age` counts.
+    /// Records the peer identity for a Child SA's traffic selectors. If several Child SAs cover the
+    /// same addresses, the one with the highest `age` counts.
     pub(super) fn add(
         &mut self,
         child: &ChildRecord,
@@ -46,7 +46,7 @@ impl Identities {
         self.selectors.insert(spi, Arc::clone(selectors));
     }
 
-    /// Removes a Child SA.
+    /// Removes a Child SA from the map of traffic selectors to peer identities.
     pub(super) fn remove(&mut self, spi: Spi) {
         if let Some(selectors) = self.selectors.remove(&spi) {
             self.policies.remove(&selectors, |behind| behind.spi == spi);

@@ -19,10 +19,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::ops::Bound;
 
-/// The reason why an address is in the cache.
+/// The reason why an address is in the neighbour cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Interest {
-    /// The host contacted us. It is kept while there is room, and never queried.
+    /// The neighbour contacted us. Its cache entry is kept while there is room, and never queried.
     Passive,
     /// A worker has a packet for the host. It is queried until it is resolved.
     Wanted,
@@ -35,24 +35,24 @@ pub(crate) enum Interest {
 /// The rate at which this member queries its neighbours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum QueryRate {
-    /// No queries, because the owner reports the neighbours.
+    /// No ARP or neighbour discovery queries, because the owner reports the neighbours.
     Never,
-    /// Infrequent queries, by a standby that gets no usable reports from the owner.
+    /// Infrequent neighbour queries, by a standby that gets no usable reports from the owner.
     Rarely,
-    /// Frequent queries, by the owner.
+    /// Frequent ARP and neighbour discovery queries, as the owner sends them.
     Often,
 }
 
-/// The effect of a received address mapping on the cache.
+/// The effect of a received IP-to-MAC mapping on the neighbour cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Heard {
     /// The neighbour's MAC address was already known, so the cache is unchanged.
     Known,
-    /// The MAC address is new or has changed.
+    /// The neighbour's MAC address is new or has changed.
     Changed,
     /// A neighbour that was down answers again.
     Back,
-    /// The mapping is invalid or not needed.
+    /// The received IP-to-MAC mapping is invalid or not needed.
     Ignored,
     /// A second host also answers for the address. The MAC address in use is kept.
     Conflict,
@@ -65,7 +65,7 @@ struct Entry {
     is_guess: bool,
     conflicts: ConflictState,
     interest: Interest,
-    /// The number of queries since the last answer.
+    /// The number of ARP or neighbour discovery queries since the neighbour's last answer.
     unanswered: u32,
     due: Nanos,
     heard: Nanos,
@@ -90,11 +90,11 @@ impl Entry {
     }
 }
 
-/// The neighbours in one network.
+/// The neighbour cache (ARP and IPv6 neighbour discovery) of one network.
 #[derive(Debug, Clone)]
 pub(crate) struct Neighbours {
     entries: BTreeMap<IpAddr, Entry>,
-    /// The scheduled queries, ordered by time.
+    /// The scheduled ARP and neighbour discovery queries, ordered by time.
     due: BTreeSet<(Nanos, IpAddr)>,
     held: usize,
     next_round: Nanos,
@@ -115,8 +115,8 @@ impl Neighbours {
         }
     }
 
-    /// Sets the query rate. When queries start, unresolved and doubtful addresses are queried
-    /// immediately.
+    /// Sets the rate of ARP and neighbour discovery queries. When queries start, unresolved and
+    /// doubtful addresses are queried immediately.
     pub(crate) fn set_query_rate(&mut self, now: Nanos, query_rate: QueryRate) {
         if self.query_rate == query_rate {
             return;
@@ -172,7 +172,8 @@ impl Neighbours {
         was_up
     }
 
-    /// Registers an interest in `address`. An existing stronger interest is kept.
+    /// Registers the reason to keep `address` in the neighbour cache. An existing stronger reason
+    /// is kept.
     pub(crate) fn want(&mut self, now: Nanos, address: IpAddr, interest: Interest) {
         if !self.entries.contains_key(&address) && !self.make_room() {
             return;
@@ -283,7 +284,7 @@ impl Neighbours {
         }
     }
 
-    /// Returns the addresses with this interest that answer.
+    /// Returns the neighbours that are cached for this reason and answer queries.
     pub(crate) fn answering(&self, interest: Interest) -> BTreeSet<IpAddr> {
         let of_interest = self.entries.iter().filter(|(_, entry)| entry.interest == interest);
         of_interest.filter(|(_, entry)| !entry.is_down()).map(|(address, _)| *address).collect()
@@ -307,7 +308,7 @@ impl Neighbours {
             .all(|entry| entry.mac.is_some() || entry.unanswered >= limits::UNANSWERED_MAX)
     }
 
-    /// Returns all known MAC addresses.
+    /// Returns all MAC addresses in the neighbour cache.
     pub(crate) fn known(&self) -> BTreeMap<IpAddr, MacAddr> {
         self.entries
             .iter()
@@ -353,7 +354,7 @@ impl Neighbours {
         self.held
     }
 
-    /// Drops the waiting frames, which only the owner may send.
+    /// Drops the frames that wait for address resolution, which only the owner may send.
     pub(crate) fn drop_held(&mut self) {
         for entry in self.entries.values_mut() {
             entry.held.clear();
@@ -361,7 +362,8 @@ impl Neighbours {
         self.held = 0;
     }
 
-    /// Limits `interest` to `addresses`. Other entries with that interest become passive.
+    /// Keeps only `addresses` in the neighbour cache for the reason `interest`. Other entries with
+    /// that reason are no longer queried.
     pub(crate) fn keep(&mut self, interest: Interest, addresses: &BTreeSet<IpAddr>) {
         let left: Vec<IpAddr> = self
             .entries
@@ -377,7 +379,7 @@ impl Neighbours {
         }
     }
 
-    /// Returns the time at which [`Self::questions`] next has work to do.
+    /// Returns the time at which the next neighbour query is due; see [`Self::due_queries`].
     pub(crate) fn next_due(&self) -> Option<Nanos> {
         self.due.first().map(|(due, _)| (*due).max(self.next_round))
     }
@@ -495,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn target_is_queried_at_once_and_down_after_three_unanswered_queries() {
+    fn target_is_resolved_at_once_and_down_after_three_unanswered_arp_requests() {
         let mut neighbours = owner_cache();
         neighbours.want(Nanos::ZERO, TARGET, Interest::Target);
         assert_eq!(neighbours.due_queries(Nanos::ZERO), (vec![TARGET], vec![]));

@@ -22,9 +22,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// The rate limit for defending the floating addresses against other hosts' claims.
 #[derive(Debug)]
 pub(crate) struct Defence {
-    /// The earliest time of the next defence.
+    /// The earliest time at which a floating address is defended again against another host's
+    /// claim.
     next: Nanos,
-    /// Whether a claim arrived during the pause and still needs an answer.
+    /// Whether another host's claim to a floating address arrived during the rate-limiting pause
+    /// and still needs an answer.
     is_due: bool,
 }
 
@@ -33,13 +35,14 @@ impl Defence {
         Self { next: Nanos::ZERO, is_due: false }
     }
 
-    /// Returns whether a claim may be answered now. If not, the answer is deferred.
+    /// Returns whether another host's claim to a floating address may be answered now. If not, the
+    /// answer is deferred.
     fn may_answer(&mut self, now: Nanos) -> bool {
         self.is_due |= now < self.next;
         now >= self.next
     }
 
-    /// Returns the time of a deferred answer.
+    /// Returns the time of a deferred answer to another host's claim to a floating address.
     pub(crate) fn due(&self) -> Option<Nanos> {
         self.is_due.then_some(self.next)
     }
@@ -351,7 +354,7 @@ impl Networks {
         announce_addresses(cx);
     }
 
-    /// Sends the scheduled announcements and deferred defences that are due.
+    /// Sends the scheduled gratuitous ARP announcements and deferred address defences that are due.
     pub(crate) fn announce_when_due(&mut self, cx: &mut Context, now: Nanos) {
         if self.announcer.as_mut().is_some_and(|announcer| announcer.fire(now)) {
             announce_addresses(cx);

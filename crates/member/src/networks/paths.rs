@@ -33,7 +33,7 @@ struct PathMtu {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Paths {
     reduced: BTreeMap<IpAddr, PathMtu>,
-    /// The earliest expiry time.
+    /// The earliest expiry time in the path MTU cache.
     due: Option<Nanos>,
 }
 
@@ -51,7 +51,7 @@ impl Paths {
         news
     }
 
-    /// Removes the expired entries. Returns whether there were any.
+    /// Removes the expired path MTUs. Returns whether there were any.
     pub(crate) fn expire(&mut self, now: Nanos) -> bool {
         if self.due.is_none_or(|due| now < due) {
             return false;
@@ -65,7 +65,7 @@ impl Paths {
         self.reduced.values().map(|path| path.until).min()
     }
 
-    /// Returns the time at which [`Self::expire`] next has work to do.
+    /// Returns the time at which [`Self::expire`] next has an expired path MTU to remove.
     pub(crate) const fn due(&self) -> Option<Nanos> {
         self.due
     }

@@ -35,12 +35,12 @@ struct HeldBack {
     selectors: Arc<Selectors>,
 }
 
-/// A sweep that moves the policies of connections whose metric has changed.
+/// A sweep that reorders the security policies of connections whose routing metric has changed.
 #[derive(Debug)]
 struct Reordering {
     /// The names of the connections whose routing metric has changed.
     connections: BTreeSet<String>,
-    /// The first Child SA that the sweep has not visited.
+    /// The first Child SA that the reordering of security policies has not reached yet.
     next: Bound<Spi>,
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct TablesKeeper {
     nested: Nested,
     ike_spis: IkeSpis,
     identities: Identities,
-    /// Metrics of connections, where they are not 0.
+    /// The routing metric of each IKE connection whose metric is not 0.
     metrics: BTreeMap<String, u8>,
     /// The limits of the connections that have any.
     limits: BTreeMap<String, Limits>,
@@ -87,7 +87,7 @@ pub(crate) struct TablesKeeper {
     published: Option<Nanos>,
     connections: BTreeMap<TargetId, ConnectionCount>,
     inherited: Option<Arc<Placement>>,
-    /// The time by which all inherited flows would have timed out.
+    /// The time by which all flows inherited from the previous owner would have timed out.
     inherited_until: Nanos,
     /// The time until which the previous owner's Maglev table is used.
     trusted_until: Nanos,
@@ -97,8 +97,8 @@ pub(crate) struct TablesKeeper {
     opened: BTreeMap<TargetId, Nanos>,
     /// The time of the next slow-start step.
     next_share: Nanos,
-    /// The packet markers for the current epoch. They are cached because deriving a key takes a
-    /// microsecond.
+    /// The per-target GUE packet authenticators for the current epoch. They are cached because
+    /// deriving a key takes a microsecond.
     markers: BTreeMap<TargetId, Arc<Marker>>,
 }
 
@@ -170,7 +170,7 @@ fn own_policies(config: &MemberConfig) -> Spd<SaRef> {
 }
 
 impl TablesKeeper {
-    /// Creates tables without SAs or targets.
+    /// Creates the policy and forwarding tables without SAs or targets.
     pub(crate) fn new(config: &MemberConfig) -> Self {
         let seed = config.maglev_seed;
         Self {
@@ -207,7 +207,7 @@ impl TablesKeeper {
         }
     }
 
-    /// Applies a configuration change.
+    /// Applies a configuration change to the security policies and forwarding tables.
     pub(crate) fn follow(&mut self, config: &MemberConfig, state: &State) {
         self.per_worker = per_worker_connections(config);
         let before = std::mem::replace(&mut self.metrics, metrics(config));
@@ -238,8 +238,8 @@ impl TablesKeeper {
         self.reorder_some(state);
     }
 
-    /// Visits the next slice of Child SAs. After the last slice, the tables are due to be
-    /// published.
+    /// Reorders the security policies of the next batch of Child SAs. After the last batch, the
+    /// tables are due to be published.
     fn reorder_some(&mut self, state: &State) {
         let Some(Reordering { connections, next }) = self.reordering.take() else { return };
         let mut rest = self.selectors.range((next, Bound::Unbounded));
@@ -300,7 +300,7 @@ impl TablesKeeper {
         self.limits.get(connection).copied()
     }
 
-    /// Returns the flow placements inherited from the previous owner.
+    /// Returns the flow-to-target assignments inherited from the previous owner.
     pub(crate) fn inherited(&self) -> Option<&Placement> {
         self.inherited.as_deref()
     }
@@ -493,7 +493,7 @@ impl TablesKeeper {
         }
     }
 
-    /// Removes Child SAs.
+    /// Removes Child SAs from the security policies.
     pub(crate) fn remove(&mut self, gone: &BTreeSet<Spi>, state: &State, mask: u32) {
         self.held_back.retain(|held| !gone.contains(&held.sa.spi));
         for held in &mut self.held_back {
@@ -551,7 +551,7 @@ impl TablesKeeper {
         self.unreviewed = self.selectors.keys().copied().chain(present).collect();
     }
 
-    /// Returns whether the policies match the replicated records.
+    /// Returns whether the security policies match the replicated SA records.
     pub(crate) fn is_complete(&self) -> bool {
         self.unreviewed.is_empty()
     }
@@ -561,8 +561,8 @@ impl TablesKeeper {
         (!self.is_complete() || self.reordering.is_some()).then_some(self.review_due)
     }
 
-    /// Reviews or reorders the next slice, when it is due. Nobody uses the policies of a standby,
-    /// so a review is published once, at the end.
+    /// Rebuilds or reorders the next batch of security policies, when it is due. Nobody uses the
+    /// policies of a standby, so a review is published once, at the end.
     pub(crate) fn reload_some(&mut self, now: Nanos, state: &State, mask: u32) {
         if self.reload_due().is_none_or(|due| now < due) {
             return;
@@ -617,12 +617,12 @@ impl TablesKeeper {
         !self.has_unpublished_sas
     }
 
-    /// Returns whether tables have been published at least once.
+    /// Returns whether the forwarding tables have been published to the workers at least once.
     pub(crate) fn is_published(&self) -> bool {
         self.published.is_some()
     }
 
-    /// Returns the time at which [`Self::publish`] next has something to publish.
+    /// Returns the time at which [`Self::publish`] next has new forwarding tables for the workers.
     pub(crate) fn due(&self) -> Option<Nanos> {
         let policies = u64::try_from(self.policies.len()).unwrap_or(u64::MAX);
         let times = 1u64.saturating_add(policies / limits::PUBLISH_POLICIES);
@@ -634,7 +634,7 @@ impl TablesKeeper {
         changed.into_iter().chain(ends.filter(|end| Some(*end) > self.published)).min()
     }
 
-    /// Returns the next generation of the tables, or `None` on a witness.
+    /// Returns the next generation of the workers' forwarding tables, or `None` on a witness.
     pub(crate) fn publish(
         &mut self,
         cx: &Context,

@@ -61,7 +61,8 @@ pub(super) fn certificate_problems(
     }
 }
 
-/// Returns a description of the remaining validity, if `end` is near or past.
+/// Returns a description of the remaining validity of a certificate or CRL, if `end` is near or
+/// past.
 fn ending(now: u64, end: u64) -> Option<String> {
     let days = end.saturating_sub(now) / DAY_S;
     match end < now {

@@ -7,7 +7,7 @@ use holdfast_api::{Done, FailureKind};
 use holdfast_packet::Nanos;
 use holdfast_replica::ProposalId;
 
-/// A change waiting for its commit.
+/// An operator's change that waits for its Raft log entry to be committed.
 #[derive(Debug)]
 pub(super) struct Change {
     operator: u64,
@@ -17,7 +17,7 @@ pub(super) struct Change {
 }
 
 impl Operations {
-    /// Answers once the entry of a change is applied.
+    /// Answers the operator once the Raft log entry of a change is applied.
     pub(super) fn await_change(&mut self, now: Nanos, operator: u64, id: ProposalId, text: String) {
         let until = now.plus_ms(limits::OPERATOR_TIMEOUT_MS);
         self.changes.push(Change { operator, id, text, until });
@@ -42,7 +42,8 @@ impl Operations {
         }
     }
 
-    /// Fails the pending changes when this member stops leading, because their entries may be lost.
+    /// Fails the operators' uncommitted changes when this member stops leading, because their
+    /// entries may be lost.
     pub(crate) fn on_role_changed(&mut self, out: &mut Outputs, leads: bool) {
         if leads {
             return;

@@ -16,19 +16,19 @@ use holdfast_datapath::{Explanation, WorkerCommand};
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6, Nanos, ipv4, ipv6};
 use std::net::IpAddr;
 
-/// A flow as the operator specified it.
+/// A flow as the operator specified it to `holdfast explain`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct FlowName {
-    /// The IP protocol.
+    /// The IP protocol number of the flow to explain.
     protocol: u8,
-    /// One endpoint, with its port or ICMP echo identifier if known.
+    /// One endpoint of the flow to explain, with its port or ICMP echo identifier if known.
     source: (IpAddr, Option<u16>),
-    /// The other endpoint, of the same IP version; `None` for the primary service address.
+    /// The flow's other endpoint, of the same IP version; `None` for the primary service address.
     destination: Option<(IpAddr, Option<u16>)>,
 }
 
 impl FlowName {
-    /// Parses the flow that a request names.
+    /// Parses the flow that a `holdfast explain` request names.
     fn parse(request: &ExplainRequest) -> Result<Self, &'static str> {
         let port = |port: Option<u32>| match port.map(u16::try_from) {
             None => Ok(None),
@@ -85,15 +85,16 @@ impl FlowName {
 
 /// The facts from which the explanation of a flow is written.
 struct Findings {
-    /// The flow, from the peer to the service.
+    /// The flow that `holdfast explain` describes, from the peer to the service.
     flow: Flow,
-    /// Whether all ports were specified. The choice of target depends on them.
+    /// Whether the operator specified all ports of the flow to explain. The choice of target
+    /// depends on them.
     ports_known: bool,
-    /// The packet length from the request; 0 if unspecified.
+    /// The packet length from the `holdfast explain` request; 0 if unspecified.
     length: usize,
     /// The index of the worker thread that has the flow's SA.
     worker: u32,
-    /// The worker's handling of the flow.
+    /// The worker's account of how it would process the flow's next packet.
     explanation: Explanation,
     /// The SA that the flow's policy selects.
     child: Option<ChildSa>,
@@ -112,7 +113,7 @@ struct Findings {
 #[derive(Debug)]
 pub(super) struct PendingExplanation {
     operator: u64,
-    /// The workers that have not answered yet.
+    /// The workers that have not answered the `holdfast explain` query yet.
     workers: Vec<u32>,
     /// The answer of the worker that the policy selects, until some worker reports that it knows
     /// the flow.
@@ -169,7 +170,7 @@ impl Operations {
         Ok(())
     }
 
-    /// Gives up on workers that did not answer in time.
+    /// Gives up on workers that did not answer a `holdfast explain` query in time.
     pub(super) fn expire_explaining(&mut self, out: &mut Outputs, now: Nanos) {
         let late = self.explaining.extract_if(.., |asked| asked.until <= now);
         for PendingExplanation { operator, workers, .. } in late {

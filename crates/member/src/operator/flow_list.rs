@@ -15,18 +15,19 @@ use std::net::SocketAddr;
 /// that exists throughout is listed exactly once, whatever changes between pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FlowQuery {
-    /// The worker to start with.
+    /// The worker whose flows the next page of the flow list starts with.
     pub(super) worker: u32,
-    /// The position in that worker's table to start at.
+    /// The position in a worker's flow table at which the next page of the flow list starts.
     pub(super) place: u32,
     /// The maximum number of flows on all pages together. Further flows are only counted.
     pub(super) limit: usize,
-    /// The number of flows on earlier pages.
+    /// The number of flows on earlier pages of the flow list.
     pub(super) listed: usize,
 }
 
 impl FlowQuery {
-    /// Advances to `place` in the same worker's table, or to the next worker.
+    /// Advances the flow list's cursor to `place` in the same worker's table, or to the next
+    /// worker.
     fn advance(&mut self, place: Option<u32>) {
         (self.worker, self.place) = match place {
             Some(place) => (self.worker, place),
@@ -56,7 +57,7 @@ pub(super) struct FlowPage {
     /// The cursor for the rest of the flow list. The worker that it names has been queried.
     rest: FlowQuery,
     reply: FlowList,
-    /// The number of flows beyond the limit.
+    /// The number of flows that `holdfast flow list` omits because of its limit.
     beyond: usize,
     pub(super) until: Nanos,
 }
@@ -92,7 +93,8 @@ impl Operations {
         Ok(())
     }
 
-    /// Asks the next worker, or answers when the page is full or no worker is left.
+    /// Asks the next worker for its flows, or answers the operator when the page is full or no
+    /// worker is left.
     fn continue_listing(&mut self, cx: &mut Context, now: Nanos, mut page: FlowPage) {
         let FlowQuery { worker, place, limit, .. } = page.rest;
         let listed = page.reply.flows.len();
@@ -127,8 +129,8 @@ impl Operations {
         self.continue_listing(cx, now, page);
     }
 
-    /// Gives up on workers that did not answer in time. The next page starts with the following
-    /// worker.
+    /// Gives up on workers that did not list their flows in time. The next page starts with the
+    /// following worker.
     pub(super) fn expire_flow_pages(&mut self, cx: &mut Context, now: Nanos) {
         for mut page in self.flow_pages.extract_if(.., |page| page.until <= now) {
             page.reply.silent_workers.push(page.rest.worker);

@@ -1,6 +1,6 @@
 //! Closes or rekeys SAs at an operator's request. A request may match thousands of SAs, so they are
-//! searched in batches, the operator is told the count, and then the exchanges are started in
-//! batches.
+//! searched in batches, the count is reported to the operator, and then the exchanges are started
+//! in batches.
 
 use crate::context::{Context, Outputs};
 use crate::event::MemberEvent;
@@ -21,7 +21,7 @@ use std::fmt;
 struct SaSelection {
     /// Either side's SPI of the IKE SA.
     ike_spi: Option<u64>,
-    /// Our SPI of the pair of Child SAs.
+    /// The gateway's inbound SPI of the Child SA to close or rekey.
     child_spi: Option<Spi>,
     /// The peer's address, with or without its port, or its identity.
     peer: Option<String>,
@@ -29,7 +29,8 @@ struct SaSelection {
     connection: Option<String>,
 }
 
-/// Returns the action and the selection of a request, or the reason why the request is invalid.
+/// Returns the action (close or rekey) and the SA filter of an operator's request, or the reason
+/// why the request is invalid.
 fn parse(request: ChangeSas) -> Result<(SaChange, SaSelection), &'static str> {
     let change = SaChange::try_from(request.change)
         .map_err(|_| "holdfastd does not support the requested operation on SAs")?;
@@ -101,27 +102,27 @@ impl fmt::Display for SaSelection {
     }
 }
 
-/// A close or rekey request in progress.
+/// An operator's unfinished request to close or rekey SAs.
 #[derive(Debug)]
 pub(super) struct SaChangeRequest {
     change: SaChange,
     selection: SaSelection,
-    /// The operator who is still waiting for the count.
+    /// The ID of the operator's request that still waits for the number of matching SAs.
     operator: Option<u64>,
-    /// The IKE SA after which the search continues.
+    /// The IKE SA after which the search for SAs to close or rekey continues.
     after: Option<holdfast_ike::IkeSpi>,
     /// The numbers of matching IKE SAs and Child SAs.
     found: (usize, usize),
-    /// Some non-matching names, as hints in case of a typo.
+    /// Some names of SAs that the operator's filter did not match, as hints in case of a typo.
     others: BTreeSet<String>,
-    /// The exchanges still to start.
+    /// The IKE exchanges that still have to be started to close or rekey the selected SAs.
     exchanges: VecDeque<Subject>,
     pub(super) due: Nanos,
 }
 
 impl SaChangeRequest {
-    /// Advances the request, and returns false when it is finished. The flags say whether IKE has
-    /// loaded all SAs, and whether it may start exchanges.
+    /// Advances a request to close or rekey SAs, and returns false when it is finished. The flags
+    /// say whether IKE has loaded all SAs, and whether it may start exchanges.
     fn advance(
         &mut self,
         cx: &mut Context,
@@ -158,7 +159,8 @@ impl SaChangeRequest {
         !self.exchanges.is_empty()
     }
 
-    /// Searches the next batch of IKE SAs. Returns true when the search is complete.
+    /// Searches the next batch of IKE SAs for those to close or rekey. Returns true when the search
+    /// is complete.
     fn search(&mut self, ike: &Ike) -> bool {
         let mut looked_at = 0;
         for sa in ike.sas_after(self.after).take(limits::SA_LIST_MAX) {
@@ -257,7 +259,7 @@ impl Operations {
 }
 
 impl Member {
-    /// Advances the close and rekey requests that are due.
+    /// Advances the operators' requests to close or rekey SAs, when they are due.
     pub(crate) fn advance_sa_changes(&mut self, now: Nanos) {
         for mut request in std::mem::take(&mut self.operations.sa_changes) {
             let (is_complete, may_begin) = (self.ike_is_complete(), self.may_begin_exchange(now));
@@ -279,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_sa_command_without_a_selection_is_rejected() {
+    fn command_to_close_or_rekey_sas_is_rejected_without_a_filter() {
         let all = ChangeSas { change: SaChange::Close.into(), ..ChangeSas::default() };
         assert!(parse(all.clone()).is_err());
         let newer = ChangeSas { change: 7, connection: "road".into(), ..ChangeSas::default() };

@@ -73,7 +73,7 @@ impl From<SaQuery> for SaListRequest {
     }
 }
 
-/// Converts a requested limit, where 0 means unlimited.
+/// Converts a requested limit on the length of a listing, where 0 means unlimited.
 pub(super) fn limit(wanted: u64) -> usize {
     match wanted {
         0 => usize::MAX,
@@ -81,7 +81,7 @@ pub(super) fn limit(wanted: u64) -> usize {
     }
 }
 
-/// A page that is waiting for traffic counters from the workers.
+/// A page of the SA list that is waiting for traffic counters from the workers.
 #[derive(Debug)]
 pub(super) struct PendingCounters {
     /// The operator's request ID, which also identifies the queries to the workers.
@@ -123,7 +123,7 @@ impl Operations {
         self.counting.push(PendingCounters { operator, missing, page, until });
     }
 
-    /// Adds a worker's traffic counters to a page.
+    /// Adds a worker's traffic counters to a page of the SA list.
     pub(crate) fn on_counted(&mut self, out: &mut Outputs, question: u64, sas: &[SaInfo]) {
         let counting = &mut self.counting;
         // The request may have timed out.
@@ -142,7 +142,8 @@ impl Operations {
         }
     }
 
-    /// Sends the pages whose workers did not answer in time, without the missing counters.
+    /// Sends the pages of the SA list whose workers did not answer in time, without the missing
+    /// counters.
     pub(super) fn expire_counting(&mut self, out: &mut Outputs, now: Nanos) {
         for late in self.counting.extract_if(.., |asked| asked.until <= now) {
             out.respond(late.operator, ResponseKind::SaList(late.page));

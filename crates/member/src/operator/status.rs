@@ -30,13 +30,13 @@ use std::net::{IpAddr, Ipv4Addr};
 pub struct StatusReply {
     /// The ID of the cluster member that produced this status.
     pub member: MemberId,
-    /// The member's role.
+    /// The member's role in the cluster, such as owner or standby.
     pub role: Role,
     /// The end of the member's ownership lease; `None` if it has no lease.
     pub lease_until: Option<Nanos>,
     /// The primary common address.
     pub common: Ipv4Addr,
-    /// The other common addresses.
+    /// The cluster's additional common addresses (VIPs).
     pub further_commons: Vec<IpAddr>,
     /// The cluster's floating address on the inside network, to which targets send replies.
     pub inside: Ipv4Addr,
@@ -44,9 +44,9 @@ pub struct StatusReply {
     pub outside_up: bool,
     /// Whether the inside port has a link.
     pub inside_up: bool,
-    /// The current problems, worst first.
+    /// The problems that `holdfast status` reports, worst first.
     pub problems: Vec<Problem>,
-    /// The replication status.
+    /// The status of Raft replication and of the cluster's members.
     pub cluster: ClusterStatusReply,
     /// The number of IKE SAs in the cluster.
     pub ike_sas: usize,
@@ -93,11 +93,12 @@ pub struct ClusterStatusReply {
     pub generation: u64,
     /// The progress of the membership change, if there is one.
     pub change: Option<String>,
-    /// The permanently removed members.
+    /// The IDs of the members that were permanently removed from the cluster.
     pub retired: Vec<MemberId>,
     /// Digest of the replicated state; equal on members with equal applied index.
     pub state_hash: u64,
-    /// Refused commands by reason, since the start of this member.
+    /// The number of replicated commands that were refused, by reason, since the start of this
+    /// member.
     pub refusals: Vec<(&'static str, u64)>,
 }
 
@@ -112,12 +113,12 @@ pub enum VotingStatus {
     Leaving,
 }
 
-/// A member, as seen by the answering member.
+/// The status of one cluster member, as seen by the member that answers the status request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberReply {
     /// The member's ID.
     pub id: MemberId,
-    /// Whether this is the answering member.
+    /// Whether this is the cluster member that answered the status request.
     pub this: bool,
     /// Whether the member is the Raft leader.
     pub leader: bool,
@@ -245,7 +246,7 @@ impl Member {
         }
     }
 
-    /// Returns the current problems, worst first.
+    /// Returns the problems that `holdfast status` reports, worst first.
     fn problems(&self, now: Nanos) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut add = |what: String, next_action: &str| {

@@ -14,7 +14,7 @@ use holdfast_packet::Side;
 use std::net::Ipv4Addr;
 
 impl Operations {
-    /// Returns a page of the records, IKE SAs first, with the totals.
+    /// Returns a page of the replicated SA records, IKE SAs first, with the totals.
     pub(super) fn list_records(
         &self,
         cx: &Context,

@@ -30,7 +30,7 @@ pub struct TargetReply {
     pub mac: Option<MacAddr>,
     /// Whether the target answers ARP or neighbour discovery.
     pub up: bool,
-    /// The packet delivery method.
+    /// Whether packets reach the target unencapsulated or GUE-encapsulated and authenticated.
     pub delivery: Delivery,
     /// The member on whose host the target runs, if any.
     pub member: Option<MemberId>,

@@ -2,14 +2,14 @@
 //!
 //! A member with a stuck worker must hand over as quickly as the others would replace a dead
 //! member. However, a worker that is only waiting for its CPU, which can take long on a busy
-//! machine, must not cause a failover. The counter stops in both cases, so the thread's state tells
-//! them apart:
+//! machine, must not cause a failover. The counter stops in both cases, so the thread's state
+//! distinguishes them:
 //!
 //! ```text
-//!   no poll for one lease,   not runnable: stopped, or asleep in the kernel      stuck
-//!                            runnable, and used a lease's worth of CPU time      stuck in a loop
-//!                            runnable, and used little CPU time                  waiting, not stuck
-//!   no poll for a second     in any state                                        stuck
+//!   no poll for one lease,   not runnable: stopped, or asleep in the kernel   stuck
+//!                            runnable, and used a lease's worth of CPU time   stuck in a loop
+//!                            runnable, and used little CPU time               waiting, not stuck
+//!   no poll for a second     in any state                                     stuck
 //! ```
 //!
 //! Each sample adds at most two ticks to the time without polls, so a stalled controller or a
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn looping_worker_is_stuck_after_one_lease_of_cpu_time() {
+    fn watchdog_reports_a_looping_worker_after_one_lease_of_cpu_time() {
         let alone = |ms| ThreadState { runnable: true, cpu_ns: ms * 1_000_000 };
         assert_eq!(found_after_ms(Timing::DEFAULT, alone), Some(30));
         let half = |ms| ThreadState { runnable: true, cpu_ns: ms * 500_000 };
@@ -138,13 +138,13 @@ mod tests {
     }
 
     #[test]
-    fn worker_waiting_for_its_cpu_is_stuck_only_after_a_second() {
+    fn watchdog_reports_a_worker_without_cpu_time_as_stuck_only_after_a_second() {
         let waiting = |_| ThreadState { runnable: true, cpu_ns: 11 };
         assert_eq!(found_after_ms(Timing::DEFAULT, waiting), Some(1_000));
     }
 
     #[test]
-    fn a_worker_that_waits_long_for_its_cpu_is_late_until_it_polls() {
+    fn watchdog_reports_a_descheduled_worker_as_late_until_it_polls() {
         let mut watch = WorkerWatchdog::new(Timing::DEFAULT);
         let waiting = || Some(ThreadState { runnable: true, cpu_ns: 11 });
         let late_at = (0..100)
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn stalled_controller_does_not_declare_a_worker_stuck() {
+    fn watchdog_does_not_blame_a_worker_for_a_stall_of_the_control_thread() {
         let mut watch = WorkerWatchdog::new(Timing::DEFAULT);
         let start = Nanos::from_secs(5);
         assert!(!watch.is_stuck(start, 7, || None));

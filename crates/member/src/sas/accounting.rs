@@ -28,17 +28,18 @@ const QUERY_TAG: u64 = 1 << 62;
 /// The RADIUS accounting state of the user sessions since this member became the owner.
 #[derive(Debug, Default)]
 pub(crate) struct Accounts {
-    /// The traffic of each session's deleted Child SAs.
+    /// The traffic counters, for RADIUS accounting, of each session's deleted Child SAs.
     gone: BTreeMap<IkeSpi, Traffic>,
     last: u64,
     waiting: BTreeMap<u64, Waiting>,
 }
 
-/// A session event that is waiting for the workers' counters.
+/// A RADIUS accounting event that is waiting for the workers' counters.
 #[derive(Debug)]
 struct Waiting {
     event: SessionEvent,
-    /// The number of workers that have not answered yet.
+    /// The number of workers that have not yet reported a session's traffic counters for RADIUS
+    /// accounting.
     missing: usize,
     counted: Traffic,
 }
@@ -67,7 +68,7 @@ const fn of_pair(info: &SaInfo) -> Traffic {
 }
 
 impl Accounts {
-    /// Handles a session event by requesting the counters of the session's Child SAs.
+    /// Handles a RADIUS accounting event by requesting the counters of the session's Child SAs.
     pub(crate) fn on_session(
         &mut self,
         cx: &mut Context,

@@ -16,12 +16,13 @@ pub(crate) struct Activity {
 }
 
 impl Activity {
-    /// Notes that an SA was created or its horizon moved.
+    /// Notes that an SA was created or had enough traffic to raise its inbound sequence number
+    /// limit.
     pub(crate) fn note(&mut self, now: Nanos, spi: Spi) {
         self.moved.insert(spi, now);
     }
 
-    /// Forgets a deleted SA.
+    /// Forgets when a deleted SA was last active.
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.moved.remove(&spi);
     }

@@ -24,21 +24,23 @@ use holdfast_packet::Nanos;
 use holdfast_replica::ProposalId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The progress of adopting the previous owner's records.
+/// The progress of adopting the previous owner's replicated SA records after a failover.
 #[derive(Debug, Default)]
 pub(crate) struct Adoption {
-    /// Records whose SAs are loaded and that are waiting to be adopted.
+    /// The previous owner's SA records whose SAs are loaded and that wait to be adopted by this
+    /// owner.
     established: VecDeque<RecordName>,
-    /// Records that cannot be adopted and are waiting to be put on hold, with the reason.
+    /// The SA records that this owner cannot adopt and that are waiting to be put on hold, with the
+    /// reason.
     failed: VecDeque<(RecordName, String)>,
     /// The uncommitted log entry that adopts a batch of the previous owner's SA records.
     batch: Option<ProposalId>,
     /// The earliest time for proposing the next log entries that adopt SA records.
     next: Nanos,
-    /// Records changed by this owner's entries that are proposed but not yet applied.
+    /// The SA records changed by this owner's entries that are proposed but not yet applied.
     touched: BTreeMap<RecordName, u64>,
     touched_by: VecDeque<(u64, Vec<RecordName>)>,
-    /// The expiry times of the records on hold.
+    /// The expiry times of the inactive SA records that are kept for a limited time (on hold).
     expiry: BTreeSet<(Nanos, RecordName)>,
     expiry_of: BTreeMap<RecordName, Nanos>,
     /// The time at which this member took over; `None` once it has adopted all SA records.
@@ -46,7 +48,8 @@ pub(crate) struct Adoption {
 }
 
 impl Adoption {
-    /// Creates the state for an ownership that begins now with the records in `state`.
+    /// Creates the state of SA record adoption for an ownership that begins now with the records in
+    /// `state`.
     pub(crate) fn takeover(now: Nanos, state: &State) -> Self {
         let mut adoption = Self { begun: Some(now), ..Self::default() };
         for (record, hold) in state.held() {
@@ -73,7 +76,8 @@ impl Adoption {
         self.failed.extend(named);
     }
 
-    /// Returns when the next proposal is due. `retry` is the earliest time for any proposal.
+    /// Returns when the next Raft proposal that adopts or expires SA records is due. `retry` is the
+    /// earliest time for any proposal.
     pub(crate) fn due(&self, retry: Nanos) -> Option<Nanos> {
         let waiting = !self.failed.is_empty() || !self.established.is_empty();
         let may = retry.max(self.next);
@@ -90,7 +94,8 @@ impl Adoption {
         state.standing(record).map_or(owner, |standing| standing.owner)
     }
 
-    /// Sets, in each deletion, the ownership that the record is expected to belong to.
+    /// Sets, in each deletion of an SA record, the owner and epoch that the record is expected to
+    /// belong to.
     pub(crate) fn set_expected_owners(
         &self,
         changes: &mut [StateChange],
@@ -138,7 +143,7 @@ impl Adoption {
         if put.contains(&record) { owner } else { self.pending_owner(record, owner, state) }
     }
 
-    /// Notes that a proposed entry of this owner changes `records`.
+    /// Notes that a proposed Raft log entry of this owner changes the SA records `records`.
     pub(crate) fn proposed(&mut self, id: ProposalId, records: Vec<RecordName>) {
         for record in &records {
             self.touched.insert(*record, id.index);
@@ -146,7 +151,7 @@ impl Adoption {
         self.touched_by.push_back((id.index, records));
     }
 
-    /// Notes that an entry of this owner was applied or rejected.
+    /// Notes that a Raft log entry that this owner proposed was applied or rejected.
     pub(crate) fn applied(&mut self, id: ProposalId) {
         if self.batch == Some(id) {
             self.batch = None;
@@ -161,7 +166,7 @@ impl Adoption {
         }
     }
 
-    /// Updates a record's expiry after it was put on hold, released or deleted.
+    /// Updates an inactive SA record's expiry after it was put on hold, released or deleted.
     pub(crate) fn set_hold(&mut self, now: Nanos, record: RecordName, hold: Option<&Hold>) {
         if let Some(at) = self.expiry_of.remove(&record) {
             self.expiry.remove(&(at, record));
@@ -182,7 +187,8 @@ impl Adoption {
         Some(record)
     }
 
-    /// Returns the next records to adopt, grouped by their current ownership.
+    /// Returns the next SA records to adopt from earlier owners, grouped by their current
+    /// ownership.
     fn next_batch(&mut self, owner: Owner, state: &State) -> BTreeMap<Owner, Vec<RecordName>> {
         let mut batch: BTreeMap<Owner, Vec<RecordName>> = BTreeMap::new();
         let mut count = 0;
@@ -235,7 +241,8 @@ impl Sas {
         }
     }
 
-    /// Puts the records that cannot be adopted on hold.
+    /// Marks the SA records that this owner cannot adopt as failed, which keeps them for a limited
+    /// time.
     fn hold_failed(&mut self, cx: &mut Context, now: Nanos, owner: Owner, left: &mut usize) {
         while *left > 0
             && let Some((record, reason)) = self.adoption.failed.pop_front()
@@ -266,7 +273,8 @@ impl Sas {
         proposal.is_ok()
     }
 
-    /// Handles expired holds: a pending record is marked as failed, and a failed record is deleted.
+    /// Handles inactive SA records whose retention time has expired: a pending record is marked as
+    /// failed, and a failed record is deleted.
     fn expire_holds(&mut self, cx: &mut Context, now: Nanos, owner: Owner, left: &mut usize) {
         while now >= cx.propose_retry
             && *left > 0
@@ -289,7 +297,7 @@ impl Sas {
         }
     }
 
-    /// Emits an event, once, when no record of an earlier ownership remains.
+    /// Emits an event, once, when no SA record of an earlier ownership remains.
     fn note_store_current(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
         let state = cx.replica.state();
         if self.adoption.begun.is_none() || !self.loading.is_done() || state.inherited() > 0 {
@@ -309,7 +317,7 @@ fn mark_failed(owner: Owner, record: RecordName, under: Owner, reason: &str) -> 
     Command::Hold { owner, record, expected_owner: under, hold }
 }
 
-/// Returns the change that deletes a record of the ownership `under`.
+/// Returns the change that deletes an SA record of the ownership `under`.
 fn deletion(record: RecordName, under: Owner) -> StateChange {
     let under = Some(under);
     match record {
@@ -331,7 +339,7 @@ fn carry_on(owner: Owner, from: Owner, records: &[RecordName]) -> Command {
     Command::AdoptRecords { owner, from, ike_sas, children }
 }
 
-/// Returns the records that `changes` affect.
+/// Returns the names of the SA records that `changes` affect.
 pub(crate) fn records_of(changes: &[StateChange]) -> Vec<RecordName> {
     changes.iter().take(CHANGES_MAX).map(record_of).collect()
 }

@@ -14,7 +14,7 @@ pub(crate) struct Report {
     /// The highest authenticated sequence number.
     pub(crate) right_edge: u64,
     pub(crate) rate_pps: u64,
-    /// The highest horizon that the SA's lifetime allows for now.
+    /// The highest inbound sequence number limit (horizon) that the SA's lifetime allows for now.
     pub(crate) allowed: u64,
 }
 
@@ -48,12 +48,12 @@ impl History {
     }
 }
 
-/// The recent reports of each busy SA.
+/// The recent inbound traffic reports of each busy SA.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct BusySas(BTreeMap<Spi, History>);
 
 impl BusySas {
-    /// Notes the report of a busy SA, or that the SA is not busy.
+    /// Notes a worker's traffic report for a busy SA, or that the SA is not busy.
     pub(crate) fn note(&mut self, spi: Spi, report: Option<Report>) {
         let Some(latest) = report else {
             self.0.remove(&spi);
@@ -75,7 +75,8 @@ impl BusySas {
         self.0.get(&spi).filter(|it| it.latest.is_current(now)).map(|it| it.latest.rate_pps)
     }
 
-    /// Returns the horizons that at most [`GRANTS_MAX`] busy SAs need for the next `ms`.
+    /// Returns the inbound sequence number limits (horizons) that at most [`GRANTS_MAX`] busy SAs
+    /// need for the next `ms`.
     pub(crate) fn forecast(&self, now: Nanos, ms: u64) -> impl Iterator<Item = (Spi, u64)> {
         let busy = self.0.iter().filter(move |(_, history)| history.latest.is_current(now));
         busy.map(move |(spi, history)| (*spi, history.horizon_for(now, ms))).take(GRANTS_MAX)

@@ -38,7 +38,7 @@ impl InboundCounts {
         (before != packets && packets > 0).then_some(since)
     }
 
-    /// Forgets a deleted SA.
+    /// Forgets the inbound packet count of a deleted SA.
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.accepted.remove(&spi);
     }
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_is_alive_when_its_inbound_packet_count_increases() {
+    fn dpd_treats_a_peer_as_alive_when_its_inbound_packet_count_increases() {
         let mut inbound_counts = InboundCounts::default();
         let spi = Spi::new(0x1000).unwrap();
         let mut received_since = |inbound_packets| {

@@ -19,7 +19,8 @@ use std::collections::btree_map::Entry;
 #[derive(Debug, Clone, Copy)]
 struct QueuedRequest {
     item: GrantItem,
-    /// The horizon that the request leads to, if a worker asked for one.
+    /// The inbound sequence number limit (horizon) that the request leads to, if a worker asked for
+    /// one.
     horizon: Option<u64>,
 }
 
@@ -32,7 +33,7 @@ struct ProposedRequest {
     horizon: Option<u64>,
 }
 
-/// The grant requests that are queued or proposed.
+/// The requests for ESP sequence numbers (grants) that are queued or proposed to the Raft log.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Grants {
     wanted: BTreeMap<(Spi, Direction), QueuedRequest>,
@@ -41,10 +42,11 @@ pub(crate) struct Grants {
     skipping: BTreeMap<Spi, u64>,
     pub(crate) busy: BusySas,
     pub(crate) demand: Demand,
-    /// A moving average of the time from proposing a horizon until it is committed.
+    /// A moving average of the time from proposing an inbound sequence number limit (horizon) until
+    /// it is committed.
     commit_us: u64,
     flush_at: Nanos,
-    /// The earliest time for a batch with an urgent request.
+    /// The earliest time for proposing a batch with an urgent request for sequence numbers.
     urgent_at: Nanos,
 }
 
@@ -54,7 +56,8 @@ impl Grants {
         self.want_item(now, GrantItem { spi, direction, packets, bytes: 0 });
     }
 
-    /// Queues a request, unless the SA already has one in the log for that direction.
+    /// Queues a request for sequence numbers, unless the SA already has one in the log for that
+    /// direction.
     pub(crate) fn want_item(&mut self, now: Nanos, item: GrantItem) {
         if self.pending(now, item.spi, item.direction).is_none() {
             self.insert(QueuedRequest { item, horizon: None });
@@ -81,7 +84,8 @@ impl Grants {
         asked.filter(|asked| now.ms_since(asked.at) < limits::GRANT_RETRY_MS)
     }
 
-    /// Returns the horizon that an SA will have once its requests in the log are committed.
+    /// Returns the inbound sequence number limit (horizon) that an SA will have once its requests
+    /// in the log are committed.
     pub(crate) fn planned_horizon(&self, now: Nanos, spi: Spi) -> Option<u64> {
         self.pending(now, spi, Direction::Inbound)?.horizon
     }
@@ -122,7 +126,8 @@ impl Grants {
         true
     }
 
-    /// Returns the number of queued requests, proposed requests and pending skips.
+    /// Returns the number of sequence number requests that are queued or proposed, and of pending
+    /// sequence number skips.
     #[cfg(test)]
     pub(crate) fn outstanding(&self) -> usize {
         self.wanted.len() + self.asked.len() + self.skipping.len()
@@ -153,14 +158,14 @@ impl Grants {
         self.flush_at = now.plus_ms(limits::GRANT_BATCH_MS);
     }
 
-    /// Delays the next batch after a proposal failed.
+    /// Delays the next batch of sequence number requests after a Raft proposal failed.
     pub(crate) fn postpone(&mut self, now: Nanos) {
         self.flush_at = now.plus_ms(limits::PROPOSE_RETRY_MS);
         self.urgent_at = self.flush_at;
     }
 
-    /// Notes a committed horizon. It answers the SA's requests unless a higher one is still in the
-    /// log.
+    /// Notes a committed inbound sequence number limit (horizon). It answers the SA's requests
+    /// unless a higher one is still in the log.
     pub(crate) fn horizon_moved(&mut self, now: Nanos, spi: Spi, horizon: u64) {
         if let Entry::Occupied(asked) = self.asked.entry((spi, Direction::Inbound))
             && asked.get().horizon.is_none_or(|planned| planned <= horizon)
@@ -170,7 +175,7 @@ impl Grants {
         }
     }
 
-    /// Returns the time by which commits take longer than ordinary ones.
+    /// Returns the time by which Raft commits take longer than ordinary ones.
     pub(crate) fn commit_delay_ms(&self) -> u64 {
         (self.commit_us / 1_000).saturating_sub(limits::GRANT_COMMIT_ORDINARY_MS)
     }
@@ -183,12 +188,12 @@ impl Grants {
         2 * (commit_ms + limits::GRANT_BATCH_MS) + commit_ms / 2
     }
 
-    /// Notes that an SA's request was granted or refused.
+    /// Notes that an SA's request for sequence numbers was granted or refused.
     pub(crate) fn answered(&mut self, spi: Spi, direction: Direction) {
         self.asked.remove(&(spi, direction));
     }
 
-    /// Forgets a deleted SA.
+    /// Forgets the sequence number requests of a deleted SA.
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.skipping.remove(&spi);
         self.busy.note(spi, None);
@@ -208,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn grant_requests_are_batched_and_not_duplicated() {
+    fn sequence_number_requests_are_batched_and_not_duplicated() {
         let mut grants = Grants::default();
         let now = Nanos::from_ms(10);
         grants.want(now, spi(256), Direction::Outbound, 1_024);
@@ -278,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_grant_request_is_retried() {
+    fn lost_sequence_number_request_is_retried() {
         let mut grants = Grants::default();
         grants.want(Nanos::ZERO, spi(256), Direction::Outbound, 1_024);
         let batch = grants.batch(Nanos::ZERO);

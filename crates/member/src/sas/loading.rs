@@ -15,18 +15,18 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeSet, VecDeque};
 
-/// The SAs that remain to be loaded.
+/// The SAs that remain to be loaded into the workers and the IKE engine after a failover.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Loading {
-    /// The Child SAs with recent traffic.
+    /// The Child SAs with recent traffic, which are loaded first after a failover.
     busy: VecDeque<Spi>,
-    /// All Child SAs, including those in `busy`.
+    /// All Child SAs to load after a failover, including those in `busy`.
     children: VecDeque<Spi>,
     /// The Child SAs that were loaded out of turn and are still in the `children` queue.
     loaded: BTreeSet<Spi>,
     /// The IKE SAs of the Child SAs with recent traffic, which are loaded first after a failover.
     busy_ike_sas: VecDeque<IkeSpi>,
-    /// All IKE SAs, including those in `busy_ike_sas`.
+    /// All IKE SAs to load after a failover, including those in `busy_ike_sas`.
     ike_sas: VecDeque<IkeSpi>,
     /// The IKE SAs that were loaded out of turn and are still in the `ike_sas` queue.
     loaded_ike_sas: BTreeSet<IkeSpi>,
@@ -55,7 +55,7 @@ impl Loading {
         self.loaded_ike_sas.clear();
     }
 
-    /// Returns whether all SAs are loaded.
+    /// Returns whether all SAs are loaded after a failover.
     pub(crate) fn is_done(&self) -> bool {
         self.children.is_empty() && self.ike_sas.is_empty()
     }
@@ -71,7 +71,7 @@ impl Loading {
         self.children.binary_search(&spi).is_ok() && self.loaded.insert(spi)
     }
 
-    /// Prioritizes an IKE SA because its peer has sent a packet.
+    /// Moves an IKE SA to the front of the loading queue, because its peer has sent a packet.
     pub(crate) fn hurry(&mut self, ike: IkeSpi) {
         if !self.ike_sas.is_empty() {
             self.busy_ike_sas.push_back(ike);
@@ -89,14 +89,14 @@ impl Loading {
         self.slices.begin(now, PAUSE, more)
     }
 
-    /// Returns the number of Child SAs and IKE SAs that remain.
+    /// Returns the number of Child SAs and IKE SAs that remain to be loaded after a failover.
     pub(crate) fn left(&self) -> usize {
         let children = self.children.len().saturating_sub(self.loaded.len());
         let ike_sas = self.ike_sas.len().saturating_sub(self.loaded_ike_sas.len());
         children.saturating_add(ike_sas)
     }
 
-    /// Returns the Child SAs of the next slice. No SA is returned twice.
+    /// Returns the Child SAs of the next batch to load. No SA is returned twice.
     pub(crate) fn next_children(&mut self) -> Vec<Spi> {
         let most = small(limits::LOAD_CHILDREN_PER_ROUND, limits::LOAD_CHILDREN_SMALL);
         let mut slice = Vec::with_capacity(most);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_sas_are_loaded_first_and_no_sa_is_loaded_twice() {
+    fn failover_loads_busy_sas_first_and_no_sa_twice() {
         let mut loading = Loading {
             busy: [300, 299, 300].map(spi).into(),
             children: (256..2_000).map(spi).collect(),
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn loading_pause_is_capped_after_the_controller_was_descheduled() {
+    fn pause_in_loading_sas_is_capped_after_the_control_thread_was_descheduled() {
         let children = (256..10_000).map(spi).collect();
         let mut loading = Loading { children, ..Loading::default() };
         let start = Nanos::from_secs(10);

@@ -44,7 +44,7 @@ impl Sas {
 
 impl Renewals {
     /// Returns how far the peer must advance its sequence numbers for each Child SA to pass its
-    /// floor.
+    /// floor, the highest number that the previous owner may have accepted.
     fn delta(&self, cx: &Context, ike: IkeSpi) -> u64 {
         let state = cx.replica.state();
         let children = state.children_of(ike).filter_map(|spi| state.child(spi));
@@ -115,7 +115,7 @@ impl Renewals {
 }
 
 impl Member {
-    /// Starts the renewals that are due.
+    /// Starts the SA rekeys, synchronizations and re-establishments that are due after a failover.
     pub(crate) fn begin_renewals(&mut self, now: Nanos) {
         if !self.may_begin_exchange(now) {
             return;
@@ -144,7 +144,8 @@ impl Member {
         }
     }
 
-    /// Returns whether the subject's IKE SA is loaded, or no IKE SA remains to be loaded.
+    /// Returns whether the IKE SA that a post-failover rekey needs is loaded, or no IKE SA remains
+    /// to be loaded.
     fn is_ike_sa_loaded(&self, subject: Subject) -> bool {
         let ike = match subject {
             Subject::Child(spi) => self.cx.replica.state().child(spi).map(|child| child.ike),

@@ -27,10 +27,10 @@ use holdfast_packet::Nanos;
 use queue::Queue;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The SA that a renewal applies to.
+/// The SA that a rekey, synchronization or re-establishment after a failover applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
-    /// One pair of Child SAs, under the `renew` policy.
+    /// One pair of Child SAs to rekey after a failover, under the `renew` policy.
     Child(Spi),
     /// An IKE SA with all its Child SAs, under the `sync` and `reestablish` policies.
     Ike(IkeSpi),
@@ -39,23 +39,26 @@ pub(crate) enum Subject {
 /// The state of a Child SA's inbound sequence numbers since the last takeover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Continuity {
-    /// The SA was created by this owner, or the peer has passed the ambiguous zone.
+    /// The SA was created by this owner, or the peer has passed the sequence numbers that could be
+    /// replays after a failover.
     Certain,
     /// The SA was taken over, and no packet has arrived since.
     Silent,
-    /// The peer is sending in the ambiguous zone and must pass it without a renewal (policy
-    /// `strict`).
+    /// The peer is sending sequence numbers that could be replays after a failover, and must pass
+    /// them without a rekey (policy `strict`).
     Ambiguous,
-    /// The peer is sending in the ambiguous zone, and the renewal is queued.
+    /// The peer is sending sequence numbers that could be replays after a failover, and the SA's
+    /// rekey is queued.
     Waiting,
-    /// A renewal is in progress.
+    /// The SA's rekey or synchronization after a failover is in progress.
     Renewing,
-    /// A renewal failed and is either retried later or abandoned.
+    /// The SA's rekey or synchronization after a failover failed and is either retried later or
+    /// abandoned.
     Failed,
 }
 
 impl Continuity {
-    /// Returns the name used in API responses.
+    /// Returns the name of the SA's post-failover state for API responses.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -104,7 +107,7 @@ struct Plan {
     children: BTreeSet<Spi>,
     begun: bool,
     failures: u32,
-    /// The earliest time for a retry if the peer keeps sending.
+    /// The earliest time for retrying a failed post-failover rekey if the peer keeps sending.
     urgent_again: Nanos,
 }
 
@@ -118,13 +121,13 @@ pub(crate) struct Renewals {
 }
 
 impl Renewals {
-    /// Creates an empty schedule for a takeover.
+    /// Creates an empty schedule of SA rekeys for a takeover.
     pub(crate) fn begin(seed: u64) -> Self {
         Self { seed, ..Self::default() }
     }
 
-    /// Schedules the renewal of an inherited SA, in case its peer does not pass the ambiguous zone
-    /// first.
+    /// Schedules the post-failover rekey of an inherited SA, in case its peer does not first pass
+    /// the sequence numbers that could be replays.
     pub(crate) fn inherit(&mut self, now: Nanos, child: Inherited) {
         let subject = match child.policy {
             TakeoverPolicy::Renew | TakeoverPolicy::Strict => Subject::Child(child.spi),
@@ -186,7 +189,8 @@ impl Renewals {
         }
     }
 
-    /// Notes that the peer has passed the ambiguous zone.
+    /// Notes that the peer has passed the sequence numbers that the previous owner may already have
+    /// accepted.
     pub(crate) fn passed_ambiguous_zone(&mut self, spi: Spi) {
         let Some(child) = self.children.get_mut(&spi) else { return };
         child.continuity = Continuity::Certain;
@@ -203,7 +207,7 @@ impl Renewals {
         }
     }
 
-    /// Forgets an SA that was replaced or deleted.
+    /// Cancels the post-failover rekey of an SA that was replaced or deleted.
     pub(crate) fn removed(&mut self, spi: Spi) {
         let Some(child) = self.children.remove(&spi) else { return };
         let Some(plan) = self.plans.get_mut(&child.subject) else { return };
@@ -214,7 +218,7 @@ impl Renewals {
         }
     }
 
-    /// Reschedules a renewal that cannot start yet.
+    /// Reschedules a post-failover rekey or synchronization that cannot start yet.
     pub(crate) fn postpone(&mut self, now: Nanos, subject: Subject) {
         self.queue.remove(subject);
         if let Some(plan) = self.plans.get_mut(&subject) {
@@ -224,12 +228,13 @@ impl Renewals {
         }
     }
 
-    /// Dequeues a renewal that succeeded or is unnecessary.
+    /// Dequeues a post-failover rekey or synchronization that succeeded or is unnecessary.
     pub(crate) fn finished(&mut self, subject: Subject) {
         self.queue.remove(subject);
     }
 
-    /// Retries a failed renewal with exponential backoff, up to the limit on attempts.
+    /// Retries a failed post-failover rekey or synchronization with exponential backoff, up to the
+    /// limit on attempts.
     pub(crate) fn failed(&mut self, now: Nanos, subject: Subject) {
         self.queue.remove(subject);
         let Some(plan) = self.plans.get_mut(&subject) else { return };
@@ -278,12 +283,12 @@ impl Renewals {
         }
     }
 
-    /// Returns when [`Self::next`] may have a renewal to start.
+    /// Returns when [`Self::next`] may have a post-failover rekey or synchronization to start.
     pub(crate) fn due(&self) -> Option<Nanos> {
         self.queue.due()
     }
 
-    /// Returns the renewals to start now.
+    /// Returns the SAs to rekey, synchronize or re-establish now, after a failover.
     pub(crate) fn next(&mut self, now: Nanos) -> Vec<Renewal> {
         let mut begin = Vec::new();
         for (subject, urgent) in self.queue.next(now) {
@@ -302,7 +307,8 @@ impl Renewals {
         given_up && self.heard(spi).is_some()
     }
 
-    /// Returns the number of consecutive failures of a renewal.
+    /// Returns the number of consecutive failures of an SA's post-failover rekey or
+    /// synchronization.
     pub(crate) fn failures(&self, subject: Subject) -> u32 {
         self.plans.get(&subject).map_or(0, |plan| plan.failures)
     }
@@ -362,7 +368,7 @@ impl Renewals {
     }
 }
 
-/// The number of Child SAs in each renewal state.
+/// The number of Child SAs in each state of rekeying after a failover.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct RenewalCounts {
     pub(crate) ambiguous: usize,

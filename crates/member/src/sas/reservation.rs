@@ -17,12 +17,12 @@ use holdfast_ike::Ike;
 use holdfast_ipsec::{ChildSaParameters, Spi};
 use holdfast_packet::Nanos;
 
-/// The outbound reserve in simulations with small limits.
+/// The number of outbound sequence numbers reserved for a new SA in simulations with small limits.
 const SMALL_RESERVE_PACKETS: u32 = 8;
 
 impl Sas {
-    /// Inserts a reservation after each change that creates a Child SA, as far as the entry has
-    /// room.
+    /// Inserts a reservation of outbound sequence numbers after each change that creates a Child
+    /// SA, as far as the entry has room.
     pub(crate) fn with_reservations(
         &self,
         cx: &Context,

@@ -6,7 +6,7 @@
 
 use holdfast_packet::Nanos;
 
-/// The length of the pause after a slice.
+/// The length of the pause after a batch of background work.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pause {
     /// The pause as a multiple of the slice's duration. With 1, the work takes at most half of the
@@ -22,19 +22,19 @@ pub(crate) struct Pause {
 /// The schedule of a long background task that runs in batches (slices) with pauses between them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Slices {
-    /// The start of the last slice, until its duration is known.
+    /// The start of the last batch of background work, until its duration is known.
     begun: Option<Nanos>,
-    /// The start of the next slice, once it is known.
+    /// The start of the next batch of background work, once it is known.
     due: Nanos,
 }
 
 impl Slices {
-    /// Returns when to call [`begin`](Self::begin) if work remains.
+    /// Returns when to call [`begin`](Self::begin) for the next batch, if background work remains.
     pub(crate) fn due(&self) -> Nanos {
         self.begun.unwrap_or(self.due)
     }
 
-    /// Returns whether to run a slice now. `more` is whether work remains.
+    /// Returns whether to run a batch of background work now. `more` is whether work remains.
     pub(crate) fn begin(&mut self, now: Nanos, pause: Pause, more: bool) -> bool {
         if let Some(begun) = self.begun.take() {
             let [least_ns, most_ns] =

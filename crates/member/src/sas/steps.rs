@@ -33,20 +33,21 @@ use crate::limits;
 use holdfast_cluster::{numbers, small};
 use holdfast_packet::Nanos;
 
-/// The fewest outbound numbers in a request.
+/// The fewest outbound ESP sequence numbers that an SA requests at a time.
 pub(crate) const OUTBOUND_PACKETS_MIN: u64 = 1 << 10;
 
-/// The fewest numbers by which a horizon moves.
+/// The fewest sequence numbers by which an SA's inbound limit (horizon) is raised.
 const HORIZON_PACKETS_MIN: u64 = 64;
 
-/// The smallest step, and the largest outbound step, in simulations with small limits.
+/// The smallest grant of sequence numbers, and the largest outbound grant, in simulations with
+/// small limits.
 const SMALL_PACKETS_MIN: u64 = 8;
 const SMALL_PACKETS_MAX: u64 = 16;
 
-/// A moving average of the grant requests a second.
+/// A moving average of the requests for ESP sequence numbers per second.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Demand {
-    /// The requests of about the last [`limits::GRANT_DEMAND_MS`].
+    /// The number of sequence number requests in about the last [`limits::GRANT_DEMAND_MS`].
     requests: u64,
     at: Nanos,
 }
@@ -62,7 +63,7 @@ impl Demand {
         self.requests.saturating_mul(left_us) / window_us
     }
 
-    /// Returns how many times the smallest step is doubled.
+    /// Returns how many times the smallest grant of sequence numbers is doubled because of load.
     pub(crate) fn doublings(&self, now: Nanos) -> u64 {
         let per_s = self.requests_at(now).saturating_mul(1_000) / limits::GRANT_DEMAND_MS;
         let excess = per_s.saturating_sub(limits::GRANTS_PER_S_RELAXED);
@@ -70,10 +71,10 @@ impl Demand {
     }
 }
 
-/// The inputs to the size of one SA's next grant.
+/// The inputs to the size of one SA's next grant of ESP sequence numbers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Step {
-    /// The rate that the worker measured.
+    /// The SA's rate in packets per second, as its worker measured it.
     pub(crate) rate_pps: u64,
     /// The number of times that the smallest grant is doubled because of load; see
     /// [`Demand::doublings`].
@@ -83,15 +84,15 @@ pub(crate) struct Step {
 }
 
 impl Step {
-    /// Returns the outbound numbers to request: a second of traffic, so that even many SAs make few
-    /// entries.
+    /// Returns the number of outbound sequence numbers to request: a second of traffic, so that
+    /// even many SAs make few entries.
     pub(crate) fn outbound(self, esn: bool) -> u64 {
         let least = small(OUTBOUND_PACKETS_MIN << self.doublings, SMALL_PACKETS_MIN);
         let most = small(numbers::outbound_grant_max(esn, self.level), SMALL_PACKETS_MAX);
         self.rate_pps.max(least).min(most)
     }
 
-    /// Returns the size of an inbound step that lasts for `ahead_ms`.
+    /// Returns the size of a grant of inbound sequence numbers that lasts for `ahead_ms`.
     pub(crate) fn inbound(self, ahead_ms: u64) -> u64 {
         let least = small(HORIZON_PACKETS_MIN, SMALL_PACKETS_MIN);
         let stretched = (least << self.doublings).min(self.packets(limits::GRANT_STRETCH_MS_MAX));
@@ -105,8 +106,8 @@ impl Step {
         self.packets(limits::HANDOVER_AHEAD_MS) > at_first
     }
 
-    /// Returns whether the numbers that are `left` would run out during the pause between two
-    /// batches and a commit.
+    /// Returns whether the sequence numbers that are `left` would run out during the pause between
+    /// two batches and a commit.
     pub(crate) fn is_urgent(self, left: u64) -> bool {
         left <= self.packets(limits::GRANT_URGENT_MS)
     }
@@ -116,13 +117,14 @@ impl Step {
     }
 }
 
-/// Returns how many numbers move a `horizon` one `step` ahead of itself and of the `right_edge`.
+/// Returns how many sequence numbers move the inbound limit `horizon` one `step` ahead of itself
+/// and of the `right_edge`.
 pub(crate) fn horizon_packets(step: u64, right_edge: u64, horizon: u64) -> u32 {
     saturating_u32(right_edge.saturating_sub(horizon).saturating_add(step))
 }
 
-/// Returns how many numbers to add to a horizon that is `planned` but not committed, while packets
-/// wait for it.
+/// Returns how many sequence numbers to add to an inbound limit (horizon) that is `planned` but not
+/// committed, while packets wait for it.
 pub(crate) fn top_up_packets(step: u64, right_edge: u64, planned: u64) -> u32 {
     let missing = right_edge.saturating_add(step).saturating_sub(planned);
     if missing > step / 2 { saturating_u32(missing) } else { 0 }

@@ -82,7 +82,7 @@ impl Sas {
         }
     }
 
-    /// Loads the next SAs.
+    /// Loads the next batch of SAs after a failover.
     fn load_slice(
         &mut self,
         cx: &mut Context,

@@ -16,7 +16,7 @@
 //! ```
 //!
 //! An SPI that was offered for an IKE SA that was later abandoned is handled differently: the peer
-//! has established that IKE SA and is told to close it.
+//! has established that IKE SA and is asked to close it.
 //!
 //! The packet is unauthenticated and its source may be forged. A forger can only trigger one
 //! exchange per peer every ten seconds, between two parties that trust each other. Nothing is sent
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deleted_spis_are_bounded_and_the_oldest_is_evicted_first() {
+    fn cache_of_deleted_spis_is_bounded_and_evicts_the_oldest_first() {
         let mut unknown_spis = UnknownSpis::default();
         let spi = |number: usize| Spi::new(256 + u32::try_from(number).unwrap()).unwrap();
         for number in 0..limits::DELETED_SPIS_MAX + 10 {

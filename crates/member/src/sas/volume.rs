@@ -44,9 +44,9 @@ const REKEY_SEQUENCE: u64 = 3 << 30;
 /// The volume lifetime of an SA in one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct VolumeLifetime {
-    /// The packet limit, or 0 for none.
+    /// The SA's lifetime in packets, or 0 for none.
     pub(crate) packets: u64,
-    /// The limit on the bytes of inner packets, or 0 for none.
+    /// The SA's lifetime in bytes of inner packets, or 0 for none.
     pub(crate) bytes: u64,
 }
 
@@ -55,9 +55,9 @@ pub(crate) struct VolumeLifetime {
 pub(crate) struct Usage {
     /// The highest sequence number used.
     packets: u64,
-    /// The bytes of the inner packets.
+    /// The total bytes of the inner packets that the SA has carried.
     bytes: u64,
-    /// The assumed size of future packets.
+    /// The assumed size of the SA's future packets, for converting its byte lifetime to packets.
     packet_bytes: u64,
 }
 
@@ -111,15 +111,15 @@ impl VolumeLifetime {
         u32::try_from(end.saturating_sub(granted)).map_or(wanted, |most| most.min(wanted))
     }
 
-    /// Returns the outbound reserve of a new SA, at most `wanted`. It leaves half of a part for
-    /// ordinary grants.
+    /// Returns the number of outbound sequence numbers to reserve for a new SA, at most `wanted`.
+    /// It leaves half of a part for ordinary grants.
     pub(crate) fn reserve(self, wanted: u32) -> u32 {
         let half_part = self.packets(&Usage::NOTHING, |life, _| life / AHEAD_PARTS / 2);
         let skipped = if self.packets == 0 { u64::MAX } else { self.packets / RESERVE_PARTS };
         u32::try_from(half_part.min(skipped)).map_or(wanted, |most| most.min(wanted))
     }
 
-    /// Returns the state of an SA that has this lifetime.
+    /// Returns whether an SA has reached the soft or the hard limit of this volume lifetime.
     pub(crate) fn state(self, carried: &Usage, spi: Spi) -> LifetimeState {
         if self.packets(carried, u64::saturating_sub) == 0 {
             LifetimeState::HardExpired
@@ -180,7 +180,7 @@ impl Volumes {
         }
     }
 
-    /// Forgets a deleted SA.
+    /// Forgets the volume lifetime state of a deleted SA.
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.earlier.remove(&spi);
         self.spent.remove(&spi);
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn soft_limit_precedes_the_hard_limit_and_varies_by_spi() {
+    fn soft_sa_lifetime_precedes_the_hard_lifetime_and_varies_by_spi() {
         let worn_from = |number| {
             let is_past_soft_limit =
                 |used: &u64| LIFE.state(&packets(*used), spi(number)) == LifetimeState::SoftExpired;
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn grants_cover_a_fraction_of_the_lifetime_and_never_exceed_it() {
+    fn sequence_number_grants_cover_a_fraction_of_the_sa_lifetime_and_never_exceed_it() {
         assert_eq!(
             LIFE.grant(&packets(0), 4_096, 1 << 20),
             35_791 - 4_096,

@@ -27,17 +27,17 @@ use std::sync::Arc;
 
 /// An inbound and an outbound SA without sequence numbers.
 struct Prepared {
-    /// The parameters that the pair was built from.
+    /// The parameters that the prepared SA pair was built from.
     parameters: Arc<ChildSaParameters>,
     inbound: Box<InboundSa>,
     outbound: Box<OutboundSa>,
 }
 
-/// The SA pairs that are prepared or waiting to be prepared.
+/// The SA pairs that a standby has prepared for a failover, or has yet to prepare.
 #[derive(Default)]
 pub(crate) struct Warming {
     waiting: VecDeque<Spi>,
-    /// Prepared pairs whose records may no longer exist.
+    /// The SA pairs prepared for a failover whose replicated records may no longer exist.
     doubtful: VecDeque<Spi>,
     prepared: BTreeMap<Spi, Prepared>,
     slices: Slices,
@@ -56,14 +56,14 @@ impl fmt::Debug for Warming {
 }
 
 impl Warming {
-    /// Schedules all recorded Child SAs for preparation. Pairs that are already prepared remain
-    /// usable.
+    /// Schedules all recorded Child SAs for preparation for a failover. Pairs that are already
+    /// prepared remain usable.
     pub(crate) fn begin(&mut self, state: &State) {
         self.doubtful = self.prepared.keys().copied().collect();
         self.waiting = state.children().map(|child| child.parameters.inbound_spi).collect();
     }
 
-    /// Schedules a Child SA for preparation.
+    /// Schedules a Child SA to be prepared for a failover.
     pub(crate) fn add(&mut self, spi: Spi) {
         self.waiting.push_back(spi);
     }
@@ -73,7 +73,7 @@ impl Warming {
         self.prepared.remove(&spi);
     }
 
-    /// Stops preparing SAs. Pairs that are already prepared remain usable.
+    /// Stops preparing SAs for a failover. Pairs that are already prepared remain usable.
     pub(crate) fn end(&mut self) {
         self.waiting.clear();
     }
@@ -87,12 +87,13 @@ impl Warming {
         self.waiting.len() <= limits::WARM_CHILDREN_PER_ROUND
     }
 
-    /// Returns the number of pairs left to prepare, or 0 if at most one slice remains.
+    /// Returns the number of SA pairs left to prepare for a failover, or 0 if at most one batch
+    /// remains.
     pub(crate) fn left(&self) -> usize {
         if self.is_warm() { 0 } else { self.waiting.len() }
     }
 
-    /// Returns the number of prepared pairs.
+    /// Returns the number of SA pairs that are prepared for a failover.
     #[cfg(test)]
     pub(crate) fn prepared(&self) -> usize {
         self.prepared.len()
@@ -103,7 +104,8 @@ impl Warming {
         (!self.is_done()).then_some(self.slices.due())
     }
 
-    /// Prepares the next slice if it is due, and drops some pairs whose records no longer exist.
+    /// Prepares the next batch of SAs for a failover if it is due, and drops some pairs whose
+    /// records no longer exist.
     pub(crate) fn step(&mut self, now: Nanos, state: &State) {
         let more = !self.is_done();
         if !self.slices.begin(now, PAUSE, more) {

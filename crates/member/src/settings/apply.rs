@@ -16,7 +16,8 @@ use std::collections::BTreeSet;
 /// The search for SAs that the configuration does not allow any more, a slice at a time.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
-    /// The pass over all IKE SAs that is under way.
+    /// The pass over all IKE SAs that is currently searching for SAs that the configuration
+    /// forbids.
     pass: Option<Pass>,
     withdrawn: Withdrawn,
     /// IKE SAs of revoked users, which this member closes as soon as it is the owner.
@@ -24,7 +25,7 @@ pub(super) struct Sweep {
     /// IKE SAs that were recorded during a change and do not fit the new configuration. They are
     /// judged again.
     suspects: BTreeSet<IkeSpi>,
-    /// The time of the next slice; `None` while there is no work.
+    /// The time of the next batch of the search for forbidden SAs; `None` while there is no work.
     due: Option<Nanos>,
 }
 
@@ -35,7 +36,8 @@ struct Pass {
     after: Option<IkeSpi>,
     /// The index of the connections in use, which the first slice builds.
     index: Option<Index>,
-    /// Whether another pass follows, because the configuration changed during this one.
+    /// Whether another pass over the IKE SAs follows, because the configuration changed during this
+    /// one.
     is_outdated: bool,
 }
 
@@ -184,7 +186,8 @@ impl Keeper {
 }
 
 impl Member {
-    /// Applies a new revision. The addresses and IKE's own settings change only at the next start.
+    /// Applies a new configuration revision. The addresses and IKE's own settings change only at
+    /// the next start.
     pub(super) fn use_settings(&mut self, now: Nanos, generation: u64, shared: SharedConfig) {
         let untracked = self.settings.untracked_changes(&self.cx, generation);
         let counts = |name: &str| untracked.contains(&format!("user.{name}"));
@@ -254,8 +257,8 @@ impl Member {
     }
 }
 
-/// Carries out a verdict. Every withdrawal passes through here, so that one mutation covers all of
-/// them.
+/// Closes the SAs that the configuration was found to forbid. Every withdrawal passes through here,
+/// so that one mutation covers all of them.
 fn enforce(ike: &mut Ike, now: Nanos, spi: holdfast_ike::IkeSpi, verdict: Verdict) {
     match verdict {
         Verdict::Ends if mutated(Mutation::WithdrawalOnlyAsks) => drop(ike.delete_ike(now, spi)),

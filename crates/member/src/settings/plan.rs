@@ -23,12 +23,14 @@ use std::collections::{BTreeMap, VecDeque};
 /// The previews of configuration changes (plans) that are being computed.
 #[derive(Debug, Default)]
 pub(super) struct Plans {
-    /// Plans whose configuration the daemon is parsing, by operator, each with whether users stay
-    /// connected.
+    /// The change previews whose configuration the daemon is parsing, by operator, each with
+    /// whether users stay connected.
     reading: BTreeMap<u64, (SettingsPlan, bool)>,
-    /// Plans whose SAs are being counted, in the order in which they are served.
+    /// The previews of configuration changes whose affected SAs are being counted, in the order in
+    /// which they are served.
     counting: VecDeque<Count>,
-    /// The earliest time for the next slice.
+    /// The earliest time for the next batch of counting the SAs that a configuration change would
+    /// close.
     due: Nanos,
 }
 
@@ -38,12 +40,13 @@ impl Plans {
     }
 }
 
-/// The count of the SAs that one plan would end.
+/// The count of the SAs that a previewed configuration change would close.
 #[derive(Debug)]
 struct Count {
     operator: u64,
     plan: SettingsPlan,
-    /// The numbers of SAs that would end, by the name of their connection.
+    /// The numbers of SAs that the configuration change would close, by the name of their
+    /// connection.
     ends: BTreeMap<String, EndingSas>,
     policy: AccessPolicy,
     index: Index,
@@ -53,7 +56,8 @@ struct Count {
 }
 
 impl Count {
-    /// Counts one slice, and returns whether that was the last.
+    /// Counts one batch of the SAs that a configuration change would close, and returns whether
+    /// that was the last.
     fn advance(&mut self, state: &State) -> bool {
         let mut budget = Budget::new();
         let connections = self.policy.connections();
@@ -154,8 +158,8 @@ impl Plans {
         });
     }
 
-    /// Counts one slice of the first plan when that is due, and answers its operator after the last
-    /// slice.
+    /// Counts one batch of SAs for the first configuration preview when that is due, and answers
+    /// its operator after the last batch.
     pub(super) fn advance(&mut self, cx: &mut Context, now: Nanos) {
         if self.due().is_none_or(|due| now < due) {
             return;

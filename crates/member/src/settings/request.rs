@@ -21,16 +21,16 @@ const LISTS: [&str; 7] =
 /// An operator's request to change the shared configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SettingsRequest {
-    /// The requested configuration.
+    /// The configuration change that the operator requested: a replacement, edits or a rollback.
     pub change: RequestedSettings,
-    /// A note for the history, such as the author or the purpose.
+    /// A note for the history of configuration changes, such as the author or the purpose.
     pub note: String,
     /// The seconds after which the change is rolled back unless it is confirmed; 0 if no
     /// confirmation is needed.
     pub confirm_within_s: u32,
     /// Whether users whose entries are changed stay connected.
     pub spares_users: bool,
-    /// Whether this is a dry run, which only reports the effects.
+    /// Whether this is a dry run, which only reports the effects of the configuration change.
     pub is_plan: bool,
 }
 
@@ -41,16 +41,16 @@ pub enum RequestedSettings {
     Whole(SettingMap),
     /// Set or remove the named settings, and keep all others.
     Some(Vec<(String, Option<SecretBytes>)>),
-    /// Return to an earlier revision.
+    /// Return to an earlier revision of the configuration.
     BackTo(u64),
 }
 
-/// The requests that were forwarded to the owner, by request number.
+/// The operators' configuration requests that were forwarded to the owner, by request number.
 #[derive(Debug, Default)]
 pub(super) struct Forwarded {
     last: u64,
     waiting: BTreeMap<u64, Waiting>,
-    /// The incompletely received requests from other members.
+    /// The incompletely received configuration requests from other members.
     partial: BTreeMap<MemberId, Partial>,
 }
 
@@ -66,13 +66,15 @@ struct Waiting {
     remark: String,
 }
 
-/// The parts of a large request received so far. Each member has at most one such request.
+/// The parts of a large configuration request received so far. Each member has at most one such
+/// request.
 #[derive(Debug)]
 struct Partial {
     number: u64,
-    /// The parts by index, because they may arrive out of order.
+    /// The parts of a forwarded configuration request, by index, because they may arrive out of
+    /// order.
     pieces: BTreeMap<u32, Vec<SettingEdit>>,
-    /// The index of the last part, once it has arrived.
+    /// The index of the last part of a forwarded configuration request, once it has arrived.
     last: Option<u32>,
     until: Nanos,
 }
@@ -148,7 +150,7 @@ impl Keeper {
         self.submit(cx, now, operator, command, remark)
     }
 
-    /// Confirms the latest revision, so that it is not rolled back.
+    /// Confirms the latest configuration revision, so that it is not rolled back.
     pub(crate) fn request_confirm(
         &mut self,
         cx: &mut Context,
@@ -166,8 +168,8 @@ impl Keeper {
         self.submit(cx, now, operator, command, String::new())
     }
 
-    /// Asks the owner, which may be this member, to take a step. `remark` is appended to a positive
-    /// answer.
+    /// Asks the owner, which may be this member, to carry out a configuration request. `remark` is
+    /// appended to a positive answer.
     fn submit(
         &mut self,
         cx: &mut Context,
@@ -301,7 +303,7 @@ impl Keeper {
         }
     }
 
-    /// Handles the owner's answer to a forwarded request.
+    /// Handles the owner's answer to a forwarded configuration request.
     pub(crate) fn on_answer(
         &mut self,
         out: &mut Outputs,
@@ -368,8 +370,8 @@ fn check_changeable(cx: &Context, change: &RequestedSettings) -> Result<(), Fail
     Ok(())
 }
 
-/// Returns a clause for the operator that describes the effect of a change on the running trial, if
-/// there is one.
+/// Returns a clause for the operator that describes the effect of a configuration change on a
+/// revision that still awaits confirmation, if there is one.
 fn effect_on_trial(settings: &Settings, request: &SettingsRequest, level: u32) -> Option<String> {
     let (first, latest) = settings.first_on_trial().zip(settings.revisions().next_back())?;
     let named = |last: u64| match last == first {
@@ -398,7 +400,7 @@ fn effect_on_trial(settings: &Settings, request: &SettingsRequest, level: u32) -
     })
 }
 
-/// Splits a command into parts that each fit into one message.
+/// Splits a configuration command into parts that each fit into one message.
 fn pieces(command: SettingsCommand) -> Vec<SettingsCommand> {
     let SettingsCommand::Propose { generation, edits, metadata: occasion, .. } = command else {
         return vec![command];

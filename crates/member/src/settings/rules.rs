@@ -11,17 +11,18 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Connection names that can be compared in the time of one step of [`limits::SWEEP_STEPS`].
 const NAMES_PER_STEP: usize = 32;
 
-/// The permissions that a change takes away, apart from whole connections.
+/// The permissions that a configuration change takes away, apart from whole connections.
 #[derive(Debug, Default)]
 pub(super) struct Withdrawn {
-    /// Connections whose selectors changed.
+    /// The names of the connections whose traffic selectors the configuration change modifies.
     pub(super) selectors: BTreeSet<String>,
     /// Users who lose every login, whatever the log says about them.
     pub(super) users: BTreeSet<String>,
 }
 
 impl Withdrawn {
-    /// Returns what `after` takes away. Only users for whom `counts` is true are included.
+    /// Returns the permissions that the configuration `after` takes away. Only users for whom
+    /// `counts` is true are included.
     pub(super) fn between(
         before: &IkeConfig,
         after: &SharedConfig,
@@ -103,7 +104,7 @@ pub(super) struct Rules<'a> {
 
 impl Rules<'_> {
     /// Returns the verdict on a recorded IKE SA. The log says whether a local user's login was
-    /// withdrawn, and `judge` decides everything else. It is told whether the selectors of the
+    /// withdrawn, and `judge` decides everything else. It is passed whether the selectors of the
     /// connection have just changed.
     pub(super) fn verdict(
         &self,

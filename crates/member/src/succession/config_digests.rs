@@ -40,7 +40,7 @@ enum Section {
 }
 
 impl Section {
-    /// The sections that the operator writes, with the most serious mismatch first.
+    /// The configuration sections that the operator writes, with the most serious mismatch first.
     const WRITTEN: [Self; 7] = [
         Self::Addresses,
         Self::Connections,
@@ -70,7 +70,7 @@ impl Section {
         }
     }
 
-    /// Returns the noun for an entry of a list section.
+    /// Returns the noun for an entry of a configuration list, such as a connection or a target.
     const fn entry(self) -> &'static str {
         match self {
             Self::Targets => "target",
@@ -79,18 +79,18 @@ impl Section {
     }
 }
 
-/// The digest of each section, by section number.
+/// The digest of each configuration section, by section number.
 pub(crate) type Digests = BTreeMap<u32, u64>;
 
-/// The digest of each list entry, by name.
+/// The digest of each configured connection or target, by name.
 pub(crate) type Entries = BTreeMap<String, u64>;
 
 /// The digests of one member's configuration.
 #[derive(Debug, Clone, Default)]
 struct ConfigDigests {
     sections: Digests,
-    /// The entries of the list sections, keyed by the list's digest because each list is sent
-    /// separately.
+    /// The digests of the entries in the configuration's lists, keyed by the list's digest because
+    /// each list is sent separately.
     lists: BTreeMap<u64, Entries>,
 }
 
@@ -99,7 +99,7 @@ struct ConfigDigests {
 pub(crate) struct ConfigComparison {
     own: ConfigDigests,
     others: BTreeMap<MemberId, ConfigDigests>,
-    /// The time at which each member was last sent this member's list entries.
+    /// The time at which each member was last sent this member's connection and target digests.
     told: BTreeMap<MemberId, Nanos>,
 }
 
@@ -132,13 +132,13 @@ impl ConfigComparison {
         lacking.map(|all| all.concat())
     }
 
-    /// Returns the digest of each of this member's sections.
+    /// Returns the digest of each of this member's configuration sections.
     pub(crate) fn digests(&self) -> Digests {
         self.own.sections.clone()
     }
 
-    /// Records another member's digests. Returns the lists to send to that member because its lists
-    /// differ.
+    /// Records another member's configuration digests. Returns the lists to send to that member
+    /// because its lists differ.
     pub(crate) fn heard(
         &mut self,
         now: Nanos,
@@ -159,8 +159,8 @@ impl ConfigComparison {
         lists.into_iter().map(|(digest, entries)| (digest, entries.clone())).collect()
     }
 
-    /// Records the entries of another member's list. They may arrive before or after the list's
-    /// digest.
+    /// Records the entries of a list in another member's configuration. They may arrive before or
+    /// after the list's digest.
     pub(crate) fn heard_entries(&mut self, from: MemberId, digest: u64, entries: Entries) {
         let other = self.others.entry(from).or_default();
         if other.lists.len() >= limits::LISTS_KEPT {
@@ -266,7 +266,7 @@ impl ConfigDigests {
         Self { sections, lists }
     }
 
-    /// Returns the digest and entries of a list section, if known.
+    /// Returns the digest and entries of a list in the configuration, if known.
     fn list(&self, section: u32) -> Option<(u64, &Entries)> {
         let digest = *self.sections.get(&section)?;
         Some((digest, self.lists.get(&digest)?))

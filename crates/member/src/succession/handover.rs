@@ -81,25 +81,25 @@ pub(crate) struct Handover {
     to: MemberId,
     operator: Option<u64>,
     began: Nanos,
-    /// The time at which the workers were told to stop.
+    /// The time at which the workers were ordered to stop processing ESP for the switchover.
     suspended: Option<Nanos>,
-    /// The time at which the successor's ownership was applied.
+    /// The time at which the Raft log entry that makes the successor the owner was applied.
     moved: Option<Nanos>,
     phase: Phase,
-    /// The deadline of the current phase.
+    /// The deadline of the switchover's current phase.
     until: Nanos,
     /// The IKE frames that arrived after the switchover began and before the workers stopped.
     punted: VecDeque<(Side, Box<[u8]>)>,
 }
 
 impl Handover {
-    /// Returns the deadline of the current phase.
+    /// Returns the deadline of the switchover's current phase.
     pub(crate) fn due(&self) -> Nanos {
         self.until
     }
 
-    /// Returns whether the sequence numbers are settled or about to be. No more grants are
-    /// requested then.
+    /// Returns whether the SAs' final sequence numbers for the switchover are recorded or about to
+    /// be. No more grants are requested then.
     pub(crate) fn is_settling(&self) -> bool {
         !matches!(self.phase, Phase::Draining | Phase::Raising { .. } | Phase::Offered)
     }
@@ -144,8 +144,9 @@ impl Succession {
         true
     }
 
-    /// Delays the offer until the raised horizons are committed. A worker that stops must drop the
-    /// packets that still wait for a horizon, because they are already decrypted.
+    /// Delays the switchover offer until the raised inbound sequence number limits (horizons) are
+    /// committed. A worker that stops must drop the packets that still wait for a horizon, because
+    /// they are already decrypted.
     fn raise_then_offer(&mut self, cx: &mut Context, sas: &Sas, now: Nanos) {
         match (move_horizons_ahead(cx, sas, now), &mut self.handover) {
             (Some(ProposalId { index, .. }), Some(handover)) => {
@@ -162,7 +163,7 @@ impl Succession {
         out.send(to, &MemberMessage::Offer { number });
     }
 
-    /// Handles the successor's acceptance or refusal of the offer.
+    /// Handles the successor's acceptance or refusal of the offer to take over.
     pub(super) fn on_answer(
         &mut self,
         cx: &mut Context,
@@ -275,7 +276,8 @@ impl Succession {
         }
     }
 
-    /// Returns whether part of the settlement still has to be proposed.
+    /// Returns whether some of the SAs' final sequence numbers for a switchover still have to be
+    /// proposed to the Raft log.
     pub(crate) fn has_unproposed_settlement(&self) -> bool {
         let phase = self.handover.as_ref().map(|handover| &handover.phase);
         matches!(phase, Some(Phase::Settling { last: None, .. }))
@@ -303,7 +305,7 @@ impl Succession {
         let to = handover.to;
         match cx.replica.transfer_to(now, to) {
             // Frames that arrive here after the successor has taken over are relayed to it, even by
-            // workers that were not told to stop.
+            // workers that were not ordered to stop.
             Ok(()) => self.relaying_since = self.relaying_since.or(Some(now)),
             // The sequence numbers are settled, so this ownership must not continue.
             Err(error) if settling => return Err(Abort::Reclaim(error.to_string())),
@@ -312,7 +314,7 @@ impl Succession {
         Ok(())
     }
 
-    /// Handles the expiry of the current phase's deadline.
+    /// Handles the expiry of the deadline of the switchover's current phase.
     fn on_phase_timeout(&mut self, cx: &mut Context, sas: &Sas, now: Nanos) -> Result<(), Abort> {
         let Some(handover) = &mut self.handover else { return Ok(()) };
         match &handover.phase {
@@ -503,7 +505,7 @@ impl Member {
     /// Advances the switchover to its next phase when possible, and handles timeouts.
     pub(crate) fn advance_handover(&mut self, now: Nanos) {
         match self.succession.handover.as_ref().map(|handover| &handover.phase) {
-            // Workers that are still loading SAs will be told to serve afterwards. That must not
+            // Workers that are still loading SAs will be ordered to serve afterwards. That must not
             // happen after they have stopped and reported their sequence numbers.
             Some(Phase::Draining)
                 if self.exchanges.are_done()
@@ -559,7 +561,8 @@ fn election_wait_ms(cx: &Context) -> u64 {
     timing.tick_ms.saturating_mul(timing.election_ticks).saturating_mul(2)
 }
 
-/// Returns whether no member is known to run a release that cannot read settlement entries.
+/// Returns whether no member is known to run a release that cannot read the log entries with a
+/// switchover's final sequence numbers.
 fn all_can_read_a_settlement(cx: &Context) -> bool {
     let members = cx.replica.configuration().members();
     let levels = members.into_iter().filter_map(|id| cx.replica.advertised_version(id));

@@ -38,8 +38,8 @@ use reach::Reach;
 use report::HealthReport;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The state of the resources that only the I/O shell can observe. The I/O shell reports all of
-/// them whenever one changes.
+/// The state of the local resources, such as NIC queues, the disk and the BGP session. The daemon
+/// reports all of them whenever one changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Resources {
     /// For outside and inside, whether a NIC queue passes no frames.
@@ -54,18 +54,18 @@ pub struct Resources {
     pub idle_disk_stalled: bool,
 }
 
-/// A leader's observations of the replication.
+/// A leader's observations of its lease and of Raft replication, for judging its own health.
 #[derive(Debug, Clone, Default)]
 struct Leading {
     commits: Lag,
     followers: BTreeMap<MemberId, Lag>,
-    /// The time up to which the lease has been accounted for.
+    /// The time up to which this leader's time without a lease has been added up.
     accounted_until: Option<Nanos>,
     /// The time that this leader has spent without its lease since the last health review.
     lapsed_ns: u64,
-    /// How often the lease ran out since the last review.
+    /// How often this leader's lease ran out since the last health review.
     expiries: u32,
-    /// The lease was valid when it was last accounted for.
+    /// Whether this leader's lease was valid when its health monitoring last checked it.
     had_lease: bool,
     /// A score of lease instability. It rises with each health review in which the lease had gaps,
     /// and falls with each review in which it had none.
@@ -90,7 +90,7 @@ pub(crate) struct Health {
     /// The fault for which this member stepped down as the leader, and the number of reviews for
     /// which it stays reported.
     stepped_down: Option<(Fault, u32)>,
-    /// The present faults, and when each was found.
+    /// This member's present health faults, and when each was found.
     found: BTreeMap<Fault, Nanos>,
     faults: Faults,
     next_review: Nanos,
@@ -144,8 +144,8 @@ impl Health {
         self.reach_mut(side).note_overload(now);
     }
 
-    /// Records the scopes in which another member has seen this member's probes answered, possibly
-    /// before this process started.
+    /// Records the groups of paths on which another member has seen this member's health probes
+    /// answered, possibly before this process started.
     pub(super) fn note_worked_before(&mut self, scopes: [[bool; 3]; 2]) {
         self.reach
             .iter_mut()
@@ -158,7 +158,7 @@ impl Health {
         self.up.get(side.index()).copied().unwrap_or(false)
     }
 
-    /// Returns whether a lost probe would tell anything that is not known already.
+    /// Returns whether a lost health probe would show anything that is not known already.
     fn can_probe(&self, side: Side) -> bool {
         self.is_up(side) && self.stalled.is_empty()
     }
@@ -179,12 +179,14 @@ impl Health {
         self.reach.iter().any(Reach::is_in_doubt)
     }
 
-    /// Returns whether anything has answered a probe on a side since this process started.
+    /// Returns whether anything has answered a health probe on the given network since this process
+    /// started.
     pub(super) fn is_verified(&self, side: Side) -> bool {
         self.reach(side).is_verified()
     }
 
-    /// Returns whether there are hosts to ask on a side and none has ever answered a probe.
+    /// Returns whether there are hosts to probe on the given network and none has ever answered a
+    /// health probe.
     pub(super) fn hosts_never_answered(&self, side: Side) -> bool {
         self.reach(side).hosts_never_answered()
     }
@@ -211,7 +213,7 @@ impl Health {
         self.resources.checks_impossible
     }
 
-    /// Returns when a present fault was found.
+    /// Returns when this member detected a health fault that it still has.
     pub(super) fn found(&self, fault: Fault) -> Option<Nanos> {
         self.found.get(&fault).copied()
     }
@@ -265,7 +267,8 @@ impl Health {
         self.stalled.iter().copied()
     }
 
-    /// Returns when [`Succession::review_health`] has something to do.
+    /// Returns when [`Succession::review_health`] next has to send health probes or check for
+    /// faults.
     pub(super) fn due(&self) -> Nanos {
         self.extra_probes_due().map_or(self.next_review, |probes| probes.min(self.next_review))
     }

@@ -27,7 +27,7 @@ pub(crate) struct RoundTrips {
 }
 
 impl RoundTrips {
-    /// Records the reply to a message that was sent at `sent`.
+    /// Records a round-trip time from the reply to a message that was sent at `sent`.
     pub(crate) fn add(&mut self, now: Nanos, sent: Nanos) {
         if self.newest_ns.len() >= limits::ROUND_TRIPS_KEPT {
             self.newest_ns.pop_front();
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_trip_time_ignores_outliers_and_expires() {
+    fn round_trip_time_between_members_ignores_outliers_and_expires() {
         let mut trips = RoundTrips::default();
         let at = Nanos::from_ms;
         assert_eq!(trips.usual_ns(at(0)), None);

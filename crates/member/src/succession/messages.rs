@@ -37,7 +37,8 @@ const FIRST_BYTE: u8 = b'H';
 /// The maximum message size, which fits a configuration request as large as a log entry.
 const BYTES_MAX: usize = holdfast_cluster::limits::COMMAND_BYTES_MAX + 4_096;
 
-/// The longest reason shown to an operator.
+/// The maximum length in bytes of a refusal reason in a message between members, which is shown to
+/// an operator.
 const REASON_BYTES_MAX: usize = 256;
 
 /// A message from one member to another.
@@ -70,42 +71,42 @@ pub(crate) enum MemberMessage {
     },
     /// The entries of a list in the sender's configuration, for a member whose list differs.
     Entries {
-        /// The digest of the list.
+        /// The digest of the list of connections or targets in the sender's configuration.
         digest: u64,
-        /// The name and digest of each entry.
+        /// The name and digest of each connection or target in the sender's configuration list.
         entries: Entries,
     },
     /// The MAC addresses of the owner's neighbours.
     Neighbours(Vec<Neighbour>),
-    /// A request for one part of the owner's flow placement list.
+    /// A request for one part of the owner's list of flow-to-target assignments.
     AskPlacements(ListRequest),
-    /// One part of the owner's flow placement list.
+    /// One part of the owner's list of flow-to-target assignments.
     Placements(Part),
     /// An operator's configuration request, forwarded to the owner.
     SettingsOrder {
-        /// The sender's request number.
+        /// The number that the sending member gave to the forwarded configuration request.
         number: u64,
-        /// The request, encoded as a log command. Contains secret keys.
+        /// The configuration request, encoded as a log command. Contains secret keys.
         order: SecretBytes,
     },
     /// One part of a configuration request that is too large for one message. As a separate type,
     /// it makes an older release ignore the whole request instead of applying part of it.
     SettingsPart {
-        /// The sender's request number.
+        /// The number that the sending member gave to the forwarded configuration request.
         number: u64,
-        /// The index of the part, from 0.
+        /// The index of this part of a large configuration request, from 0.
         place: u32,
-        /// Some of the edits, encoded as a log command that says whether it is the last part.
-        /// Contains secret keys.
+        /// Some of the configuration edits, encoded as a log command that says whether it is the
+        /// last part. Contains secret keys.
         part: SecretBytes,
     },
     /// The result of a forwarded configuration request.
     SettingsAnswer {
-        /// The request number.
+        /// The number of the forwarded configuration request that this message answers.
         number: u64,
-        /// The resulting revision; 0 for none.
+        /// The configuration revision that the request produced; 0 for none.
         operation: u64,
-        /// A description of the change, or the reason for the refusal.
+        /// A description of the configuration change, or the reason for the refusal.
         text: String,
         /// The suggested remedy, if the request was refused.
         next_action: Option<String>,
@@ -117,7 +118,7 @@ pub(crate) enum MemberMessage {
 pub(crate) struct Neighbour {
     /// The network, outside or inside, that the address is on.
     pub(crate) side: Side,
-    /// The IP address.
+    /// The IP address of a neighbour in the owner's cache.
     pub(crate) address: IpAddr,
     /// The MAC address; `None` if the neighbour does not answer.
     pub(crate) mac: Option<MacAddr>,
@@ -133,9 +134,9 @@ pub(crate) struct StatusExtension {
     /// For outside and inside, whether the sender receives nothing on that network. Only earlier
     /// releases act on this.
     pub(crate) deaf: [bool; 2],
-    /// The results of the sender's probes; `None` from a release that sends none.
+    /// The results of the sender's health probes; `None` from a release that sends none.
     pub(crate) health: Option<Box<HealthReport>>,
-    /// The ID of the sender's flow placement list; 0 for none.
+    /// The ID of the sender's list of flow-to-target assignments; 0 for none.
     pub(crate) placements: u64,
     /// The sender's verdict on the proposed configuration.
     pub(crate) verdict: Verdict,
@@ -205,13 +206,14 @@ impl Fitness {
         runs && self.warm && self.faults.allow_service()
     }
 
-    /// Returns whether one of the member's probes has been answered on a side.
+    /// Returns whether one of the member's health probes has been answered on the given network.
     #[must_use]
     pub fn is_verified(&self, side: Side) -> bool {
         self.verified.get(side.index()).copied().unwrap_or(false)
     }
 
-    /// Returns whether this member is verified on every side on which `other` is.
+    /// Returns whether this member's health probes have been answered on every network on which
+    /// those of `other` have.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         Side::ALL.into_iter().all(|side| self.is_verified(side) || !other.is_verified(side))
     }
@@ -256,7 +258,8 @@ impl MemberMessage {
         }
     }
 
-    /// Returns whether `bytes` are for [`Self::decode`] rather than for the replica.
+    /// Returns whether `bytes` are a member message for [`Self::decode`] rather than a message for
+    /// the Raft replica.
     pub(crate) fn recognises(bytes: &[u8]) -> bool {
         bytes.first() == Some(&FIRST_BYTE)
     }
@@ -619,7 +622,7 @@ struct NeighbourWire {
     station: Vec<u8>,
 }
 
-/// The digest of a whole section, or of a named list entry.
+/// The digest of a whole configuration section, or of a named list entry.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct DigestWire {
     #[prost(uint32, tag = "1")]
@@ -696,7 +699,7 @@ mod tests {
     }
 
     #[test]
-    fn fitness_display_lists_the_reasons_for_being_unfit() {
+    fn member_health_text_lists_the_reasons_for_being_unhealthy() {
         assert_eq!(FIT.to_string(), "fit");
         let unfit = Fitness { inside_up: false, stalled_workers: 2, ..FIT };
         assert_eq!(unfit.to_string(), "inside port down, worker stalled");

@@ -35,15 +35,16 @@ pub(crate) struct OtherMembers {
     reported_round_trips: BTreeMap<MemberId, BTreeMap<MemberId, u64>>,
     /// Each member's latest health report, with its times converted to this member's clock.
     reports: BTreeMap<MemberId, HealthReport>,
-    /// The scopes in which each member has ever reported an answer, outside and inside.
+    /// The groups of health probe paths on which each member has ever reported an answer, outside
+    /// and inside.
     worked: BTreeMap<MemberId, [[bool; 3]; 2]>,
     /// The time at which each member last reported each fault.
     faults_seen: BTreeMap<(MemberId, Fault), Nanos>,
     /// When each member last began to report each fault.
     faults_began: BTreeMap<(MemberId, Fault), Nanos>,
-    /// The number of Child SAs that each member has yet to prepare.
+    /// The number of Child SAs that each member has yet to prepare for a failover.
     unready_sas: BTreeMap<MemberId, u64>,
-    /// The members whose status messages ask for an echo.
+    /// The members whose status messages ask for an echo, which measures the round-trip time.
     echoing: BTreeSet<MemberId>,
 }
 
@@ -72,7 +73,7 @@ impl OtherMembers {
         Some(fellow.bulletin.fitness)
     }
 
-    /// Returns the fitness of each member that was heard recently.
+    /// Returns the reported health of each member that was heard recently.
     pub(crate) fn all_fitness(&self, now: Nanos) -> impl Iterator<Item = (MemberId, Fitness)> {
         self.known.keys().filter_map(move |id| Some((*id, self.fitness(now, *id)?)))
     }
@@ -87,13 +88,13 @@ impl OtherMembers {
         self.faults_began.get(&(member, fault)).copied()
     }
 
-    /// Returns whether `status message` is the first from this member since it started.
+    /// Returns whether a status message is the first from its sender since that member started.
     pub(crate) fn is_new(&self, member: MemberId, bulletin: &StatusMessage) -> bool {
         let known = self.known.get(&member).map(|fellow| fellow.bulletin.incarnation);
         known != Some(bulletin.incarnation)
     }
 
-    /// Returns whether the member that is being heard now had gone silent.
+    /// Returns whether the member whose status message has just arrived had gone silent.
     pub(crate) fn is_back(&self, now: Nanos, member: MemberId) -> bool {
         self.known.get(&member).is_some_and(|fellow| fellow.is_silent(now))
     }
@@ -153,17 +154,18 @@ impl OtherMembers {
         reports.filter(move |(id, _)| self.fitness(now, *id).is_some())
     }
 
-    /// Returns the probe answers that each of the other members reports for a side.
+    /// Returns the answered health probes that each of the other members reports for the given
+    /// network.
     pub(crate) fn answers(&self, now: Nanos, side: Side) -> Vec<Answers> {
         self.reports(now).filter_map(|(_, it)| it.answers.get(side.index()).copied()).collect()
     }
 
-    /// Returns the scopes in which each member has ever reported an answer.
+    /// Returns the groups of health probe paths on which each member has ever reported an answer.
     pub(crate) const fn worked(&self) -> &BTreeMap<MemberId, [[bool; 3]; 2]> {
         &self.worked
     }
 
-    /// Returns whether any of the others asks for faster probes.
+    /// Returns whether any other member suspects a network fault and asks for faster health probes.
     pub(crate) fn any_in_doubt(&self, now: Nanos) -> bool {
         self.reports(now).any(|(_, report)| report.is_in_doubt)
     }
@@ -234,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn healthy_time_restarts_after_an_unhealthy_report_or_a_reboot() {
+    fn time_that_a_member_has_been_healthy_resets_after_an_unhealthy_report_or_a_reboot() {
         let mut others = OtherMembers::default();
         let (id, at) = (MemberId(2), Nanos::from_ms);
         assert!(others.heard(at(100), id, bulletin(1, true)));

@@ -19,9 +19,9 @@ use holdfast_packet::{Nanos, Side};
 /// The readiness of the standbys to take over.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Successors {
-    /// The number of ready standbys.
+    /// The number of standbys that are ready to take over.
     pub(crate) ready: usize,
-    /// The remaining standbys, each with the reason why it is not ready.
+    /// The standbys that could not take over, each with the reason why it is not ready.
     pub(crate) missing: Vec<String>,
 }
 

@@ -30,11 +30,11 @@ use std::net::{IpAddr, Ipv4Addr};
 /// encrypted connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnerAnnouncement {
-    /// The owner with its epoch.
+    /// The cluster's owner that is announced to the target, with its epoch.
     pub owner: Owner,
     /// The primary common address.
     pub common: Ipv4Addr,
-    /// All service addresses.
+    /// All service addresses on which the target receives load-balanced traffic.
     pub services: Vec<IpAddr>,
     /// The cluster's floating address on the inside network, through which targets send replies.
     pub inside: Ipv4Addr,
@@ -68,7 +68,7 @@ pub enum TargetEvent {
     Report(TargetReport),
     /// The result of this member's own health check of the target.
     Checked {
-        /// Whether the check passed.
+        /// Whether the target passed this member's health check.
         serves: bool,
     },
 }
@@ -78,15 +78,17 @@ pub enum TargetEvent {
 pub struct TargetReport {
     /// Whether all services on the target accept connections.
     pub healthy: bool,
-    /// The load in percent; 100 is fully loaded.
+    /// The target's self-reported load in percent; 100 is fully loaded.
     pub load_percent: u32,
-    /// The number of established connections.
+    /// The number of established connections that the target reports.
     pub connections: u64,
-    /// The number of marked packets rejected as forged, stale or from an unknown epoch.
+    /// The number of GUE-encapsulated packets that the target rejected as forged, stale or from an
+    /// unknown epoch.
     pub marks_refused: u64,
-    /// The number of packets dropped because they should have been marked.
+    /// The number of packets that the target dropped because they were not GUE-encapsulated and
+    /// authenticated.
     pub clear_dropped: u64,
-    /// The number of announcements refused because the target knew a later epoch.
+    /// The number of owner announcements that the target refused because it knew a later epoch.
     pub notices_refused: u64,
 }
 
@@ -99,19 +101,19 @@ pub enum NoticeState {
     Standby,
     /// The target has not acknowledged the announcement yet.
     Pending {
-        /// The number of times that the announcement was sent.
+        /// The number of times that the owner announcement was sent to the target.
         attempts: u32,
-        /// The time spent waiting for the acknowledgement.
+        /// The time spent waiting for the target to acknowledge the owner announcement.
         waiting_ms: u64,
     },
     /// The target has accepted this owner.
     Acknowledged {
-        /// The acknowledged epoch.
+        /// The ownership epoch that the target acknowledged.
         epoch: Epoch,
     },
     /// The target knows of a newer owner.
     Refused {
-        /// The newer owner's epoch.
+        /// The epoch of the newer owner that the target knows of.
         known: Epoch,
     },
 }
@@ -139,7 +141,7 @@ struct Entry {
     notice: Notice,
     refused: u64,
     report: Option<(Nanos, TargetReport)>,
-    /// The result of this member's health check, if there is one.
+    /// The result of this member's health check of the target, if there is one.
     serves: Option<bool>,
     /// The target's eligibility and weight as last passed to the workers' tables.
     standing: Standing,
@@ -187,11 +189,11 @@ pub(crate) struct TargetStatus {
     /// Whether the announcement has timed out, for a target that is connected or uses marked
     /// delivery.
     pub(crate) overdue: bool,
-    /// The result of this member's health check, if there is one.
+    /// The result of this member's health check of the target, if there is one.
     pub(crate) serves: Option<bool>,
 }
 
-/// The announcement state of all targets.
+/// The state of the owner's announcements to all targets.
 #[derive(Debug)]
 pub(crate) struct Announcements {
     epoch: Option<Epoch>,
@@ -199,7 +201,7 @@ pub(crate) struct Announcements {
 }
 
 impl Announcements {
-    /// Creates the state with no target connected.
+    /// Creates the state of the owner announcements, with no target connected.
     pub(crate) fn new(targets: &[TargetConfig]) -> Self {
         let entries = targets.iter().map(|target| (target.id, Entry::new(target))).collect();
         Self { epoch: None, entries }
@@ -222,7 +224,7 @@ impl Announcements {
         }
     }
 
-    /// Starts announcing `epoch` to all targets.
+    /// Starts announcing the owner of `epoch` to all targets.
     pub(crate) fn begin(&mut self, now: Nanos, epoch: Epoch) {
         self.epoch = Some(epoch);
         for entry in self.entries.values_mut() {
@@ -230,7 +232,7 @@ impl Announcements {
         }
     }
 
-    /// Drops all announcements when this member loses ownership.
+    /// Drops all owner announcements to targets when this member loses ownership.
     pub(crate) fn end(&mut self) {
         self.epoch = None;
         for entry in self.entries.values_mut() {
@@ -311,7 +313,7 @@ impl Announcements {
         moments.flatten().min()
     }
 
-    /// Drops expired reports, and returns the targets whose standing changed.
+    /// Drops expired target reports, and returns the targets whose eligibility or weight changed.
     pub(crate) fn review(&mut self, now: Nanos) -> Vec<Change> {
         let mut changes = Vec::new();
         for (target, entry) in &mut self.entries {
@@ -428,24 +430,25 @@ pub(crate) fn mark_key(secret: &SecretBytes, epoch: Epoch, target: TargetId) -> 
     MarkKey::new(key.as_bytes())
 }
 
-/// This member's candidate for the cluster's marking secret, which it proposes if it is the first
-/// owner.
+/// This member's candidate for the secret that authenticates GUE packets to targets, which it
+/// proposes if it is the first owner.
 #[derive(Debug)]
 pub(crate) struct MarkSecret {
     drawn: SecretBytes,
-    /// The earliest time of the next proposal.
+    /// The earliest time for proposing the secret that authenticates GUE packets.
     next: Nanos,
 }
 
 impl MarkSecret {
-    /// Derives the candidate from the startup seed, with a label that nothing else uses.
+    /// Derives this member's candidate for the GUE authentication secret from the startup seed,
+    /// with a label that nothing else uses.
     pub(crate) fn draw(seed: &[u8; 32]) -> Self {
         let drawn = PrfAlgorithm::HmacSha256.prf(seed, &[b"holdfast mark secret"]);
         Self { drawn, next: Nanos::ZERO }
     }
 
-    /// Allows an immediate proposal, because a proposal from an earlier ownership may have been
-    /// lost.
+    /// Allows an immediate proposal of the GUE authentication secret, because a proposal from an
+    /// earlier ownership may have been lost.
     pub(crate) fn forget_proposal(&mut self) {
         self.next = Nanos::ZERO;
     }
@@ -479,7 +482,7 @@ impl Targets {
         self.review(cx, tables, now);
     }
 
-    /// Sends the announcements that are due, and applies timeouts.
+    /// Sends the owner announcements that are due to the targets, and applies timeouts.
     pub(crate) fn announce_owner(
         &mut self,
         cx: &mut Context,
@@ -512,8 +515,8 @@ impl Targets {
         }
     }
 
-    /// Repeats the announcements once the marking secret is set, because the earlier ones carried
-    /// no key.
+    /// Repeats the owner announcements once the GUE authentication secret is set, because the
+    /// earlier ones carried no key.
     pub(crate) fn on_mark_secret(&mut self, cx: &Context, tables: &mut TablesKeeper, now: Nanos) {
         tables.mark_changed();
         if let Some(owner) = cx.ownership.owner() {

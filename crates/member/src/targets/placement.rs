@@ -40,15 +40,17 @@ use std::sync::Arc;
 /// The bit that distinguishes a scan's worker queries from operators' queries, whose IDs are small.
 const SCAN_BIT: u64 = 1 << 63;
 
-/// Returns whether a query to a worker belongs to a scan, and not to an operator's request.
+/// Returns whether a query to a worker belongs to a scan of the flow tables, and not to an
+/// operator's request.
 pub(crate) const fn is_scan_query(query: u64) -> bool {
     query & SCAN_BIT != 0
 }
 
-/// A flow placement list, as exchanged between members.
+/// A list of the flows whose targets differ from the Maglev table, as exchanged between members.
 #[derive(Debug, Clone)]
 struct List {
-    /// The list's ID, unique across all owners; 0 before the first list.
+    /// The ID of the list of flow-to-target assignments, unique across all owners; 0 before the
+    /// first list.
     number: u64,
     /// The ID and weight of each target in the list's Maglev table.
     weights: Vec<(u64, u32)>,
@@ -58,23 +60,23 @@ struct List {
 /// A scan of all workers' flow tables.
 #[derive(Debug)]
 struct Scan {
-    /// The ID of this scan's worker queries.
+    /// The ID of the queries that this flow table scan sends to the workers.
     query: u64,
-    /// The worker that is being queried.
+    /// The worker whose flow table is being scanned.
     worker: u32,
-    /// The deadline for the worker's answer.
+    /// The deadline for the worker's answer to a flow table scan.
     until: Nanos,
     elsewhere: Vec<(Flow, u64)>,
     /// Closed and half-open connections and single datagrams, which are listed only if room is
     /// left.
     short_lived: Vec<(Flow, u64)>,
-    /// The number of flows that did not fit into the list.
+    /// The number of flows that did not fit into the replicated list of flow-to-target assignments.
     left_out: u64,
     /// The flows inherited from an earlier owner that no worker has seen yet.
     unseen: BTreeMap<Flow, u64>,
 }
 
-/// A list that is being fetched from the owner.
+/// A list of flow-to-target assignments that a standby is fetching from the owner.
 #[derive(Debug)]
 struct Fetch {
     number: u64,
@@ -85,22 +87,24 @@ struct Fetch {
     elsewhere: Vec<(Flow, u64)>,
 }
 
-/// This member's flow placement list, and any scan or fetch in progress.
+/// This member's list of the flows whose targets differ from the Maglev table (placements), and any
+/// scan or fetch in progress.
 #[derive(Debug)]
 pub(crate) struct Placements {
     list: List,
     /// The Maglev table at the last scan, or at the time when this member became the owner.
     table: Arc<Table>,
-    /// The version of the retention rules' outcome at the last scan.
+    /// The version of the set of targets that flows must leave, at the last scan of the flow
+    /// tables.
     retention: u64,
     scan: Option<Scan>,
-    /// The time of the next scan.
+    /// The time of the next scan of the workers' flow tables.
     next_scan: Nanos,
-    /// The earliest time of the first scan.
+    /// The earliest time of the first scan of the workers' flow tables after a failover.
     first_scan: Nanos,
     /// The time after which inherited flows that no worker has seen count as ended.
     unseen_until: Nanos,
-    /// The number of scans so far.
+    /// The number of flow table scans so far.
     scans: u32,
     fetch: Option<Fetch>,
 }
@@ -124,7 +128,7 @@ impl Default for Placements {
 }
 
 impl Placements {
-    /// Returns the ID of this member's list; 0 for none.
+    /// Returns the ID of this member's list of flow-to-target assignments; 0 for none.
     pub(crate) const fn number(&self) -> u64 {
         self.list.number
     }
@@ -144,7 +148,8 @@ impl Placements {
         self.scan.as_ref().map_or(self.next_scan, |scan| scan.until)
     }
 
-    /// Returns the requested part, unless the list has been replaced.
+    /// Returns the requested part of the list of flow-to-target assignments, unless the list has
+    /// been replaced.
     fn part(&self, request: &ListRequest) -> Option<Part> {
         let List { number, weights, placement } = &self.list;
         let mut parts = placement.exceptions().chunks(limits::PLACEMENTS_PER_PART);
@@ -314,8 +319,8 @@ impl Targets {
         }
     }
 
-    /// Starts or continues fetching the owner's list if this member does not have the list
-    /// `number`.
+    /// Starts or continues fetching the owner's list of flow-to-target assignments if this member
+    /// does not have the list `number`.
     pub(crate) fn on_list_number(
         &mut self,
         cx: &mut Context,
@@ -344,7 +349,7 @@ impl Targets {
         cx.out.send(owner, &MemberMessage::AskPlacements(request));
     }
 
-    /// Answers another member's request for a part of the list.
+    /// Answers another member's request for a part of the list of flow-to-target assignments.
     pub(crate) fn on_ask_placements(
         &self,
         cx: &mut Context,
@@ -356,7 +361,7 @@ impl Targets {
         }
     }
 
-    /// Handles a received part of the owner's list.
+    /// Handles a received part of the owner's list of flow-to-target assignments.
     pub(crate) fn on_placements(
         &mut self,
         cx: &mut Context,

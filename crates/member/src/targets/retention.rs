@@ -20,7 +20,7 @@ use holdfast_datapath::Keeps;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
-/// The present state of one target.
+/// The health and drain state of one target, which decide whether its flows stay on it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Condition<'a> {
     pub(crate) target: &'a TargetConfig,
@@ -44,15 +44,15 @@ impl Condition<'_> {
     }
 }
 
-/// The grace periods that run for one target.
+/// The grace periods that run for one unresponsive or unhealthy target before its flows are moved.
 #[derive(Debug, Clone, Copy, Default)]
 struct Grace {
     silent_until: Option<Nanos>,
     unhealthy_until: Option<Nanos>,
 }
 
-/// The outcome of the last review. Standbys review too, so that a successor knows how long a
-/// service has been down.
+/// The outcome of the last review of which targets keep their flows. Standbys review too, so that a
+/// successor knows how long a service has been down.
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
     grace: BTreeMap<TargetId, Grace>,
@@ -60,7 +60,7 @@ pub(crate) struct Retention {
     vacated: BTreeMap<TargetId, VacateCause>,
     /// A counter that increases whenever the set of targets that flows must leave changes.
     version: u64,
-    /// Whether any target served at the last review.
+    /// Whether any target was healthy and eligible for new flows at the last review.
     any_served: bool,
     fails_open: bool,
     due: Option<Nanos>,
@@ -74,8 +74,8 @@ impl Retention {
         self.grace.values_mut().for_each(|grace| grace.silent_until = None);
     }
 
-    /// Applies the rules to all targets. No grace period that begins now ends before
-    /// `trusted_until`.
+    /// Applies to all targets the rules for when flows must leave. No grace period that begins now
+    /// ends before `trusted_until`.
     pub(crate) fn review(
         &mut self,
         now: Nanos,
@@ -151,7 +151,8 @@ impl Retention {
         self.due
     }
 
-    /// Returns the events of the reviews since the last call.
+    /// Returns the log events about flows leaving targets and about failing open since the last
+    /// call.
     pub(crate) fn take_events(&mut self) -> Vec<MemberEvent> {
         std::mem::take(&mut self.events)
     }

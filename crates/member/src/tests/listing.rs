@@ -79,7 +79,7 @@ fn store_list_shows_stable_records_once_although_others_change_between_pages() {
 }
 
 #[test]
-fn store_list_limit_applies_across_pages() {
+fn limit_on_listed_sa_records_applies_across_pages() {
     let mut member = member_of(0..SAS);
     let limit = limits::SA_LIST_MAX as u64 + 5;
     let request = |query| OperatorRequest::Api(RequestKind::StoreList(query));

@@ -59,7 +59,7 @@ fn standby_prepares_every_sa_before_owning_and_again_after_losing_ownership() {
 }
 
 #[test]
-fn a_takeover_installs_every_sa_once_and_in_slices() {
+fn failover_installs_every_sa_once_and_in_batches() {
     let mut now = Nanos::from_secs(1);
     let mut member = Member::new(config(), full_disk(), [3; 32], now).unwrap();
     let (mut installed, mut calls) = (Vec::new(), 0);
@@ -215,7 +215,7 @@ fn an_sa_that_a_packet_waits_for_is_loaded_at_once() {
 }
 
 #[test]
-fn worker_that_holds_a_frame_for_an_unknown_sa_gets_no_such_sa() {
+fn worker_that_holds_a_frame_for_an_unknown_spi_is_notified_that_no_sa_exists() {
     let mut now = Nanos::from_secs(1);
     let mut member = new_owner(&mut now);
     let nothing = child(SAS).inbound_spi;
@@ -293,7 +293,7 @@ fn losing_ownership_while_loading_makes_workers_stop_holding_frames() {
     assert!(!commands.iter().any(|command| matches!(command, WorkerCommand::Serve)));
 }
 
-/// The current and peak size of the log after its last checkpoint.
+/// The current and peak size of the Raft log after its last checkpoint.
 #[derive(Default)]
 struct LogSize {
     entries: usize,
@@ -435,11 +435,12 @@ fn unreadable_ike_sa_records_are_held_with_a_reason_and_later_deleted() {
     );
 }
 
-/// The adoption entries that a single member has proposed.
+/// The Raft log entries that a single member has proposed to adopt an earlier owner's SA records.
 struct Proposed {
-    /// The time and the number of records of each adoption entry.
+    /// The time and the number of SA records of each log entry that adopts records.
     carried: Vec<(Nanos, usize)>,
-    /// The number of adoption entries since the last grant request.
+    /// The number of log entries that have adopted SA records since the last request for sequence
+    /// numbers.
     since: usize,
 }
 
@@ -459,7 +460,7 @@ impl Proposed {
 /// While 100000 records are adopted, other entries are committed in between. A grant waits for at
 /// most one adoption entry, and adoption pauses between its entries.
 #[test]
-fn record_adoption_pauses_so_that_grants_are_committed_promptly() {
+fn adopting_sa_records_after_failover_does_not_delay_sequence_number_grants() {
     const MANY: u32 = 100_000;
     const COMMIT_MS: u64 = 1;
     let mut now = Nanos::from_secs(1);

@@ -25,21 +25,25 @@ const CUT_OFF_MS: u64 = 25;
 /// peer.
 const INTERVAL_US: u64 = 4_000;
 
-/// The time in which a disturbed cluster gets an owner again and that owner must have acted.
+/// The time in which a disturbed cluster gets an owner again and that owner must have cut off the
+/// revoked peers.
 const PHASE_MS: u64 = 150;
 
-/// The time after which the operator repeats a change that is not in force.
+/// The time after which the simulated operator repeats a configuration change that has not taken
+/// effect.
 const REPEAT_MS: u64 = 60;
 
-/// The revision that the change makes. The members' files are the first.
+/// The configuration revision that the simulated access change creates. The members' files are the
+/// first.
 const REVISION: u64 = 2;
 
-/// A change of the shared configuration, and the events around it.
+/// A simulator scenario in which a configuration change affects peers' access, with the events
+/// around that change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AccessChange {
     change: Change,
     disturbance: Option<Disturbance>,
-    /// Whether withdrawn peers ignore every IKE request.
+    /// Whether the simulated peers whose access is revoked ignore every IKE request.
     ignores_requests: bool,
     evasion: Option<Evasion>,
 }
@@ -166,7 +170,7 @@ impl AccessChange {
         Setup { peers, logins, shared_settings: true, ..setup }
     }
 
-    /// Runs the drill in a cluster where a commit takes about `commit_us`.
+    /// Runs the access revocation scenario in a cluster where a commit takes about `commit_us`.
     pub(super) fn run(
         self,
         world: &mut World,
@@ -213,8 +217,8 @@ impl AccessChange {
         watch.expect_no_child_sa(world)
     }
 
-    /// Returns the steps in the order of their times. A change takes two commits, and its
-    /// enforcement a third.
+    /// Returns the steps of the access revocation scenario in the order of their times. A change
+    /// takes two commits, and its enforcement a third.
     fn steps(self, now: Nanos, random: &mut Prng, commit_us: u64) -> Vec<(Nanos, Step)> {
         // Some disturbances come so early that the change meets a cluster in an election or a new
         // owner.
@@ -245,7 +249,8 @@ impl AccessChange {
         Ok(())
     }
 
-    /// Repeats the change until it is in force, as an operator does whose command failed.
+    /// Repeats the configuration change until it is in force, as an operator does whose command
+    /// failed.
     fn put_in_force(self, world: &mut World, watch: &mut Watch) -> Result<(), String> {
         for _ in 0..super::TIMEOUT_MS / REPEAT_MS {
             watch.run_for_ms(world, REPEAT_MS)?;
@@ -277,11 +282,12 @@ impl Disturbance {
     }
 }
 
-/// The checker that watches the packets of the withdrawn peers, in both directions.
+/// The checker that watches the packets of the simulated peers whose access is revoked, in both
+/// directions.
 #[derive(Debug)]
 struct Watch {
     withdrawn: &'static [usize],
-    /// The number of packets that had got through at the last check.
+    /// The number of revoked peers' packets that had got through at the last check.
     passed: u64,
     /// The owner's process and the time since which it has owned with the change in force.
     enforcer: Option<(u64, Nanos)>,
@@ -343,7 +349,7 @@ impl Watch {
     }
 }
 
-/// Returns the process that owns, if the change is in force in its log.
+/// Returns the process ID of the owner, if the access revocation is in force in its log.
 fn enforcing_process(world: &World) -> Option<u64> {
     let member = world.node(world.owner()?)?.member();
     (member.state().settings().generation() >= REVISION).then(|| member.process())

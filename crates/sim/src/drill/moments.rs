@@ -7,7 +7,7 @@ use holdfast_member::OperatorRequest;
 use holdfast_packet::testing::Prng;
 use std::net::Ipv4Addr;
 
-/// The client behind the first peer.
+/// The address of the client behind the first simulated peer.
 const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
 
 /// Returns the two standbys of a cluster of three, in any order.

@@ -11,7 +11,7 @@ use holdfast_packet::testing::Prng;
 /// The guaranteed recovery time after a data path has failed.
 const DEAD_PATH_MS: u64 = 1_000;
 
-/// The guaranteed recovery time after any other failure.
+/// The guaranteed recovery time after a partial failure other than a dead data path.
 const OTHER_MS: u64 = 3_000;
 
 /// The observation period after recovery, in which nearly every request must be answered and the
@@ -20,7 +20,8 @@ const WATCH_MS: u64 = 1_000;
 
 const REQUEST_INTERVAL_US: u64 = 10_000;
 
-/// A lasting partial failure, and the cluster that it hits.
+/// A simulator scenario with a lasting partial failure of a port, link or disk, and the cluster
+/// that it hits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartialFailure {
     shape: Shape,

@@ -21,7 +21,8 @@ pub(super) struct Tally {
     offered: u64,
     arrived: u64,
     drops: BTreeMap<&'static str, u64>,
-    /// The work of all controllers together. Only an owner's controller is charged.
+    /// The work of all simulated control threads together. Only an owner's control thread is
+    /// charged.
     work: ControllerWork,
 }
 
@@ -52,29 +53,29 @@ impl Tally {
     }
 }
 
-/// The result of one scenario with one disk time.
+/// The result of one simulated line-rate scenario with one disk sync time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Row {
-    /// The name of the scenario.
+    /// The name of the simulated line-rate scenario, as shown in the results table.
     pub scenario: String,
-    /// The time that the disks take to sync.
+    /// The time that the simulated disks take to sync, in microseconds.
     pub disk_us: u64,
     /// The packets that were sent to the cluster, in both directions together.
     pub packets: u64,
-    /// The packets that workers dropped.
+    /// The number of packets that workers dropped during the line-rate scenario.
     pub dropped: u64,
     /// The mean number of sequence number grants per second, inbound and outbound.
     pub grants_per_s: u64,
-    /// The mean load of the owner's controller.
+    /// The mean load of the owner's control thread, in percent.
     pub controller_percent: u64,
     /// The outage under load and that of an idle cluster, if the owner was killed.
     pub outage_ms: Option<(u64, u64)>,
-    /// Everything that makes the scenario fail.
+    /// The reasons why the line-rate scenario failed; empty if it passed.
     pub faults: Vec<String>,
 }
 
 impl Row {
-    /// The heading of a table of rows.
+    /// The heading of the table of line-rate simulation results.
     pub const HEADING: &str = "scenario                                 disk ms    packets    dropped  grants/s  controller";
 
     pub(super) fn new(scenario: String, disk_us: u64) -> Self {

@@ -207,7 +207,7 @@ impl World {
         self.run_node(id);
     }
 
-    /// Sets the loss rate of the management network.
+    /// Sets the loss rate of the simulated management network.
     pub fn set_loss(&mut self, per_mille: u64) {
         self.setup.loss_per_mille = per_mille;
     }

@@ -1,8 +1,8 @@
 //! Aggregated traffic: one simulated frame stands for a burst of consecutive packets of one SA.
 //!
 //! ```text
-//!   Member, Raft: packet numbers  --commands, divided by N-->  Worker, peers, checkers: frame numbers
-//!                                 <--events, multiplied by N--
+//!   Member, Raft:   --commands, divided by N-->   Worker, peers, checkers:
+//!   packet numbers  <--events, multiplied by N--  frame numbers
 //! ```
 //!
 //! Frame `k` stands for the packets `(k - 1) * N + 1 ..= k * N`, and it may pass only if packet
@@ -17,35 +17,36 @@ use holdfast_ipsec::{ReplaySnapshot, SequenceRange};
 /// The conversion between packet numbers and frame numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Aggregation {
-    /// The packets that one frame stands for; at least 1.
+    /// The number of real packets that one simulated frame represents; at least 1.
     pub(super) packets: u16,
 }
 
 impl Aggregation {
     pub(super) const NONE: Self = Self { packets: 1 };
 
-    /// Returns the last frame that lies entirely at or below a packet number.
+    /// Returns the last simulated frame that lies entirely at or below a packet number.
     fn frame(self, packet: u64) -> u64 {
         packet / u64::from(self.packets)
     }
 
-    /// Returns the last packet of a frame, or the packets in a number of frames.
+    /// Returns the number of the last packet that a simulated frame represents, or the packets in a
+    /// number of frames.
     fn last(self, frame: u64) -> u64 {
         frame.saturating_mul(self.packets.into())
     }
 
-    /// Returns the first packet of a frame.
+    /// Returns the number of the first packet that a simulated frame represents.
     fn first(self, frame: u64) -> u64 {
         self.last(frame.saturating_sub(1)).saturating_add(1)
     }
 
-    /// Returns the frames whose last packets are in a range.
+    /// Returns the simulated frames whose last packets are in a range.
     fn frames(self, range: &SequenceRange) -> SequenceRange {
         let packets = u64::from(self.packets);
         SequenceRange::new(range.next().div_ceil(packets), range.end().div_ceil(packets))
     }
 
-    /// Converts the numbers in a command from packets to frames.
+    /// Converts the sequence numbers in a worker command from packets to simulated frames.
     pub(super) fn convert_command(self, command: &mut WorkerCommand) {
         match command {
             _ if self == Self::NONE => {}
@@ -69,7 +70,7 @@ impl Aggregation {
         }
     }
 
-    /// Converts the numbers in an event from frames to packets.
+    /// Converts the sequence numbers in a worker event from simulated frames to packets.
     pub(super) fn convert_event(self, event: &mut WorkerEvent, state: &State) {
         let multiply = |numbers: &mut [&mut u64]| {
             numbers.iter_mut().for_each(|number| **number = self.last(**number));
@@ -110,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packet_to_frame_conversion_keeps_sequence_ranges_adjacent_and_resumes_exactly() {
+    fn simulator_packet_aggregation_keeps_sequence_ranges_adjacent_and_resumes_exactly() {
         let aggregation = Aggregation { packets: 16 };
         for middle in 1..100 {
             let before = aggregation.frames(&SequenceRange::new(1, middle));

@@ -13,7 +13,7 @@ use holdfast_packet::{MacAddr, Side};
 /// The interval at which the bulk traffic generator delivers its frames.
 const TICK_US: u64 = 200;
 
-/// The SAs in one log entry, and the time between two entries.
+/// The number of bulk traffic SAs in one Raft log entry, and the time between two entries.
 const SAS_PER_ENTRY: usize = 2_048;
 const ENTRY_PAUSE_MS: u64 = 10;
 
@@ -54,8 +54,8 @@ impl World {
         Some(())
     }
 
-    /// Makes each SA of the crowd carry `sa_pps` packets per second in each direction. The SAs
-    /// start one after another during `ramp_ms`. A rate of 0 stops the traffic.
+    /// Makes each SA of the bulk traffic generator carry `sa_pps` packets per second in each
+    /// direction. The SAs start one after another during `ramp_ms`. A rate of 0 stops the traffic.
     pub fn set_crowd_traffic(&mut self, sa_pps: u64, ramp_ms: u64) {
         let Some(crowd) = &mut self.crowd else { return };
         let interval_ns = (u64::from(self.setup.frame_packets) * 1_000_000_000).checked_div(sa_pps);
@@ -92,7 +92,8 @@ impl World {
         self.schedule(TICK_US, Event::Crowd);
     }
 
-    /// Consumes a frame that a member sent if it belongs to the crowd, and returns any other frame.
+    /// Consumes a frame that a member sent if it belongs to the bulk traffic generator, and returns
+    /// any other frame.
     pub(super) fn pass_crowd(&mut self, member: MemberId, sent: SentFrame) -> Option<SentFrame> {
         let Some(crowd) = &mut self.crowd else { return Some(sent) };
         let Some((sa, number)) = Crowd::recognize(sent.side, &sent.frame) else {

@@ -12,14 +12,14 @@ use std::net::Ipv4Addr;
 /// The maximum number of violations recorded. The first violations are the most informative.
 const VIOLATIONS_MAX: usize = 16;
 
-/// A violation of an invariant.
+/// A violation of a safety invariant that the simulator detected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Violation {
-    /// Two members hold a lease at the same time.
+    /// An invariant violation: two members hold the ownership lease at the same time.
     TwoLeases {
         /// The simulation time at which the invariant was violated.
         at: Nanos,
-        /// The members that hold a lease.
+        /// The members that hold the ownership lease at the same time.
         members: Vec<MemberId>,
     },
     /// A term has two leaders, or the same leader again after a restart. This means that a vote was
@@ -29,25 +29,25 @@ pub enum Violation {
         at: Nanos,
         /// The Raft term.
         term: u64,
-        /// The two leaders, each with its boot count.
+        /// The two leaders of the same Raft term, each with its boot count.
         leaders: [(MemberId, u64); 2],
     },
     /// A member sent from the common or inside address without a lease.
     SpokeWithoutLease {
         /// The simulation time at which the invariant was violated.
         at: Nanos,
-        /// The sending member.
+        /// The member that sent a frame without holding the ownership lease.
         member: MemberId,
     },
     /// A sequence number, and so a nonce, was used twice under one SPI.
     NumberTwice {
         /// The simulation time at which the invariant was violated.
         at: Nanos,
-        /// The member that reused the number.
+        /// The member that reused the ESP sequence number.
         member: MemberId,
-        /// The outbound SPI.
+        /// The outbound SPI under which a sequence number was used twice.
         spi: u32,
-        /// The IV, which equals the sequence number.
+        /// The reused ESP IV, which equals the sequence number.
         iv: u64,
     },
     /// An IKE message was retransmitted with different contents (RFC 7296 section 2.1). The
@@ -56,45 +56,45 @@ pub enum Violation {
     RepeatedDifferently {
         /// The simulation time at which the invariant was violated.
         at: Nanos,
-        /// The member that sent the second version.
+        /// The member that sent a second, different IKE message with the same Message ID.
         member: MemberId,
-        /// The Message ID.
+        /// The IKE Message ID that was used for two different messages.
         message_id: u32,
     },
     /// Two IKE messages have the same IV under one key.
     IvTwice {
         /// The simulation time at which the invariant was violated.
         at: Nanos,
-        /// The member that sent the second message.
+        /// The member that sent the second IKE message with the same IV.
         member: MemberId,
-        /// The Message ID of the second message.
+        /// The Message ID of the second IKE message with the same IV.
         message_id: u32,
     },
-    /// A peer's packet was forwarded to the targets twice.
+    /// An invariant violation: a peer's packet was forwarded to the targets twice.
     DeliveredTwice {
         /// The simulation time at which the invariant was violated.
         at: Nanos,
-        /// The member that forwarded the duplicate.
+        /// The member that forwarded a peer's packet to the targets a second time.
         member: MemberId,
-        /// The client that sent the request.
+        /// The simulated client whose request was delivered twice.
         client: Ipv4Addr,
-        /// The number of the request.
+        /// The number of the simulated client's request that was delivered twice.
         request: u64,
     },
     /// A member sent cleartext, or a protocol other than ESP, IKE and ARP, on the outside network.
     ClearOutside {
         /// The simulation time at which the invariant was violated.
         at: Nanos,
-        /// The sending member.
+        /// The member that sent cleartext on the outside network.
         member: MemberId,
     },
     /// A packet came out of a tunnel whose selectors do not allow it.
     ForeignPacket {
         /// The simulation time at which the invariant was violated.
         at: Nanos,
-        /// The member that forwarded the packet.
+        /// The member that forwarded a packet that its tunnel's selectors do not allow.
         member: MemberId,
-        /// The packet's source address.
+        /// The inner source address of the packet that its tunnel's selectors do not allow.
         source: Ipv4Addr,
     },
     /// The owner does not know a Child SA that the cluster has confirmed to the peer.
@@ -103,32 +103,32 @@ pub enum Violation {
         at: Nanos,
         /// The active member that does not know the Child SA.
         member: MemberId,
-        /// The cluster's inbound SPI.
+        /// The cluster's inbound SPI of the Child SA that the owner has lost.
         spi: Spi,
     },
     /// A member's queue exceeds its limit.
     QueueTooLong {
         /// The simulation time at which the invariant was violated.
         at: Nanos,
-        /// The member that has the queue.
+        /// The member whose queue exceeds its limit.
         member: MemberId,
-        /// The name of the queue.
+        /// The name of the member's queue that exceeds its limit.
         queue: &'static str,
-        /// The length of the queue.
+        /// The length of the member's queue that exceeds its limit.
         length: usize,
     },
     /// Two members applied the same log entries but have different states.
     StatesDiffer {
-        /// The applied log index.
+        /// The applied Raft log index at which two members' states differ.
         applied: u64,
         /// Two members, with the digests of their states.
         hashes: [(MemberId, u64); 2],
     },
     /// A member halted unexpectedly.
     Halted {
-        /// The member that halted.
+        /// The simulated member that halted unexpectedly.
         member: MemberId,
-        /// The reason that the member gave.
+        /// The reason that the simulated member gave for halting.
         reason: String,
     },
 }
@@ -153,7 +153,7 @@ pub struct Checks {
     ike: HashMap<IkeKey, Vec<u8>>,
     /// The protected IKE messages, indexed by the SPIs of their IKE SA and their IV.
     ike_ivs: HashMap<(u64, u64, [u8; 8]), Vec<u8>>,
-    /// Every request that was forwarded to the targets.
+    /// Every simulated client request that was forwarded to the targets.
     delivered: HashSet<(Ipv4Addr, u64)>,
     /// The leader of each term, with its boot count.
     leaders: HashMap<u64, (MemberId, u64)>,
@@ -163,9 +163,9 @@ pub struct Checks {
     removed: HashSet<Spi>,
     /// The member that last sent a frame from one of the cluster's addresses.
     speaker: Option<MemberId>,
-    /// Every change of `speaker`, with its time.
+    /// Every change of the member that sends from the cluster's addresses, with its time.
     senders: Vec<(Nanos, MemberId)>,
-    /// Whether disks were rolled back.
+    /// Whether the simulation has rolled any disks back to an earlier state.
     forked: bool,
     /// The members that resumed after a VM pause, with the time until which each may still believe
     /// in an expired lease.
@@ -187,7 +187,7 @@ impl Checks {
         self.synchronisation = true;
     }
 
-    /// Returns the violations found so far.
+    /// Returns the invariant violations that the simulation has found so far.
     #[must_use]
     pub fn violations(&self) -> &[Violation] {
         &self.violations
@@ -421,7 +421,7 @@ enum Kind {
     },
     /// Unprotected IKE messages and NAT keepalives.
     IkeInit,
-    /// A client's request, or the answer to one.
+    /// A frame with a simulated client's request, or with the answer to one.
     Request {
         client: Ipv4Addr,
         request: u64,
@@ -569,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_child_sa_is_a_violation_unless_disks_were_rolled_back() {
+    fn simulator_reports_a_lost_child_sa_unless_disks_were_rolled_back() {
         let mut checks = Checks::default();
         assert_eq!(forget(&mut checks, 0x1001, |checks| checks.history_forked([])), 0);
         assert_eq!(forget(&mut checks, 0x1002, |_| {}), 1, "one of the new history");

@@ -21,7 +21,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Returns a clock with a random offset and drift.
+    /// Returns a simulated clock with a random offset and drift.
     #[must_use]
     pub fn any(random: &mut Prng) -> Self {
         let rate = MILLION + random.below(2 * DRIFT_PPM_MAX + 1);
@@ -29,7 +29,7 @@ impl Clock {
         Self { offset_ns, rate: rate - DRIFT_PPM_MAX }
     }
 
-    /// Moves the clock forward by `ms` milliseconds.
+    /// Moves the simulated clock forward by `ms` milliseconds.
     pub(crate) fn jump(&mut self, ms: u64) {
         self.offset_ns += i128::from(Nanos::ZERO.plus_ms(ms).0);
     }
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn local_deadline_converts_to_the_earliest_matching_simulation_time() {
+    fn simulated_clock_converts_a_deadline_to_the_earliest_matching_simulation_time() {
         let mut random = Prng::new(5);
         for _ in 0..1_000 {
             let clock = Clock::any(&mut random);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn paused_clock_resumes_at_the_same_reading() {
+    fn paused_simulated_clock_resumes_at_the_same_reading() {
         let mut clock = Clock::any(&mut Prng::new(6));
         let [paused, woken] = [5, 9].map(Nanos::from_secs);
         let shown = clock.read(paused);

@@ -4,7 +4,7 @@ use super::Setup;
 use holdfast_datapath::WorkerCommand;
 use holdfast_packet::Nanos;
 
-/// The work of a controller since it was booted.
+/// The work that a simulated member's control thread has done since it was booted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ControllerWork {
     /// The number of sequence number grants, inbound and outbound, that the control thread passed
@@ -14,7 +14,8 @@ pub struct ControllerWork {
     pub busy_ns: u64,
 }
 
-/// The costs of a controller's work, and the time until which that work occupies it.
+/// The simulated CPU costs of a control thread's work, and the time until which that work occupies
+/// it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ControllerTime {
     install_ns: u64,
@@ -30,12 +31,12 @@ impl ControllerTime {
         Self { install_ns: load_us.saturating_mul(1_000), event_ns, grant_ns, ..Self::default() }
     }
 
-    /// Returns an idle controller with the same costs.
+    /// Returns an idle simulated control thread with the same CPU costs.
     pub(super) fn restarted(self) -> Self {
         Self { busy_until: Nanos::ZERO, work: ControllerWork::default(), ..self }
     }
 
-    /// Returns whether any work takes time.
+    /// Returns whether any work of the simulated control thread takes CPU time.
     pub(super) const fn has_costs(&self) -> bool {
         self.install_ns > 0 || self.grant_ns > 0 || self.meters_events()
     }

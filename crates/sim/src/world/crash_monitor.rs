@@ -5,10 +5,12 @@ use super::node::RunState;
 use super::{Event, World};
 use holdfast_cluster::MemberId;
 
-/// The time to confirm a death, which is until the last thread releases its lock.
+/// The time that a simulated crash monitor takes to confirm a process's death, which is until the
+/// last thread releases its lock.
 const PROOF_US: u64 = 150;
 
-/// The maximum delay of a report. It is long enough for a new process to replace the dead process.
+/// The maximum delay of a simulated crash report. It is long enough for a new process to replace
+/// the dead process.
 const LATE_US_MAX: u64 = 400_000;
 
 impl World {

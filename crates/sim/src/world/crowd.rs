@@ -24,10 +24,11 @@ const SALT: [u8; 4] = *b"many";
 /// of the frame follow.
 const MARKER: &[u8; 12] = b"of the crowd";
 
-/// The SPI of the first SA, in both directions. It is a multiple of every number of workers.
+/// The SPI of the bulk traffic generator's first SA, in both directions. It is a multiple of every
+/// number of workers.
 const FIRST_SPI: u32 = 0x1_0000;
 
-/// The client behind the first SA.
+/// The address of the client behind the bulk traffic generator's first SA.
 const FIRST_CLIENT: Ipv4Addr = Ipv4Addr::new(10, 128, 0, 0);
 
 /// A UDP header from port 7 to port 7 without a checksum.
@@ -46,7 +47,8 @@ const ESP_IV: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN + 8;
 /// The source MAC address of the bulk traffic generator's frames on both networks.
 const SOURCE_MAC: MacAddr = MacAddr([2, 0, 0, 0, 3, 1]);
 
-/// The portable cipher, except that the packets of a crowd stay in clear and count as authentic.
+/// The portable cipher, except that the packets of the bulk traffic generator stay in clear and
+/// count as authentic.
 #[derive(Debug)]
 pub(super) struct CrowdCipher;
 
@@ -74,11 +76,11 @@ impl AeadBurst for CrowdCipher {
 /// The frame counters of the simulator's bulk traffic generator.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CrowdCounts {
-    /// The frames that were sent in each direction.
+    /// The number of frames that the bulk traffic generator sent in each direction.
     pub offered: u64,
-    /// The inbound frames that reached a target.
+    /// The number of the bulk traffic generator's inbound frames that reached a target.
     pub delivered: u64,
-    /// The outbound frames that left for a peer.
+    /// The number of the bulk traffic generator's outbound frames that left for a peer.
     pub sealed: u64,
 }
 
@@ -105,10 +107,10 @@ pub(super) struct Schedule {
 #[derive(Debug)]
 pub(super) struct Crowd {
     common: Ipv4Addr,
-    /// The peers whose addresses the SAs share.
+    /// The addresses of the simulated peers, which the bulk traffic generator's SAs share.
     peers: Vec<Ipv4Addr>,
     tunnels: Vec<Tunnel>,
-    /// One bit for each frame number of each SA.
+    /// One bit for each frame number of each SA, set once the generated frame was delivered.
     delivered: Vec<u64>,
     pub(super) schedule: Option<Schedule>,
     /// Frames on their way from one member to another, with their SAs.
@@ -220,8 +222,8 @@ impl Crowd {
         }
     }
 
-    /// Returns the SA and the number of a frame of the crowd. Outside, only ESP counts, so that a
-    /// clear frame there is left to the world's checks.
+    /// Returns the SA and the number of a frame of the bulk traffic generator. Outside, only ESP
+    /// counts, so that a clear frame there is left to the invariant checker.
     pub(super) fn recognize(side: Side, frame: &[u8]) -> Option<(u32, u32)> {
         let offset = if side == Side::Outside { ESP_PAYLOAD } else { CLEAR_PAYLOAD };
         let (sa, number) = frame.get(offset..)?.strip_prefix(MARKER)?.split_first_chunk()?;

@@ -4,7 +4,7 @@ use holdfast_cluster::Incarnation;
 use holdfast_replica::{LogEntry, Recovered, WriteBatch};
 use std::collections::VecDeque;
 
-/// The stable storage of one member.
+/// The simulated disk of one member.
 #[derive(Debug, Clone, Default)]
 pub struct Disk {
     synced: Recovered,
@@ -13,7 +13,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Creates a disk that already holds a log.
+    /// Creates a simulated disk that already holds a Raft log.
     #[must_use]
     pub fn holding(stored: Recovered) -> Self {
         Self { synced: stored, ..Self::default() }
@@ -25,12 +25,13 @@ impl Disk {
         Incarnation(self.incarnation)
     }
 
-    /// Buffers a batch, which is not durable until it is synced.
+    /// Buffers a batch of log writes on the simulated disk, which is not durable until it is
+    /// synced.
     pub fn write(&mut self, batch: WriteBatch) {
         self.written.push_back(batch);
     }
 
-    /// Makes every batch up to `number` durable.
+    /// Makes every write batch up to `number` durable on the simulated disk.
     pub fn sync(&mut self, number: u64) {
         while let Some(batch) = self.written.pop_front_if(|batch| batch.number <= number) {
             apply(&mut self.synced, batch);
@@ -68,7 +69,7 @@ fn apply(stored: &mut Recovered, batch: WriteBatch) {
     }
 }
 
-/// Appends an entry, replacing any entries at or after its index.
+/// Appends a Raft log entry, replacing any entries at or after its index.
 fn append(entries: &mut Vec<LogEntry>, entry: LogEntry) {
     entries.truncate(entries.partition_point(|kept| kept.index < entry.index));
     entries.push(entry);
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn power_loss_discards_unsynced_writes() {
+    fn simulated_disk_discards_unsynced_writes_on_power_loss() {
         let mut disk = Disk::default();
         disk.write(batch(1, 1..4, 2));
         disk.sync(1);

@@ -6,12 +6,12 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 const NETWORK: u128 = 0xfd77 << 112;
 
-/// Returns the IPv6 address that corresponds to an IPv4 address.
+/// Returns the IPv6 address that, in the simulation, corresponds to an IPv4 address.
 pub(super) const fn v6_of(address: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::from_bits(NETWORK | address.to_bits() as u128)
 }
 
-/// Returns the IPv4 address that corresponds to an IPv6 address.
+/// Returns the IPv4 address that, in the simulation, corresponds to an IPv6 address.
 pub(super) const fn v4_of(address: Ipv6Addr) -> Ipv4Addr {
     // The last 32 of 128 bits.
     Ipv4Addr::from_bits(address.to_bits() as u32)

@@ -10,10 +10,11 @@ use holdfast_cluster::MemberId;
 use holdfast_member::{Input, Resources, testing};
 use holdfast_packet::{MacAddr, Side, ethernet};
 
-/// The attacker's MAC address.
+/// The MAC address of the simulated attacker that replays packets.
 const ATTACKER: MacAddr = MacAddr([2, 0, 0, 0, 9, 9]);
 
-/// The maximum number of recorded frames, which is enough for a run of several seconds.
+/// The maximum number of frames that the simulator records for replay, which is enough for a run of
+/// several seconds.
 const RECORDED_MAX: usize = 1 << 16;
 
 /// The condition of a simulated disk.
@@ -21,7 +22,7 @@ const RECORDED_MAX: usize = 1 << 16;
 pub enum DiskHealth {
     /// The disk syncs in the time given by the [`Setup`](super::Setup).
     Good,
-    /// Each sync takes this many microseconds longer.
+    /// Each sync of the simulated disk takes this many microseconds longer.
     Slow(u64),
     /// The disk is full or failing. No sync completes until it is healthy again.
     Stuck,

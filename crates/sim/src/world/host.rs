@@ -5,10 +5,10 @@ use holdfast_packet::{MacAddr, arp, ethernet, frame, ipv4, ipv6, ndp, udp};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-/// The addresses configured on a target.
+/// The addresses configured on a simulated target.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TargetAddresses {
-    /// The target's own address.
+    /// The simulated target's own IP address.
     pub(crate) own: Ipv4Addr,
     /// The addresses that clients send to, which the target accepts but does not announce. A host
     /// that is not a target has its own address here, and a gateway also has the address of a host
@@ -78,13 +78,13 @@ impl Target {
         self.gateway_mac
     }
 
-    /// Returns the number of requests received so far.
+    /// Returns the number of requests that the simulated target has received so far.
     #[must_use]
     pub fn received(&self) -> u64 {
         self.received.values().sum()
     }
 
-    /// Returns how many requests of one client were received so far.
+    /// Returns how many requests of one client the simulated target has received so far.
     #[must_use]
     pub fn received_from(&self, client: Ipv4Addr) -> u64 {
         self.received.get(&client).copied().unwrap_or(0)
@@ -104,7 +104,7 @@ impl Target {
         asked.then(|| packet.reply(proxy).frame(packet.source_mac).to_vec())
     }
 
-    /// Processes a frame and returns the reply, if any.
+    /// Processes a frame at the simulated target and returns its reply, if any.
     pub(crate) fn receive(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         let view = ethernet::View::parse(bytes).ok()?;
         if !self.on || (view.destination() != self.mac && !view.destination().is_group()) {

@@ -3,7 +3,7 @@
 
 use holdfast_packet::testing::Prng;
 
-/// The kind of damage to a port or link.
+/// The kind of simulated fault of a port or link, such as loss or delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Damage {
     /// The link loses this many frames per thousand.
@@ -19,9 +19,9 @@ pub enum Damage {
 /// The directions in which a port or link is damaged, as its member sees them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Directions {
-    /// Only the frames that the member sends.
+    /// The simulated link fault affects only the frames that the member sends.
     Sending,
-    /// Only the frames that the member receives.
+    /// The simulated link fault affects only the frames that the member receives.
     Receiving,
     /// The port or link damages both sent and received frames.
     Both,
@@ -30,9 +30,9 @@ pub enum Directions {
 /// A partial failure of one port or link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Impairment {
-    /// The kind of damage.
+    /// The kind of simulated link fault, such as loss or delay.
     pub damage: Damage,
-    /// The affected directions.
+    /// The directions of traffic that the simulated link fault affects.
     pub directions: Directions,
 }
 
@@ -53,7 +53,7 @@ impl Impairment {
     }
 }
 
-/// The properties of a frame or message that an impairment acts on.
+/// The properties of a frame or message that a simulated link fault acts on.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Crossing {
     pub(super) len: usize,

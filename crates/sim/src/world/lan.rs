@@ -4,10 +4,10 @@ use holdfast_cluster::MemberId;
 use holdfast_packet::{MacAddr, ethernet, ipv6, mld, ndp};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The device attached to a switch port.
+/// The device attached to a simulated switch port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Attachment {
-    /// A member's port.
+    /// A cluster member's port, attached to the simulated switch.
     Member(MemberId),
     /// A host, identified by its index in the simulation.
     Host(usize),
@@ -28,12 +28,12 @@ pub struct Lan {
 }
 
 impl Lan {
-    /// Attaches a device to the switch.
+    /// Attaches a device to the simulated switch.
     pub fn attach(&mut self, attachment: Attachment) {
         self.attached.push(attachment);
     }
 
-    /// Plugs in or unplugs a device's cable.
+    /// Plugs in or unplugs a device's cable at the simulated switch.
     pub fn set_plugged(&mut self, attachment: Attachment, plugged: bool) {
         self.unplugged.retain(|pulled| *pulled != attachment);
         if !plugged {
@@ -81,7 +81,7 @@ mod tests {
     use holdfast_packet::frame;
 
     #[test]
-    fn switch_floods_until_it_has_learned_the_mac_address() {
+    fn simulated_switch_floods_until_it_has_learned_the_mac_address() {
         let [a, b, c] = [0, 1, 2].map(Attachment::Host);
         let mut lan = Lan::default();
         [a, b, c].into_iter().for_each(|host| lan.attach(host));

@@ -10,7 +10,7 @@ const STEPS_MAX: u32 = 100_000;
 #[derive(Debug, Default)]
 pub(super) struct LivelockDetector {
     moment: Nanos,
-    /// The number of the last event that was queued before this moment.
+    /// The number of the last simulation event that was queued before this moment.
     queued_before: u64,
     steps: u32,
 }
@@ -38,7 +38,8 @@ impl World {
         );
     }
 
-    /// Describes the deadlines and the event that are due.
+    /// Describes the deadlines and the event that are due, for the error message about a livelocked
+    /// simulation.
     fn stuck(&self) -> String {
         let is_due = |deadline: Option<Nanos>| deadline.is_some_and(|at| at <= self.now);
         let members = self.nodes().filter(|(_, node)| is_due(node.next_deadline()));
@@ -61,7 +62,7 @@ mod tests {
     use holdfast_packet::Side;
 
     #[test]
-    fn burst_of_simultaneous_frames_is_not_a_livelock() {
+    fn simulator_does_not_report_a_burst_of_simultaneous_frames_as_a_livelock() {
         let mut world = World::new(Setup { members: 1, peers: 0, ..Setup::default() }).unwrap();
         for _ in 0..=STEPS_MAX {
             let to = Attachment::Host(0);
@@ -73,7 +74,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "the deadline of peer 1 stays due")]
-    fn livelock_panic_names_the_stuck_deadline() {
+    fn simulator_livelock_panic_names_the_stuck_deadline() {
         let mut world = World::new(Setup { peers: 2, ..Setup::default() }).unwrap();
         let now = world.now();
         world.peers_mut()[1].set_traffic(now, Some(1_000));

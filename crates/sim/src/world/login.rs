@@ -19,7 +19,7 @@ pub enum Login {
     /// The simulated peer authenticates with a certificate. There is only one client certificate,
     /// so only one peer per simulation can use this method.
     Certificate,
-    /// A user name and password (EAP-MSCHAPv2).
+    /// The simulated peer authenticates with a user name and password (EAP-MSCHAPv2).
     Password,
 }
 

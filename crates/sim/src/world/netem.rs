@@ -5,25 +5,25 @@ use holdfast_packet::testing::Prng;
 /// The three simulated networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Network {
-    /// The network between the members.
+    /// The simulated management network between the cluster members.
     Management,
-    /// The network to the peers.
+    /// The simulated outside network between the cluster and its IKE peers.
     Outside,
-    /// The network to the targets.
+    /// The simulated inside network between the cluster and its targets.
     Inside,
 }
 
-/// The random impairments that a network applies to each packet.
+/// The random impairments that a simulated network applies to each packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Weather {
-    /// The number of packets lost per thousand.
+    /// The number of packets that the simulated network loses per thousand.
     pub loss_per_mille: u64,
-    /// The number of packets duplicated per thousand.
+    /// The number of packets that the simulated network duplicates per thousand.
     pub duplicate_per_mille: u64,
     /// The number of packets per thousand that arrive with one bit flipped. On the management
     /// network, TLS rejects such a record, so the connection breaks at both ends.
     pub corrupt_per_mille: u64,
-    /// The maximum random extra delay, which can reorder packets.
+    /// The maximum random extra delay on the simulated network, which can reorder packets.
     pub jitter_us: u64,
 }
 

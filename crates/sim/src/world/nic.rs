@@ -46,7 +46,7 @@ pub struct Driver {
     pub spi_rules: SpiRules,
 }
 
-/// The outside NIC of a member.
+/// The simulated outside NIC of a member.
 #[derive(Debug, Clone)]
 pub struct Nic {
     pub(crate) driver: Driver,

@@ -51,16 +51,16 @@ const REST_US: u64 = 500;
 /// The number of workers from which idle ones pause.
 const RESTING_WORKERS_MIN: usize = 16;
 
-/// The run state of a node.
+/// The run state of a simulated member's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunState {
-    /// The controller and the workers run.
+    /// The simulated member's control thread and workers run normally.
     Running,
     /// Only the workers run. The controller gets no CPU time.
     ControllerStalled,
     /// The process is suspended and may resume later, as after SIGSTOP.
     Frozen,
-    /// The process has exited.
+    /// The simulated member's process has exited.
     Dead,
 }
 
@@ -85,7 +85,8 @@ impl WorkerSlot {
     }
 }
 
-/// The outputs of a node, for the simulation to process.
+/// The frames, messages and disk writes that a simulated member has produced, for the simulation to
+/// process.
 #[derive(Debug, Default)]
 pub(crate) struct NodeOutputs {
     pub(crate) messages: Vec<(MemberId, Lane, Vec<u8>)>,
@@ -118,7 +119,7 @@ pub struct Node {
     nic: Option<Nic>,
     disk: Disk,
     limits: WorkerLimits,
-    /// Whether the disk rejects all writes.
+    /// Whether the simulated member's disk rejects all writes.
     disk_failed: bool,
     disk_health: DiskHealth,
     /// The last batch whose sync is blocked by a stuck disk.
@@ -129,7 +130,7 @@ pub struct Node {
     aggregation: Aggregation,
     /// The time at which the machine and its clock were paused.
     paused: Option<Nanos>,
-    /// The inputs that the member has not processed yet.
+    /// The events that the simulated member has not processed yet.
     inbox: VecDeque<Input>,
     events: Vec<(Nanos, MemberEvent)>,
     notices: Vec<(Nanos, TargetId, OwnerAnnouncement)>,
@@ -186,12 +187,12 @@ impl Node {
         self.accounting.iter()
     }
 
-    /// Returns a copy of the node's disk.
+    /// Returns a copy of the simulated machine's disk.
     pub(crate) fn disk(&self) -> Disk {
         self.disk.clone()
     }
 
-    /// Replaces the node's disk.
+    /// Replaces the simulated machine's disk.
     pub(crate) fn set_disk(&mut self, disk: Disk) {
         self.disk = disk;
     }
@@ -271,7 +272,7 @@ impl Node {
         })
     }
 
-    /// Returns the node's run state.
+    /// Returns whether the simulated member is running, stalled, suspended or dead.
     #[must_use]
     pub fn run_state(&self) -> RunState {
         self.run_state
@@ -294,7 +295,7 @@ impl Node {
         self.set_run_state(if paused { RunState::Frozen } else { RunState::Running });
     }
 
-    /// Returns whether the whole machine is paused.
+    /// Returns whether the whole simulated machine is paused.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.paused.is_some()
@@ -305,7 +306,7 @@ impl Node {
         self.boots
     }
 
-    /// Returns the node's member.
+    /// Returns the cluster member that runs on this simulated machine.
     #[must_use]
     pub fn member(&self) -> &Member {
         &self.member
@@ -387,7 +388,7 @@ impl Node {
         self.nic = driver.map(|driver| Nic::start(driver, workers).0);
     }
 
-    /// Returns whether the controller can take on work at `now`.
+    /// Returns whether the simulated control thread can take on work at `now`.
     fn is_free(&self, now: Nanos) -> bool {
         self.run_state == RunState::Running && self.controller.busy_until <= now
     }
@@ -435,7 +436,8 @@ impl Node {
         self.input(Input::StorageFailed("no space left on device".to_owned()));
     }
 
-    /// Completes a sync unless the disk is stuck or has failed. Returns whether the sync completed.
+    /// Completes a simulated disk sync unless the disk is stuck or has failed. Returns whether the
+    /// sync completed.
     pub(crate) fn synced(&mut self, number: u64) -> bool {
         if self.disk_failed {
             return false;
@@ -487,7 +489,7 @@ impl Node {
         }
     }
 
-    /// Runs everything that can run at `now` until it is idle.
+    /// Runs the simulated member and its workers at `now` until they are idle.
     pub(crate) fn run(&mut self, now: Nanos, outputs: &mut NodeOutputs) {
         let local = self.clock.read(now);
         if self.run_state == RunState::Running {

@@ -18,7 +18,8 @@ use holdfast_packet::{HeapBuf, MacAddr, Nanos, PacketBuf, arp, ethernet, frame, 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// The maximum number of requests remembered. Replies to other requests are not matched.
+/// The maximum number of sent requests that a simulated peer remembers. Replies to other requests
+/// are not matched.
 const REQUESTS_MAX: usize = 1 << 20;
 
 /// The number of source ports that the client uses, and thus its number of concurrent flows.
@@ -88,16 +89,16 @@ pub struct Peer {
     address: Ipv4Addr,
     client: Ipv4Addr,
     common: Ipv4Addr,
-    /// The destination of the client's requests.
+    /// The destination address of the simulated client's requests.
     destination: Ipv4Addr,
     common_mac: Option<MacAddr>,
     asked: Option<Nanos>,
     answers_to_arp: Vec<Vec<u8>>,
     ike: Client,
-    /// The number of IKE datagrams sent and received.
+    /// The number of IKE datagrams that the simulated peer has sent and received.
     ike_messages: u64,
     pairs: BTreeMap<Spi, Pair>,
-    /// The SA pair used for sending.
+    /// The SA pair that the simulated peer uses for sending.
     sending: Option<Spi>,
     /// Whether a rekey that the peer initiated is in progress.
     rekeying: bool,
@@ -111,15 +112,15 @@ pub struct Peer {
     next_request: Nanos,
     requests: u64,
     first_port: u16,
-    /// The send time of each request.
+    /// The send time of each of the simulated client's requests.
     sent: BTreeMap<u64, Nanos>,
-    /// The arrival time of each reply.
+    /// The arrival time of each reply to the simulated client.
     answers: BTreeMap<u64, Nanos>,
     /// The send time of the latest request that was answered.
     answered: Nanos,
     /// The number of unsolicited packets received from targets.
     calls: u64,
-    /// The number of ESP packets dropped, by reason.
+    /// The number of ESP packets that the simulated peer dropped, by reason.
     refused: BTreeMap<&'static str, u64>,
     /// The most inner bytes received on any one SA pair.
     most_received: u64,
@@ -132,13 +133,13 @@ pub struct Peer {
     connecting: Option<u64>,
     /// The time when the peer last began to connect.
     connected: Nanos,
-    /// The SA pairs that were deleted.
+    /// The simulated peer's SA pairs that were deleted.
     gone: BTreeSet<Spi>,
     /// Whether the peer reconnects whenever it has no SA pair.
     persistent: bool,
     /// Whether the IKE engine was touched since its output was last polled.
     ike_dirty: bool,
-    /// Whether the peer neither sends nor receives.
+    /// Whether the simulated peer neither sends nor receives.
     silent: bool,
     /// Whether the peer sends but drops all IP packets from the cluster.
     deaf: bool,
@@ -152,7 +153,7 @@ pub struct Peer {
     port_shift: u16,
 }
 
-/// A sender that waits for answers, as TCP does.
+/// A simulated sender that waits for answers, as TCP does.
 #[derive(Debug, Clone)]
 struct Window {
     requests_max: usize,
@@ -268,7 +269,7 @@ impl Peer {
         }
     }
 
-    /// Returns the IKE engine and marks it for polling.
+    /// Returns the simulated peer's IKE engine and marks it for polling.
     fn ike(&mut self) -> &mut Client {
         self.ike_dirty = true;
         &mut self.ike
@@ -279,7 +280,7 @@ impl Peer {
         self.port_shift = self.port_shift.saturating_add(1_111);
     }
 
-    /// Initiates a connection to the cluster.
+    /// Initiates the simulated peer's IKE connection to the cluster.
     pub fn connect(&mut self, now: Nanos) {
         self.connecting = Some(self.installed);
         self.connected = now;
@@ -294,13 +295,14 @@ impl Peer {
         let _ = self.ike().ike().initiate_connection(now, "gateway", common);
     }
 
-    /// Returns whether the tunnel can carry traffic.
+    /// Returns whether the simulated peer's tunnel can carry traffic.
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.ike.established() && self.sending.is_some()
     }
 
-    /// Sends one request every `interval_us` from now on. `None` stops the traffic.
+    /// Makes the simulated client send one request every `interval_us` from now on. `None` stops
+    /// the traffic.
     pub fn set_traffic(&mut self, now: Nanos, interval_us: Option<u64>) {
         self.interval_us = interval_us;
         self.next_request = now;
@@ -355,7 +357,7 @@ impl Peer {
         self.ike().add_child(now);
     }
 
-    /// Initiates a rekey of the Child SA that is used for sending.
+    /// Makes the simulated peer rekey the Child SA that is used for sending.
     pub fn rekey(&mut self, now: Nanos) {
         if let Some(spi) = self.sending {
             // Fails only if the same operation is already in progress.
@@ -364,7 +366,7 @@ impl Peer {
         }
     }
 
-    /// Initiates a rekey of the IKE SA.
+    /// Makes the simulated peer rekey its IKE SA.
     pub fn rekey_ike(&mut self, now: Nanos) {
         let spi = self.ike().ike().sas().find(|sa| sa.state == "established").map(|sa| sa.spi);
         if let Some(spi) = spi {
@@ -373,7 +375,7 @@ impl Peer {
         }
     }
 
-    /// Deletes the Child SA that is used for sending.
+    /// Makes the simulated peer delete the Child SA that is used for sending.
     pub fn delete_child(&mut self, now: Nanos) {
         if let Some(spi) = self.sending {
             // Fails only if the same operation is already in progress.
@@ -381,7 +383,7 @@ impl Peer {
         }
     }
 
-    /// Deletes the IKE SA and its Child SAs.
+    /// Makes the simulated peer delete its IKE SA and its Child SAs.
     pub fn delete_ike(&mut self, now: Nanos) {
         let spi = self.ike().ike().sas().find(|sa| sa.state == "established").map(|sa| sa.spi);
         if let Some(spi) = spi {
@@ -464,7 +466,7 @@ impl Peer {
         self.ike.poll_timeout().into_iter().chain(traffic).min()
     }
 
-    /// Handles due timers and returns the frames to send.
+    /// Handles the simulated peer's due timers and returns the frames to send.
     pub(crate) fn run(&mut self, now: Nanos) -> Vec<Vec<u8>> {
         if self.ike.poll_timeout().is_some_and(|due| due <= now) {
             self.ike().handle_timeout(now);

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// The interval of interim accounting updates that the server requests, in seconds.
 pub const INTERIM_S: u32 = 20;
 
-/// The server's EAP conversations with one member.
+/// The simulated RADIUS server's EAP conversations with one member.
 #[derive(Debug, Default)]
 pub(crate) struct RadiusServer {
     conversations: BTreeMap<IkeSpi, Authenticator>,

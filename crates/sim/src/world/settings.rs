@@ -28,7 +28,7 @@ use std::net::Ipv4Addr;
 /// The placeholder for a user's initial password.
 const AS_STARTED: &str = "as started";
 
-/// Returns the settings that describe `config`.
+/// Returns the cluster-wide settings that describe `config`.
 #[must_use]
 pub fn settings_of(config: &MemberConfig) -> SettingMap {
     let connections = config.traffic.iter().flat_map(|traffic| &traffic.ike.connections);
@@ -54,7 +54,7 @@ pub fn traffic_of(config: &mut MemberConfig) -> &mut Traffic {
     config.traffic.as_mut().expect("no witness")
 }
 
-/// Creates a setting from its rank and text.
+/// Creates a configuration entry from its position in its list (rank) and text.
 #[must_use]
 pub fn setting(rank: u64, text: &str) -> Setting {
     Setting::new(rank, text.as_bytes().into())

@@ -25,7 +25,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 pub(super) const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
-/// A second common address.
+/// A second common address (VIP) of the simulated cluster.
 const SECOND_COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 101);
 pub(super) const INSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
 
@@ -42,7 +42,7 @@ pub const BEYOND: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 99);
 /// The maximum number of peers, limited by the free addresses on the outside network.
 pub const PEERS_MAX: u8 = 80;
 
-/// The password of every user.
+/// The password of every simulated EAP user.
 pub(crate) const PASSWORD: &str = "a password of the test bed";
 const PSK: &[u8] = b"a pre-shared key of the test bed";
 
@@ -52,9 +52,9 @@ const TARGET_TIMEOUT_MS: u64 = 30_000;
 /// The parameters that fully determine a simulation.
 #[derive(Debug, Clone)]
 pub struct Setup {
-    /// The seed for all random choices.
+    /// The seed for all random choices in the simulation.
     pub seed: u64,
-    /// The number of members.
+    /// The number of members in the simulated cluster.
     pub members: u64,
     /// The number of members that are witnesses, which vote but never own. They have the highest
     /// IDs.
@@ -66,19 +66,19 @@ pub struct Setup {
     pub nic: Option<Driver>,
     /// The number of packets that each worker can hold back.
     pub held_packets: usize,
-    /// The number of peers, at most [`PEERS_MAX`].
+    /// The number of simulated IKE peers, at most [`PEERS_MAX`].
     pub peers: u8,
-    /// The number of targets.
+    /// The number of simulated load-balancing targets.
     pub targets: u8,
     /// The heartbeat and election timing.
     pub timing: Timing,
     /// The minimum one-way delay of the management network.
     pub delay_us: u64,
-    /// The maximum random delay added to `delay_us`.
+    /// The maximum random delay added to `delay_us` on the simulated management network.
     pub jitter_us: u64,
     /// The number of messages lost per thousand on the management network.
     pub loss_per_mille: u64,
-    /// The time that a disk takes to sync.
+    /// The time that a simulated disk takes to sync, in microseconds.
     pub sync_us: u64,
     /// The one-way delay of the outside and inside networks.
     pub lan_us: u64,
@@ -107,18 +107,18 @@ pub struct Setup {
     /// Whether sequence number grants and queues are small, so that a test reaches their limits
     /// within seconds.
     pub small_numbers: bool,
-    /// The controller's time for installing one SA in a worker.
+    /// The control thread's simulated CPU time for installing one SA in a worker.
     pub load_us: u64,
     /// The controller's time for one event of a worker. Unless it is 0, events wait in their rings
     /// for their turn.
     pub event_ns: u64,
-    /// The controller's time for one committed horizon or range.
+    /// The control thread's simulated CPU time for one committed grant of sequence numbers.
     pub grant_ns: u64,
     /// The packets that one frame stands for. Peers, targets and workers count frames; members
     /// count packets. A worker's budget has a minimum, so `held_packets` should be at least
     /// [`HELD_PACKETS_MIN`] times this number.
     pub frame_packets: u16,
-    /// The SAs that [`World::add_crowd`](super::World::add_crowd) adds.
+    /// The number of bulk traffic SAs that [`World::add_crowd`](super::World::add_crowd) adds.
     pub crowd_sas: u32,
     /// Whether the peers' clients use IPv6. Their SAs then carry both IPv4 and IPv6.
     pub ipv6: bool,

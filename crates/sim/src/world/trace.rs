@@ -2,7 +2,7 @@
 
 use holdfast_packet::testing::Prng;
 
-/// A non-cryptographic hash of all events in order.
+/// A non-cryptographic hash of all simulation events in order, for checking determinism.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Trace(u64);
 

@@ -6,7 +6,7 @@ use holdfast_ipsec::{DropReason, TrafficSelector};
 use std::net::Ipv4Addr;
 
 const NETWORK: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 0);
-/// The client behind the first peer.
+/// The address of the client behind the first simulated peer.
 const FIRST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
 
 /// Returns the number of packets dropped because their inner source address does not belong to the

@@ -101,7 +101,7 @@ fn diverged_second_psk_of_a_connection_is_reported() {
 }
 
 #[test]
-fn witness_and_members_of_another_release_are_not_reported_as_diverged() {
+fn config_of_a_witness_or_of_another_release_is_not_reported_as_diverged() {
     let setup = Setup { witnesses: 1, ..Setup::default() };
     let world = &mut edited(setup, &[(TWO, |config| config.release = "another".to_owned())]);
     assert_eq!(differences(world, ONE), Vec::<String>::new());
@@ -144,7 +144,7 @@ fn member_with_a_diverged_common_address_takes_over_only_as_a_last_resort() {
 }
 
 #[test]
-fn handover_goes_to_a_diverged_member_if_there_is_no_other_standby() {
+fn handover_goes_to_a_member_with_a_diverged_config_if_there_is_no_other_standby() {
     let setup = Setup { witnesses: 1, ..Setup::default() };
     let mut world = edited(setup, &[(TWO, other_address)]);
     assert_eq!(status(&mut world, ONE).cluster.successors_ready, Some(0));

@@ -73,7 +73,7 @@ fn handover_with_thousands_of_sas_loses_no_packet() {
 }
 
 #[test]
-fn fast_flow_stays_within_the_replay_horizon_in_a_handover_with_slow_disks() {
+fn fast_flow_stays_within_the_inbound_sequence_limit_in_a_handover_with_slow_disks() {
     let mut world = connected(Setup::default());
     for member in [1, 2, 3].map(MemberId) {
         world.set_disk(member, DiskHealth::Slow(6_000));
@@ -165,7 +165,8 @@ fn refusal(reply: &OperatorReply) -> String {
     }
 }
 
-/// Asserts that `wanted` owns and loses no traffic, with no ambiguous packets and no rekeys.
+/// Asserts that `wanted` is the owner and loses no traffic, with no packets dropped as possible
+/// replays and no rekeys.
 fn assert_carried_on_by(world: &mut World, wanted: MemberId, rekeys_before: u64) {
     world.run_for_ms(300);
     assert_eq!(owner(world), wanted);

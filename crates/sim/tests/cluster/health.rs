@@ -14,7 +14,7 @@ const ALL: [MemberId; 3] = [ONE, TWO, THREE];
 const PORTS: [(Side, Network); 2] =
     [(Side::Outside, Network::Outside), (Side::Inside, Network::Inside)];
 
-/// Returns a cluster that member 1 owns, after `ms` of light traffic.
+/// Returns a simulated cluster whose owner is member 1, after `ms` of light traffic.
 fn settled_after(setup: Setup, ms: u64) -> World {
     let mut world = connected(Setup { small_numbers: true, ..setup });
     let now = world.now();
@@ -149,7 +149,7 @@ fn a_standby_with_a_dead_port_is_not_ready_and_does_not_take_over() {
 }
 
 #[test]
-fn a_restart_does_not_hide_a_fault_of_a_port() {
+fn member_restart_does_not_hide_a_port_fault_from_health_probes() {
     for (mut world, damage, fault) in [
         (settled(), Damage::MembersOnly, Fault::HostsSilent(Side::Inside)),
         (settled(), Damage::LargerThan(1_400), Fault::LargeFramesLost(Side::Inside)),
@@ -393,7 +393,7 @@ fn an_owner_is_replaced_when_health_checks_fail_there_and_pass_elsewhere() {
     assert_eq!(said(&mut world, TWO), [format!("member 1 is unhealthy: {}", Fault::Checks)]);
 }
 
-/// Reports the same check result to a member for each of these targets.
+/// Reports the same health check result to a member for each of these targets.
 fn report_checks(world: &mut World, member: MemberId, targets: &[u64], serves: bool) {
     for id in targets {
         world.target_event(member, TargetId(*id), TargetEvent::Checked { serves });
@@ -401,7 +401,7 @@ fn report_checks(world: &mut World, member: MemberId, targets: &[u64], serves: b
 }
 
 #[test]
-fn checks_that_time_out_at_every_owner_do_not_move_the_ownership_back_and_forth() {
+fn health_checks_that_time_out_at_every_owner_cause_no_failover_flapping() {
     let mut world = settled();
     let start = world.now();
     for _ in 0..3 {
@@ -415,7 +415,7 @@ fn checks_that_time_out_at_every_owner_do_not_move_the_ownership_back_and_forth(
 }
 
 #[test]
-fn the_check_of_a_drained_target_neither_causes_nor_prevents_a_failover() {
+fn health_check_of_a_drained_target_neither_causes_nor_prevents_a_failover() {
     let mut world = settled();
     ask(&mut world, ONE, OperatorRequest::target_drain("t3", 600));
     for member in ALL {
@@ -443,7 +443,7 @@ fn with_unchecked_standby(setup: Setup) -> World {
 }
 
 #[test]
-fn a_restarted_standby_waits_a_limited_time_for_its_first_check_results() {
+fn restarted_standby_waits_a_limited_time_for_its_first_health_check_results() {
     let ready = |world: &mut World| status(world, ONE).cluster.successors_ready;
     for has_result in [true, false] {
         let mut world = with_unchecked_standby(Setup::default());
@@ -459,7 +459,7 @@ fn a_restarted_standby_waits_a_limited_time_for_its_first_check_results() {
 }
 
 #[test]
-fn a_standby_without_check_results_takes_over_only_if_no_other_can() {
+fn standby_without_health_check_results_takes_over_only_if_no_other_can() {
     for (witnesses, successor) in [(0, THREE), (1, TWO)] {
         for crashes in [true, false] {
             let mut world = with_unchecked_standby(Setup { witnesses, ..Setup::default() });

@@ -80,7 +80,7 @@ fn one_way_partitions_never_cause_split_brain() {
 }
 
 #[test]
-fn random_faults_violate_no_invariant() {
+fn simulated_cluster_violates_no_invariant_under_random_faults() {
     for seed in seeds(6) {
         let mut world = connected(Setup {
             seed,
@@ -159,7 +159,7 @@ fn ike_response_is_not_sent_unless_it_is_committed() {
 }
 
 #[test]
-fn a_port_without_link_moves_the_ownership() {
+fn link_loss_on_the_owners_port_causes_failover() {
     for side in Side::ALL {
         let mut world = connected(Setup::default());
         world.run_for_ms(200);

@@ -21,7 +21,7 @@ const HELD_PACKETS: usize = 16_384;
 /// Packet counts by drop reason. Requests that the peer got no answer to count as `unanswered`.
 type Losses = BTreeMap<&'static str, u64>;
 
-/// Returns a cluster with one idle tunnel, whose disks take `sync_us` to sync.
+/// Returns a simulated cluster with one idle tunnel, whose disks take `sync_us` to sync.
 fn idle_tunnel(setup: Setup, sync_us: u64) -> World {
     let mut world = connected(Setup { sync_us: 0, held_packets: HELD_PACKETS, ..setup });
     for member in [1, 2, 3].map(MemberId) {
@@ -98,7 +98,7 @@ fn reserved_outbound_sequence_numbers_do_not_delay_volume_lifetime_checks() {
 }
 
 #[test]
-fn a_steady_flow_loses_no_packet() {
+fn tunnel_under_steady_high_load_loses_no_packet() {
     assert_lossless(&[500, 2_000, 10_000, 25_000], |sync_us| {
         let mut world = idle_tunnel(Setup::default(), sync_us);
         send(&mut world, Some(FAST_US), 20 + sync_us / 250);

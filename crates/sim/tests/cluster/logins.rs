@@ -43,7 +43,7 @@ fn interrupt(login: Login, after: u64, persists: bool) {
 }
 
 #[test]
-fn a_login_that_is_interrupted_at_any_message_succeeds_within_ten_seconds() {
+fn ike_login_interrupted_by_failover_at_any_message_succeeds_within_ten_seconds() {
     for login in [Login::Key, Login::Certificate, Login::Password] {
         for after in 1..=messages(login) {
             interrupt(login, after, true);

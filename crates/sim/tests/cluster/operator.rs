@@ -55,7 +55,7 @@ fn handover_to_a_dead_member_or_requested_on_a_standby_is_refused() {
 }
 
 #[test]
-fn a_handover_that_fails_leaves_an_owner() {
+fn cluster_still_has_an_owner_after_a_failed_handover() {
     let mut world = connected(Setup::default());
     world.run_for_ms(200);
     let before = owner(&world);
@@ -141,7 +141,7 @@ fn status_reports_the_owner_readiness_and_next_actions() {
 }
 
 #[test]
-fn flows_and_sas_can_be_listed() {
+fn operator_can_list_flows_and_sas() {
     let mut world = connected(Setup { workers: 2, ..Setup::default() });
     world.run_for_ms(200);
     let first = owner(&world);

@@ -26,7 +26,7 @@ fn sync_setup(peer_sync: SyncSupport, esn: bool) -> Setup {
 }
 
 #[test]
-fn sync_policy_makes_the_peer_skip_the_ambiguous_zone_without_a_rekey() {
+fn sync_policy_makes_the_peer_skip_sequence_numbers_after_failover_without_a_rekey() {
     for esn in [true, false] {
         let (mut world, _) = paused_takeover(sync_setup(SyncSupport::BOTH, esn));
         let (start, sa) = (world.now(), world.peers()[0].sending());
@@ -159,7 +159,7 @@ fn reestablish_policy_completes_after_a_second_failover() {
 }
 
 #[test]
-fn strict_policy_does_not_rekey_and_reports_sas_in_the_ambiguous_zone() {
+fn strict_policy_does_not_rekey_after_failover_and_reports_sas_with_possible_replays() {
     let setup = Setup { policy: TakeoverPolicy::Strict, ..Setup::default() };
     let (mut world, _) = paused_takeover(setup);
     let now = world.now();
@@ -214,7 +214,7 @@ fn stall_ms(world: &mut World) -> (u64, u64) {
     (outage_ms, silence_ms.saturating_sub(outage_ms))
 }
 
-/// The policies that are expected to keep stalls short.
+/// The takeover policies that are expected to keep traffic stalls after a failover short.
 const PROMPT: [(TakeoverPolicy, SyncSupport); 3] = [
     (TakeoverPolicy::Renew, SyncSupport::NONE),
     (TakeoverPolicy::Sync, SyncSupport::BOTH),

@@ -43,7 +43,7 @@ fn hand_over(world: &mut World, to: MemberId) {
 }
 
 #[test]
-fn new_owner_adopts_every_record_after_failover() {
+fn new_owner_adopts_every_sa_record_after_failover() {
     let mut world = connected(Setup { peers: 5, ..Setup::default() });
     world.run_for_ms(500);
     let first = owner(&world);
@@ -66,7 +66,7 @@ fn new_owner_adopts_every_record_after_failover() {
 }
 
 #[test]
-fn adopted_records_survive_repeated_failovers_and_restarts() {
+fn adopted_sa_records_survive_repeated_failovers_and_restarts() {
     let mut world = connected(Setup { peers: 3, ..Setup::default() });
     let mut seen = Vec::new();
     for _ in 0..4 {
@@ -91,7 +91,7 @@ fn adopted_records_survive_repeated_failovers_and_restarts() {
 /// an hour later, that node, no longer the backup, cleaned up and deleted the records of live
 /// tunnels.
 #[test]
-fn previous_owner_with_an_unreachable_peer_deletes_no_live_record() {
+fn previous_owner_with_an_unreachable_peer_deletes_no_live_sa_record() {
     // Relaxed timing keeps ten minutes of virtual time cheap.
     let mut world = connected(Setup { peers: 4, timing: Timing::RELAXED, ..Setup::default() });
     world.run_for_ms(500);
@@ -123,7 +123,7 @@ fn previous_owner_with_an_unreachable_peer_deletes_no_live_record() {
 }
 
 #[test]
-fn no_record_is_lost_if_owners_die_during_adoption() {
+fn no_sa_record_is_lost_if_new_owners_die_while_adopting_the_records() {
     for seed in seeds(20) {
         let mut world = connected(Setup { seed, peers: 6, members: 5, ..Setup::default() });
         world.run_for_ms(200);

@@ -84,7 +84,7 @@ fn repeatedly_restoring_all_members_from_backup_reuses_no_sequence_number() {
 }
 
 #[test]
-fn checker_detects_nonce_reuse_if_a_leader_trusts_a_restored_log() {
+fn simulator_detects_nonce_reuse_if_a_leader_trusts_a_restored_log() {
     // Use a policy that does not rekey, so that the disk copies still hold the keys in use.
     let (mutation, policy) = (Some(Mutation::ContinuityAssumed), TakeoverPolicy::Strict);
     let mut world = connected(Setup { mutation, policy, ..Setup::default() });

@@ -35,7 +35,8 @@ fn wish(change: RequestedSettings) -> SettingsRequest {
     SettingsRequest { change, note, confirm_within_s: 0, spares_users: false, is_plan: false }
 }
 
-/// Returns a request that sets one setting to `text`, or removes it if `text` is `None`.
+/// Returns a request that sets one configuration entry to `text`, or removes it if `text` is
+/// `None`.
 fn edit(name: &str, text: Option<&str>) -> SettingsRequest {
     let text = text.map(|text| text.as_bytes().into());
     wish(RequestedSettings::Some(vec![(name.to_owned(), text)]))
@@ -57,7 +58,8 @@ fn weight(world: &mut World, member: MemberId) -> u32 {
     }
 }
 
-/// Returns the numbers of IKE SAs and further Child SAs of the connection `peers` that a plan ends.
+/// Returns the numbers of IKE SAs and further Child SAs of the connection `peers` that a previewed
+/// configuration change would close.
 fn ending_peers(plan: &SettingsPlan) -> Option<(u64, u64)> {
     let ends = plan.ends.iter().find(|ends| ends.connection == "peers")?;
     Some((ends.ike_sas, ends.child_sas))
@@ -288,7 +290,7 @@ fn user_kept_connected_after_revocation_stays_connected_after_failover() {
 }
 
 #[test]
-fn renamed_connection_keeps_its_sas_and_the_plan_says_so() {
+fn renamed_connection_keeps_its_sas_as_the_config_preview_predicts() {
     let mut world = configured(Setup { peers: 2, ..Setup::default() });
     let wish = edit("renamed.peers", Some("guests"));
     for at in [owner(&world), others(&world)[0]] {
@@ -542,7 +544,7 @@ fn diverged_files_become_the_cluster_config_only_after_config_apply() {
     assert_eq!(weight(&mut world, MemberId(1)), 4);
 }
 
-/// Returns the names and texts of the settings, without their ranks.
+/// Returns the names and texts of the configuration entries, without their list positions.
 fn texts(settings: &SettingMap) -> Vec<(&str, &[u8])> {
     settings.iter().map(|(name, setting)| (name.as_str(), setting.text().as_bytes())).collect()
 }

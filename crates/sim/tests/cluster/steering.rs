@@ -106,7 +106,7 @@ fn remap_all(world: &mut World) {
 }
 
 #[test]
-fn the_nic_model_and_the_key_give_the_hashes_of_microsofts_verification_suite() {
+fn simulated_nic_computes_the_rss_hashes_of_microsofts_verification_suite() {
     let cases: [(&str, &str, [u32; 2]); 4] = [
         ("66.9.149.187:2794", "161.142.100.80:1766", [0x323e_8fc2, 0x51cc_c178]),
         ("199.92.111.2:14230", "65.69.140.83:4739", [0xd718_262a, 0xc626_b0ea]),
@@ -126,7 +126,7 @@ fn the_nic_model_and_the_key_give_the_hashes_of_microsofts_verification_suite() 
 }
 
 #[test]
-fn esp_needs_no_handoff_wherever_the_driver_can_hash_or_match_it() {
+fn esp_reaches_its_worker_directly_if_the_nic_supports_rss_or_spi_flow_rules() {
     for (nic, direct) in DRIVERS {
         for (nat, kinds) in [(false, direct.plain), (true, direct.in_udp)] {
             for (outside_v6, is_direct) in [false, true].into_iter().zip(kinds) {
@@ -140,7 +140,7 @@ fn esp_needs_no_handoff_wherever_the_driver_can_hash_or_match_it() {
 }
 
 #[test]
-fn sas_are_placed_by_hash_only_where_no_flow_rule_applies() {
+fn sas_are_assigned_to_workers_by_rss_hash_only_where_no_nic_flow_rule_applies() {
     let hashed = |spi_rules, workers| Nic::start(Driver { spi_rules, ..I40E }, workers).1;
     assert_eq!(hashed(SpiRules::Refused, 32), ALL);
     assert_eq!(hashed(SpiRules::PlainOnly, 4), IN_UDP);
@@ -156,7 +156,7 @@ fn traffic_flows_when_a_nic_driver_ignores_the_rss_key() {
 }
 
 #[test]
-fn tunnels_that_the_cluster_initiates_need_no_handoff() {
+fn nic_steers_esp_of_cluster_initiated_tunnels_to_the_right_worker() {
     // A random SPI would fit one time in four.
     for seed in 1..=4 {
         let mut world = world(Setup { seed, peers: 1, start: Some(Start::Now), ..setup(I40E) });
@@ -192,7 +192,7 @@ fn an_sa_stays_on_its_worker_while_flows_depend_on_that_workers_table() {
 }
 
 #[test]
-fn esp_needs_no_handoff_on_a_successor_with_more_workers() {
+fn nic_steers_esp_to_the_right_worker_on_a_successor_with_more_workers() {
     let mut world = world(Setup { members: 3, ..setup(I40E) });
     world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("an owner");
     let first = owner(&world);

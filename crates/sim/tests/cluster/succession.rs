@@ -169,7 +169,7 @@ fn owner_preference_overrides_the_order_of_member_ids() {
 }
 
 #[test]
-fn a_flapping_port_moves_the_address_once() {
+fn flapping_port_causes_only_one_failover() {
     for takeback in [Takeback::Never, Takeback::Idle, Takeback::Now] {
         let mut world = settled(policy(takeback));
         let start = world.now();

@@ -6,7 +6,8 @@ use holdfast_member::Input;
 use holdfast_packet::{Nanos, ipv4, udp};
 use holdfast_sim::world::Target;
 
-/// A lifetime short enough that one second of traffic uses a large part of it.
+/// A Child SA lifetime in packets that is short enough that one second of traffic uses a large part
+/// of it.
 const LIFE_PACKETS: u64 = 10_000;
 
 #[test]

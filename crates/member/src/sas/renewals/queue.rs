@@ -5,7 +5,7 @@ use crate::limits;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The renewals that are waiting or in progress.
+/// The post-failover SA rekeys and synchronizations (renewals) that are waiting or in progress.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Queue {
     urgent: VecDeque<Subject>,
@@ -13,13 +13,14 @@ pub(super) struct Queue {
     hurried: BTreeSet<Subject>,
     planned: BTreeSet<(Nanos, Subject)>,
     planned_at: BTreeMap<Subject, Nanos>,
-    /// The renewals in progress, with the time at which each stops counting against the limit.
+    /// The post-failover SA rekeys in progress, with the time at which each stops counting against
+    /// the limit.
     outstanding: BTreeMap<Subject, Nanos>,
     next_round: Nanos,
 }
 
 impl Queue {
-    /// Schedules a renewal for `at`, unless it is already scheduled earlier.
+    /// Schedules an SA's post-failover rekey for `at`, unless it is already scheduled earlier.
     pub(super) fn plan(&mut self, subject: Subject, at: Nanos) {
         if self.planned_at.get(&subject).is_some_and(|planned| *planned <= at) {
             return;
@@ -29,7 +30,8 @@ impl Queue {
         self.planned_at.insert(subject, at);
     }
 
-    /// Appends a renewal to the urgent queue, which is served before scheduled renewals.
+    /// Appends an SA's post-failover rekey to the urgent queue, which is served before scheduled
+    /// rekeys.
     pub(super) fn hurry(&mut self, subject: Subject) {
         self.cancel_plan(subject);
         if self.hurried.insert(subject) {
@@ -37,20 +39,20 @@ impl Queue {
         }
     }
 
-    /// Cancels a waiting renewal. A renewal in progress continues.
+    /// Cancels a waiting post-failover rekey. A rekey in progress continues.
     pub(super) fn cancel(&mut self, subject: Subject) {
         self.cancel_plan(subject);
         // The entry in `urgent` is dropped when it reaches the front.
         self.hurried.remove(&subject);
     }
 
-    /// Removes a renewal, whether it is waiting or in progress.
+    /// Removes an SA's post-failover rekey from the queue, whether it is waiting or in progress.
     pub(super) fn remove(&mut self, subject: Subject) {
         self.cancel(subject);
         self.outstanding.remove(&subject);
     }
 
-    /// Returns when [`Self::next`] may have a renewal to start.
+    /// Returns when [`Self::next`] may have a post-failover rekey to start.
     pub(super) fn due(&self) -> Option<Nanos> {
         let under_way = self.outstanding.len();
         let urgent = (!self.hurried.is_empty()).then_some(Nanos::ZERO);
@@ -63,7 +65,7 @@ impl Queue {
         [urgent, planned, room].into_iter().flatten().min().map(|due| due.max(self.next_round))
     }
 
-    /// Returns the renewals to start now, and whether each is urgent.
+    /// Returns the post-failover SA rekeys to start now, and whether each is urgent.
     pub(super) fn next(&mut self, now: Nanos) -> Vec<(Subject, bool)> {
         let mut begin = Vec::new();
         if now < self.next_round {
@@ -105,7 +107,7 @@ impl Queue {
         }
     }
 
-    /// Returns the number of renewals in progress.
+    /// Returns the number of post-failover SA rekeys and synchronizations in progress.
     #[cfg(test)]
     pub(super) fn outstanding(&self) -> usize {
         self.outstanding.len()

@@ -40,7 +40,7 @@ fn sa_with_possible_replays_after_failover_is_rekeyed_first_and_only_once() {
 }
 
 #[test]
-fn strict_policy_reports_ambiguous_sas_without_renewing_them() {
+fn strict_takeover_policy_reports_sas_with_possible_replays_without_rekeying_them() {
     let mut renewals = takeover(3, TakeoverPolicy::Strict);
     renewals.ambiguous(spi(1), 10);
     assert_eq!(renewals.due(), None);
@@ -63,7 +63,7 @@ fn sa_is_not_rekeyed_after_failover_once_its_sequence_numbers_cannot_be_replays(
 }
 
 #[test]
-fn a_failed_renewal_backs_off_and_is_finally_reported_as_failed() {
+fn failed_rekey_after_failover_backs_off_and_is_finally_reported_as_failed() {
     let mut renewals = takeover(1, TakeoverPolicy::Reestablish);
     let mut moments = Vec::new();
     while let Some(due) = renewals.due() {
@@ -101,7 +101,7 @@ fn traffic_from_a_peer_that_refuses_a_rekey_does_not_exhaust_the_rekey_attempts(
 }
 
 #[test]
-fn a_peer_that_cannot_sync_is_rekeyed_instead() {
+fn peer_without_replay_counter_sync_is_rekeyed_after_failover() {
     let mut renewals = takeover(2, TakeoverPolicy::Sync);
     renewals.ambiguous(spi(0), 5);
     let begun = renewals.next(Nanos::ZERO);
@@ -113,7 +113,7 @@ fn a_peer_that_cannot_sync_is_rekeyed_instead() {
 }
 
 #[test]
-fn silent_sas_are_renewed_within_minutes_with_jitter() {
+fn idle_sas_are_rekeyed_within_minutes_of_a_failover_with_jitter() {
     let mut renewals = takeover(50, TakeoverPolicy::Renew);
     renewals.passed_ambiguous_zone(spi(0));
     let mut moments = Vec::new();
@@ -202,13 +202,13 @@ impl Crowd {
     }
 }
 
-/// Returns when a peer first sends, which is within the first second.
+/// Returns when a test peer first sends, which is within the first second.
 fn heard_at(number: u32) -> Nanos {
     Nanos::from_ms(mix(9, u64::from(number)) % 1_000)
 }
 
 #[test]
-fn renewals_of_ten_thousand_peers_are_rate_limited_and_all_started() {
+fn rekeys_of_ten_thousand_peers_after_failover_are_rate_limited_and_all_started() {
     for policy in [TakeoverPolicy::Renew, TakeoverPolicy::Sync, TakeoverPolicy::Reestablish] {
         let crowd = Crowd::run(policy, Nanos::from_secs(1_200));
         assert!(crowd.outstanding_max <= limits::RENEWALS_OUTSTANDING_MAX, "{policy:?}");

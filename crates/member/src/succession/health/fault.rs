@@ -118,7 +118,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// A set of faults. It keeps the bits of faults that only a newer release knows.
+/// A set of a member's health faults. It keeps the bits of faults that only a newer release knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Faults(pub(crate) u32);
 
@@ -126,19 +126,19 @@ impl Faults {
     /// The set of health faults that contains no fault.
     pub const NONE: Self = Self(0);
 
-    /// Returns whether there is no fault.
+    /// Returns whether the set of health faults is empty.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// Returns whether `fault` is in the set.
+    /// Returns whether `fault` is in the set of health faults.
     #[must_use]
     pub fn contains(self, fault: Fault) -> bool {
         self.0 & fault.bit() != 0
     }
 
-    /// Returns the faults that this release knows.
+    /// Returns the health faults in the set that this release knows.
     pub fn iter(self) -> impl Iterator<Item = Fault> {
         Fault::ALL.into_iter().filter(move |fault| self.contains(*fault))
     }

@@ -9,7 +9,8 @@ use crate::limits;
 /// from the pause.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Lag {
-    /// The item that is being timed, unless nothing was issued since the last one finished.
+    /// The disk write or log entry that is being timed, unless nothing was issued since the last
+    /// one finished.
     watched: Option<u64>,
     /// The number of the newest disk write or log entry at the last health review.
     issued: u64,
@@ -23,7 +24,8 @@ pub(super) struct Lag {
 }
 
 impl Lag {
-    /// Updates the state from the numbers of the newest issued item and the newest finished item.
+    /// Updates the measured lag from the numbers of the newest issued and the newest finished disk
+    /// write or log entry.
     pub(super) fn review(&mut self, issued: u64, done: u64) {
         let is_idle =
             std::mem::replace(&mut self.issued, issued) == issued && self.watched.is_none();
@@ -46,12 +48,14 @@ impl Lag {
         }
     }
 
-    /// Returns whether the queue stands still, or every item takes longer than a review.
+    /// Returns whether disk writes or log entries have stalled, or each takes longer than the
+    /// interval between health reviews.
     pub(super) const fn is_slow(&self) -> bool {
         self.waited_in_all >= limits::HEALTH_SLOW_REVIEWS
     }
 
-    /// Returns whether one item has waited so long that slowness alone does not explain it.
+    /// Returns whether one disk write or log entry has waited so long that slowness alone does not
+    /// explain it.
     pub(super) const fn is_stuck(&self) -> bool {
         self.waited >= limits::HEALTH_STUCK_REVIEWS
     }

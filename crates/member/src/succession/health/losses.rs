@@ -14,7 +14,7 @@ enum Presence {
     Leaving(Nanos),
     /// The member was found missing at this time, and the loss has not been attributed yet.
     Missing(Nanos),
-    /// The member is still missing, and the loss has been counted.
+    /// The member is still missing, and its disconnection has been counted.
     Gone,
 }
 
@@ -88,12 +88,12 @@ impl Losses {
         });
     }
 
-    /// Returns the members that were heard before and are not now.
+    /// Returns the cluster members that were reachable before and are not now.
     pub(super) fn gone(&self) -> impl Iterator<Item = MemberId> {
         self.presence.iter().filter(|(_, it)| **it == Presence::Gone).map(|(member, _)| *member)
     }
 
-    /// Returns the members that were lost repeatedly, and how often.
+    /// Returns the members that crashed or disconnected repeatedly, and how often.
     pub(super) fn repeated(&self) -> impl Iterator<Item = (MemberId, u32)> {
         let repeated =
             self.counted.iter().filter(|(_, times)| times.len() >= limits::LOSSES_REPEATED);

@@ -12,10 +12,10 @@ use holdfast_packet::{MacAddr, Nanos, Side, probe};
 use holdfast_replica::Timing;
 use std::net::IpAddr;
 
-/// The schedule of a member's probes.
+/// The schedule of a member's health probes.
 #[derive(Debug, Clone)]
 pub(super) struct Schedule {
-    /// The pause between rounds while any member is in doubt.
+    /// The pause between rounds of health probes while any member suspects a network fault.
     fast_ms: u64,
     last_round: Nanos,
     number: u32,
@@ -37,8 +37,8 @@ impl Schedule {
         }
     }
 
-    /// Returns how long a reply may take. A later one counts as lost, so a very slow port counts as
-    /// a dead one.
+    /// Returns how long the reply to a health probe may take. A later one counts as lost, so a very
+    /// slow port counts as a dead one.
     const fn timeout_ms(&self) -> u64 {
         2 * self.fast_ms
     }
@@ -56,7 +56,7 @@ impl Health {
         waiting.map(|sent| sent.plus_ms(schedule.timeout_ms()))
     }
 
-    /// Starts to probe faster at once, for a new member or one that is in doubt.
+    /// Starts to send health probes faster at once, for a new member or one that suspects a fault.
     pub(in crate::succession) const fn probe_soon(&mut self) {
         self.schedule.is_fast = true;
     }
@@ -168,7 +168,7 @@ impl Succession {
         }
     }
 
-    /// Handles another member's reply to a probe.
+    /// Handles another member's reply to a health probe.
     pub(crate) fn on_probe_reply(&mut self, side: Side, from: MacAddr, number: u32) {
         if let Some(id) = self.others.member_at(side, from) {
             let path = if number & LARGE == 0 { Path::Small(id) } else { Path::Large(id) };
@@ -186,7 +186,7 @@ impl Succession {
 }
 
 impl OtherMembers {
-    /// Returns the other members that say that they can answer on a side.
+    /// Returns the other members that say that they can answer health probes on the given network.
     fn members_to_probe(&self, cx: &Context, now: Nanos, side: Side) -> Vec<(MemberId, MacAddr)> {
         let can_answer = |id: MemberId| {
             let fitness = self.fitness(now, id)?;

@@ -12,7 +12,7 @@ use holdfast_cluster::{MemberId, Mutation, mutated};
 use holdfast_packet::{Nanos, Side};
 use std::collections::BTreeMap;
 
-/// The destination and size of a probe.
+/// The destination and size of a health probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Path {
     /// A health probe to another cluster member, in a minimum-size frame.
@@ -51,18 +51,20 @@ impl Scope {
     }
 }
 
-/// A member's best streak of answers in each [`Scope`], in the order of [`Scope::EACH`].
+/// A member's best streak of answered health probes in each [`Scope`], in the order of
+/// [`Scope::EACH`].
 pub(crate) type Answers = [Option<Streak>; 3];
 
-/// The probes of one port, and the faults that they have shown.
+/// The health probes of one port, and the faults that they have shown.
 #[derive(Debug, Clone)]
 pub(super) struct Reach {
     side: Side,
     tracks: BTreeMap<Path, Track>,
-    /// The scopes in which other members remember this port being answered.
+    /// The groups of health probe paths on which other members remember this port being answered.
     worked_before: [bool; 3],
     faults: Faults,
-    /// A scope is silent where another member is answered, and more probes are needed to be sure.
+    /// Whether a group of health probe paths is silent for this member but not for another, and
+    /// more probes are needed to be sure.
     is_suspect: bool,
     /// The time until which lost probes are ignored, because the port received more frames than the
     /// workers could process.
@@ -89,7 +91,7 @@ impl Reach {
         self.tracks.entry(path).or_default()
     }
 
-    /// Probes these paths from now on, and forgets those that `keep` rejects.
+    /// Sends health probes on these paths from now on, and forgets those that `keep` rejects.
     pub(super) fn set_paths(&mut self, now: Nanos, active: &[Path], keep: impl Fn(Path) -> bool) {
         self.tracks.retain(|path, _| keep(*path));
         for (path, track) in &mut self.tracks {
@@ -135,7 +137,7 @@ impl Reach {
         self.tracks(scope).filter(|track| track.should_answer())
     }
 
-    /// Returns when the oldest probe was sent whose reply is expected and has not come.
+    /// Returns when the oldest health probe was sent whose reply is expected and has not come.
     pub(super) fn waiting_since(&self) -> Option<Nanos> {
         self.expected(Scope::All).filter_map(Track::waiting_since).min()
     }
@@ -144,13 +146,13 @@ impl Reach {
         self.is_suspect || self.tracks.values().any(Track::is_in_doubt)
     }
 
-    /// Returns whether anything has answered since this process started.
+    /// Returns whether anything has answered this port's health probes since this process started.
     pub(super) fn is_verified(&self) -> bool {
         self.was_answered(Scope::All)
     }
 
-    /// Returns whether a scope worked before this process started, and its first probes have no
-    /// verdict yet.
+    /// Returns whether a group of health probe paths worked before this process started, and its
+    /// first probes have no verdict yet.
     pub(super) fn is_being_verified(&self) -> bool {
         let has_few = |track: &Track| track.tally(Nanos::ZERO).lost <= limits::HEALTH_PROBES_LOST;
         let is_open = |scope| !self.was_answered(scope) && self.expected(scope).any(has_few);
@@ -161,7 +163,8 @@ impl Reach {
         self.tracks(scope).any(|track| track.answered().is_some())
     }
 
-    /// Returns whether there are hosts to ask and none has answered since this process started.
+    /// Returns whether there are hosts to send health probes to and none has answered since this
+    /// process started.
     pub(super) fn hosts_never_answered(&self) -> bool {
         self.tracks(Scope::Hosts).any(Track::is_active) && !self.was_answered(Scope::Hosts)
     }
@@ -180,19 +183,20 @@ impl Reach {
         })
     }
 
-    /// Returns whether another member answers small probes at present.
+    /// Returns whether another member answers small health probes at present.
     pub(super) fn members_answer(&self) -> bool {
         self.tracks
             .iter()
             .any(|(path, track)| matches!(path, Path::Small(_)) && track.streak().is_some())
     }
 
-    /// Returns whether a member is among the paths that should answer.
+    /// Returns whether any other cluster member is expected to answer this port's health probes.
     pub(super) fn expects_members(&self) -> bool {
         self.tracks.iter().any(|(path, track)| *path != Path::Hosts && track.should_answer())
     }
 
-    /// Returns the streaks that other members compare their probes with.
+    /// Returns the runs of answered health probes that other members compare their own results
+    /// with.
     pub(super) fn answers(&self, now: Nanos) -> Answers {
         if now < self.overloaded_until {
             return [None; 3];
@@ -214,14 +218,14 @@ impl Reach {
         self.faults.iter().filter(move |fault| *fault == silent || !is_silent)
     }
 
-    /// Returns whether everything in a scope that used to answer is silent, whatever other members
-    /// find.
+    /// Returns whether every health probe path of a group that used to answer is silent, whatever
+    /// other members find.
     pub(super) fn is_silent(&self, scope: Scope) -> bool {
         self.lost_since(scope, Nanos::ZERO).len() >= limits::HEALTH_PROBES_LOST
     }
 
-    /// Returns the lost probes of the path that has lost most since `since` and since the scope's
-    /// last answer.
+    /// Returns the lost health probes of the path that has lost most since `since` and since its
+    /// group's last answer.
     fn lost_since(&self, scope: Scope, since: Nanos) -> Vec<Nanos> {
         let answered = self.tracks(scope).filter_map(Track::answered).max();
         let after = since.max(answered.unwrap_or(Nanos::ZERO));
@@ -294,8 +298,8 @@ impl Reach {
         limits::HEALTH_PROBES_LOST_MAX.min(limits::HEALTH_PROBES_LOST + more)
     }
 
-    /// Returns whether enough members answer to tell whose port loses the probes between two of
-    /// them.
+    /// Returns whether enough members answer to determine whose port loses the probes between two
+    /// of them.
     fn is_decided_by_members(&self) -> bool {
         self.expected(Scope::Large).count() > 1
     }

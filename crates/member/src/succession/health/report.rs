@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 /// The part of a status message that health decisions of other members rest on.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct HealthReport {
-    /// The sender's best streaks of answers, outside and inside.
+    /// The sender's best runs of answered health probes, on the outside and inside networks.
     pub(crate) answers: [Answers; 2],
     /// The scopes in which the sender has ever seen each other member answered, outside and inside.
     /// A member that restarts learns from this what used to work, so that a restart hides no fault.
     pub(crate) worked: BTreeMap<MemberId, [[bool; 3]; 2]>,
-    /// The sender asks all members to probe faster.
+    /// Whether the sender suspects a network fault and asks all members to send health probes
+    /// faster.
     pub(crate) is_in_doubt: bool,
     /// The sender has a BGP session.
     pub(crate) has_bgp: bool,
@@ -22,7 +23,7 @@ pub(crate) struct HealthReport {
     pub(crate) checks_pass: bool,
     /// The members whose logs do not follow the sender's; only a leader names any.
     pub(crate) lagging: Vec<MemberId>,
-    /// The members that the sender has lost repeatedly, and how often.
+    /// The members that the sender has repeatedly seen crash or disconnect, and how often.
     pub(crate) lost: Vec<(MemberId, u32)>,
 }
 

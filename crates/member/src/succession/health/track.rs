@@ -18,7 +18,8 @@ struct Probe {
     outcome: Outcome,
 }
 
-/// Probes that were answered one after the other, up to the newest probe with an outcome.
+/// A run of health probes that were answered one after the other, up to the newest probe with an
+/// outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Streak {
     /// The send time of the first health probe in an unbroken series of answered probes.
@@ -39,12 +40,12 @@ pub(super) struct Tally {
     pub(super) gaps: usize,
 }
 
-/// The recent probes on one path.
+/// The results of the recent health probes on one path.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Track {
     probes: VecDeque<Probe>,
     streak: Option<Streak>,
-    /// The send time of the newest answered probe.
+    /// The send time of the newest answered health probe on the path.
     answered: Option<Nanos>,
     /// Whether another member reports that this probe path worked before this process started.
     worked_before: bool,
@@ -53,7 +54,7 @@ pub(super) struct Track {
 }
 
 impl Track {
-    /// Starts or stops counting on this path. Whether it ever worked is remembered.
+    /// Starts or stops counting health probes on this path. Whether it ever worked is remembered.
     pub(super) fn set_active(&mut self, active: bool) {
         if !active {
             self.probes.clear();
@@ -76,7 +77,7 @@ impl Track {
         self.is_active && (self.answered.is_some() || self.worked_before)
     }
 
-    /// Returns when the newest answered probe was sent.
+    /// Returns when the newest answered health probe was sent.
     pub(super) const fn answered(&self) -> Option<Nanos> {
         self.answered
     }
@@ -96,8 +97,8 @@ impl Track {
         self.probes.push_back(Probe { number, sent: now, outcome: Outcome::Pending });
     }
 
-    /// Records a reply. ARP and neighbour discovery carry no number, so such a reply counts for the
-    /// newest probe.
+    /// Records a reply to a health probe. ARP and neighbour discovery carry no number, so such a
+    /// reply counts for the newest probe.
     pub(super) fn take_reply(&mut self, number: Option<u32>) {
         let matches = |probe: &Probe| number.is_none_or(|number| probe.number == number);
         let Some(at) = self.probes.iter().rposition(matches) else { return };
@@ -111,7 +112,7 @@ impl Track {
         self.streak = Some(Streak { latest, count, ..before });
     }
 
-    /// Counts the probes as lost that were sent up to `deadline` and have no reply.
+    /// Counts the health probes as lost that were sent up to `deadline` and have no reply.
     pub(super) fn expire(&mut self, deadline: Nanos) {
         let is_late =
             |probe: &&mut Probe| probe.outcome == Outcome::Pending && probe.sent <= deadline;
@@ -121,19 +122,19 @@ impl Track {
         }
     }
 
-    /// Returns when the oldest probe was sent that still waits for its reply.
+    /// Returns when the oldest health probe was sent that still waits for its reply.
     pub(super) fn waiting_since(&self) -> Option<Nanos> {
         let waiting = self.probes.iter().find(|probe| probe.outcome == Outcome::Pending);
         waiting.map(|probe| probe.sent)
     }
 
-    /// Returns when the lost probes after `after` were sent, oldest first.
+    /// Returns when the lost health probes after `after` were sent, oldest first.
     pub(super) fn lost_after(&self, after: Nanos) -> impl Iterator<Item = Nanos> {
         let is_lost = move |probe: &&Probe| probe.outcome == Outcome::Lost && probe.sent > after;
         self.probes.iter().filter(is_lost).map(|probe| probe.sent)
     }
 
-    /// Returns the outcomes of the probes sent after `after`.
+    /// Returns the numbers of answered and lost health probes sent after `after`.
     pub(super) fn tally(&self, after: Nanos) -> Tally {
         tally(self.probes.iter().filter(|probe| probe.sent > after))
     }

@@ -22,7 +22,7 @@ fn notices(marked: bool, follows_load: bool) -> Announcements {
     }])
 }
 
-/// Returns the times, in milliseconds, of all announcements up to `end`.
+/// Returns the times, in milliseconds, of all owner announcements to a target up to `end`.
 fn told_until(notices: &mut Announcements, end: Nanos) -> Vec<u64> {
     let mut moments = Vec::new();
     while let Some(due) = notices.due().filter(|due| *due <= end) {
@@ -81,7 +81,7 @@ fn refused_owner_announcement_is_counted_and_not_retried() {
 }
 
 #[test]
-fn marked_target_that_never_acknowledges_is_overdue_and_gets_no_new_flows() {
+fn gue_target_that_never_acknowledges_the_owner_is_overdue_and_gets_no_new_flows() {
     for (marked, open) in [(true, false), (false, true)] {
         let mut notices = notices(marked, false);
         notices.hear(Nanos::ZERO, TARGET, TargetEvent::Joined);
@@ -100,7 +100,7 @@ fn marked_target_that_never_acknowledges_is_overdue_and_gets_no_new_flows() {
 }
 
 #[test]
-fn clear_target_without_an_agent_gets_no_announcement_and_is_not_overdue() {
+fn unencapsulated_target_without_an_agent_needs_no_owner_announcement() {
     let mut notices = notices(false, false);
     notices.begin(Nanos::ZERO, FIVE);
     assert_eq!(notices.due(), None);
@@ -140,7 +140,7 @@ fn target_weight_follows_reported_load_in_steps_only_if_enabled() {
 }
 
 #[test]
-fn mark_key_is_distinct_for_each_target_and_epoch() {
+fn gue_authentication_key_is_distinct_for_each_target_and_epoch() {
     let secret = SecretBytes::new(vec![1; 32]);
     let key = |epoch, target| mark_key(&secret, Epoch(epoch), TargetId(target)).unwrap();
     assert_eq!(key(1, 1), key(1, 1));

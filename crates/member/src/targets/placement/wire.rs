@@ -10,7 +10,7 @@ use std::net::IpAddr;
 pub(crate) struct ListRequest {
     /// The ID of the owner's list of flows whose targets differ from the Maglev table.
     pub(crate) number: u64,
-    /// The index of the part, from 0.
+    /// The index of the requested part of the list of flow-to-target assignments, from 0.
     pub(crate) part: u32,
 }
 
@@ -19,13 +19,13 @@ pub(crate) struct ListRequest {
 pub(crate) struct Part {
     /// The ID of the owner's list of flows whose targets differ from the Maglev table.
     pub(crate) number: u64,
-    /// The index of the part, from 0.
+    /// The index of this part of the list of flow-to-target assignments, from 0.
     pub(crate) part: u32,
-    /// Whether this is the last part.
+    /// Whether this is the last part of the list of flow-to-target assignments.
     pub(crate) last: bool,
     /// The ID and weight of each target in the Maglev table; only in the first part.
     pub(crate) weights: Vec<(u64, u32)>,
-    /// The flows that deviate from the table, each with the ID of its target.
+    /// The flows that deviate from the Maglev table, each with the ID of its target.
     pub(crate) elsewhere: Vec<(Flow, u64)>,
 }
 
@@ -98,7 +98,8 @@ impl Part {
         }
     }
 
-    /// Decodes a part. Returns `None` if a flow is malformed or the part exceeds the size limits.
+    /// Decodes a part of the list of flow-to-target assignments. Returns `None` if a flow is
+    /// malformed or the part exceeds the size limits.
     pub(crate) fn from_wire(wire: &PartWire) -> Option<Self> {
         let is_bounded = wire.weights.len() <= limits::TARGETS_MAX
             && wire.elsewhere.len() <= limits::PLACEMENTS_PER_PART;
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn placement_part_round_trips_and_a_malformed_flow_is_rejected() {
+    fn flow_assignment_message_round_trips_and_a_malformed_flow_is_rejected() {
         let part = part();
         let mut wire = part.to_wire();
         assert_eq!(Part::from_wire(&wire), Some(part));
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn largest_placement_part_fits_in_one_message() {
+    fn largest_batch_of_flow_assignments_fits_in_one_member_message() {
         let Part { elsewhere, .. } = part();
         let longest = Part {
             weights: vec![(u64::MAX, u32::MAX); limits::TARGETS_MAX],

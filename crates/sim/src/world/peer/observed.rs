@@ -15,7 +15,7 @@ impl Peer {
         spis.filter(|spi| self.acknowledged.contains(spi))
     }
 
-    /// Returns the peer's address.
+    /// Returns the simulated peer's outer IP address.
     #[must_use]
     pub fn address(&self) -> Ipv4Addr {
         self.address
@@ -27,13 +27,13 @@ impl Peer {
         self.client
     }
 
-    /// Returns the number of IKE datagrams sent and received.
+    /// Returns the number of IKE datagrams that the simulated peer has sent and received.
     #[must_use]
     pub fn ike_messages(&self) -> u64 {
         self.ike_messages
     }
 
-    /// Returns the number of requests sent so far.
+    /// Returns the number of requests that the simulated client has sent so far.
     #[must_use]
     pub fn requests(&self) -> u64 {
         self.requests
@@ -45,7 +45,7 @@ impl Peer {
         self.calls
     }
 
-    /// Returns the number of replies received so far.
+    /// Returns the number of replies that the simulated client has received so far.
     #[must_use]
     pub fn answers(&self) -> u64 {
         self.answers.len() as u64
@@ -102,13 +102,13 @@ impl Peer {
         self.ike.waiting().map(|spi| IkeSpi(spi.0))
     }
 
-    /// Returns the number of Child SAs.
+    /// Returns the number of Child SAs that the simulated peer has.
     #[must_use]
     pub fn child_sas(&self) -> usize {
         self.pairs.len()
     }
 
-    /// Returns the number of IKE SAs.
+    /// Returns the number of IKE SAs that the simulated peer has.
     pub fn ike_sas(&mut self) -> usize {
         self.ike.ike().sas().count()
     }
@@ -131,7 +131,7 @@ impl Peer {
         &self.refused
     }
 
-    /// Returns every ESP frame sent so far.
+    /// Returns every ESP frame that the simulated peer has sent so far.
     #[must_use]
     pub fn sent_esp(&self) -> &[Vec<u8>] {
         &self.sent_esp

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 impl Peer {
-    /// Processes a received frame.
+    /// Processes a frame that the simulated peer has received.
     pub(crate) fn receive(&mut self, now: Nanos, bytes: &[u8]) {
         let Ok(view) = ethernet::View::parse(bytes) else { return };
         if self.silent {
