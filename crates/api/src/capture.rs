@@ -55,7 +55,7 @@ pub struct CapturePage {
     /// Whether more captured packets are already waiting to be fetched.
     #[prost(bool, tag = "3")]
     pub more: bool,
-    /// Whether the member is the owner (active node).
+    /// Whether the cluster member that captures the packets is the owner (active node).
     #[prost(bool, tag = "4")]
     pub owner: bool,
     /// The cluster member's current time, in Unix nanoseconds.
@@ -72,7 +72,7 @@ pub struct CaptureInterface {
     /// The name of the capture interface: "outside" or "inside".
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The name of the port's network device.
+    /// The name of the network device on which packets are captured.
     #[prost(string, tag = "2")]
     pub device: String,
     /// The number of packets captured since the capture started.

@@ -35,7 +35,7 @@ pub enum ClientError {
         /// The operating system's error from connecting to the socket.
         source: io::Error,
     },
-    /// The connection broke or the response timed out.
+    /// The connection to the daemon's control socket broke, or the response timed out.
     #[error("the daemon did not answer: {0}")]
     Io(#[from] io::Error),
     /// The process at the other end of the socket does not speak the management protocol.
@@ -134,7 +134,7 @@ mod tests {
     use crate::{Done, Handover};
 
     #[test]
-    fn client_sends_the_request_and_returns_the_response() {
+    fn api_client_sends_the_request_and_returns_the_response() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let mut client = Client { stream: ours, reader: FrameReader::default() };
         let answer = Response {
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn client_returns_an_error_if_the_daemon_closes_the_socket() {
+    fn api_client_returns_an_error_if_the_daemon_closes_the_socket() {
         let (ours, theirs) = UnixStream::pair().unwrap();
         drop(theirs);
         let mut client = Client { stream: ours, reader: FrameReader::default() };
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn connect_error_names_the_missing_socket() {
+    fn api_client_connect_error_names_the_missing_socket() {
         let nowhere = Path::new("/nonexistent/holdfast.sock");
         let error = Client::connect(nowhere, Duration::from_millis(10)).unwrap_err();
         assert!(error.to_string().contains("/nonexistent/holdfast.sock"));

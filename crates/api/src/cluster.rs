@@ -9,7 +9,7 @@ use serde::Serialize;
 #[derive(Clone, PartialEq, Message)]
 pub struct ClusterStatusRequest {}
 
-/// The cluster as one member sees it.
+/// The state of the cluster's nodes and of Raft, as one member sees it.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct ClusterStatus {
     /// The ID of the responding cluster member.
@@ -18,7 +18,7 @@ pub struct ClusterStatus {
     /// The responding cluster member's boot counter.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
-    /// The Raft term.
+    /// The current Raft term of the responding cluster member.
     #[prost(uint64, tag = "3")]
     pub term: u64,
     /// The ID of the current term's Raft leader.
@@ -39,7 +39,7 @@ pub struct ClusterStatus {
     /// A hash of the replicated state. Members with the same applied index must have the same hash.
     #[prost(string, tag = "9")]
     pub state_hash: String,
-    /// The refused connections between members, by reason.
+    /// The counts of refused connections between cluster members, by reason.
     #[prost(message, repeated, tag = "10")]
     pub refusals: Vec<Refusal>,
     /// The cluster's feature level: the version of the replicated data formats that every member
@@ -176,7 +176,8 @@ pub enum Role {
     Standby = 0,
     /// The member is the active node: it serves the common address (cluster VIP).
     Owner = 1,
-    /// The member is requesting votes, or is the Raft leader but not the owner (active node) yet.
+    /// The cluster member is requesting Raft votes, or is the Raft leader but not the owner (active
+    /// node) yet.
     Candidate = 2,
     /// The cluster member does not respond.
     Unreachable = 3,
@@ -219,16 +220,19 @@ pub struct Ownership {
     pub since_unix_ms: u64,
 }
 
-/// A counter of refusals with one reason, such as refused connections between members.
+/// A counter of the requests that were refused for one reason, such as connections between cluster
+/// members or changes to SA records.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Refusal {
     /// The name of the reason for which connections or changes were refused.
     #[prost(string, tag = "1")]
     pub reason: String,
-    /// The number of refusals since the daemon started.
+    /// The number of connections or changes that were refused for this reason since the daemon
+    /// started.
     #[prost(uint64, tag = "2")]
     pub count: u64,
-    /// The suggested fix for these refusals, if the reason does not make it obvious.
+    /// The suggested fix for the refused connections or changes, if the reason does not make it
+    /// obvious.
     #[prost(string, tag = "3")]
     #[serde(skip_serializing_if = "String::is_empty")]
     pub next_action: String,

@@ -12,7 +12,7 @@ pub struct DialsRequest {}
 /// response is a failure.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StartConnection {
-    /// The name of the connection.
+    /// The name of the configured IKE connection to initiate.
     #[prost(string, tag = "1")]
     pub name: String,
 }
@@ -26,13 +26,13 @@ pub struct Dials {
     pub dials: Vec<Dial>,
 }
 
-/// The state of a connection that the cluster can initiate.
+/// The state of an IKE connection that the cluster can initiate.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Dial {
-    /// The name of the connection.
+    /// The name of an IKE connection that the cluster can initiate.
     #[prost(string, tag = "1")]
     pub connection: String,
-    /// The trigger for initiating the connection: `now`, `on-traffic` or `never`.
+    /// The trigger for initiating the IKE connection: `now`, `on-traffic` or `never`.
     #[prost(string, tag = "2")]
     pub start: String,
     /// The state of the IKE connection: `up`, `dialling` (being initiated) or `down`.
@@ -41,8 +41,8 @@ pub struct Dial {
     /// The peer address of the current or next attempt to initiate the IKE connection.
     #[prost(string, tag = "4")]
     pub address: String,
-    /// The time at which the connection came up or initiation began, in Unix milliseconds; 0 if it
-    /// is down.
+    /// The time at which the IKE connection came up or initiation began, in Unix milliseconds; 0 if
+    /// it is down.
     #[prost(uint64, tag = "5")]
     pub since_unix_ms: u64,
     /// The time of the next attempt to initiate the IKE connection, in Unix milliseconds; 0 if none

@@ -25,7 +25,7 @@ pub struct Events {
     /// The event log entries on this page, oldest first.
     #[prost(message, repeated, tag = "2")]
     pub events: Vec<Event>,
-    /// Whether more events follow this page.
+    /// Whether more event log entries follow this page.
     #[prost(bool, tag = "3")]
     pub more: bool,
 }
@@ -42,10 +42,10 @@ pub struct Event {
     /// The severity of the logged event: `error`, `warn` or `info`.
     #[prost(string, tag = "3")]
     pub level: String,
-    /// The name of the event type. These names are stable across releases.
+    /// The name of the type of a logged event. These names are stable across releases.
     #[prost(string, tag = "4")]
     pub event: String,
-    /// A one-line description of the event.
+    /// A one-line description of the logged event.
     #[prost(string, tag = "5")]
     pub message: String,
     /// The ownership epoch, which increases with every change of the active node, at the time of

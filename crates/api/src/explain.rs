@@ -8,19 +8,19 @@ use serde::Serialize;
 /// owner (active node) can answer it.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ExplainRequest {
-    /// The IP protocol number.
+    /// The IP protocol number of the flow whose handling is to be explained.
     #[prost(uint32, tag = "1")]
     pub protocol: u32,
-    /// The address of one end of the flow.
+    /// The address of one end of the flow whose handling is to be explained.
     #[prost(string, tag = "2")]
     pub source: String,
-    /// The source port, if known.
+    /// The source port of the flow whose handling is to be explained, if known.
     #[prost(uint32, optional, tag = "3")]
     pub source_port: Option<u32>,
     /// The address of the other end of the flow; empty for the service address.
     #[prost(string, tag = "4")]
     pub destination: String,
-    /// The destination port, if known.
+    /// The destination port of the flow whose handling is to be explained, if known.
     #[prost(uint32, optional, tag = "5")]
     pub destination_port: Option<u32>,
     /// The packet length in bytes, without the Ethernet header; 0 if unspecified.
@@ -40,7 +40,7 @@ pub struct Explanation {
     /// The address and port of the load-balanced service at the other end of the peer's flow.
     #[prost(string, tag = "3")]
     pub destination: String,
-    /// The index of the worker that holds the flow's SA.
+    /// The index of the worker thread that holds the flow's SA.
     #[prost(uint32, tag = "4")]
     pub worker: u32,
     /// The Child SA pair whose policy matches the flow; `None` if no policy matches.
@@ -76,7 +76,7 @@ pub struct Journey {
     /// if they are delivered.
     #[prost(string, tag = "2")]
     pub drop_reason: String,
-    /// A one-sentence description of what happens to the packets.
+    /// A one-sentence description of what the gateway does with a flow's packets.
     #[prost(string, tag = "3")]
     pub outcome: String,
     /// The suggested fix if the flow's packets are dropped; empty if they are delivered.

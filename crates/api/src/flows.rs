@@ -44,7 +44,7 @@ pub struct FlowList {
     pub flows_total: Option<u64>,
 }
 
-/// A flow and its target (backend server).
+/// A flow in the load balancer's flow table, and the backend server that serves it.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Flow {
     /// The flow's IP protocol: "tcp", "udp", "icmp" or the protocol's number.
@@ -59,10 +59,10 @@ pub struct Flow {
     /// The name of the target (backend server) that serves the flow.
     #[prost(string, tag = "4")]
     pub target: String,
-    /// The time since the last packet, in milliseconds.
+    /// The time since the flow's last packet, in milliseconds.
     #[prost(uint64, tag = "5")]
     pub idle_ms: u64,
-    /// The index of the worker that handles the flow.
+    /// The index of the worker thread that handles the flow.
     #[prost(uint32, tag = "6")]
     pub worker: u32,
     /// "local" if the target (backend server) is on the member's own host, so that the flow never

@@ -10,7 +10,7 @@ const PREFIX_BYTES: usize = 4;
 /// speak the management protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// A frame longer than [`FRAME_BYTES_MAX`].
+    /// A management API message is longer than [`FRAME_BYTES_MAX`].
     #[error("an API message of {0} bytes exceeds the limit of {FRAME_BYTES_MAX} bytes")]
     TooLong(usize),
 }
@@ -68,14 +68,16 @@ impl FrameReader {
         Ok(message)
     }
 
-    /// Returns the length that the next message announces, once its prefix has arrived.
+    /// Returns the length that the next management API message announces, once its prefix has
+    /// arrived.
     #[must_use]
     pub fn next_length(&self) -> Option<usize> {
         let prefix = self.unread().first_chunk::<PREFIX_BYTES>()?;
         Some(usize::try_from(u32::from_be_bytes(*prefix)).unwrap_or(usize::MAX))
     }
 
-    /// Discards the message whose prefix has arrived, including the bytes of it that arrive later.
+    /// Discards the management API message whose length prefix has arrived, including the bytes of
+    /// it that arrive later.
     pub fn skip_message(&mut self) {
         let Some(length) = self.next_length() else { return };
         let frame = PREFIX_BYTES.saturating_add(length);
@@ -105,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn frame_is_reassembled_from_single_bytes() {
+    fn api_frame_is_reassembled_from_single_bytes() {
         let mut reader = FrameReader::default();
         let frame = encode_frame(&request()).unwrap();
         for byte in &frame[..frame.len() - 1] {
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn two_frames_in_one_chunk_are_read_in_order() {
+    fn two_api_frames_in_one_chunk_are_read_in_order() {
         let mut reader = FrameReader::default();
         reader.push(&[0, 0, 0, 1, 7, 0, 0, 0, 2, 8, 9]);
         assert_eq!(reader.next_message(), Ok(Some(vec![7])));
@@ -127,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_many_frames_from_one_chunk_moves_each_byte_at_most_once() {
+    fn reading_many_api_frames_from_one_chunk_moves_each_byte_at_most_once() {
         let mut reader = FrameReader::default();
         reader.push(&vec![0; 200_000]);
         let (mut messages, mut moved, mut stored) = (0, 0, reader.bytes.len());
@@ -143,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_skipped_message_is_not_stored_and_the_next_one_is_read() {
+    fn api_frame_reader_discards_a_skipped_message_and_reads_the_next_one() {
         let mut reader = FrameReader::default();
         reader.push(&[0, 0, 0, 5, 1]);
         assert_eq!(reader.next_length(), Some(5));
@@ -155,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn oversized_frame_is_rejected_from_its_length_prefix() {
+    fn oversized_api_frame_is_rejected_from_its_length_prefix() {
         let mut reader = FrameReader::default();
         reader.push(&[0xff; 4]);
         assert_eq!(reader.next_message(), Err(FrameError::TooLong(u32::MAX as usize)));

@@ -21,7 +21,7 @@ use crate::targets::{TargetList, TargetListRequest};
 use prost::{Enumeration, Message, Oneof};
 use serde::Serialize;
 
-/// A query or a command for the cluster member that listens on the socket.
+/// A management API query or command for the cluster member that listens on the socket.
 #[derive(Clone, PartialEq, Message)]
 pub struct Request {
     /// The request; `None` if a newer CLI sent a kind of request that this cluster member does not
@@ -54,7 +54,7 @@ pub enum RequestKind {
     /// Lists the targets (backends).
     #[prost(message, tag = "4")]
     TargetList(TargetListRequest),
-    /// Drains a target or returns it to service.
+    /// Drains a target (backend server) or returns it to service.
     #[prost(message, tag = "5")]
     TargetSet(TargetSet),
     /// Drains a target (backend server) with a deadline.
@@ -99,10 +99,10 @@ pub enum RequestKind {
     /// Closes or rekeys security associations.
     #[prost(message, tag = "110")]
     ChangeSas(ChangeSas),
-    /// Lists the connections that the cluster can initiate.
+    /// Lists the IKE connections that the cluster can initiate.
     #[prost(message, tag = "130")]
     Dials(DialsRequest),
-    /// Initiates a connection.
+    /// Initiates a configured IKE connection to its peer.
     #[prost(message, tag = "131")]
     StartConnection(StartConnection),
     /// Reloads the cluster member's certificates from their files.
@@ -122,20 +122,24 @@ pub enum RequestKind {
     SetLogLevel(SetLogLevel),
 }
 
-/// The access level of a request, which also determines how long its response may take.
+/// The access level of a management API request, which also determines how long its response may
+/// take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessLevel {
-    /// The request changes nothing, and its response contains neither keys nor packet contents. The
-    /// read-only socket accepts it.
+    /// The management API request changes nothing, and its response contains neither keys nor
+    /// packet contents. The read-only socket accepts it.
     Read,
-    /// The request needs full access, and the cluster member answers it without the other members.
+    /// The management API request needs full access, and the cluster member answers it without the
+    /// other members.
     Local,
-    /// The request needs full access, and its response may wait for a quorum or for a peer.
+    /// The management API request needs full access, and its response may wait for a quorum or for
+    /// a peer.
     Change,
 }
 
 impl RequestKind {
-    /// Returns the access level of the request.
+    /// Returns whether the management API request is read-only, needs full access on this member,
+    /// or may wait for a quorum or a peer.
     #[must_use]
     pub const fn access_level(&self) -> AccessLevel {
         match self {
@@ -194,7 +198,7 @@ pub struct ChangeMembers {
     pub remove: Option<u64>,
 }
 
-/// A member that joins the cluster.
+/// The ID, address and role of a member that is to be added to the cluster.
 #[derive(Clone, PartialEq, Message)]
 pub struct NewMember {
     /// The member's ID, which must never have been used in this cluster.
@@ -266,7 +270,7 @@ pub struct Response {
 #[derive(Clone, PartialEq, Oneof, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ResponseKind {
-    /// The request was refused or failed.
+    /// The response to a management API request that was refused or failed.
     #[prost(message, tag = "1")]
     Failure(Failure),
     /// The response with a health summary of the node and its cluster.
@@ -287,7 +291,7 @@ pub enum ResponseKind {
     /// The response with the counts of dropped packets by reason.
     #[prost(message, tag = "7")]
     DropReasons(DropReasons),
-    /// The response to a command that succeeded.
+    /// The response to an operator's command that succeeded.
     #[prost(message, tag = "8")]
     Done(Done),
     /// The response with a page of replicated SA records.
@@ -320,25 +324,25 @@ pub enum ResponseKind {
     Events(Events),
 }
 
-/// The response to a command that succeeded.
+/// The response to an operator's command that succeeded.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Done {
-    /// The ID under which the completed command appears in the log.
+    /// The ID under which the operator's completed command appears in the daemon's log.
     #[prost(uint64, tag = "1")]
     pub operation: u64,
-    /// A one-line description of the command's result.
+    /// A one-line description of the result of an operator's command.
     #[prost(string, tag = "2")]
     pub text: String,
 }
 
-/// The response to a request that was refused or failed.
+/// The response to a management API request that was refused or failed.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Failure {
-    /// The kind of failure, which determines the CLI's exit code.
+    /// The category of a failed management API request, which determines the CLI's exit code.
     #[prost(enumeration = "FailureKind", tag = "1")]
     #[serde(serialize_with = "by_name::<FailureKind, _>")]
     pub kind: i32,
-    /// A one-line description of the failure.
+    /// A one-line description of why the management API request failed.
     #[prost(string, tag = "2")]
     pub message: String,
     /// The suggested fix for the failed request; may be empty.
@@ -351,13 +355,13 @@ pub struct Failure {
 const TRY_AGAIN: &str = "try again in a moment";
 
 impl Failure {
-    /// Creates a failure with a description and a suggested fix.
+    /// Creates a management API error response with a description and a suggested fix.
     #[must_use]
     pub fn new(kind: FailureKind, message: &str, next_action: &str) -> Self {
         Self { kind: kind.into(), message: message.to_owned(), next_action: next_action.to_owned() }
     }
 
-    /// Creates the failure for a request whose fields are invalid.
+    /// Creates the error response for a request whose fields are invalid.
     #[must_use]
     pub fn invalid(message: &str) -> Self {
         let next_action =
@@ -365,13 +369,13 @@ impl Failure {
         Self::new(FailureKind::Usage, message, next_action)
     }
 
-    /// Creates the failure for a request that may succeed if it is repeated soon.
+    /// Creates the error response for a request that may succeed if it is repeated soon.
     #[must_use]
     pub fn temporary(message: &str) -> Self {
         Self::new(FailureKind::Degraded, message, TRY_AGAIN)
     }
 
-    /// Returns whether the request may succeed if it is repeated soon.
+    /// Returns whether the failed management API request may succeed if it is repeated soon.
     #[must_use]
     pub fn is_temporary(&self) -> bool {
         // An owner's refusal reaches other members without its kind.
@@ -383,13 +387,13 @@ impl Failure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum FailureKind {
-    /// The operation was attempted and failed.
+    /// The operator's command was attempted and failed.
     Failed = 0,
-    /// The request is invalid.
+    /// The management API request has invalid arguments.
     Usage = 1,
-    /// The current state of the cluster does not allow the operation.
+    /// The current state of the cluster does not allow the operator's command.
     Degraded = 2,
-    /// The request must be sent to the owner (the active node).
+    /// The management API request must be sent to the owner (the active node).
     NotOwner = 3,
 }
 
@@ -410,7 +414,7 @@ mod tests {
     use crate::{ChildSa, Health, MemberInfo, Role};
 
     #[test]
-    fn json_names_enumerated_values_and_writes_spis_in_hexadecimal() {
+    fn api_json_names_enumerated_values_and_writes_spis_in_hexadecimal() {
         let sa = ChildSa { inbound_spi: 0xc0ff_ee01, ike_spi: 0x1f, ..ChildSa::default() };
         let json = serde_json::to_value(&sa).unwrap();
         assert_eq!(json["inbound_spi"], "c0ffee01");

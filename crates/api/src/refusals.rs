@@ -16,13 +16,13 @@ pub struct Refusals {
     pub refusals: Vec<RefusedPeer>,
 }
 
-/// A peer that was refused, or that was granted only part of what it requested.
+/// An IKE peer that was refused, or that was granted only part of what it requested.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct RefusedPeer {
-    /// The peer's address and port.
+    /// The address and port of the refused IKE peer.
     #[prost(string, tag = "1")]
     pub peer: String,
-    /// The identity that the peer claimed; empty if the exchange did not get that far.
+    /// The identity that the refused IKE peer claimed; empty if the exchange did not get that far.
     #[prost(string, tag = "2")]
     pub identity: String,
     /// The connection for which the peer was refused, or the connections whose keys did not match;

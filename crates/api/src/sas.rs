@@ -31,15 +31,16 @@ pub struct ChangeSas {
     /// The inbound SPI that identifies a Child SA pair.
     #[prost(uint32, optional, tag = "3")]
     pub child_spi: Option<u32>,
-    /// The peer's address, with or without its port, or its identity; empty for any.
+    /// Selects the SAs to close or rekey by the peer's address, with or without its port, or its
+    /// identity; empty for any.
     #[prost(string, tag = "4")]
     pub peer: String,
-    /// The name of the SAs' connection; empty for any.
+    /// Selects the SAs to close or rekey by the name of their connection; empty for any.
     #[prost(string, tag = "5")]
     pub connection: String,
 }
 
-/// An operation on security associations.
+/// The operation that an operator requests on security associations: rekey or close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum SaChange {
@@ -66,7 +67,7 @@ pub struct ChangedSas {
     #[prost(enumeration = "SaChange", tag = "1")]
     #[serde(serialize_with = "by_name::<SaChange, _>")]
     pub change: i32,
-    /// The number of affected IKE SAs.
+    /// The number of IKE SAs that are being closed or rekeyed.
     #[prost(uint64, tag = "2")]
     pub ike_sas: u64,
     /// The number of affected Child SA pairs, including the pairs that belong to the affected IKE
@@ -75,7 +76,7 @@ pub struct ChangedSas {
     pub child_sas: u64,
 }
 
-/// One IKE SA.
+/// The description of one IKE SA in a list of security associations.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct IkeSa {
     /// The initiator's SPI.
@@ -89,13 +90,13 @@ pub struct IkeSa {
     /// The name of the SA's connection.
     #[prost(string, tag = "3")]
     pub connection: String,
-    /// The peer's address and port.
+    /// The address and port of the IKE SA's peer.
     #[prost(string, tag = "4")]
     pub peer: String,
     /// The peer's authenticated identity.
     #[prost(string, tag = "5")]
     pub identity: String,
-    /// The state of the SA.
+    /// The state of the IKE SA, as text for the operator.
     #[prost(string, tag = "6")]
     pub state: String,
     /// Whether a standby could take over the SA.
@@ -110,13 +111,13 @@ pub struct IkeSa {
     #[prost(string, tag = "90")]
     #[serde(skip_serializing_if = "String::is_empty")]
     pub refused: String,
-    /// The pool addresses assigned to the peer.
+    /// The virtual IP addresses that are leased to the IKE peer from a pool.
     #[prost(string, repeated, tag = "91")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lease: Vec<String>,
 }
 
-/// One pair of Child SAs.
+/// The description of one pair of Child SAs in a list of security associations.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct ChildSa {
     /// The SPI of the inbound SA, which identifies the pair.
@@ -134,7 +135,7 @@ pub struct ChildSa {
     /// The name of the configured connection that the Child SA pair belongs to.
     #[prost(string, tag = "4")]
     pub connection: String,
-    /// The peer's address.
+    /// The outer IP address of the Child SA pair's peer.
     #[prost(string, tag = "5")]
     pub peer: String,
     /// Algorithm, encapsulation and sequence numbers, e.g. "aes256gcm16 udp esn".
@@ -230,7 +231,7 @@ pub struct SaList {
     /// all SAs on one page.
     #[prost(uint64, tag = "4")]
     pub child_sas_total: u64,
-    /// The request for the next page, if there is one.
+    /// The request for the next page of the SA list, if there is one.
     #[prost(message, optional, tag = "5")]
     #[serde(skip)]
     pub next: Option<SaListRequest>,

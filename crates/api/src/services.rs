@@ -3,7 +3,7 @@
 use crate::Problem;
 use prost::{Enumeration, Message};
 
-/// An auxiliary service that runs alongside a daemon.
+/// An auxiliary service that runs alongside the daemon: the hook runner or the crash monitor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum Service {
@@ -14,8 +14,9 @@ pub enum Service {
     Guardian = 1,
 }
 
-/// The current state of a service, answered by [`Done`](crate::Done). The daemon forgets a report
-/// after a few seconds, so a service repeats it for as long as it runs.
+/// A status report from the hook runner or the crash monitor to the daemon, answered by
+/// [`Done`](crate::Done). The daemon forgets a report after a few seconds, so a service repeats it
+/// for as long as it runs.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ServiceReport {
     /// The auxiliary service (hook runner or crash monitor) that sends the report to the daemon.

@@ -19,7 +19,7 @@ pub struct Setting {
     /// The section and option, or the list and entry name: `takeover.idle_s`, `connection.road`.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The sort key within the entry's list; higher ranks come later.
+    /// The sort key of a configuration entry within its list; higher ranks come later.
     #[prost(uint64, tag = "2")]
     #[serde(skip)]
     pub rank: u64,
@@ -39,20 +39,20 @@ pub struct ChangeSettings {
     /// are kept.
     #[prost(bool, tag = "2")]
     pub whole: bool,
-    /// A revision to roll back to, instead of applying `settings`.
+    /// A configuration revision to roll back to, instead of applying `settings`.
     #[prost(uint64, optional, tag = "3")]
     pub back_to: Option<u64>,
-    /// A note on the author or the purpose of the change.
+    /// A note on the author or the purpose of the configuration change.
     #[prost(string, tag = "4")]
     pub note: String,
-    /// The number of seconds after which the change is rolled back unless it is confirmed; 0 if it
-    /// needs no confirmation.
+    /// The number of seconds after which the configuration change is rolled back unless it is
+    /// confirmed; 0 if it needs no confirmation.
     #[prost(uint32, tag = "5")]
     pub confirm_within_s: u32,
     /// Whether the configuration change is a dry run, which only reports what would change.
     #[prost(bool, tag = "6")]
     pub plan: bool,
-    /// Whether users stay connected even if the change modifies their entries.
+    /// Whether VPN users stay connected even if the configuration change modifies their entries.
     #[prost(bool, tag = "7")]
     pub spares_users: bool,
 }
@@ -80,7 +80,7 @@ pub struct Settings {
     /// The reason why this cluster member cannot use the current revision; empty if it can.
     #[prost(string, tag = "3")]
     pub problem: String,
-    /// The changed sections that take effect only when this cluster member restarts.
+    /// The changed configuration sections that take effect only when this cluster member restarts.
     #[prost(string, repeated, tag = "4")]
     pub at_next_start: Vec<String>,
     /// All settings of the cluster-wide configuration.
@@ -97,17 +97,17 @@ pub struct Revision {
     /// The number of the configuration revision.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// The time of the change, in Unix seconds.
+    /// The time of the configuration change, in Unix seconds.
     #[prost(uint64, tag = "2")]
     pub unix_s: u64,
-    /// A note on the author or the purpose of the change.
+    /// A note on the author or the purpose of the configuration change.
     #[prost(string, tag = "3")]
     pub note: String,
-    /// The names of the changed settings.
+    /// The names of the settings that the configuration revision changed.
     #[prost(string, repeated, tag = "4")]
     pub changed: Vec<String>,
-    /// The number of seconds after the change at which it is rolled back unless confirmed; 0 if it
-    /// is permanent.
+    /// The number of seconds after the configuration change at which it is rolled back unless
+    /// confirmed; 0 if it is permanent.
     #[prost(uint32, tag = "5")]
     pub confirm_within_s: u32,
 }
@@ -115,13 +115,15 @@ pub struct Revision {
 /// A preview of the effects of a configuration change.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct SettingsPlan {
-    /// The revision that the change would create; the current revision if nothing would change.
+    /// The configuration revision that the change would create; the current revision if nothing
+    /// would change.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// The settings that would change.
+    /// The settings that the previewed configuration change would add, modify or remove.
     #[prost(message, repeated, tag = "2")]
     pub changes: Vec<SettingChange>,
-    /// The security associations that would be closed, by connection.
+    /// The security associations that the previewed configuration change would close, by
+    /// connection.
     #[prost(message, repeated, tag = "3")]
     pub ends: Vec<EndingSas>,
     /// The changed configuration sections that take effect only when each cluster member restarts.
@@ -129,10 +131,10 @@ pub struct SettingsPlan {
     pub at_next_start: Vec<String>,
 }
 
-/// The planned change to one setting.
+/// The effect that a previewed configuration change would have on one setting.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct SettingChange {
-    /// The name of the setting.
+    /// The name of the configuration setting that would change.
     #[prost(string, tag = "1")]
     pub name: String,
     /// Whether the setting is added, changed or removed, as a [`SettingChangeKind`] number.
@@ -147,9 +149,9 @@ pub struct SettingChange {
 pub enum SettingChangeKind {
     /// The setting has a different value, or a different position in its list.
     Changed = 0,
-    /// The setting is added.
+    /// The configuration change adds the setting.
     Added = 1,
-    /// The setting is removed.
+    /// The configuration change removes the setting.
     Removed = 2,
 }
 
@@ -163,16 +165,18 @@ impl Named for SettingChangeKind {
     }
 }
 
-/// The security associations of one connection that a change would close.
+/// The security associations of one connection that a configuration change would close.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct EndingSas {
-    /// The name of the connection.
+    /// The name of the connection whose SAs the configuration change would close.
     #[prost(string, tag = "1")]
     pub connection: String,
-    /// The number of IKE SAs that would be closed, together with all their Child SAs.
+    /// The number of IKE SAs that the configuration change would close, together with all their
+    /// Child SAs.
     #[prost(uint64, tag = "2")]
     pub ike_sas: u64,
-    /// The number of Child SAs that would be closed while their IKE SAs remain.
+    /// The number of Child SAs that the configuration change would close while their IKE SAs
+    /// remain.
     #[prost(uint64, tag = "3")]
     pub child_sas: u64,
 }

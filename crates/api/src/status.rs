@@ -19,7 +19,7 @@ pub struct Status {
     #[prost(enumeration = "Health", tag = "2")]
     #[serde(serialize_with = "by_name::<Health, _>")]
     pub health: i32,
-    /// The current problems, most urgent first.
+    /// The current health problems of the node and its cluster, most urgent first.
     #[prost(message, repeated, tag = "3")]
     pub problems: Vec<Problem>,
     /// The common address (cluster VIP).
@@ -59,10 +59,10 @@ pub struct Status {
     /// The time at which the daemon started, in Unix milliseconds.
     #[prost(uint64, tag = "14")]
     pub started_unix_ms: u64,
-    /// Whether the outside port has link.
+    /// Whether the network port towards the peers has link.
     #[prost(bool, tag = "15")]
     pub outside_up: bool,
-    /// Whether the inside port has link.
+    /// Whether the network port towards the backend servers has link.
     #[prost(bool, tag = "16")]
     pub inside_up: bool,
     /// The AES-GCM implementation in use, named as in the `[dpdk] aead` option.
@@ -132,7 +132,7 @@ impl Named for Health {
     }
 }
 
-/// A problem and its suggested fix.
+/// A health problem that is reported to the operator, and its suggested fix.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Problem {
     /// A description of the problem, for the operator.

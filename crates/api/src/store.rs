@@ -10,7 +10,8 @@ use serde::Serialize;
 /// member can respond, from the log entries that it has applied.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StoreListRequest {
-    /// The common address (cluster VIP) whose store is listed; empty for the cluster's only store.
+    /// The common address (cluster VIP) whose replicated SA records are listed; empty for the
+    /// cluster's only store.
     #[prost(string, tag = "1")]
     pub address: String,
     /// The maximum number of IKE SAs, and of Child SAs, whose records are listed on all pages
@@ -57,7 +58,7 @@ pub enum RecordReadiness {
     /// The replicated SA record was written by a previous owner (active node). The current owner
     /// has not adopted the SA yet.
     Inherited = 1,
-    /// The record's SA is being re-established.
+    /// The SA of the replicated record is being re-established.
     Pending = 2,
     /// The record's SA could be neither taken over nor re-established. The record is kept for a
     /// limited time.
@@ -98,10 +99,10 @@ pub struct StoreRecord {
     /// The IKE peer's address; empty if only the owner (active node) knows the address.
     #[prost(string, tag = "5")]
     pub peer: String,
-    /// The ID of the cluster member that owns the record.
+    /// The ID of the cluster member that owns the replicated SA record.
     #[prost(uint64, tag = "6")]
     pub owner_member: u64,
-    /// The boot counter of the cluster member that owns the record.
+    /// The boot counter of the cluster member that owns the replicated SA record.
     #[prost(uint64, tag = "7")]
     pub owner_incarnation: u64,
     /// The ownership epoch (the term of one active node) that the replicated SA record belongs to.
@@ -114,7 +115,7 @@ pub struct StoreRecord {
     /// The reason why the SA is being re-established or was lost in a failover; otherwise empty.
     #[prost(string, tag = "10")]
     pub reason: String,
-    /// The time for which a pending or failed record is kept after its owner set that state, in
+    /// The time for which a pending or failed SA record is kept after its owner set that state, in
     /// milliseconds.
     #[prost(uint64, tag = "11")]
     pub keep_ms: u64,
@@ -156,10 +157,10 @@ pub struct StoreList {
     /// node).
     #[prost(uint64, tag = "9")]
     pub inherited: u64,
-    /// The number of records whose SA is being re-established.
+    /// The number of replicated records whose SA is being re-established.
     #[prost(uint64, tag = "10")]
     pub pending: u64,
-    /// The number of records whose SA could not be taken over.
+    /// The number of replicated records whose SA could not be taken over in a failover.
     #[prost(uint64, tag = "11")]
     pub failed: u64,
     /// Whether a standby could take over now, as far as this cluster member knows.
@@ -168,7 +169,7 @@ pub struct StoreList {
     /// The reason why a standby could or could not take over now.
     #[prost(string, tag = "13")]
     pub takeover_reason: String,
-    /// A page of records: first IKE SAs, then Child SAs with their relations.
+    /// A page of replicated SA records: first IKE SAs, then Child SAs with their relations.
     #[prost(message, repeated, tag = "14")]
     pub records: Vec<StoreRecord>,
     /// Whether the store has more SA records than the response lists.

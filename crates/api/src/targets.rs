@@ -24,7 +24,7 @@ pub struct Target {
     /// The backend server's IP address.
     #[prost(string, tag = "2")]
     pub address: String,
-    /// The target's share of new flows, relative to the other targets.
+    /// The backend server's share of new flows, relative to the other targets.
     #[prost(uint32, tag = "3")]
     pub weight: u32,
     /// Whether the target (backend server) is draining, and so gets no new flows.
@@ -66,7 +66,7 @@ pub struct Target {
     /// report from the target.
     #[prost(uint64, optional, tag = "67")]
     pub sockets: Option<u64>,
-    /// The number of flows that this owner (active node) has assigned to the target.
+    /// The number of flows that this owner (active node) has assigned to the backend server.
     #[prost(uint64, tag = "68")]
     pub connections: u64,
     /// The number of GUE-encapsulated ("marked") packets that the target (backend server) rejected.

@@ -35,7 +35,7 @@ pub enum CodecError {
     Newer {
         /// The major format version of the log entry or snapshot.
         found: u32,
-        /// The highest major version that this release reads.
+        /// The highest major format version of log entries and snapshots that this release reads.
         known: u32,
     },
     /// The cluster's feature level is higher than this release supports. Its records may have
@@ -49,10 +49,10 @@ pub enum CodecError {
         /// The highest feature level that this release supports.
         known: u32,
     },
-    /// The bytes are not a valid protobuf message of the expected type.
+    /// The log entry or snapshot is not a valid protobuf message of the expected type.
     #[error("the data is malformed")]
     Malformed,
-    /// A field is absent or outside its range.
+    /// A field of the log entry or snapshot is absent or outside its range.
     #[error("{0} is missing or out of range")]
     Invalid(&'static str),
     /// The command is longer than [`limits::COMMAND_BYTES_MAX`].

@@ -8,7 +8,7 @@ use holdfast_crypto::{AeadAlgorithm, SecretBytes};
 use holdfast_ipsec::{ChildSaParameters, Encapsulation, Spi};
 use std::net::IpAddr;
 
-/// One entry of the replicated log.
+/// A command to the cluster's state machine, which is one entry of the replicated Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// A log command that changes nothing. It is a new leader's first entry.
@@ -244,7 +244,8 @@ pub struct GrantItem {
 }
 
 impl Command {
-    /// Returns the feature level that every member must support before this command may be written.
+    /// Returns the feature level that every member must support before this Raft log command may be
+    /// written.
     #[must_use]
     pub fn level(&self) -> u32 {
         match self {
@@ -280,7 +281,7 @@ impl Command {
         }
     }
 
-    /// Returns the active node that issued the command, for commands that name an owner.
+    /// Returns the active node that issued the log command, for commands that name an owner.
     #[must_use]
     pub fn owner(&self) -> Option<Owner> {
         match self {

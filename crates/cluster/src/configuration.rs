@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 /// `voters` and a majority of `outgoing`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Configuration {
-    /// The voting members.
+    /// The cluster members that vote in Raft.
     pub voters: BTreeSet<MemberId>,
     /// The previous voters, while the configuration is joint.
     pub outgoing: BTreeSet<MemberId>,
@@ -22,26 +22,26 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// Creates a configuration that has only voters.
+    /// Creates a Raft configuration that has only voters.
     #[must_use]
     pub fn of_voters(voters: impl IntoIterator<Item = MemberId>) -> Self {
         Self { voters: voters.into_iter().collect(), ..Self::default() }
     }
 
-    /// Returns whether the configuration has no members, as on a joining member that has not heard
-    /// from the cluster yet.
+    /// Returns whether the Raft configuration has no members, as on a joining member that has not
+    /// heard from the cluster yet.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.voters.is_empty() && self.learners.is_empty()
     }
 
-    /// Returns whether the configuration is joint, which means that the voters are changing.
+    /// Returns whether the Raft configuration is joint, which means that the voters are changing.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Returns whether `member` is a current or outgoing voter.
+    /// Returns whether `member` is a current or outgoing Raft voter.
     #[must_use]
     pub fn is_voter(&self, member: MemberId) -> bool {
         self.voters.contains(&member) || self.outgoing.contains(&member)

@@ -11,7 +11,8 @@
 
 use sha2::{Digest as _, Sha256};
 
-/// A record that contributes to the sum of digests.
+/// A replicated record that contributes to the state hash, which is the sum of all records'
+/// digests.
 pub(crate) trait Digest<K> {
     /// Returns a digest of the record's name and contents.
     fn digest(&self, name: K) -> u64;

@@ -87,11 +87,12 @@ pub enum Effect {
     SettingsChanged,
     /// The latest configuration was confirmed and will not be rolled back.
     SettingsConfirmed,
-    /// The command, or one of its items, was rejected. Every replica rejects it in the same way.
+    /// The log command, or one of its items, was rejected. Every replica rejects it in the same
+    /// way.
     Refused(Refusal),
 }
 
-/// The reason why a command, or one of its items, was rejected.
+/// The reason why the replicated state machine rejected a log command or one of its items.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The command was rejected because its proposer is not the cluster's active node.
@@ -129,7 +130,8 @@ pub enum Refusal {
         /// The active node that actually wrote the SA record last.
         stands: Owner,
     },
-    /// The members of the configuration file are not in the log yet.
+    /// The membership cannot change yet, because the initial members from the configuration file
+    /// are not recorded in the Raft log.
     #[error(
         "members cannot be added or removed yet: every member must first run a release that supports membership changes"
     )]
@@ -191,7 +193,8 @@ pub enum Refusal {
         limits::DRAINING_TARGETS_MAX
     )]
     TooManyTargets,
-    /// The configuration has changed since the requester read it.
+    /// A configuration change was rejected, because the cluster-wide configuration has changed
+    /// since the requester read it.
     #[error(
         "the configuration changed in the meantime: this change was to become revision {meant}, but the cluster is now at revision {current}; run the command again"
     )]
@@ -209,7 +212,7 @@ pub enum Refusal {
         "the configuration change was already completed or cancelled; see `holdfast config log`"
     )]
     NoSettingsChange,
-    /// A field or a list in the command exceeds its size limit.
+    /// A field or a list in the log command exceeds its size limit.
     #[error("{0} is larger than allowed")]
     TooLarge(&'static str),
 }

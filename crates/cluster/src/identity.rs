@@ -13,7 +13,8 @@ pub struct MemberId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 
-/// The number of one period of ownership. It equals the Raft term in which ownership was taken.
+/// The number of one period in which a member is the active node. It equals the Raft term in which
+/// ownership was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u64);
 
@@ -23,11 +24,11 @@ pub struct Epoch(pub u64);
 /// parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner {
-    /// The member that serves the common address.
+    /// The cluster member that is the active node and serves the cluster's virtual IP address.
     pub member: MemberId,
     /// The member's boot counter.
     pub incarnation: Incarnation,
-    /// The Raft term in which the member took ownership.
+    /// The Raft term in which the member became the active node.
     pub epoch: Epoch,
 }
 

@@ -13,7 +13,8 @@
 //! the level nor any later snapshot. It refuses to start, or halts, and reports the reason. The
 //! other members are unaffected and do not wait for it.
 
-/// The feature level that this release supports.
+/// The highest cluster feature level (version of the replicated data formats) that this release
+/// supports.
 pub const LEVEL: u32 = LARGE_GRANTS;
 
 /// Returns descriptions, for operators, of the features in the levels above `from` up to and
@@ -42,8 +43,9 @@ pub fn new_features(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
 }
 
-/// The initial level, from before members advertised levels. It covers the basic commands, but not
-/// membership changes. A new command gets the level of its release (see `Command::level`).
+/// The initial cluster feature level, from before members advertised levels. It covers the basic
+/// commands, but not membership changes. A new command gets the level of its release (see
+/// `Command::level`).
 pub const FIRST: u32 = 1;
 
 /// The cluster feature level from which an owner records its final sequence numbers in a

@@ -63,11 +63,12 @@ pub const ADOPTED_MAX: usize = 4_096;
 /// connections and targets, plus every option of the other sections.
 pub const SETTINGS_MAX: usize = 4_096;
 
-/// The maximum bytes of a setting's name: the longest connection name plus its section prefix.
+/// The maximum bytes of a configuration setting's name: the longest connection name plus its
+/// section prefix.
 pub const SETTING_NAME_BYTES_MAX: usize = 300;
 
-/// The maximum total bytes of all settings: a thousand connections with long lists of traffic
-/// selectors.
+/// The maximum total bytes of all configuration settings: a thousand connections with long lists of
+/// traffic selectors.
 pub const SETTINGS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The maximum bytes of one setting with its name. It must fit into one command together with the

@@ -17,7 +17,7 @@ use crate::effect::{Effect, Refusal};
 use crate::{Configuration, Incarnation, MemberId, State, limits};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A member's address and role.
+/// A cluster member's address and role, as recorded in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberRecord {
     /// The `ADDRESS:PORT` on which the member listens for other members. This crate does not parse
@@ -30,7 +30,7 @@ pub struct MemberRecord {
 /// A membership change in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberChange {
-    /// The index of the entry that started the change.
+    /// The index of the Raft log entry that started the membership change.
     pub begun: u64,
     /// The member that is joining the cluster.
     pub add: Option<MemberId>,
@@ -38,17 +38,17 @@ pub struct MemberChange {
     pub remove: Option<MemberId>,
 }
 
-/// The identity of one process of a member, as that process advertises it.
+/// The identity of one run of a cluster member's daemon: its boot counter and a random number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessIdentity {
-    /// The boot counter on the member's disk.
+    /// The boot counter that the cluster member stores on its disk.
     pub incarnation: Incarnation,
     /// A random number chosen at startup. It distinguishes processes whose boot counters are equal
     /// because a disk was restored.
     pub process: u64,
 }
 
-/// The membership state recorded in the log.
+/// The cluster's members and feature level, as recorded in the Raft log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     pub(crate) level: u32,
@@ -80,7 +80,7 @@ impl Membership {
         self.configuration.as_ref()
     }
 
-    /// Returns a member's address and role.
+    /// Returns a cluster member's address and role.
     #[must_use]
     pub fn record(&self, member: MemberId) -> Option<&MemberRecord> {
         self.records.get(&member)
@@ -91,7 +91,7 @@ impl Membership {
         self.records.iter().map(|(member, record)| (*member, record))
     }
 
-    /// Returns whether `member` was removed and may not rejoin.
+    /// Returns whether `member` was removed from the cluster and may not rejoin.
     #[must_use]
     pub fn is_retired(&self, member: MemberId) -> bool {
         self.retired.contains(&member)
@@ -216,7 +216,8 @@ impl Membership {
         Ok(vec![Effect::MembersChanged])
     }
 
-    /// Registers the members' current processes, ignoring members that have been removed.
+    /// Records in the replicated state which daemon process each member currently runs, ignoring
+    /// members that have been removed.
     fn register_processes(&mut self, starts: &[(MemberId, ProcessIdentity)]) -> Vec<Effect> {
         let known = |id: &MemberId| self.configuration.as_ref().is_none_or(|all| all.contains(*id));
         let present: Vec<_> = starts.iter().copied().filter(|(id, _)| known(id)).collect();
@@ -269,17 +270,18 @@ pub enum MemberCommand {
     Begin {
         /// The member to add, whose ID must never have been used before.
         add: Option<(MemberId, MemberRecord)>,
-        /// The member to remove permanently.
+        /// The cluster member to remove permanently.
         remove: Option<MemberId>,
     },
     /// Cancels the membership change in progress.
     Cancel,
-    /// Registers the member processes from which the owner has heard since they started.
+    /// Records in the Raft log the members' newly started daemon processes from which the active
+    /// node has heard.
     Started(Vec<(MemberId, ProcessIdentity)>),
 }
 
 impl State {
-    /// Returns the membership state.
+    /// Returns the cluster's members and feature level, as recorded in the Raft log.
     #[must_use]
     pub fn membership(&self) -> &Membership {
         &self.membership

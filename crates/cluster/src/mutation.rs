@@ -5,7 +5,8 @@
 //! (`tests/layers.rs` checks that the product is built without the feature). With the feature, a
 //! simulated cluster enables a mutation for its own thread.
 
-/// A deliberate violation of an invariant, or of a rule on which an invariant depends.
+/// A bug that a simulation injects on purpose, which violates an invariant or a rule on which an
+/// invariant depends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mutation {
     /// A bug injected in simulations: the leader takes a lease without counting its followers'

@@ -15,15 +15,15 @@ use crate::digest::Digest;
 use std::fmt;
 use std::sync::Arc;
 
-/// The maximum number of records in a chunk. It limits the copy of a shared chunk to a few
-/// microseconds.
+/// The maximum number of records in one chunk of the copy-on-write record map. It limits the copy
+/// of a shared chunk to a few microseconds.
 const CHUNK_MAX: usize = 128;
 
-/// The number of records by which a chunk's capacity grows.
+/// The number of records by which the capacity of a chunk of the record map grows.
 const GROWTH: usize = 8;
 
-/// A map of records by name. Records can be modified in place only through [`RecordMap::update`]
-/// and [`RecordMap::update_all`], which keep the digest up to date.
+/// A copy-on-write map of SA records by name. Records can be modified in place only through
+/// [`RecordMap::update`] and [`RecordMap::update_all`], which keep the digest up to date.
 #[derive(Clone)]
 pub(crate) struct RecordMap<K, V> {
     chunks: Vec<(K, Arc<Chunk<K, V>>)>,
@@ -37,7 +37,8 @@ struct Chunk<K, V> {
     records: Vec<V>,
 }
 
-/// The position of a name, or the position at which it would be inserted.
+/// The position of a key in the chunks of the record map, or the position at which it would be
+/// inserted.
 #[derive(Clone, Copy)]
 struct Place {
     chunk: usize,
@@ -55,7 +56,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         self.len
     }
 
-    /// Returns the sum of the digests of all records.
+    /// Returns the sum of the digests of all records in the map.
     pub(crate) fn digest(&self) -> u64 {
         self.digest
     }
@@ -86,7 +87,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         records.skip_while(move |(found, _)| Some(*found) <= name)
     }
 
-    /// Inserts a record and returns the record that it replaced.
+    /// Inserts a record into the map and returns the record that it replaced.
     pub(crate) fn insert(&mut self, name: K, record: V) -> Option<V> {
         let added = record.digest(name);
         let place = match self.find(name) {
@@ -116,7 +117,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         None
     }
 
-    /// Removes and returns a record.
+    /// Removes the record with the key `name` from the map, and returns it.
     pub(crate) fn remove(&mut self, name: K) -> Option<V> {
         let place = self.find(name).ok()?;
         let (first, chunk) = self.chunks.get_mut(place.chunk)?;
@@ -146,7 +147,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         Some(returned)
     }
 
-    /// Modifies every record.
+    /// Calls `change` on every record in the map, and updates the map's digest.
     pub(crate) fn update_all(&mut self, mut change: impl FnMut(&mut V)) {
         let mut digest = 0u64;
         for (_, chunk) in &mut self.chunks {
@@ -244,7 +245,7 @@ impl<K: Copy + Ord + fmt::Debug, V: Clone + Digest<K> + fmt::Debug> fmt::Debug f
     }
 }
 
-/// An iterator over all records in name order.
+/// An iterator over all records of the record map, in key order.
 #[derive(Debug)]
 pub(crate) struct Records<'a, K, V> {
     chunks: std::slice::Iter<'a, (K, Arc<Chunk<K, V>>)>,

@@ -31,7 +31,8 @@ pub struct IkeRecord {
     /// The whole IKE SA as exported by `ike`. This crate does not parse it. It is zeroized when the
     /// last copy of the record is dropped.
     pub state: Arc<SecretBytes>,
-    /// The fields that a newer release wrote and this release does not know.
+    /// The protobuf fields of the IKE SA record that a newer release wrote and this release does
+    /// not know.
     pub unknown_fields: UnknownFields,
     /// The active node that last wrote the SA record, and the reason why the SA is inactive, if
     /// any.
@@ -122,7 +123,8 @@ pub struct ChildRecord {
     /// newer. It is 0 if the record came from an older release's snapshot, so it is not part of the
     /// digest.
     pub order: u64,
-    /// The fields that a newer release wrote and this release does not know.
+    /// The protobuf fields of the Child SA record that a newer release wrote and this release does
+    /// not know.
     pub unknown_fields: UnknownFields,
     /// The active node that last wrote the SA record, and the reason why the SA is inactive, if
     /// any. The sequence numbers do not depend on this field: they belong to the current owner from
@@ -339,7 +341,8 @@ impl RecordOwnership {
 pub struct Hold {
     /// Whether the active node is still trying to re-establish the SA.
     pub kind: HoldKind,
-    /// A human-readable reason of at most [`limits::HOLD_REASON_BYTES_MAX`] bytes.
+    /// A human-readable reason why the SA is inactive, of at most [`limits::HOLD_REASON_BYTES_MAX`]
+    /// bytes.
     pub reason: String,
     /// The time from this entry until the owner deletes the record, in milliseconds on the owner's
     /// clock. A successor restarts the timer at its takeover, because records contain no
@@ -363,7 +366,7 @@ pub enum Readiness<'a> {
     Ready,
     /// A previously active node wrote the SA record, and the current one has not adopted it yet.
     Inherited,
-    /// The record is kept although its SA is inactive.
+    /// The replicated SA record is kept although its SA is inactive.
     Held(&'a Hold),
 }
 

@@ -26,7 +26,7 @@ use holdfast_crypto::SecretBytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// The prefix of the settings that hold one user's password each.
+/// The prefix of the names of the configuration settings that hold one user's password each.
 const USER: &str = "user.";
 
 /// One entry of the configuration, as text. It may contain a secret, and is cheap to clone.
@@ -41,36 +41,36 @@ struct Content {
 }
 
 impl Setting {
-    /// Creates a setting. `rank` is its position among the settings of the same list, if their
-    /// order matters.
+    /// Creates a configuration setting. `rank` is its position among the settings of the same list,
+    /// if their order matters.
     #[must_use]
     pub fn new(rank: u64, text: SecretBytes) -> Self {
         let digest = sha256_words(&[&rank.to_le_bytes(), text.as_bytes()]);
         Self(Arc::new(Content { rank, text, digest }))
     }
 
-    /// Returns the setting's position among the settings of the same list.
+    /// Returns the configuration setting's position among the settings of the same list.
     #[must_use]
     pub fn rank(&self) -> u64 {
         self.0.rank
     }
 
-    /// Returns the setting's text.
+    /// Returns the TOML text of the configuration setting.
     #[must_use]
     pub fn text(&self) -> &SecretBytes {
         &self.0.text
     }
 }
 
-/// A map of settings by name.
+/// The settings of the cluster-wide configuration, by name.
 pub type SettingMap = BTreeMap<String, Setting>;
 
-/// A change to one setting.
+/// An edit that sets or removes one setting of the cluster-wide configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingEdit {
-    /// The setting's name.
+    /// The name of the configuration setting to set or remove.
     pub name: String,
-    /// The setting's new value, or `None` to remove the setting.
+    /// The configuration setting's new value, or `None` to remove the setting.
     pub to: Option<Setting>,
 }
 
@@ -88,15 +88,16 @@ impl SettingEdit {
 /// The metadata of a configuration change: its note, its time and its confirmation rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangeMetadata {
-    /// The operator's note, such as the author or the purpose.
+    /// The operator's note on a configuration change, such as the author or the purpose.
     pub note: String,
-    /// The time in seconds since 1970, on the clock of the member that received the request.
+    /// The time of the configuration change in seconds since 1970, on the clock of the member that
+    /// received the request.
     pub unix_s: u64,
     /// The seconds after which the change is rolled back unless it is confirmed. With 0 the change
     /// needs no confirmation. With [`Self::UNTIL_CONFIRMED`] it awaits confirmation but is never
     /// rolled back automatically.
     pub confirm_within_s: u32,
-    /// Whether users stay connected even if the change revokes their credentials.
+    /// Whether users stay connected even if the configuration change revokes their credentials.
     pub keep_connected: bool,
     /// Whether the state records what a configuration change does to earlier unconfirmed revisions
     /// and to users' logins. The owner sets this from [`crate::level::SAFE_OPERATIONS`] on; earlier
@@ -113,7 +114,7 @@ impl ChangeMetadata {
 /// A configuration change that is proposed to the members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// The revision number that the change would get.
+    /// The revision number that the proposed configuration change would get.
     pub generation: u64,
     /// The proposed edits to the cluster-wide configuration.
     pub edits: Vec<SettingEdit>,
@@ -127,11 +128,11 @@ pub struct Proposal {
 /// A configuration change that was activated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revision {
-    /// The revision number, which counts up from 1.
+    /// The number of the configuration revision, which counts up from 1.
     pub generation: u64,
     /// The note, time and confirmation rules of the configuration change.
     pub metadata: ChangeMetadata,
-    /// The edits that roll the revision back.
+    /// The edits that roll the configuration revision back.
     pub undo: Vec<SettingEdit>,
 }
 
@@ -141,7 +142,7 @@ pub struct Settings {
     generation: u64,
     active: SettingMap,
     proposal: Option<Proposal>,
-    /// Whether the latest revision awaits confirmation.
+    /// Whether the latest configuration revision awaits confirmation.
     is_on_trial: bool,
     revisions: VecDeque<Revision>,
     /// The unconfirmed revisions before the latest one, which are rolled back together with it.
@@ -151,8 +152,8 @@ pub struct Settings {
     revocations: BTreeMap<String, u64>,
 }
 
-/// The unconfirmed revisions that precede the latest revision in one trial. They are remembered
-/// even after they drop out of the revision history.
+/// The unconfirmed configuration revisions that are rolled back together with the latest one. They
+/// are remembered even after they drop out of the revision history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct EarlierTrial {
     /// The number of the first unconfirmed configuration revision.
@@ -164,9 +165,9 @@ struct EarlierTrial {
 /// One step of a configuration change. Each step names the revision to which it applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SettingsCommand {
-    /// Proposes a change to the members, or adds another part to the proposal.
+    /// Proposes a configuration change to the members, or adds another part to the proposal.
     Propose {
-        /// The revision number that the change would get.
+        /// The revision number that the proposed configuration change would get.
         generation: u64,
         /// The edits in this part of a proposed configuration change.
         edits: Vec<SettingEdit>,
@@ -179,13 +180,13 @@ pub enum SettingsCommand {
     Activate(u64),
     /// Withdraws the proposed configuration change.
     Withdraw(u64),
-    /// Confirms the latest revision, so that it is not rolled back.
+    /// Confirms the latest configuration revision, so that it is not rolled back.
     Confirm(u64),
-    /// Rolls back the latest revision, because it was not confirmed.
+    /// Rolls back the latest configuration revision, because it was not confirmed.
     Revert {
         /// The number of the configuration revision to roll back.
         generation: u64,
-        /// The time of the rollback, in seconds since 1970.
+        /// The time of the configuration rollback, in seconds since 1970.
         unix_s: u64,
     },
 }
@@ -198,26 +199,27 @@ impl Settings {
         self.generation
     }
 
-    /// Returns the active settings.
+    /// Returns the settings of the cluster-wide configuration that is in effect.
     #[must_use]
     pub const fn active(&self) -> &SettingMap {
         &self.active
     }
 
-    /// Returns the proposed change, if any.
+    /// Returns the proposed configuration change, if any.
     #[must_use]
     pub const fn proposal(&self) -> Option<&Proposal> {
         self.proposal.as_ref()
     }
 
-    /// Returns the settings that would result from the proposal, once all its parts have arrived.
+    /// Returns the settings that would result from the proposed configuration change, once all its
+    /// parts have arrived.
     #[must_use]
     pub fn proposed(&self) -> Option<SettingMap> {
         let proposal = self.proposal.as_ref().filter(|proposal| proposal.number.is_some())?;
         Some(self.after(&proposal.edits))
     }
 
-    /// Returns the settings that would result from applying `edits`.
+    /// Returns the configuration settings that would result from applying `edits`.
     #[must_use]
     pub fn after(&self, edits: &[SettingEdit]) -> SettingMap {
         edited(&self.active, edits)
@@ -231,7 +233,8 @@ impl Settings {
         Some(latest.metadata.confirm_within_s)
     }
 
-    /// Returns the first revision that is rolled back if nobody confirms the latest one.
+    /// Returns the first configuration revision that is rolled back if nobody confirms the latest
+    /// one.
     #[must_use]
     pub fn first_on_trial(&self) -> Option<u64> {
         let first = self.earlier_trial.as_ref().map_or(self.generation, |earlier| earlier.first);
@@ -272,7 +275,7 @@ impl Settings {
         Ok(edits)
     }
 
-    /// Returns the revision history, oldest first.
+    /// Returns the history of configuration revisions, oldest first.
     pub fn revisions(&self) -> impl DoubleEndedIterator<Item = &Revision> + ExactSizeIterator {
         self.revisions.iter()
     }
@@ -474,7 +477,7 @@ fn edited(settings: &SettingMap, edits: &[SettingEdit]) -> SettingMap {
     settings
 }
 
-/// Returns the last edit of each setting.
+/// Combines configuration edits, keeping only the last edit of each setting.
 fn merged<'a>(
     edits: impl Iterator<Item = &'a SettingEdit>,
 ) -> impl Iterator<Item = &'a SettingEdit> {

@@ -20,7 +20,8 @@ use std::sync::Arc;
 /// hold the entry's index.
 const ORDER_BITS_IN_ENTRY: u32 = 16;
 
-/// The replicated state. It is identical on all members that have applied the same entries.
+/// The cluster's replicated state machine. It is identical on all members that have applied the
+/// same entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     applied: u64,
@@ -66,14 +67,15 @@ pub struct Frozen {
     pub(crate) settings: Arc<Settings>,
 }
 
-/// The information needed to roll back one change if a later change in the same entry is rejected.
+/// The information needed to roll back one change to an SA record if a later change in the same log
+/// entry is rejected.
 enum Undo {
     Ike(IkeSpi, Option<IkeRecord>),
     Child(Spi, Option<Box<ChildRecord>>),
 }
 
 impl State {
-    /// Creates the empty state that precedes the first entry.
+    /// Creates the empty replicated state that precedes the first Raft log entry.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -144,7 +146,7 @@ impl State {
         outcome.unwrap_or_else(|refusal| vec![Effect::Refused(refusal)])
     }
 
-    /// Marks the entry at `index` as applied, and returns whether it is new.
+    /// Marks the Raft log entry at `index` as applied, and returns whether it is new.
     pub(crate) fn advance_applied(&mut self, index: u64) -> bool {
         let new = index > self.applied;
         self.applied = self.applied.max(index);
@@ -525,7 +527,7 @@ impl State {
         self.mark_secret.as_ref()
     }
 
-    /// Returns the index of the last applied entry.
+    /// Returns the index of the last applied Raft log entry.
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.applied

@@ -93,7 +93,7 @@ fn redirect(inbound: u32, in_udp: bool) -> StateChange {
     StateChange::RedirectChildSa { inbound_spi: spi(inbound), remote, encapsulation }
 }
 
-/// A state that numbers the applied commands consecutively, as a log would.
+/// A replicated state for tests that numbers the applied commands consecutively, as a log would.
 #[derive(Default)]
 struct Log(State);
 
@@ -172,7 +172,7 @@ fn takeover_gives_every_child_sa_fresh_sequence_numbers_in_one_entry() {
 }
 
 #[test]
-fn restarted_owner_gets_fresh_sequence_numbers() {
+fn restarted_active_node_gets_fresh_esp_sequence_numbers() {
     let (mut log, _) = with_children();
     let before = log.child(0x1000).outbound_high;
     log.take_ownership(owner(1, 2, 3));
@@ -196,7 +196,7 @@ fn takeover_without_a_higher_raft_term_is_rejected() {
 }
 
 #[test]
-fn grants_extend_the_outbound_range_and_the_inbound_limit() {
+fn sequence_number_grants_extend_the_outbound_range_and_the_inbound_limit() {
     let (mut log, first) = with_children();
     let high = log.child(0x1000).outbound_high;
     assert_eq!(
@@ -212,7 +212,7 @@ fn grants_extend_the_outbound_range_and_the_inbound_limit() {
 }
 
 #[test]
-fn commands_from_a_non_owner_are_rejected_with_a_reason() {
+fn log_commands_from_a_node_that_is_not_active_are_rejected_with_a_reason() {
     let (mut log, first) = with_children();
     let high = log.child(0x1000).outbound_high;
     let current = owner(2, 4, 7);
@@ -234,7 +234,7 @@ fn commands_from_a_non_owner_are_rejected_with_a_reason() {
 }
 
 #[test]
-fn sa_changes_are_rejected_before_the_first_takeover() {
+fn sa_changes_are_rejected_until_the_cluster_has_an_active_node() {
     let mut log = Log::default();
     let claimed = owner(1, 1, 1);
     assert_eq!(
@@ -380,7 +380,7 @@ fn existing_child_sa_cannot_be_overwritten_with_different_keys() {
 }
 
 #[test]
-fn target_can_be_drained_and_returned_to_service() {
+fn replicated_state_records_draining_a_backend_and_returning_it_to_service() {
     let mut log = Log::default();
     let set = |draining| Command::SetTarget { target: TargetId(4), draining };
     let changed = |draining| Effect::TargetChanged { target: TargetId(4), draining };
@@ -392,7 +392,7 @@ fn target_can_be_drained_and_returned_to_service() {
 }
 
 #[test]
-fn a_drain_deadline_survives_the_log_and_a_snapshot_until_it_is_cancelled() {
+fn backend_drain_deadline_survives_the_raft_log_and_a_snapshot_until_it_is_cancelled() {
     let (mut log, target) = (Log::default(), TargetId(4));
     let drain = Command::DrainUntil { target, unix_s: 77 };
     assert_eq!(drain.level(), level::SAFE_OPERATIONS);
@@ -430,7 +430,7 @@ fn gue_secret_is_set_only_once_and_only_by_the_owner() {
 }
 
 #[test]
-fn applying_an_entry_twice_changes_nothing() {
+fn applying_a_raft_log_entry_twice_changes_nothing() {
     let (mut log, first) = with_children();
     let direction = Direction::Outbound;
     let grants = vec![GrantItem { spi: spi(0x1000), direction, packets: 100, bytes: 0 }];
@@ -443,7 +443,7 @@ fn applying_an_entry_twice_changes_nothing() {
 }
 
 #[test]
-fn oversized_sa_changes_are_rejected() {
+fn replicated_state_rejects_oversized_sa_changes() {
     let (mut log, first) = with_children();
     let long = "n".repeat(limits::CONNECTION_NAME_BYTES_MAX + 1);
     let state = SecretBytes::new(vec![0; limits::IKE_STATE_BYTES_MAX + 1]);
@@ -475,7 +475,7 @@ fn oversized_sa_changes_are_rejected() {
 }
 
 #[test]
-fn snapshot_round_trips_the_whole_state() {
+fn raft_snapshot_round_trips_the_whole_replicated_state() {
     let (mut log, first) = with_children();
     log.grant(first, spi(0x2000), Direction::Inbound, 77);
     log.apply(&Command::SetTarget { target: TargetId(3), draining: true });
@@ -487,7 +487,7 @@ fn snapshot_round_trips_the_whole_state() {
 }
 
 #[test]
-fn decoding_distinguishes_newer_formats_from_corrupt_data() {
+fn cluster_state_decoding_distinguishes_newer_formats_from_corrupt_data() {
     let mut bytes = Command::Noop.encode().unwrap();
     assert_eq!(&bytes[..2], [0x08, 0x01], "field 1 is the major version");
     bytes[1] = 2;
@@ -502,7 +502,7 @@ fn decoding_distinguishes_newer_formats_from_corrupt_data() {
 }
 
 #[test]
-fn an_oversized_command_is_not_encoded() {
+fn encoding_an_oversized_raft_log_command_fails() {
     let state = SecretBytes::new(vec![1; limits::IKE_STATE_BYTES_MAX]);
     let put = StateChange::PutIkeSa {
         spi: IKE,
@@ -648,7 +648,7 @@ proptest! {
     }
 
     #[test]
-    fn states_that_differ_have_different_hashes(commands in commands()) {
+    fn replicated_states_that_differ_have_different_hashes(commands in commands()) {
         let mut state = State::new();
         let mut seen: BTreeMap<u64, State> = BTreeMap::new();
         for (command, honest) in commands {
@@ -661,7 +661,7 @@ proptest! {
     }
 
     #[test]
-    fn frozen_state_is_unaffected_by_later_commands(
+    fn state_frozen_for_a_snapshot_is_unaffected_by_later_log_commands(
         commands in commands(),
         at in 0..60usize,
     ) {

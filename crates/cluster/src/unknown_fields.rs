@@ -29,7 +29,7 @@ impl UnknownFields {
     /// No unknown fields, as in every record that this release creates.
     pub const NONE: Self = Self(None);
 
-    /// Returns whether there are no unknown fields.
+    /// Returns whether the record has no protobuf fields that this release does not know.
     #[must_use]
     pub const fn is_none(&self) -> bool {
         self.0.is_none()
@@ -43,12 +43,12 @@ impl UnknownFields {
         Self(Some(Arc::new(Parts { record: bytes(record), parameters: bytes(parameters) })))
     }
 
-    /// Returns the unknown fields of the record itself.
+    /// Returns the protobuf fields of the SA record itself that this release does not know.
     pub(crate) fn record(&self) -> &[u8] {
         self.0.as_ref().map_or(&[], |parts| parts.record.as_bytes())
     }
 
-    /// Returns the unknown fields of a Child SA's parameters.
+    /// Returns the unknown protobuf fields of a Child SA's parameters.
     pub(crate) fn parameters(&self) -> &[u8] {
         self.0.as_ref().map_or(&[], |parts| parts.parameters.as_bytes())
     }
@@ -64,7 +64,7 @@ pub(crate) trait Fields: Message + Default {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WithUnknownFields<M> {
     pub(crate) message: M,
-    /// The encoded unknown fields, concatenated.
+    /// The encoded protobuf fields that this release does not know, concatenated.
     pub(crate) unknown_fields: Secret,
 }
 
@@ -106,8 +106,8 @@ impl<M: Fields> Message for WithUnknownFields<M> {
     }
 }
 
-/// Reads one field and returns its encoded form. A protobuf group, which no release writes, is
-/// skipped.
+/// Reads one protobuf field and returns its encoded form. A protobuf group, which no release
+/// writes, is skipped.
 fn one_field(
     tag: u32,
     wire_type: WireType,

@@ -8,13 +8,13 @@ use holdfast_datapath::{FurtherCommon, Prefix};
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// The maximum number of additional common addresses. Workers search them linearly.
+/// The maximum number of additional common addresses (cluster VIPs). Workers search them linearly.
 pub(crate) const ADDITIONAL_VIPS_MAX: usize = 32;
 
 /// An additional common address as written in the file: `203.0.113.100/24 via 203.0.113.1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AdditionalVip {
-    /// The address that peers connect to.
+    /// The additional virtual IP address of the cluster that peers connect to.
     pub address: IpAddr,
     /// The prefix length of the address's network. `None` selects the network of the first common
     /// address.
@@ -24,10 +24,11 @@ pub struct AdditionalVip {
     gateway: Option<IpAddr>,
 }
 
-/// The description of the expected syntax, for error messages.
+/// The description of the expected syntax of an additional virtual IP address, for error messages.
 pub(super) const ADDITIONAL_VIP_SYNTAX: &str = "an IP address such as \"203.0.113.100\" or, with its own network and router, \"203.0.113.100/24 via 203.0.113.1\"";
 
-/// The error for a string that is not a valid entry of `further_common`.
+/// The error for a string that is not a valid entry of `further_common`, the list of additional
+/// virtual IP addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ParseAdditionalVipError;
 
@@ -156,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_omitted_prefix_and_gateway_default_to_those_of_the_first_common_address() {
+    fn additional_vip_defaults_to_the_prefix_and_gateway_of_the_first_vip() {
         let network = |text: &str, length| Prefix { address: text.parse().unwrap(), length };
         let gateway = |text: &str| text.parse::<IpAddr>().ok();
         let first = (network("198.51.100.0", 24), gateway("198.51.100.1"));

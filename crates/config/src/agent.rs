@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use toml::de::DeValue;
 
-/// The default path of the agent's state file.
+/// The default path of the backend agent's state file.
 pub const STATE_DEFAULT: &str = "/run/holdfast-target/state.json";
 
 /// The maximum length of a network device name (IFNAMSIZ without the terminating zero).
@@ -21,15 +21,15 @@ const CHECKS_MAX: usize = 16;
 /// The validated configuration of the `holdfast-target` agent.
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
-    /// This target's name, as in the members' configuration.
+    /// This backend server's name, as in the members' configuration.
     pub name: String,
-    /// The path of the file in which the agent publishes its state.
+    /// The path of the file in which the backend agent publishes its state.
     pub state: PathBuf,
     /// The path of the cluster's CA certificate (PEM).
     pub ca: PathBuf,
-    /// The path of this target's certificate (PEM).
+    /// The path of this backend server's certificate (PEM).
     pub certificate: PathBuf,
-    /// The path of this target's private key (PEM).
+    /// The path of this backend server's private key (PEM).
     pub key: PathBuf,
     /// The ID of every member, and the address on which that member listens for targets.
     pub members: Vec<(u64, SocketAddr)>,
@@ -40,9 +40,9 @@ pub struct AgentConfig {
     pub gue: Option<GueConfig>,
     /// The health checks whose results the agent reports to the owner.
     pub health: HealthChecks,
-    /// The member on this host, if there is one.
+    /// The link to the cluster member that runs on this backend server's own host, if there is one.
     pub local: Option<LocalDelivery>,
-    /// The logging options.
+    /// The backend agent's log level and log format.
     pub log: Log,
     /// The faults and warnings about values that were accepted but may be mistakes, in file order.
     pub warnings: Vec<Warning>,
@@ -52,7 +52,7 @@ pub struct AgentConfig {
 /// addresses.
 #[derive(Debug, Clone)]
 pub struct TargetNetwork {
-    /// The interface to the inside network.
+    /// The backend server's network interface towards the gateway.
     pub interface: String,
     /// The cluster's inside address, which is the next hop for replies.
     pub inside: Ipv4Addr,
@@ -96,7 +96,7 @@ impl fmt::Display for Network {
 /// packets.
 #[derive(Debug, Clone)]
 pub struct GueConfig {
-    /// This host's own address on the inside network, at which GUE packets arrive.
+    /// The backend server's own address on the inside network, at which GUE packets arrive.
     pub address: IpAddr,
     /// The TUN device that delivers decapsulated packets to the host. The agent creates the device.
     pub device: String,
@@ -106,18 +106,20 @@ pub struct GueConfig {
 /// agent runs.
 #[derive(Debug, Clone)]
 pub struct HealthChecks {
-    /// The addresses that must accept a TCP connection.
+    /// The addresses that must accept a TCP connection for the backend server to count as healthy.
     pub tcp: Vec<SocketAddr>,
-    /// The pause between two rounds of checks, in milliseconds.
+    /// The pause between two rounds of health checks, in milliseconds.
     pub interval_ms: u64,
 }
 
-/// The `[local]` section, for a target on a member's host.
+/// The `[local]` section of the backend agent's configuration, for a backend server that shares its
+/// host with a cluster member.
 #[derive(Debug, Clone)]
 pub struct LocalDelivery {
-    /// The ID of the member on this host.
+    /// The ID of the cluster member that runs on this backend server's host.
     pub member: u64,
-    /// The device through which that member delivers packets while it is the owner.
+    /// The network device through which the cluster member on the same host delivers packets while
+    /// it is the active node.
     pub device: String,
 }
 
@@ -349,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn omitted_agent_options_get_their_defaults() {
+    fn omitted_backend_agent_options_get_their_defaults() {
         let text: Vec<&str> = EXAMPLE.lines().filter(|line| !line.contains("# default")).collect();
         let config = AgentConfig::parse(&text.join("\n"), Path::new("/")).unwrap();
         assert_eq!(config.state, Path::new(STATE_DEFAULT));
@@ -357,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn the_agent_accepts_a_dual_stack_configuration() {
+    fn the_backend_agent_accepts_a_dual_stack_configuration() {
         let text = EXAMPLE
             .replacen("# inside_ipv6", "inside_ipv6", 1)
             .replacen("\"198.51.100.100\"]", "\"198.51.100.100\", \"2001:db8::100\"]", 1)
@@ -369,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_agent_options_are_reported() {
+    fn invalid_backend_agent_options_are_reported() {
         for (from, to, expected) in [
             ("name = \"web1\"", "nam = \"web1\"", "did you mean \"name\"?"),
             ("interface = \"eth1\"", "interface = \"eth1; rm\"", "is not an interface name"),

@@ -3,10 +3,11 @@
 //! Users may write either spelling. Messages and generated files use the documented one. The
 //! replicated settings always have the released one, because members of earlier releases read them.
 
-/// A section or an option with two names.
+/// A configuration section or option that has two accepted names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Alias {
-    /// The section that has the option. It is empty if the alias names a section.
+    /// The configuration section that has the aliased option. It is empty if the alias names a
+    /// section.
     pub(super) section: &'static str,
     /// The original name of the configuration option, which every release reads.
     pub(super) released: &'static str,
@@ -14,7 +15,7 @@ pub(super) struct Alias {
     pub(super) new: &'static str,
     /// The option name that the manual and the messages use, which is either `released` or `new`.
     pub(super) documented: &'static str,
-    /// The values with two spellings, as pairs of the released and the documented one.
+    /// The option's values with two spellings, as pairs of the released and the documented one.
     pub(super) values: &'static [(&'static str, &'static str)],
 }
 
@@ -52,17 +53,19 @@ const fn synonym(section: &'static str, released: &'static str, new: &'static st
 }
 
 impl Alias {
-    /// Returns the alias that has `name` as one of its spellings.
+    /// Returns the alias of a configuration option or section that has `name` as one of its
+    /// spellings.
     pub(super) fn find(section: &str, name: &str) -> Option<&'static Self> {
         ALIASES.iter().find(|it| it.section == section && (it.released == name || it.new == name))
     }
 
-    /// Returns the released and the documented spelling of a value that has two.
+    /// Returns the released and the documented spelling of an option value that has two.
     pub(super) fn value(&self, value: &str) -> Option<(&'static str, &'static str)> {
         self.values.iter().copied().find(|(released, new)| *released == value || *new == value)
     }
 
-    /// Returns the fault and the fix for a section that has both names.
+    /// Returns the error message and the fix for a configuration section that sets an option under
+    /// both of its names.
     pub(super) fn conflict(&self) -> (String, String) {
         let Self { released, new, documented, .. } = self;
         let kind = if self.section.is_empty() { "section" } else { "option" };
@@ -71,19 +74,19 @@ impl Alias {
     }
 }
 
-/// Returns every spelling of a name, the given one first.
+/// Returns every spelling of a configuration option's name, the given one first.
 pub fn spellings<'n>(section: &str, name: &'n str) -> impl Iterator<Item = &'n str> + use<'n> {
     let alias = Alias::find(section, name);
     let other = alias.map(|it| if it.new == name { it.released } else { it.new });
     std::iter::once(name).chain(other.filter(|other| *other != name))
 }
 
-/// Returns the spelling of a name that the manual uses.
+/// Returns the spelling of a configuration option's name that the manual uses.
 pub(super) fn documented<'n>(section: &str, name: &'n str) -> &'n str {
     Alias::find(section, name).map_or(name, |it| it.documented)
 }
 
-/// Returns the spelling of a name that every release reads.
+/// Returns the spelling of a configuration option's name that every release reads.
 pub(super) fn released<'n>(section: &str, name: &'n str) -> &'n str {
     Alias::find(section, name).map_or(name, |it| it.released)
 }

@@ -189,7 +189,8 @@ impl Certificates {
     }
 }
 
-/// Records the name of an entry, and reports an error if another entry already has that name.
+/// Records the name of a credential or CA entry, and reports an error if another entry already has
+/// that name.
 fn new_name(
     name: Option<At<String>>,
     names: &mut BTreeSet<String>,

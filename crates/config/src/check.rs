@@ -293,7 +293,8 @@ fn check_initiator_options(
     }
 }
 
-/// Reports options that prevent every peer from getting a tunnel, or that admit the wrong peer.
+/// Reports connection options that prevent every peer from getting a tunnel, or that admit the
+/// wrong peer.
 fn check_usable(connection: &Connection, offset: usize, problems: &Problems<'_>) {
     let Connection { name, start, remote_auth, .. } = connection;
     let fault = |what: &str, remedy: &str| {
@@ -335,7 +336,8 @@ fn check_usable(connection: &Connection, offset: usize, problems: &Problems<'_>)
     }
 }
 
-/// Warns of a metric that has no other metric for the same network to be compared with.
+/// Warns of a connection's routing metric that has no other metric for the same network to be
+/// compared with.
 fn metrics(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let mut metrics: BTreeMap<&[TrafficSelector], BTreeSet<u8>> = BTreeMap::new();
     for connection in &config.connections {
@@ -494,7 +496,7 @@ fn check_targets_listen(
     }
 }
 
-/// Checks the targets that run on a member's host.
+/// Checks the configuration of backend servers that run on a cluster member's own host.
 fn member_targets(config: &Config, traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let mut own = false;
     for (target, offset) in traffic.targets.iter().zip(&places.targets) {
@@ -532,7 +534,7 @@ fn member_targets(config: &Config, traffic: &Traffic, places: &Offsets, problems
     }
 }
 
-/// Reports an error at each value that duplicates an earlier value.
+/// Reports a configuration error at each value that duplicates an earlier value.
 fn unique<T: Ord + Display>(
     values: impl Iterator<Item = T>,
     places: &[usize],

@@ -46,7 +46,7 @@ fn assert_found(found: &[String], kind: &str, words: &str) {
 }
 
 #[test]
-fn pools_that_collide_with_our_hosts_or_with_each_other_are_reported() {
+fn config_check_reports_address_pools_that_overlap_cluster_hosts_or_each_other() {
     let fixed = |address| format!("fixed = {{ ann = \"{address}\" }}");
     let first = pool("p", "10.9.0.0/24", "");
     for (more, kind, words) in [
@@ -91,7 +91,7 @@ fn pools_that_collide_with_our_hosts_or_with_each_other_are_reported() {
 }
 
 #[test]
-fn selectors_that_collide_with_our_hosts_or_networks_are_reported() {
+fn config_check_reports_traffic_selectors_that_overlap_cluster_hosts_or_networks() {
     for (network, kind, words) in [
         ("192.0.2.0/24", "fault", "remote_ts 192.0.2.0/24 contains 192.0.2.11"),
         ("10.8.0.1/32", "fault", "which is a service address"),
@@ -107,7 +107,7 @@ fn selectors_that_collide_with_our_hosts_or_networks_are_reported() {
 }
 
 #[test]
-fn typical_pools_and_selectors_produce_no_findings() {
+fn config_check_accepts_typical_address_pools_and_traffic_selectors() {
     for more in [
         site("a", "0.0.0.0/0"),
         pool("p", "10.98.0.0/24", "dns = [\"10.98.0.1\"]\nreserved = [\"10.98.0.0/27\"]"),
@@ -123,7 +123,7 @@ fn typical_pools_and_selectors_produce_no_findings() {
 }
 
 #[test]
-fn connections_that_cannot_work_are_reported() {
+fn config_check_reports_ike_connections_that_cannot_work() {
     let with =
         |options: &str| connection("a", &format!("remote_ts = [\"10.7.0.0/24\"]\n{options}"));
     let initiated = "remote_addresses = [\"203.0.113.9\"]\nstart = \"now\"\n";
@@ -142,7 +142,7 @@ fn connections_that_cannot_work_are_reported() {
 }
 
 #[test]
-fn a_shadowed_connection_is_a_fault_and_a_reassignment_is_a_warning() {
+fn config_check_fails_on_a_shadowed_connection_and_warns_if_a_peer_changes_connection() {
     let people = |name: &str, options: &str| {
         let network = "remote_ts = [\"10.7.0.0/24\"]";
         format!("[[connection]]\nname = \"{name}\"\nauth = \"radius\"\n{network}\n{options}\n")
@@ -198,7 +198,7 @@ fn an_eap_connection_whose_key_never_authenticates_the_gateway_gets_a_warning() 
 }
 
 #[test]
-fn identities_in_the_notation_of_other_products_are_understood_or_are_faults() {
+fn ike_identities_in_other_products_notation_are_parsed_or_fail_config_check() {
     let faults = |more: String| -> Vec<String> {
         findings(&more).into_iter().filter(|it| it.starts_with("fault")).collect()
     };
@@ -231,7 +231,7 @@ fn a_remote_id_that_admits_every_peer_gets_a_warning() {
 }
 
 #[test]
-fn a_remote_id_that_names_another_peer_below_level_15_gets_a_warning() {
+fn config_check_warns_if_remote_id_means_another_peer_below_feature_level_15() {
     for (id, is_reported) in
         [("fqdn:a", true), ("keyid:#1234", true), ("keyid:a", false), ("@a", false)]
     {
@@ -243,7 +243,7 @@ fn a_remote_id_that_names_another_peer_below_level_15_gets_a_warning() {
 }
 
 #[test]
-fn a_login_for_a_user_who_does_not_exist_gets_a_warning() {
+fn config_check_warns_of_a_connection_for_a_user_who_does_not_exist() {
     let server = "[[radius]]\nname = \"directory\"\naddress = \"10.98.0.20\"\nsecret = \"hush\"\n";
     for (id, radius, is_reported) in [
         ("bob", "", true),
@@ -262,7 +262,7 @@ fn a_login_for_a_user_who_does_not_exist_gets_a_warning() {
 }
 
 #[test]
-fn a_list_above_its_limit_is_refused_before_its_entries_are_read() {
+fn config_list_with_too_many_entries_is_refused_before_they_are_parsed() {
     let addresses = |count| vec!["\"10.8.0.1\""; count].join(",");
     for (text, expected) in [
         (MEMBER.to_owned() + &"[[connection]]\n".repeat(1_025), "has 1025 [[connection]] entries"),

@@ -24,7 +24,8 @@ struct LocalAddresses {
     outside: Vec<AddressRange>,
 }
 
-/// Checks all pools that are in use and the selectors of all connections.
+/// Checks that the address pools in use and the traffic selectors of all connections do not collide
+/// with the cluster's own hosts and networks.
 pub(super) fn check(config: &Config, traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let own = LocalAddresses::of(config, traffic);
     let pools = traffic.connections.iter().filter_map(|connection| connection.pool.as_deref());
@@ -83,7 +84,8 @@ impl LocalAddresses {
         Self { hosts, inside, outside }
     }
 
-    /// Returns the first of our hosts in a range, with its description.
+    /// Returns the first of the hosts named in the configuration that lies in an address range,
+    /// with its description.
     fn host_in(&self, range: &AddressRange) -> Option<(&IpAddr, &String)> {
         self.hosts.range(range.first()..).next().filter(|(host, _)| range.contains(**host))
     }

@@ -132,7 +132,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn a_file_is_read_up_to_its_limit_and_refused_above_it() {
+    fn file_reader_accepts_a_file_at_its_size_limit_and_refuses_a_larger_one() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, "12345").unwrap();
         assert_eq!(*read_bounded(file.path(), 5).unwrap(), b"12345");
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_may_be_read_by_its_group_but_not_by_everybody() {
+    fn secret_file_may_be_group_readable_but_not_world_readable() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let accepted = [0o600, 0o400, 0o640, 0o440];
         for mode in accepted.into_iter().chain([0o644, 0o604, 0o602, 0o660]) {

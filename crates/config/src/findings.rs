@@ -4,7 +4,8 @@
 use super::problem::{Problem, Warning};
 use std::cell::{Cell, RefCell};
 
-/// The maximum number of errors that are listed. A file with more is most likely the wrong file.
+/// The maximum number of configuration errors that are listed. A file with more is most likely the
+/// wrong file.
 const ERRORS_MAX: usize = 100;
 /// The maximum number of faults, and of warnings, that are listed: eight per connection at the
 /// connection limit.
@@ -20,14 +21,15 @@ struct Finding {
     is_in_status: bool,
 }
 
-/// The first findings of one kind, and the number of the others.
+/// The first configuration errors, faults or warnings that were found, and the number of those
+/// beyond the limit.
 #[derive(Debug, Default)]
 struct List {
     kept: RefCell<Vec<Finding>>,
     omitted: Cell<usize>,
 }
 
-/// The problems found so far in one text.
+/// The errors and warnings found so far in one configuration file.
 #[derive(Debug)]
 pub struct Problems<'t> {
     text: &'t str,
@@ -39,24 +41,24 @@ pub struct Problems<'t> {
 }
 
 impl<'t> Problems<'t> {
-    /// Creates an empty collection for the problems of `text`.
+    /// Creates an empty collection for the errors and warnings about the configuration file `text`.
     pub fn of(text: &'t str) -> Self {
         let [exceeded, errors, faults, warnings] = <[List; 4]>::default();
         Self { text, exceeded, errors, faults, warnings, is_in_status: Cell::new(true) }
     }
 
-    /// Records an error, with which a member does not start.
+    /// Records a configuration error, with which a member does not start.
     pub(super) fn add(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
         self.errors.push(ERRORS_MAX, offset, what, remedy, false);
     }
 
-    /// Records that a count limit is exceeded. Reading stops there, so other errors are not
-    /// reported.
+    /// Records that a list in the configuration has too many entries. Reading stops there, so other
+    /// errors are not reported.
     pub(super) fn exceed(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
         self.exceeded.push(ERRORS_MAX, offset, what, remedy, false);
     }
 
-    /// Records a warning: the value works but may not be what the operator intended.
+    /// Records a configuration warning: the value works but may not be what the operator intended.
     pub(super) fn warn(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
         self.warnings.push(WARNINGS_MAX, offset, what, remedy, false);
     }
@@ -67,7 +69,7 @@ impl<'t> Problems<'t> {
         self.faults.push(WARNINGS_MAX, offset, what, remedy, self.is_in_status.get());
     }
 
-    /// Runs `check` and keeps its faults out of `status`.
+    /// Runs `check` and keeps the configuration faults that it finds out of `holdfast status`.
     pub(super) fn outside_status<T>(&self, check: impl FnOnce() -> T) -> T {
         let before = self.is_in_status.replace(false);
         let result = check();
@@ -75,13 +77,13 @@ impl<'t> Problems<'t> {
         result
     }
 
-    /// Returns whether a count limit was exceeded.
+    /// Returns whether a list in the configuration was found to have too many entries.
     pub(super) fn is_over_limit(&self) -> bool {
         !self.exceeded.kept.borrow().is_empty()
     }
 
-    /// Returns whether further errors are only counted, so that no work should go into their
-    /// messages.
+    /// Returns whether further configuration errors are only counted, so that no work should go
+    /// into their messages.
     pub(super) fn is_full(&self) -> bool {
         self.errors.kept.borrow().len() >= ERRORS_MAX
     }
@@ -118,7 +120,8 @@ impl List {
         }
     }
 
-    /// Computes the line and column of all findings in one pass over the text.
+    /// Computes the line and column of all configuration errors or warnings in one pass over the
+    /// text.
     fn into_warnings(self, text: &str, is_fault: bool, kind: &str) -> Vec<Warning> {
         let mut findings = self.kept.into_inner();
         findings.sort();
@@ -156,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn findings_are_sorted_and_get_lines_and_columns() {
+    fn config_problems_are_sorted_and_get_lines_and_columns() {
         let problems = Problems::of("ab\nçd\n");
         for offset in [5, 0, 99, 2, 3] {
             problems.add(offset, "wrong", "");
@@ -167,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_beyond_the_limit_are_counted_and_long_ones_are_shortened() {
+    fn config_errors_beyond_the_limit_are_counted_and_long_ones_are_shortened() {
         let problems = Problems::of("");
         for _ in 0..ERRORS_MAX + 7 {
             problems.add(0, format!("name: {} is wrong", "ü".repeat(2_000)), "");

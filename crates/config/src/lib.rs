@@ -80,7 +80,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The maximum number of members in a cluster. A larger Raft quorum would only be slower.
 pub const MEMBERS_MAX: usize = 7;
-/// The largest number of connections.
+/// The maximum number of IKE connections (`[[connection]]` entries) in the configuration.
 pub const CONNECTIONS_MAX: usize = 1_024;
 /// The maximum number of gateway certificates (`[[credential]]` entries).
 pub const CREDENTIALS_MAX: usize = 16;
@@ -112,26 +112,27 @@ pub struct Config {
     pub member: Member,
     /// The `[cluster]` configuration section: the members, their TLS files and the failover timing.
     pub cluster: Cluster,
-    /// The sections for carrying traffic, or `None` for a witness.
+    /// The configuration sections for carrying traffic, or `None` for a witness.
     pub traffic: Option<Traffic>,
-    /// The logging options.
+    /// The `[log]` configuration section: the log level and the output format.
     pub log: Log,
     /// The faults and warnings about values that were accepted but may be mistakes, in file order.
     pub warnings: Vec<Warning>,
 }
 
-/// The sections of a member that can become the owner (the active node) and carry traffic.
+/// The configuration sections for carrying traffic (addresses, ports, connections and backends),
+/// which a witness lacks.
 #[derive(Debug, Clone)]
 pub struct Traffic {
-    /// The failback policy.
+    /// The policy for failing back to a preferred cluster member.
     pub takeover: Takeover,
     /// The cluster's addresses and networks.
     pub addresses: Addresses,
-    /// The port towards the peers.
+    /// The network port towards the peers.
     pub outside: Port,
     /// The network port towards the backend servers.
     pub inside: Port,
-    /// The link to the target on this member's own host, if there is such a target.
+    /// The link to the backend server on this member's own host, if there is one.
     pub local: Option<Local>,
     /// The DPDK options.
     pub dpdk: Dpdk,
@@ -161,9 +162,9 @@ pub struct Member {
     pub id: u64,
     /// The directory that stores the replicated log and the incarnation number.
     pub data_dir: PathBuf,
-    /// The operator's Unix socket.
+    /// The path of the Unix socket on which the daemon accepts the operator's commands.
     pub socket: PathBuf,
-    /// The system group, by name or number, whose users may also use the socket.
+    /// The system group, by name or number, whose users may also use the daemon's control socket.
     pub socket_group: Option<String>,
     /// The system group, by name or number, with read-only access to everything except keys and
     /// packets.
@@ -180,7 +181,8 @@ pub enum Role {
     Witness,
 }
 
-/// The way an upgrade is finalized once every member runs the newer release.
+/// Whether a rolling upgrade is finalized automatically or by the operator once every member runs
+/// the newer release.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Finalize {
     /// The cluster finalizes the upgrade automatically.
@@ -194,7 +196,7 @@ pub enum Finalize {
 /// The `[cluster]` configuration section: the members, their TLS files and the failover timing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cluster {
-    /// The speed of failure detection.
+    /// The preset for how quickly the failure of the active node is detected.
     pub timing: Timing,
     /// Whether this member was added to a running cluster. Such a member does not vote until it has
     /// heard from the cluster; afterwards the option has no effect.
@@ -241,15 +243,16 @@ impl Timing {
 /// The ID, addresses and role of one cluster member, from a `[[cluster.member]]` entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClusterMember {
-    /// The member's ID.
+    /// The cluster member's ID.
     pub id: u64,
     /// The address on which the member listens for other members.
     pub address: SocketAddr,
     /// The member's address on a second network, which may keep working if the first fails.
     pub second_address: Option<SocketAddr>,
-    /// The member's role.
+    /// Whether the cluster member can become the active node or is only a witness.
     pub role: Role,
-    /// The member's priority for becoming the owner. The highest value wins, then the lowest ID.
+    /// The member's priority for becoming the active node. The highest value wins, then the lowest
+    /// ID.
     pub preference: u8,
 }
 
@@ -260,7 +263,8 @@ pub struct Takeover {
     pub takeback: Takeback,
     /// The time in seconds for which a member must be healthy before a failback to it.
     pub hold_down_s: u32,
-    /// The time in seconds without a packet after which traffic counts as idle.
+    /// The time in seconds without a packet after which traffic counts as idle, for a failback that
+    /// waits for idle traffic.
     pub idle_s: u32,
 }
 
@@ -277,7 +281,7 @@ pub struct Addresses {
     pub common: Ipv4Addr,
     /// The cluster's address on the inside network.
     pub inside: Ipv4Addr,
-    /// Inner IPv4 addresses that the targets serve.
+    /// Inner IPv4 addresses that the backend servers serve.
     pub service: Vec<Ipv4Addr>,
     /// The IPv6 inside address and the first IPv6 service address, if tunnels carry IPv6.
     pub ipv6: Option<AddressesV6>,
@@ -291,7 +295,7 @@ pub struct Addresses {
     pub outside_ipv6: Option<OutsideV6>,
     /// The additional virtual IP addresses at which peers reach the cluster.
     pub additional_vips: Vec<AdditionalVip>,
-    /// The service ports that are translated to other ports on the targets.
+    /// The service ports that are translated to other ports on the backend servers.
     pub mapped_ports: Vec<MappedPort>,
     /// The directly connected inside network.
     pub inside_prefix: Prefix,
@@ -300,7 +304,7 @@ pub struct Addresses {
     pub inside_prefix_v6: Option<holdfast_datapath::Prefix>,
     /// The next hop for packets from peers to destinations beyond the inside network.
     pub inside_gateway: Option<Ipv4Addr>,
-    /// Whether peers can reach inside hosts that are not targets.
+    /// Whether peers can reach inside hosts that are not configured backend servers.
     pub inside_hosts: bool,
     /// The virtual router ID (RFC 9568) that determines the virtual MAC addresses of the addresses
     /// that fail over.
@@ -321,7 +325,7 @@ impl Addresses {
         self.services().map(|it| TrafficSelector::any_of(AddressRange::only(it))).collect()
     }
 
-    /// Returns all service addresses, which the targets serve.
+    /// Returns all load-balanced service addresses, which the backend servers serve.
     pub fn services(&self) -> impl Iterator<Item = IpAddr> {
         let v4 = self.service.iter().copied().map(IpAddr::from);
         let first_v6 = self.ipv6.iter().map(|own| own.service);
@@ -347,7 +351,8 @@ impl Addresses {
 /// (`[inside]`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Port {
-    /// A PCI address, a port's name or a virtual device with its arguments.
+    /// The DPDK device of a network port: a PCI address, a port's name or a virtual device with its
+    /// arguments.
     pub device: String,
     /// The VLAN ID of the network, or `None` for untagged frames.
     pub vlan: Option<VlanId>,
@@ -357,7 +362,7 @@ pub struct Port {
     pub address_ipv6: Option<Ipv6Addr>,
     /// The kernel interface that gets `address`, for use by programs on the host.
     pub kernel: Option<String>,
-    /// This member's network, if it differs from that of the other members.
+    /// This member's IPv4 subnet on the port, if it differs from that of the other members.
     pub network: Option<Prefix>,
     /// This member's own router on the network.
     pub gateway: Option<Ipv4Addr>,
@@ -368,7 +373,8 @@ pub struct Port {
 }
 
 impl Port {
-    /// Creates an untagged port on which this member has no address of its own.
+    /// Creates the configuration of a network port without a VLAN, on which this member has no
+    /// address of its own.
     #[must_use]
     pub fn new(device: impl Into<String>, queues: u16) -> Self {
         Self { device: device.into(), queues, ..Self::default() }
@@ -380,7 +386,7 @@ impl Port {
         self.device.parse::<Device>().is_ok_and(|device| device.bond_members().next().is_some())
     }
 
-    /// Returns whether both ports use the same device.
+    /// Returns whether both network ports use the same device.
     #[must_use]
     pub fn shares_device_with(&self, other: &Self) -> bool {
         let device = |port: &Self| port.device.parse::<Device>().ok();
@@ -388,12 +394,13 @@ impl Port {
     }
 }
 
-/// The `[local]` section: the link to a target on this member's own host.
+/// The `[local]` section: the link to a backend server on this member's own host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Local {
-    /// The DPDK end of the link: a port name, or a virtual device with its arguments.
+    /// The DPDK end of the link to the backend server on this host: a port name, or a virtual
+    /// device with its arguments.
     pub device: String,
-    /// The host's end of the link: a kernel interface.
+    /// The kernel interface at the host's end of the link to the backend server on this host.
     pub interface: String,
 }
 
@@ -415,7 +422,7 @@ pub struct Dpdk {
     pub flows: usize,
     /// The CPU of each worker. An empty list leaves the choice to the scheduler.
     pub cpus: Vec<usize>,
-    /// The behaviour of a worker that has no packets.
+    /// Whether a worker thread that has no packets keeps polling or sleeps.
     pub idle: Idle,
     /// The size of each receive ring. `None` fits the rings to the memory.
     pub rx_descriptors: Option<u16>,
@@ -436,12 +443,13 @@ pub enum Hugepages {
     Off,
 }
 
-/// The behaviour of a worker that has no packets.
+/// Whether a worker thread that has no packets keeps polling or sleeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Idle {
-    /// Keep polling, which gives the lowest latency but uses a whole core.
+    /// An idle worker thread keeps polling, which gives the lowest latency but uses a whole core.
     Busy,
-    /// Sleep for increasing intervals, so that several members can share a machine.
+    /// An idle worker thread sleeps for increasing intervals, so that several members can share a
+    /// machine.
     Adaptive,
 }
 

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 /// The maximum number of port mappings. If there are any, they are searched for every packet.
 pub(super) const MAPPED_PORTS_MAX: usize = 64;
-/// The description of the expected syntax, for error messages.
+/// The description of the expected syntax of a port mapping, for error messages.
 const FORM: &str = "a port mapping such as \"443 -> 8443\" or, for one service address, \"203.0.113.8:443 -> 8443\"";
 
 /// Parses one port mapping.
@@ -28,7 +28,7 @@ pub(super) fn mapped_port(text: &str) -> Result<MappedPort, String> {
     read().ok_or_else(|| format!("{text:?} is not {FORM}"))
 }
 
-/// Checks that the mappings name only service addresses and do not conflict with each other.
+/// Checks that the port mappings name only service addresses and do not conflict with each other.
 pub(super) fn check(addresses: &Addresses, at: usize, problems: &Problems<'_>) {
     let all = &addresses.mapped_ports;
     let services: Vec<IpAddr> = addresses.services().collect();

@@ -6,25 +6,27 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// A range, and the index of the connection or pool that has it.
+/// An IP address range, and the index of the connection or pool that has it.
 pub(super) type Owned = (AddressRange, usize);
 
 /// For each connection or pool with an overlap, one of its address ranges and the foreign range
 /// that overlaps it.
 pub(super) type Overlaps = BTreeMap<usize, (AddressRange, Owned)>;
 
-/// Finds the ranges that lie within a strictly wider range of another owner.
+/// Finds the IP address ranges that lie within a strictly wider range of another connection or
+/// pool.
 pub(super) fn nested(ranges: Vec<Owned>) -> Overlaps {
     sweep(ranges, |a, b| a.0 == b.0, |earlier, range| earlier.covers(range))
 }
 
-/// Finds the ranges that share addresses with a range of another owner. Each overlap is reported
-/// for one of the two.
+/// Finds the IP address ranges that share addresses with a range of another connection or pool.
+/// Each overlap is reported for one of the two.
 pub(super) fn overlapping(ranges: Vec<Owned>) -> Overlaps {
     sweep(ranges, |_, _| false, |earlier, range| earlier.intersect(range).is_some())
 }
 
-/// Ranges in the order of their first addresses, each with the ranges up to it that reach furthest.
+/// An index for finding overlaps: IP address ranges in the order of their first addresses, each
+/// with the ranges up to it that reach furthest.
 pub(super) struct Index(Vec<(IpAddr, Vec<Owned>)>);
 
 impl Index {
@@ -53,7 +55,8 @@ fn end(range: &AddressRange) -> (bool, u128) {
     (range.first().is_ipv6(), range.ends().1)
 }
 
-/// Adds a range, and keeps the two ranges with different owners that reach furthest.
+/// Adds an IP address range, and keeps the two ranges of different connections or pools that end at
+/// the highest addresses.
 fn keep_furthest(furthest: &mut Vec<Owned>, entry: Owned) {
     furthest.push(entry);
     furthest.sort_by_key(|(range, _)| Reverse(end(range)));

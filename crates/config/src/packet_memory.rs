@@ -27,9 +27,9 @@ use std::path::Path;
          fewer queues or descriptors"
 )]
 pub struct TooLittleMemory {
-    /// The memory needed, in MiB.
+    /// The memory that the packet buffer pools need, in MiB.
     pub needed_mb: u64,
-    /// The memory configured, in MiB.
+    /// The packet memory that `dpdk.memory_mb` allows, in MiB.
     pub memory_mb: u32,
 }
 
@@ -63,8 +63,8 @@ const MARGIN_MIN: u64 = 1_024;
 
 /// Without hugepages, DPDK does not let a buffer cross the boundary of a page of this size.
 const SMALL_PAGE_BYTES: u64 = 4_096;
-/// The most holding buffers of all workers together where the pool is locked into ordinary memory,
-/// or is registered with the kernel once for each queue: 64 MiB.
+/// The maximum number of mbufs for waiting packets, for all workers together, where the pool is
+/// locked into ordinary memory, or is registered with the kernel once for each queue: 64 MiB.
 const HOLDING_MODEST: u64 = 1 << 14;
 /// The memory for the drivers' own tables, in addition to a share that grows with the rings.
 const DRIVER_TABLES_BYTES: u64 = 64 << 20;
@@ -75,7 +75,7 @@ const MEMORY_MB_MIN: u32 = 32;
 /// The ports and options that determine how much packet memory a member needs.
 #[derive(Debug)]
 pub struct Demand<'a> {
-    /// The devices of all ports, each once.
+    /// The DPDK devices of all network ports, without duplicates.
     devices: Vec<Device>,
     workers: u64,
     mtu: Option<u16>,
@@ -98,22 +98,24 @@ pub enum Pages {
     Small,
     /// Packet memory in hugepages whose NUMA node does not matter.
     Huge,
-    /// Hugepages on the NICs' nodes, with the MiB of each node. The pools are on the first node.
+    /// Packet memory in hugepages on the NICs' NUMA nodes, with the MiB of each node. The pools are
+    /// on the first node.
     Near(Vec<(u16, u32)>),
-    /// Hugepages of any node, because this node, which should have the pools, has too few.
+    /// Packet memory in hugepages of any NUMA node, because the given node, which should have the
+    /// mbuf pools, has too few.
     Far(u16),
 }
 
-/// The division of the packet memory.
+/// The division of DPDK's packet memory into mbuf pools, NIC rings and buffers for waiting packets.
 #[derive(Debug, Clone, Copy)]
 pub struct Layout {
-    /// How many times the automatic ring sizes were halved to fit.
+    /// How many times the automatic NIC ring sizes were halved to fit into the packet memory.
     pub halvings: u32,
     /// The pool of ordinary packet buffers, which all ports share.
     pub pool: MempoolOptions,
     /// The pool for reassembled packets that do not fit into an ordinary buffer.
     pub long: MempoolOptions,
-    /// The size of the smallest pool that works with these rings.
+    /// The number of mbufs in the smallest pool that works with the chosen NIC ring sizes.
     pub buffers_min: u32,
     /// The number of mbufs in which each worker can hold packets while it waits for a Raft commit.
     pub held: usize,
@@ -167,8 +169,8 @@ impl<'a> Demand<'a> {
         self.dpdk.cpus.get(..self.workers as usize).unwrap_or(&self.dpdk.cpus)
     }
 
-    /// Returns the packet rate of one worker that the holding buffers should cover, if there is
-    /// such a goal.
+    /// Returns the packet rate of one worker that the mbufs for waiting packets should cover, if
+    /// there is such a goal.
     pub fn peak_pps(&self) -> Option<u32> {
         let default = WORKER_PPS_DEFAULT.min(MEMBER_PPS_DEFAULT / self.workers as u32);
         self.dpdk.peak_pps_per_worker.or_else(|| (!self.nics().is_empty()).then_some(default))
@@ -189,8 +191,8 @@ impl<'a> Demand<'a> {
         self.held_wanted() as u64 * self.workers > self.holding_max(true)
     }
 
-    /// Returns the packet rates that `held` buffers cover: of a tunnel that starts from idle, and
-    /// of a worker during a switchover.
+    /// Returns the packet rates that `held` mbufs for waiting packets cover: of a tunnel that
+    /// starts from idle, and of a worker during a switchover.
     pub fn covered_pps(&self, held: usize) -> [u64; 2] {
         let [idle_ms, switchover_ms] = self.holding_times_ms();
         let half = held.max(HELD_PACKETS_MIN) / 2;
@@ -203,7 +205,8 @@ impl<'a> Demand<'a> {
         [commit_ms + 5, 6 * commit_ms + 10]
     }
 
-    /// Returns the MiB of hugepages that provide full-sized rings and the wanted holding buffers.
+    /// Returns the MiB of hugepages that provide full-sized NIC rings and the wanted number of
+    /// mbufs for waiting packets.
     pub fn ideal_mb(&self) -> u32 {
         let queues = self.pools_bytes(self.in_use(0), 0, true);
         let holding = self.holding_wanted(true) * buffer_bytes(&self.pool(0), true);
@@ -306,8 +309,8 @@ impl<'a> Demand<'a> {
         [self.dpdk.rx_descriptors.unwrap_or(receive), self.dpdk.tx_descriptors.unwrap_or(transmit)]
     }
 
-    /// Returns the NICs' nodes, with the node for the pools first, or nothing if the machine has
-    /// only one node.
+    /// Returns the NICs' NUMA nodes, with the node for the mbuf pools first, or nothing if the
+    /// machine has only one node.
     fn nodes(&self, root: &Path) -> Vec<u16> {
         if !topology::has_several_nodes(root) {
             return Vec::new();
@@ -315,8 +318,8 @@ impl<'a> Demand<'a> {
         topology::nodes_of_nics(root, &self.nics(), self.cpus())
     }
 
-    /// Divides memory among nodes. A node without the pools needs only what the driver of its NIC
-    /// allocates.
+    /// Divides packet memory among NUMA nodes. A node without the pools needs only what the driver
+    /// of its NIC allocates.
     fn divide(&self, memory_mb: u32, nodes: &[u16]) -> Vec<(u16, u32)> {
         let count = nodes.len() as u32;
         let other_mb = (mebibytes(self.drivers_bytes(memory_mb)) / count) & !1;
@@ -330,7 +333,7 @@ impl<'a> Demand<'a> {
         ample.min((u64::from(memory_mb) << 20) / 4)
     }
 
-    /// Returns the MiB below which the smallest pools do not fit.
+    /// Returns the packet memory in MiB below which the smallest mbuf pools do not fit.
     fn needed_mb(&self) -> u32 {
         let pools = [self.pool(self.buffers_min()), self.long_pool(HALVINGS_MAX)];
         mebibytes(pools.iter().map(MempoolOptions::memory_bytes).sum::<u64>() / 3 * 4)
@@ -371,8 +374,8 @@ impl<'a> Demand<'a> {
         (self.held_wanted() as u64 * self.workers).min(self.holding_max(is_huge))
     }
 
-    /// Returns the buffers in one worker's rings on all ports. `count` selects the rings of a port
-    /// that are counted.
+    /// Returns the number of mbufs in one worker's NIC rings on all ports. `count` selects the
+    /// rings of a port that are counted.
     fn in_rings(&self, halvings: u32, count: fn([u16; 2]) -> u64) -> u64 {
         let of_device = |device: &Device| {
             let own = device.buffers_per_queue().map_or(0, u64::from);
@@ -387,15 +390,15 @@ impl<'a> Demand<'a> {
         self.in_rings(halvings, |rings| rings.map(u64::from).iter().sum())
     }
 
-    /// Returns the most buffers that all workers can have in use at once, apart from their holding
-    /// buffers.
+    /// Returns the most mbufs that all workers can have in use at once, apart from those for
+    /// waiting packets.
     fn in_use(&self, halvings: u32) -> u64 {
         let handoff = HANDOFF_RING as u64;
         (self.in_both_rings(halvings) + IN_PROCESSING + IN_FRAGMENTS + handoff) * self.workers
     }
 
-    /// Returns the size of the smallest pool, with which a worker's other users of buffers share
-    /// [`MARGIN_MIN`].
+    /// Returns the size of the smallest mbuf pool, with which a worker's other users of buffers
+    /// share [`MARGIN_MIN`].
     fn buffers_min(&self) -> u64 {
         let buffers =
             (self.in_both_rings(HALVINGS_MAX) + IN_PROCESSING + MARGIN_MIN) * self.workers;
@@ -404,13 +407,14 @@ impl<'a> Demand<'a> {
         if self.has_af_xdp() { buffers } else { buffers.next_power_of_two() - 1 }
     }
 
-    /// Returns the memory of a pool of `buffers` together with the pool for long packets.
+    /// Returns the size in bytes of a pool of `buffers` mbufs together with the pool for long
+    /// packets.
     fn pools_bytes(&self, buffers: u64, halvings: u32, is_huge: bool) -> u64 {
         let pools = [self.pool(buffers), self.long_pool(halvings)];
         pools.iter().map(|pool| u64::from(pool.buffers) * buffer_bytes(pool, is_huge)).sum()
     }
 
-    /// Returns the options of a pool whose buffers hold the longest frame of any port.
+    /// Returns the options of an mbuf pool whose buffers hold the longest frame of any port.
     fn pool(&self, buffers: u64) -> MempoolOptions {
         // The 64 bytes are for link headers with tags. Some NICs count in whole KiB, and split a
         // frame that does not fit.
@@ -432,7 +436,7 @@ impl<'a> Demand<'a> {
     }
 }
 
-/// Returns the memory that one buffer of a pool takes.
+/// Returns the size in bytes that one mbuf of a pool takes in memory.
 fn buffer_bytes(pool: &MempoolOptions, is_huge: bool) -> u64 {
     let bytes = MempoolOptions { buffers: 1, ..*pool }.memory_bytes();
     // With hugepages, the pool's ring adds up to two pointers, and the end of each page stays

@@ -11,7 +11,8 @@ use holdfast_ike::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// strongSwan's type prefixes. A name that still has one after parsing was not understood.
+/// strongSwan's type prefixes for IKE identities. A name that still has one after parsing was not
+/// understood.
 const PREFIXES: [&str; 10] = [
     "ipv4",
     "ipv6",
@@ -51,7 +52,8 @@ pub(super) fn remote_id(s: &Section<'_, '_>) -> (Option<Identity>, Option<Identi
     meanings
 }
 
-/// Reports peers that could be mistaken for each other, or that cannot get the intended connection.
+/// Reports configured IKE peers that could be mistaken for each other, or that cannot get the
+/// intended connection.
 pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     reachability(config, places, problems);
     check_eap_gateway_auth(&config.connections, places, problems);
@@ -114,8 +116,8 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
     }
 }
 
-/// Reports connections that no peer can get, and peers whose connection changes at cluster
-/// level 15.
+/// Reports configured connections that no IKE peer can match, and peers whose connection changes at
+/// cluster level 15.
 fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     let connections = &config.connections;
     let pair = |own: usize, other: usize| {

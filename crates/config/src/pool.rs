@@ -9,8 +9,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use toml::de::DeValue;
 
-/// The maximum number of pools. Each group of peers that is distinguished by its addresses needs
-/// one.
+/// The maximum number of address pools. Each group of peers that is distinguished by its addresses
+/// needs one.
 pub(super) const POOLS_MAX: usize = 256;
 /// The maximum length of a domain name in bytes (RFC 1035, 2.3.4).
 const DOMAIN_BYTES_MAX: usize = 253;
@@ -53,7 +53,7 @@ pub(super) fn pool(s: Section<'_, '_>) -> Option<Arc<AddressPool>> {
     Some(Arc::new(AddressPool { name, ranges, reserved, fixed, devices_per_user, dns, domains }))
 }
 
-/// Reads a range, or all addresses of a prefix.
+/// Reads an IP address range from the configuration, or all addresses of a prefix.
 fn range(value: &DeValue<'_>) -> Result<AddressRange, String> {
     let text = text(value)?;
     if let Some((first, last)) = text.split_once('-') {
@@ -73,7 +73,7 @@ fn range(value: &DeValue<'_>) -> Result<AddressRange, String> {
     addresses(&text)
 }
 
-/// Reads a range, or the addresses of a prefix that hosts can have.
+/// Reads the addresses that a pool leases: a range, or the host addresses of a prefix.
 fn leased(value: &DeValue<'_>) -> Result<AddressRange, String> {
     Ok(match range(value)? {
         range if text(value)?.contains('-') => range,
@@ -115,7 +115,7 @@ fn domain(value: &DeValue<'_>) -> Result<String, String> {
     Ok(plain.to_owned())
 }
 
-/// Reads the table that assigns fixed addresses to identities.
+/// Reads the table of an address pool that assigns fixed virtual IP addresses to IKE identities.
 fn fixed(value: &DeValue<'_>) -> Result<Vec<(Identity, IpAddr)>, String> {
     const TABLE: &str = "must be a table such as { \"ann@example.org\" = \"10.9.0.7\" }";
     let table = value.as_table().ok_or(TABLE)?;
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_gets_the_addresses_of_its_pool() {
+    fn configured_connection_gets_the_addresses_of_its_virtual_ip_pool() {
         let pool = "name = \"p\"\naddresses = [\"10.9.0.0/24\", \"10.9.1.5-10.9.1.9\"]\ndns = [\"10.0.0.53\"]\n\
                     domains = [\"corp.example.\"]\nfixed = { \"ann@example.org\" = \"10.9.2.7\" }";
         let config = Config::parse(&with(pool, "pool = \"p\""), Path::new("/")).unwrap();
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_prefix_includes_its_first_and_last_address() {
+    fn prefix_reserved_in_an_address_pool_includes_its_first_and_last_address() {
         let pool = "name = \"p\"\naddresses = [\"10.9.0.0/24\"]\nreserved = [\"10.9.0.16/28\"]\ndevices_per_user = 3";
         let config = Config::parse(&with(pool, "pool = \"p\""), Path::new("/")).unwrap();
         let pool = config.expect_traffic().connections[0].pool.as_ref().unwrap();
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_pool_options_are_reported() {
+    fn invalid_address_pool_options_are_reported() {
         let good = "name = \"p\"\naddresses = [\"10.9.0.0/24\"]";
         for (pool, connection, what) in [
             (good, "pool = \"q\"", "there is no [[pool]] named \\\"q\\\""),
@@ -221,7 +221,7 @@ mod tests {
     /// Checks that a pool is reported if the cluster's own address is the only service address.
     /// Phones send packets for the address that they connected to outside the tunnel.
     #[test]
-    fn a_pool_is_reported_if_the_common_address_is_the_only_service_address() {
+    fn config_check_reports_an_address_pool_if_the_vip_is_the_only_service_address() {
         let good = "name = \"p\"\naddresses = [\"10.9.0.0/24\"]";
         assert!(problems(good, "pool = \"p\"").contains("cannot reach any service"));
         let text = with(good, "pool = \"p\"")

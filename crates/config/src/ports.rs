@@ -16,15 +16,16 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 const MTU_MIN: u64 = 1_280;
 const MTU_MAX: u64 = 9_600;
 
-/// Reads the outside port, whose network may differ from that of the other members.
+/// Parses `[outside]`, the network port towards the peers, whose network may differ from that of
+/// the other members.
 pub(super) fn outside(s: Section<'_, '_>) -> Option<Port> {
     let network = s.optional("network", from_str).map(|at| at.value);
     let gateway = s.optional("gateway", parsed::<Ipv4Addr>(ADDRESS)).map(|at| at.value);
     inside(s).map(|(port, ..)| Port { network, gateway, ..port })
 }
 
-/// Reads the inside port, and returns it with the byte offsets of its `device` and `queues`
-/// options.
+/// Parses `[inside]`, the network port towards the backend servers, and returns it with the byte
+/// offsets of its `device` and `queues` options.
 pub(super) fn inside(s: Section<'_, '_>) -> Option<(Port, usize, usize)> {
     let device = s.required("device", device_name);
     let address = s.optional("address", parsed::<Ipv4Addr>(ADDRESS));

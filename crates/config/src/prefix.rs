@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_accept_ipv4_and_ipv6_prefixes() {
+    fn configured_traffic_selectors_accept_ipv4_and_ipv6_prefixes() {
         let network = AddressRange::prefix_v6("fd77::".parse().unwrap(), 64);
         assert_eq!(addresses("fd77::/64"), Ok(network));
         let host = "fd77::10".parse().unwrap();

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 /// A problem at one position of a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
-    /// The line number, starting at 1.
+    /// The line number of the problem in the configuration file, starting at 1.
     pub line: usize,
-    /// The column in characters, starting at 1.
+    /// The column of the problem in the configuration file, in characters, starting at 1.
     pub column: usize,
-    /// The description of the problem. It never contains a secret.
+    /// The description of the configuration problem. It never contains a secret.
     pub what: String,
     /// The suggested fix for the configuration problem, which may be empty.
     pub remedy: String,
@@ -24,13 +24,13 @@ impl fmt::Display for Problem {
     }
 }
 
-/// A report about a value that is accepted but may be a mistake.
+/// A report about a configuration value that is accepted but may be a mistake.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Warning {
     /// The description of the doubtful value and its position in the configuration file.
     pub problem: Problem,
-    /// Whether the value is certainly a mistake. If so, `holdfast config check` fails, but a member
-    /// still starts.
+    /// Whether the configuration value is certainly a mistake. If so, `holdfast config check`
+    /// fails, but a member still starts.
     pub is_fault: bool,
     /// Whether `holdfast status` reports the fault while this configuration is in force.
     pub is_in_status: bool,
@@ -87,7 +87,7 @@ mod tests {
     use super::place;
 
     #[test]
-    fn offsets_convert_to_one_based_lines_and_character_columns() {
+    fn config_file_offsets_convert_to_one_based_lines_and_character_columns() {
         assert_eq!(place("ab\nçd", 0), (1, 1));
         assert_eq!(place("ab\nçd", 2), (1, 3));
         assert_eq!(place("ab\nçd", 3), (2, 1));

@@ -8,10 +8,10 @@ use super::sections::{Origin, path_in};
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// The options that set the current key: inline text, a key file, or the bytes of such a file in
-/// hexadecimal.
+/// The options that set the current pre-shared key: inline text, a key file, or the bytes of such a
+/// file in hexadecimal.
 pub(crate) const CURRENT: [&str; 3] = ["psk", "psk_file", "psk_octets"];
-/// The options that set the previous key, which stays valid alongside the current key.
+/// The options that set the previous pre-shared key, which stays valid alongside the current key.
 pub(crate) const PREVIOUS: [&str; 3] = ["former_psk", "former_psk_file", "former_psk_octets"];
 
 /// Returns every pre-shared key that the connection accepts, the current key first. `is_needed` is
@@ -44,8 +44,8 @@ pub(super) fn keys(
     Some(keys)
 }
 
-/// Reads the key that is given by one of the options in `forms`. Messages refer to the key as
-/// `name`.
+/// Reads the pre-shared key that is given by one of the options in `forms`. Messages refer to the
+/// key as `name`.
 fn read_key(
     s: &Section<'_, '_>,
     origin: Origin<'_>,

@@ -7,7 +7,7 @@
 //! accepted as a key:
 //!
 //! ```text
-//!   bytes --> as written (first) --> without byte order mark, quotes, blanks --> 0x.., 0s.. decoded
+//!   bytes --> as written (first) --> without BOM, quotes, blanks --> 0x.., 0s.. decoded
 //!         \--> warnings for the operator
 //! ```
 //!
@@ -25,10 +25,11 @@ use zeroize::Zeroizing;
 /// peer's handshake.
 pub(super) const INTERPRETATIONS_MAX: usize = 8;
 
-/// A warning about a key, which `holdfast config check` reports.
+/// A warning about a pre-shared key that may be misread, which `holdfast config check` reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PskWarning {
-    /// The observation, phrased to follow the key's name: "begins with a byte order mark".
+    /// A pre-shared key, and the other byte strings that its text may stand for, such as its
+    /// hexadecimal or base64 decoding.
     pub(super) what: &'static str,
     /// The suggested fix for a pre-shared key that may be misread.
     pub(super) remedy: &'static str,
@@ -39,7 +40,7 @@ pub(super) struct PskWarning {
 pub(super) struct Interpretations {
     /// The pre-shared key exactly as it was written.
     pub(super) psk: SecretBytes,
-    /// The alternative keys, in the order in which they are tried.
+    /// The alternative interpretations of the pre-shared key, in the order in which they are tried.
     pub(super) others: Vec<OtherKey>,
     pub(super) warnings: Vec<PskWarning>,
 }
@@ -48,8 +49,8 @@ const SEVERAL_LINES: &str = "contains a line break or another control character"
 const BOTH_TRIED: &str =
     "the key is tried with and without these characters, and the log shows which form a peer uses";
 
-/// Interprets the content of a key file. The first reading omits trailing whitespace, which editors
-/// add.
+/// Interprets the content of a pre-shared key file. The first reading omits trailing whitespace,
+/// which editors add.
 pub(super) fn of_file(bytes: &[u8]) -> Interpretations {
     let written = bytes.trim_ascii_end();
     let mut readings = Interpretations::new(written);
@@ -70,8 +71,8 @@ pub(super) fn of_file(bytes: &[u8]) -> Interpretations {
     readings
 }
 
-/// Interprets a key that is given inline in the configuration. The first reading is the exact
-/// string.
+/// Interprets a pre-shared key that is given inline in the configuration. The first reading is the
+/// exact string.
 pub(super) fn of_text(text: &str) -> Interpretations {
     let mut readings = Interpretations::new(text.as_bytes());
     readings.add_text(text, "without the white space around it");

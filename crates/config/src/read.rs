@@ -10,12 +10,14 @@ use toml::de::{DeTable, DeValue};
 /// The minimum Jaro-Winkler similarity between a misspelled option and the suggested name.
 const SIMILARITY_MIN: f64 = 0.75;
 
-/// The length above which an unknown key is not compared with the known ones.
+/// The length above which an unknown configuration option is not compared with the known ones for a
+/// spelling suggestion.
 const KEY_BYTES_MAX: usize = 100;
-/// The largest number of items in a list: more networks than fit into one shared setting.
+/// The largest number of items in a list in the configuration file: more networks than fit into one
+/// shared setting.
 const LIST_ITEMS_MAX: usize = 100_000;
 
-/// A value and its byte offset in the file.
+/// A parsed value and its byte offset in the configuration file.
 #[derive(Debug, Clone)]
 pub(super) struct At<T> {
     pub(super) value: T,
@@ -62,7 +64,7 @@ impl<'p, 'i> Section<'p, 'i> {
         self.path.iter().copied().chain([key]).collect()
     }
 
-    /// Returns the byte offset at which the section begins.
+    /// Returns the byte offset at which the section begins in the configuration file.
     pub(super) const fn offset(&self) -> usize {
         self.offset
     }
@@ -87,7 +89,7 @@ impl<'p, 'i> Section<'p, 'i> {
         written.unwrap_or_else(|| aliases::documented(self.kind(), key))
     }
 
-    /// Records that an option is known.
+    /// Marks a configuration option as known, so that it is not reported as unknown.
     fn ask(&self, key: &'static str) {
         let (key, mut asked) = (aliases::documented(self.kind(), key), self.asked.borrow_mut());
         if !asked.contains(&key) {
@@ -100,7 +102,8 @@ impl<'p, 'i> Section<'p, 'i> {
         self.table.get(self.spelling(key))
     }
 
-    /// Returns the value of `key` if it is present and valid. An error from `parse` is recorded.
+    /// Returns the value of the configuration option `key` if it is present and valid. An error
+    /// from `parse` is recorded.
     pub(super) fn optional<T>(
         &self,
         key: &'static str,
@@ -151,12 +154,12 @@ impl<'p, 'i> Section<'p, 'i> {
         self.find(key).map(|value| value.span().start)
     }
 
-    /// Returns whether `key` is present, even if its value is invalid.
+    /// Returns whether the configuration option `key` is present, even if its value is invalid.
     pub(super) fn has(&self, key: &'static str) -> bool {
         self.table.contains_key(self.spelling(key))
     }
 
-    /// Returns a nested table, if present.
+    /// Returns a nested TOML table of the configuration, if present.
     pub(super) fn table(&self, key: &'static str) -> Option<Self> {
         let found = self.find(key)?;
         let key = self.spelling(key);
@@ -171,7 +174,7 @@ impl<'p, 'i> Section<'p, 'i> {
         Some(Self::new(self.path_to(key), found.span().start, table, self.problems))
     }
 
-    /// Returns a nested table, and records an error if it is missing.
+    /// Returns a nested TOML table of the configuration, and records an error if it is missing.
     pub(super) fn required_table(&self, key: &'static str) -> Option<Self> {
         if !self.has(key) {
             self.ask(key);
@@ -208,7 +211,7 @@ impl<'p, 'i> Section<'p, 'i> {
         sections
     }
 
-    /// Returns the tables of the array that is spelled `key`.
+    /// Returns the entries of the TOML array of tables that is spelled exactly `key`.
     fn entries(&self, key: &'static str) -> Vec<Self> {
         let Some(found) = self.table.get(key) else { return Vec::new() };
         let path = self.path_to(key);
@@ -234,7 +237,8 @@ impl<'p, 'i> Section<'p, 'i> {
         })
     }
 
-    /// Finishes the section, and reports every option that was not asked for as unknown.
+    /// Finishes the configuration section, and reports every option that the parser did not read as
+    /// unknown.
     pub(super) fn finish(self) {
         let (section, kind) = (self.name(), self.kind());
         let asked = self.asked.into_inner();
@@ -277,7 +281,7 @@ fn nearest(name: &str, section: &str, known: &[&str]) -> String {
     }
 }
 
-/// Parses a non-empty string.
+/// Parses a configuration value as a non-empty string.
 pub(super) fn text(value: &DeValue<'_>) -> Result<String, String> {
     match value.as_str() {
         Some("") => Err("must not be empty".into()),
@@ -296,7 +300,7 @@ pub(super) fn parsed<T: std::str::FromStr>(
     }
 }
 
-/// Parses a boolean.
+/// Parses a configuration value as a boolean.
 pub(super) fn flag(value: &DeValue<'_>) -> Result<bool, String> {
     value.as_bool().ok_or_else(|| "must be true or false".into())
 }

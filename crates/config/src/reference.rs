@@ -37,24 +37,25 @@ This page lists every option of the daemon `holdfastd` and of the agent `holdfas
 * **Required** options must be set if their section is present.
 ";
 
-/// A program with a configuration file.
+/// A program whose configuration file the option reference describes: the daemon or the backend
+/// agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Program {
     Daemon,
     Agent,
 }
 
-/// One section of the reference.
+/// The description of one configuration section in the manual's option reference.
 #[derive(Debug)]
 struct Chapter {
     program: Program,
-    /// The header as a file has it: `[member]` or `[[target]]`.
+    /// The section's header as it is written in a configuration file: `[member]` or `[[target]]`.
     header: &'static str,
     introduction: &'static str,
     rows: Vec<Row>,
 }
 
-/// One option of the reference.
+/// The description of one configuration option in the manual's option reference.
 #[derive(Debug)]
 struct Row {
     name: &'static str,
@@ -95,7 +96,8 @@ impl Row {
         Self { name, kind, default, values, description }
     }
 
-    /// Returns the default as it is shown, and as a TOML value if it has one.
+    /// Returns an option's default as the reference page shows it, and as a TOML value if it has
+    /// one.
     fn default(&self) -> (&'static str, Option<&'static str>) {
         if self.default.starts_with('`') {
             return (self.default, Some(self.default.trim_matches('`')));
@@ -106,7 +108,7 @@ impl Row {
 }
 
 impl Chapter {
-    /// Returns the name of the section: `cluster.member`.
+    /// Returns the name of the configuration section: `cluster.member`.
     fn path(&self) -> &'static str {
         self.header.trim_matches(['[', ']'])
     }

@@ -61,7 +61,7 @@ const SOCKET_BYTES_MAX: usize = 107;
 /// settings can spell out.
 const SELECTORS_TOTAL_MAX: usize = 1 << 20;
 
-/// A pool with the selectors of all its addresses.
+/// An address pool with the traffic selectors that cover all its addresses.
 type KnownPool = (Arc<AddressPool>, Vec<TrafficSelector>);
 
 /// The byte offsets of the values that checks across sections refer to in their messages.
@@ -85,19 +85,21 @@ pub(super) struct Offsets {
     pub(super) local: usize,
 }
 
-/// The origin of a configuration text.
+/// The directory and the permissions of the file from which a configuration text was read.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Origin<'a> {
     /// The directory that relative paths are resolved against.
     pub(super) folder: &'a Path,
-    /// Whether every user of the machine can read or write the file.
+    /// Whether every user of the machine can read or write the configuration file.
     pub(super) is_world_accessible: bool,
-    /// Whether the text may have digests in place of private keys that the cluster already has.
+    /// Whether the configuration text may have digests in place of private keys that the cluster
+    /// already has.
     pub(super) is_proposed: bool,
 }
 
 impl<'a> Origin<'a> {
-    /// Returns the origin of a text that other users cannot read and that has all its secrets.
+    /// Returns the origin (base directory and permissions) of a configuration text that other users
+    /// cannot read and that has all its secrets.
     pub(super) const fn new(folder: &'a Path) -> Self {
         Self { folder, is_world_accessible: false, is_proposed: false }
     }
@@ -108,8 +110,8 @@ pub(super) fn parse(text: &str, origin: Origin<'_>) -> Result<Config, Vec<Proble
     parse_with(text, origin, check::across_sections)
 }
 
-/// Parses the whole text, and calls `across_sections` to check that the sections are consistent
-/// with each other.
+/// Parses the whole configuration file, and calls `across_sections` to check that the sections are
+/// consistent with each other.
 pub(super) fn parse_with(
     text: &str,
     origin: Origin<'_>,
@@ -134,7 +136,7 @@ pub(super) fn parse_with(
     config.map(|config| Config { warnings, ..config }).ok_or_else(Vec::new)
 }
 
-/// Checks only the number of entries in each list of a text.
+/// Checks only the number of entries in each list of a configuration file.
 pub(super) fn check_counts(text: &str) -> Result<(), Vec<Problem>> {
     let problems = Problems::of(text);
     if let Some(table) = super::text::tables(text, &problems) {
@@ -143,7 +145,7 @@ pub(super) fn check_counts(text: &str) -> Result<(), Vec<Problem>> {
     if problems.is_over_limit() { problems.into_sorted().map(drop) } else { Ok(()) }
 }
 
-/// Reports the lists with too many entries, before any entry or file is read.
+/// Reports the configuration lists with too many entries, before any entry or file is read.
 fn count_entries(table: &DeTable<'_>, problems: &Problems<'_>) {
     let file = Section::whole(table, problems);
     for (list, most) in [
@@ -176,7 +178,7 @@ fn whole(file: Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> Opt
     Some(Config { member, cluster: cluster?, traffic: traffic?, log, warnings: Vec::new() })
 }
 
-/// Reads the sections of a member that can become the owner.
+/// Parses the configuration file's traffic sections, which a witness lacks.
 fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> Option<Traffic> {
     let addresses = file.required_table("addresses").and_then(|s| addresses(s, places));
     let outside = file.required_table("outside").and_then(ports::outside);
@@ -277,7 +279,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
     })
 }
 
-/// The sections of a member that carries traffic.
+/// The names of the configuration sections for carrying traffic, which a witness must not have.
 const TRAFFIC: [&str; 16] = [
     "takeover",
     "addresses",
@@ -297,7 +299,8 @@ const TRAFFIC: [&str; 16] = [
     "targets",
 ];
 
-/// Reports every traffic section as an error, because a witness carries no traffic.
+/// Reports every configuration section for carrying traffic as an error, because a witness carries
+/// no traffic.
 fn refuse_traffic(file: &Section<'_, '_>) {
     for key in TRAFFIC {
         if let Some(offset) = file.place_of(key) {
@@ -683,7 +686,7 @@ fn connection(
     })
 }
 
-/// Reads the limits on a peer's bandwidth and share of a worker.
+/// Parses the configured limits on a peer's bandwidth and on its share of a worker thread.
 fn limits(s: &Section<'_, '_>) -> Limits {
     let mbps: u64 = s.or("limit_mbps", 0, number(0, 1_000_000)).value;
     let bytes_per_s = mbps.saturating_mul(125_000);
@@ -693,7 +696,7 @@ fn limits(s: &Section<'_, '_>) -> Limits {
     Limits { bytes_per_s, burst_bytes: burst_kb.saturating_mul(1_000), share_percent }
 }
 
-/// Returns the pool that a connection names. The pool's addresses replace `remote_ts`.
+/// Returns the address pool that a connection names. The pool's addresses replace `remote_ts`.
 fn pool_of(s: &Section<'_, '_>, pools: Option<&[KnownPool]>) -> Option<KnownPool> {
     let At { value: name, offset } = s.optional("pool", text)?;
     if let Some(place) = s.place_of("remote_ts") {
@@ -710,7 +713,8 @@ fn pool_of(s: &Section<'_, '_>, pools: Option<&[KnownPool]>) -> Option<KnownPool
     Some(found.unwrap_or_default())
 }
 
-/// Returns a parser for a volume lifetime, which is 0 for no limit or at least `least`.
+/// Returns a parser for an SA's lifetime in bytes or packets, which is 0 for no limit or at least
+/// `least`.
 fn volume(least: u64) -> impl Fn(&DeValue<'_>) -> Result<u64, String> {
     move |value| match number(0, i64::MAX as u64)(value) {
         Ok(volume) if volume == 0 || volume >= least => Ok(volume),
@@ -799,7 +803,7 @@ pub(super) fn log(s: Section<'_, '_>) -> Log {
     Log { level: level.value, format }
 }
 
-/// Parses one identity or a list of identities.
+/// Parses one IKE identity or a list of identities.
 fn identities(value: &DeValue<'_>) -> Result<Vec<Identity>, String> {
     if value.as_array().is_none() {
         return from_str(value).map(|one| vec![one]);

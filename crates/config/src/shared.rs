@@ -1,10 +1,10 @@
 //! The cluster-wide part of a configuration, in the form that the replicated log stores.
 //!
 //! ```text
-//!   holdfast.toml --Document::load--+--> own part: [member] [cluster] [outside] [inside] [dpdk] [local] [targets] [log]
-//!                                   |
+//!   holdfast.toml --Document::load--+--> own part: [member] [cluster] [outside] [inside]
+//!                                   |              [dpdk] [local] [targets] [log]
 //!                                   +--> settings: takeover.idle_s     idle_s = 10
-//!                                                  connection.road     name = "road"  remote_ts = [...]  psk = ...
+//!                                                  connection.road     name = "road"  psk = ...
 //!   own part + settings of the log --Document::config--> Config
 //! ```
 //!
@@ -36,16 +36,18 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 use zeroize::{Zeroize, Zeroizing};
 
-/// The sections in which each option is a separate setting, in the order in which they are
-/// rendered.
+/// The configuration sections in which each option is replicated as a separate setting, in the
+/// order in which they are rendered.
 const SECTIONS: [&str; 4] = ["takeover", "addresses", "ike", "tunnel"];
-/// The lists in which each entry is a separate setting, identified by the entry's name.
+/// The configuration lists in which each entry is replicated as a separate setting, identified by
+/// the entry's name.
 const LISTS: [&str; 7] =
     ["pool", "credential", "authority", "connection", "user", "radius", "target"];
-/// The gap between the ranks of consecutive list entries, which leaves room to insert others.
+/// The gap between the sort keys (ranks) of consecutive entries in a configuration list, which
+/// leaves room to insert others.
 const RANK_STEP: u64 = 1 << 20;
 
-/// Returns every spelling of the sections and lists that all members share.
+/// Returns every spelling of the configuration sections and lists that all members share.
 pub(super) fn shared_sections() -> impl Iterator<Item = &'static str> {
     SECTIONS.into_iter().chain(LISTS).flat_map(|name| aliases::spellings("", name))
 }
@@ -164,7 +166,8 @@ impl Document {
         &self.shared
     }
 
-    /// Returns the limit of the replicated configuration that the shared part exceeds, if any.
+    /// Returns the limit of the replicated configuration that the cluster-wide part of the file
+    /// exceeds, if any.
     #[must_use]
     pub fn excess(&self) -> Option<Problem> {
         let sizes = self.shared.iter();
@@ -231,7 +234,8 @@ pub fn config_of(settings: &SettingMap) -> Result<Config, Vec<Problem>> {
     sections::parse(&keys_for_digests(&text), origin)
 }
 
-/// Renames the digest options in a text, so that the digests are parsed in place of the secrets.
+/// Renames the digest options in a configuration text, so that the digests are parsed in place of
+/// the secrets.
 fn keys_for_digests(text: &str) -> Zeroizing<String> {
     let text = Zeroizing::new(text.replace("psk_digest", "psk"));
     users::FILES.into_iter().fold(text, |text, [as_text, _]| {
@@ -239,7 +243,8 @@ fn keys_for_digests(text: &str) -> Zeroizing<String> {
     })
 }
 
-/// Returns placeholder local sections that are compatible with these settings.
+/// Returns placeholders for the member-local configuration sections that are compatible with these
+/// cluster-wide settings.
 fn placeholder_local_sections(settings: &SettingMap) -> String {
     let hosts = settings.iter().filter(|(name, _)| name.starts_with("target."));
     let hosts = hosts.filter_map(|(_, setting)| {
@@ -263,14 +268,15 @@ fn placeholder_local_sections(settings: &SettingMap) -> String {
     text
 }
 
-/// Returns settings as the text of a file, in the documented spelling.
+/// Returns cluster-wide settings as the text of a configuration file, with the option names that
+/// the manual uses.
 #[must_use]
 pub fn render(settings: &SettingMap) -> Zeroizing<String> {
     render_in(settings, Spelling::Documented)
 }
 
-/// Returns settings as the text of a file, in the spelling that the log stores and that every
-/// release reads.
+/// Returns cluster-wide settings as the text of a configuration file, with the option names that
+/// the Raft log stores and that every release reads.
 #[must_use]
 pub fn render_as_stored(settings: &SettingMap) -> Zeroizing<String> {
     render_in(settings, Spelling::Released)
@@ -304,7 +310,7 @@ fn render_in(settings: &SettingMap, spelling: Spelling) -> Zeroizing<String> {
     text
 }
 
-/// Returns the settings of a section or list, sorted by rank.
+/// Returns the settings of a configuration section or list, sorted by their position (rank).
 fn of_kind<'a>(settings: &'a SettingMap, kind: &str) -> BTreeMap<(u64, &'a str), &'a Setting> {
     let entries = settings.iter().filter_map(|(name, setting)| {
         let (found, rest) = name.split_once('.')?;
@@ -414,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn splitting_a_file_into_settings_and_rejoining_them_preserves_the_configuration() {
+    fn splitting_a_config_file_into_settings_and_rejoining_them_preserves_it() {
         let folder = tempfile::tempdir().unwrap();
         for key in [&b"swordfish-swordfish\n"[..], b"\xff\x00\x01 \n", b" \"0x00ff\" "] {
             write_key(folder.path(), key);
@@ -433,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn each_option_and_each_list_entry_is_a_separate_setting() {
+    fn each_config_option_and_list_entry_is_a_separate_replicated_setting() {
         let folder = tempfile::tempdir().unwrap();
         write_key(folder.path(), b"abc\n");
         let document = Document::parse(EXAMPLE, folder.path()).unwrap();
@@ -467,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_with_fixed_addresses_can_be_shared() {
+    fn address_pool_with_fixed_addresses_can_be_part_of_the_cluster_wide_config() {
         let folder = tempfile::tempdir().unwrap();
         write_key(folder.path(), b"abc\n");
         let pool = "[[pool]]\nname = \"p\"\naddresses = [\"10.9.0.0/24\"]\n";
@@ -478,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_local_sections_are_not_blamed_on_the_cluster_wide_ones() {
+    fn missing_local_config_sections_are_not_blamed_on_the_cluster_wide_ones() {
         let text = "[addresses]\ncommon = '198.51.100.100'\ninside = '192.0.2.100'\n\
             outside_prefix = '198.51.100.0/24'\ninside_prefix = '192.0.2.0/24'\n\
             [[connection]]\nname = 'a'\npsk = 'a key of some length'\nremote_ts = ['10.77.0.0/16']\n\
@@ -503,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_names_with_special_characters_survive_a_round_trip() {
+    fn config_entry_names_with_special_characters_survive_a_round_trip() {
         let name = "a.b \"c\"\\ ü #[[x]]";
         let text = format!(
             "[[target]]\nname = {name:?}\naddress = \"192.0.2.9\"\n[tunnel]\nflow_label = 'sa'\n"

@@ -7,7 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 
 const EXAMPLE: &str = include_str!("example.toml");
 
-/// Writes the example's key file into `folder`, and returns the example.
+/// Writes the pre-shared key file that the example configuration names into `folder`, and returns
+/// that configuration.
 fn example_in(folder: &Path) -> String {
     let key = folder.join("road.psk");
     fs::write(&key, "swordfish-swordfish\n").unwrap();
@@ -19,7 +20,7 @@ fn example() -> String {
     EXAMPLE.replace("psk_file = \"road.psk\"", "psk = \"swordfish-swordfish\"")
 }
 
-/// Returns the problems of the example after replacing `from` with `to`.
+/// Returns the errors in the example configuration after replacing `from` with `to`.
 fn problems_after(from: &str, to: &str) -> Vec<String> {
     let text = example();
     assert!(text.contains(from), "the example does not contain {from:?}");
@@ -64,7 +65,7 @@ fn known_keys(header: &str, parse: Parser) -> Vec<String> {
         .collect()
 }
 
-/// Returns whether the example has `key = ` below `header`, even if commented out.
+/// Returns whether the example configuration has `key = ` below `header`, even if commented out.
 fn explains(example: &str, header: &str, key: &str) -> bool {
     let mut section = "";
     example.lines().map(|line| line.trim_start_matches("# ")).any(|line| {
@@ -185,7 +186,7 @@ fn finish_checksums_defaults_to_true_if_a_port_is_a_kernel_interface() {
 }
 
 #[test]
-fn tunnel_options_are_parsed() {
+fn tunnel_section_of_the_config_file_is_parsed() {
     let text = example()
         .replace("affinity = \"flow\"", "affinity = \"peer\"")
         .replace("# fail_open = true", "fail_open = true")
@@ -211,7 +212,7 @@ fn tunnel_options_are_parsed() {
 }
 
 #[test]
-fn transport_mode_needs_targets_that_serve_the_common_address() {
+fn transport_mode_config_needs_backends_that_serve_the_cluster_vip() {
     let text = example().replace("mode = \"tunnel\"", "mode = \"transport\"");
     let config = Config::parse(&text, Path::new("/etc/holdfast")).unwrap();
     assert!(config.expect_traffic().connections[0].transport);
@@ -221,7 +222,7 @@ fn transport_mode_needs_targets_that_serve_the_common_address() {
 }
 
 #[test]
-fn omitted_member_options_get_their_defaults() {
+fn omitted_daemon_config_options_get_their_defaults() {
     let shortened: Vec<&str> =
         EXAMPLE.lines().filter(|line| !line.ends_with("default") || line.contains("=")).collect();
     let required: Vec<&str> =
@@ -243,7 +244,7 @@ fn omitted_member_options_get_their_defaults() {
 }
 
 #[test]
-fn memory_and_rings_are_automatic_with_a_nic_and_memory_also_with_a_rate() {
+fn dpdk_memory_and_rings_default_to_automatic_with_a_nic_and_memory_also_with_a_packet_rate() {
     let sizes = |device: &str, dpdk: &str| {
         let text = example().replace("net_af_packet0,iface=out0", device);
         let lines: Vec<&str> = text.lines().filter(|line| !line.contains("# default")).collect();
@@ -261,7 +262,7 @@ fn memory_and_rings_are_automatic_with_a_nic_and_memory_also_with_a_rate() {
 }
 
 #[test]
-fn targets_that_run_the_agent_require_targets_listen() {
+fn config_with_backend_agents_requires_the_targets_listen_option() {
     let listen = "[targets]\nlisten = \"10.99.0.1:7001\"\n";
     for (from, to) in [
         ("delivery = \"clear\"", "delivery = \"gue\""),
@@ -285,7 +286,7 @@ fn targets_that_run_the_agent_require_targets_listen() {
 }
 
 #[test]
-fn a_target_on_a_members_host_requires_gue_and_a_local_section() {
+fn backend_on_a_cluster_nodes_host_requires_gue_and_a_local_config_section() {
     let local = "[local]\ndevice = \"net_af_packet2,iface=hf1\"\ninterface = \"hf0\"\n";
     let with = |target: &str, local: &str| {
         let text = example().replacen("delivery = \"clear\"", target, 1);
@@ -360,7 +361,7 @@ fn an_unknown_option_is_refused_with_its_position_and_a_suggestion() {
 }
 
 #[test]
-fn invalid_option_values_are_refused() {
+fn invalid_config_option_values_are_refused() {
     for (from, to, expected) in [
         ("id = 1  ", "id = 0  ", "id: must be an integer from 1"),
         ("id = 1  ", "id = \"1\"", "id: must be an integer"),
@@ -417,7 +418,7 @@ fn invalid_option_values_are_refused() {
 }
 
 #[test]
-fn values_that_contradict_each_other_are_refused_with_a_remedy() {
+fn contradictory_config_values_are_refused_with_a_suggested_fix() {
     for (from, to, expected) in [
         (
             "id = 1  ",
@@ -476,7 +477,7 @@ fn values_that_contradict_each_other_are_refused_with_a_remedy() {
 }
 
 #[test]
-fn a_member_has_up_to_32_workers() {
+fn config_allows_up_to_32_worker_threads_per_node() {
     let with = |queues: u16| {
         let text = example().replace("queues = 1", &format!("queues = {queues}"));
         Config::parse(&text, Path::new("/etc/holdfast"))
@@ -536,7 +537,7 @@ fn ipv6_in_tunnels_requires_a_service_address_and_an_inside_address() {
 }
 
 #[test]
-fn further_common_addresses_and_references_to_them_are_validated() {
+fn additional_vips_and_references_to_them_in_the_config_are_validated() {
     let with = |further: &str, common: &str| {
         let further = format!("further_common = [{further}]\ninside_prefix");
         let text = example().replace("local_id = ", "# ").replacen("inside_prefix", &further, 1);
@@ -595,7 +596,7 @@ fn port_mappings_must_be_one_to_one() {
 }
 
 #[test]
-fn phones_need_a_service_address_other_than_the_common_address() {
+fn config_for_phone_clients_needs_a_service_address_other_than_the_cluster_vip() {
     let with = |service: &str| {
         let text = example().replacen("service = [\"198.51.100.100\"]", service, 1);
         Config::parse(&text, Path::new("/etc/holdfast")).unwrap().traffic.unwrap().addresses
@@ -608,7 +609,7 @@ fn phones_need_a_service_address_other_than_the_common_address() {
 }
 
 #[test]
-fn common_ipv6_requires_a_matching_outside_prefix_ipv6() {
+fn ipv6_vip_in_the_config_requires_a_matching_outside_ipv6_prefix() {
     let with = |lines: &str| {
         let text = example().replacen("inside_prefix", &format!("{lines}\ninside_prefix"), 1);
         Config::parse(&text, Path::new("/etc/holdfast"))
@@ -642,7 +643,7 @@ fn common_ipv6_requires_a_matching_outside_prefix_ipv6() {
 }
 
 #[test]
-fn every_problem_is_reported_at_once_in_the_order_of_the_file() {
+fn all_config_errors_are_reported_at_once_in_file_order() {
     let text = example().replace("timing =", "timng =").replace("weight = 1", "weight = 1000");
     let problems = Config::parse(&text, Path::new("/")).unwrap_err();
     assert_eq!(problems.len(), 2, "{problems:#?}");
@@ -650,7 +651,7 @@ fn every_problem_is_reported_at_once_in_the_order_of_the_file() {
 }
 
 #[test]
-fn missing_required_sections_are_reported() {
+fn missing_required_config_sections_are_reported() {
     let problems = Config::parse("", Path::new("/")).unwrap_err();
     let whats: Vec<_> = problems.iter().map(|p| p.what.as_str()).collect();
     for section in ["member", "cluster", "addresses", "outside", "inside"] {
@@ -660,7 +661,7 @@ fn missing_required_sections_are_reported() {
 }
 
 #[test]
-fn no_message_and_no_debug_output_contains_a_key() {
+fn config_errors_and_debug_output_never_contain_a_secret_key() {
     // The pre-shared key is on the line that has the error.
     for to in [
         "psk = \"swordfish-swordfish\" oops",
@@ -788,7 +789,7 @@ fn witness_problems(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_witness_needs_only_the_member_and_cluster_sections() {
+fn witness_config_needs_only_the_member_and_cluster_sections() {
     let config = Config::parse(WITNESS, Path::new("/etc/holdfast")).unwrap();
     assert!(config.is_witness());
     assert_eq!(config.cluster.timing, Timing::Brisk);
@@ -796,7 +797,7 @@ fn a_witness_needs_only_the_member_and_cluster_sections() {
 }
 
 #[test]
-fn a_witness_with_ports_or_inconsistent_roles_is_refused() {
+fn witness_config_with_network_ports_or_inconsistent_roles_is_refused() {
     let with_port = format!("{WITNESS}\n[outside]\ndevice = \"net_null0\"\n");
     let problems = witness_problems(&with_port);
     assert!(
@@ -818,7 +819,7 @@ fn configurations(page: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_first_cluster_of_the_manual_is_valid() {
+fn config_of_the_first_cluster_example_in_the_manual_is_valid() {
     let folder = tempfile::tempdir().unwrap();
     example_in(folder.path());
     let [first] = &configurations(include_str!("../../../docs/start.md"))[..] else {

@@ -10,8 +10,8 @@ use toml::de::DeTable;
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
 
-/// The largest number of tokens in a text. The largest configuration that a cluster can share has
-/// half as many.
+/// The largest number of TOML tokens in a configuration file. The largest configuration that a
+/// cluster can share has half as many.
 const TOKENS_MAX: usize = 3_000_000;
 /// The largest number of brackets, braces and dots that can open a table or a list. Each costs the
 /// parser up to a KiB.
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_is_not_utf_8_is_refused_with_the_position() {
+    fn config_file_that_is_not_utf_8_is_refused_with_the_position() {
         let wide = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
         for (bytes, expected) in [
             (wide("\u{feff}[member]"), "1:1: the file is encoded in UTF-16 instead of UTF-8; save"),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn copy_and_paste_artifacts_get_specific_error_messages() {
+    fn copy_and_paste_artifacts_in_a_config_file_get_specific_error_messages() {
         for (text, expected) in [
             ("```toml\n[member]\n```\n", "1:1: this line is a Markdown code fence"),
             (

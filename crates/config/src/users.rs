@@ -15,7 +15,8 @@ use std::path::Path;
 use toml::de::DeValue;
 use zeroize::Zeroizing;
 
-/// The secrets that are one line of text, as pairs of the inline option and the file option.
+/// The secrets in the configuration that are one line of text, as pairs of the inline option and
+/// the file option.
 pub(super) const FILES: [[&str; 2]; 2] = [PASSWORD, SECRET];
 const PASSWORD: [&str; 2] = ["password", "password_file"];
 const SECRET: [&str; 2] = ["secret", "secret_file"];
@@ -27,7 +28,7 @@ const PASSWORD_CHARS_MAX: usize = 256;
 /// The default RADIUS authentication port. Accounting uses the authentication port + 1.
 const PORT_ACCESS: u16 = 1_812;
 
-/// Reads all users and hashes their passwords.
+/// Reads all local users from the configuration and hashes their passwords.
 pub(super) fn users(file: &Section<'_, '_>, origin: Origin<'_>) -> Option<Users> {
     let mut users = Users::new();
     let mut spellings = BTreeMap::new();
@@ -178,7 +179,7 @@ mod tests {
     const ALICE: &str = "[[user]]\nname = \"alice\"\npassword = \"hush\"\n";
     const SERVER: &str = "[[radius]]\nname = \"one\"\naddress = \"10.0.0.2\"\nsecret = \"s3\"\n";
 
-    /// Parses the example with the given `auth` method and with `more` appended.
+    /// Parses the example configuration with the given `auth` method and with `more` appended.
     fn parse(auth: &str, more: &str) -> Result<Config, Vec<Problem>> {
         let example =
             include_str!("example.toml").replace("psk_file = \"road.psk\"", "psk = \"x\"");
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_radius_server_has_a_timeout_and_may_be_trusted_with_names() {
+    fn radius_server_config_sets_a_timeout_and_whether_its_user_names_are_trusted() {
         let options = |more: &str| {
             let config = parse("radius", &format!("{SERVER}{more}")).ok()?;
             let server = config.traffic?.radius.remove(0);
@@ -225,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn two_spellings_of_one_user_name_start_but_are_reported() {
+    fn config_with_two_spellings_of_one_user_name_loads_but_is_reported() {
         let config = parse("eap", &(ALICE.to_owned() + &ALICE.replace("alice", "Alice"))).unwrap();
         assert_eq!(config.expect_traffic().users.len(), 2);
         assert!(config.warnings.iter().any(|it| it.to_string().contains("count as the same name")));
@@ -274,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_file_has_one_line_whose_spaces_are_kept() {
+    fn user_password_file_must_have_one_line_and_keeps_its_spaces() {
         let read = |bytes: &[u8]| only_line(bytes).map(|line| line.to_string());
         assert_eq!(read(b"hush"), Ok("hush".to_owned()));
         assert_eq!(read(b" hush \r\n"), Ok(" hush ".to_owned()));

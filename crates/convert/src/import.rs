@@ -65,15 +65,17 @@ const SOURCES_MAX: usize = 4 * holdfast_config::CONNECTIONS_MAX;
 /// The maximum size of the sections after expanding `also`, `%default` and references. Each such
 /// line can double the size.
 const EXPANDED_BYTES_MAX: usize = 32 << 20;
-/// The maximum number of notes on global options that are repeated above every section.
+/// The maximum number of notes on global options that are repeated above every section that the
+/// importer generates.
 const REPEATED_MAX: usize = 8;
 
 /// The operator's command-line choices for importing a strongSwan or libreswan configuration.
 #[derive(Debug, Clone, Default)]
 pub struct ImportOptions {
-    /// Whether the file is a peer's, so that its sides are swapped.
+    /// Whether the imported file is a peer's configuration, so that its sides are swapped.
     pub from_peer: bool,
-    /// The program that read the `ipsec.conf`, if it should not be concluded from the file.
+    /// The program (strongSwan or libreswan) that read the `ipsec.conf`, if it should not be
+    /// concluded from the file.
     pub dialect: Option<Dialect>,
     /// The gateway's end in an `ipsec.conf`: `left`, `right`, or addresses and names of the
     /// gateway.
@@ -85,32 +87,33 @@ pub struct ImportOptions {
 pub struct Import {
     /// The generated Holdfast configuration sections. They contain secrets in plain text.
     pub text: Zeroizing<String>,
-    /// The outcome for each connection, in file order.
+    /// The outcome of the import for each connection, in file order.
     pub connections: Vec<Outcome>,
-    /// The number of sections that allow peers more than the original did. Each has a comment with
-    /// the details.
+    /// The number of imported connections (sections) that allow peers more than the original did.
+    /// Each has a comment with the details.
     pub wider: usize,
-    /// Files, keys and connections that were left out, each with its reason.
+    /// Files, keys and connections that the importer left out, each with its reason.
     pub left_out: Vec<String>,
-    /// Remarks on the configuration as a whole.
+    /// The importer's remarks on the source configuration as a whole.
     pub notes: Vec<String>,
-    /// The number of connections for which the file leaves open which end is the gateway.
+    /// The number of imported connections for which the source file leaves open which end is the
+    /// gateway.
     pub guessed: usize,
     /// The program that an `ipsec.conf` was assumed to be for, if the file does not show this
     /// clearly.
     pub guessed_dialect: Option<Dialect>,
-    /// Whether the sections use IPv6, which must then be configured in `[addresses]`.
+    /// Whether the imported connections use IPv6, which must then be configured in `[addresses]`.
     pub needs_ipv6: bool,
 }
 
 /// The outcome of importing one connection.
 #[derive(Debug, Clone, Serialize)]
 pub struct Outcome {
-    /// The connection's name in the source file.
+    /// The connection's name in the imported strongSwan or libreswan file.
     pub name: String,
     /// The reasons why the connection cannot be imported. The list is empty on success.
     pub reasons: Vec<Reason>,
-    /// The names of the sections that were generated from the connection.
+    /// The names of the `[[connection]]` sections that were generated from the imported connection.
     pub sections: Vec<String>,
     /// The ways in which the imported connection allows peers more than the original did.
     pub wider: Vec<String>,
@@ -119,7 +122,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Returns the most fundamental obstacle, if there is any.
+    /// Returns the most fundamental reason why the connection cannot be imported, if there is any.
     #[must_use]
     pub fn obstacle(&self) -> Option<Obstacle> {
         self.reasons.iter().map(|reason| reason.kind).min()
@@ -129,7 +132,7 @@ impl Outcome {
 /// The reason why an import produced no result. The operator must fix it.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    /// The file cannot be read.
+    /// The configuration file to import cannot be read.
     #[error("cannot read {path}: {source}")]
     Unreadable {
         /// The path of the configuration file that was to be imported.
@@ -142,20 +145,20 @@ pub enum ImportError {
     Syntax {
         /// The path of the file with the syntax error, which may be an included file.
         path: PathBuf,
-        /// The line number, starting at 1.
+        /// The line number of the syntax error in the imported file, starting at 1.
         line: usize,
         /// The description of the syntax error.
         what: &'static str,
     },
-    /// The configuration exceeds a limit.
+    /// The configuration to import exceeds one of the importer's size limits.
     #[error("{path}: the configuration exceeds the limit of {limit}")]
     TooLarge {
-        /// The file at which the limit was reached.
+        /// The imported file at which the importer's size limit was reached.
         path: PathBuf,
         /// The size limit that the imported configuration exceeds, with its unit.
         limit: String,
     },
-    /// The file contains no connections.
+    /// The file to import contains no connections.
     #[error("{0}: the file contains no connections")]
     Empty(PathBuf),
 }
@@ -167,7 +170,8 @@ impl Import {
         self.connections.iter().filter(|connection| connection.reasons.is_empty()).count()
     }
 
-    /// Returns the number of connections for each obstacle. Each connection is counted only once.
+    /// Returns the number of connections that could not be imported, by reason. Each connection is
+    /// counted only once.
     #[must_use]
     pub fn obstacles(&self) -> Vec<(Obstacle, usize)> {
         let count = |kind| {
@@ -337,13 +341,13 @@ fn is_ipsec(text: &str, path: &Path) -> bool {
     }
 }
 
-/// The state of reading one configuration.
+/// The importer's state while it reads one strongSwan or libreswan configuration.
 struct ImportState<'a> {
     path: &'a Path,
     folder: PathBuf,
     files: Files,
     resources: Resources,
-    /// A pseudo-connection that collects the global options.
+    /// A pseudo-connection that collects the global options of the imported configuration.
     all: Source,
     guessed_dialect: Option<Dialect>,
 }

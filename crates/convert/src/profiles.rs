@@ -1,9 +1,9 @@
 //! Generates the VPN client profiles that an operator gives to users.
 //!
 //! ```text
-//!   cluster-wide settings --Access::new--> Access --profile--> Profile: a file in the client's format
-//!                               |                     |
-//!                               +----- Unusable ------+   why the client cannot connect, and the fix
+//!   cluster-wide settings --> ClientSettings --> Profile: a file in the client's format
+//!                          |                  |
+//!                          +---- Unusable ----+  why the client cannot connect, and the fix
 //! ```
 //!
 //! This module changes nothing and contacts no daemon. Each client's peculiarities are described in
@@ -63,17 +63,17 @@ impl Client {
         }
     }
 
-    /// Returns whether the client always requests a virtual IP address.
+    /// Returns whether the VPN client always requests a virtual IP address.
     const fn requests_virtual_ip(self) -> bool {
         !matches!(self, Self::Strongswan | Self::Networkmanager)
     }
 
-    /// Returns whether the client can verify only RSA and ECDSA signatures.
+    /// Returns whether the VPN client can verify only RSA and ECDSA signatures.
     const fn lacks_ed25519(self) -> bool {
         matches!(self, Self::Apple | Self::Windows | Self::Android)
     }
 
-    /// Returns whether the client supports pre-shared keys.
+    /// Returns whether the VPN client supports pre-shared keys.
     const fn supports_psk(self) -> bool {
         !matches!(self, Self::Windows | Self::StrongswanApp)
     }
@@ -81,12 +81,13 @@ impl Client {
 
 /// A generated VPN profile.
 pub struct Profile {
-    /// The contents of the profile's file.
+    /// The contents of the generated VPN client profile.
     pub text: Zeroizing<String>,
     /// The CA certificates (PEM) that the user needs as a separate file. Empty if the profile
     /// embeds them.
     pub authorities: String,
-    /// Further instructions and warnings for the operator or the user.
+    /// Further instructions and warnings about the VPN client profile, for the operator or the
+    /// user.
     pub remarks: Vec<String>,
 }
 
@@ -97,7 +98,7 @@ impl fmt::Debug for Profile {
     }
 }
 
-/// The reason why a client cannot use a connection as it is configured.
+/// The reason why a VPN client cannot use a connection as it is configured.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
 pub struct Unusable {

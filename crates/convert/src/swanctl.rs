@@ -4,21 +4,21 @@ use holdfast_ike::Identity;
 use std::fmt::Write;
 use zeroize::Zeroizing;
 
-/// Options with their values, already quoted by [`word`]. A comment is an entry with an empty
-/// value.
+/// `swanctl.conf` options with their values, already quoted by [`word`]. A comment is an entry with
+/// an empty value.
 pub type Settings<'a> = &'a [(&'a str, &'a str)];
 
-/// The comment for a host that provides its own inner address.
+/// The comment in a generated `swanctl.conf` for a host that provides its own inner address.
 pub const OWN_ADDRESS: (&str, &str) = ("# This host must have an address within local_ts.", "");
 
 /// The configuration of a strongSwan peer.
 #[allow(missing_debug_implementations, reason = "the options contain a pre-shared key")]
 pub struct Peer<'a> {
-    /// A description, written as a comment at the top of the file.
+    /// A description, written as a comment at the top of the generated `swanctl.conf`.
     pub about: &'a str,
-    /// The name of the sections: see [`section`].
+    /// The name of the sections in the generated `swanctl.conf`: see [`section`].
     pub name: &'a str,
-    /// The options of the connection.
+    /// The options of the connection in the generated `swanctl.conf`.
     pub connection: Settings<'a>,
     /// The options for the authentication of the strongSwan peer.
     pub local: Settings<'a>,
@@ -30,7 +30,7 @@ pub struct Peer<'a> {
     pub secret: Settings<'a>,
 }
 
-/// Returns the text of the file.
+/// Returns the text of a strongSwan peer's `swanctl.conf`.
 pub fn text(peer: &Peer<'_>) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::new());
     for line in peer.about.lines() {
@@ -62,7 +62,7 @@ fn lines(text: &mut String, indent: usize, settings: Settings<'_>) {
     }
 }
 
-/// Returns a valid section name, with dots and other special characters replaced.
+/// Returns a valid `swanctl.conf` section name, with dots and other special characters replaced.
 pub fn section(name: &str) -> String {
     let letter = |c: char| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' };
     let name: String = name.chars().map(letter).collect();
@@ -70,7 +70,7 @@ pub fn section(name: &str) -> String {
     if name.is_empty() || name == "include" { format!("{name}-") } else { name }
 }
 
-/// Formats `text` as a value, in quotes if necessary.
+/// Formats `text` as a `swanctl.conf` value, in quotes if necessary.
 pub fn word(text: &str) -> Zeroizing<String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-@:/%".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {

@@ -15,16 +15,18 @@ const APPENDS_IN_FLIGHT_MAX: usize = 64;
 /// The maximum bytes of proposed but uncommitted entries. Further proposals are rejected as busy.
 const UNCOMMITTED_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// The highest election rank. During a membership change both old and new members have ranks, and
-/// each full member has two: one when it is healthy and one when it is not.
+/// The highest election rank, which orders the members' Raft election timeouts. During a membership
+/// change both old and new members have ranks, and each full member has two: one when it is healthy
+/// and one when it is not.
 pub(crate) const RANK_MAX: u64 = 4 * MEMBERS_MAX as u64;
 
 /// The thresholds for log compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
-    /// The number of entries after which a snapshot is taken.
+    /// The number of Raft log entries after which a snapshot is taken.
     pub entries: u64,
-    /// The bytes of entries after which a snapshot is taken, if this limit is reached first.
+    /// The bytes of Raft log entries after which a snapshot is taken, if this limit is reached
+    /// first.
     pub bytes: u64,
     /// The number of compacted entries that stay in memory for slightly lagging followers. Their
     /// size is limited to `bytes`.
@@ -91,7 +93,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Creates a configuration with defaults for all other fields.
+    /// Creates a Raft replica's configuration with defaults for all other fields.
     #[must_use]
     pub fn new(
         id: MemberId,
@@ -117,18 +119,18 @@ impl Config {
     }
 }
 
-/// An error that prevents a replica from starting or from continuing.
+/// An error that prevents a Raft replica from starting or from continuing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicaError {
-    /// The configured member list is invalid.
+    /// The configured list of cluster members is invalid.
     #[error(
         "the member list must have 1 to {MEMBERS_MAX} distinct IDs, each at least 1, and must include this member's ID"
     )]
     Members,
-    /// The configured timing is invalid.
+    /// The configured Raft election timing is invalid.
     #[error("the cluster timing is invalid: {0}")]
     Timing(#[from] TimingError),
-    /// The stored log is inconsistent.
+    /// The Raft log on disk is inconsistent.
     #[error("the replicated log on disk is inconsistent: {0}")]
     Log(&'static str),
     /// This member acknowledged entries that are not in its log: its disk lost synced data or was
@@ -143,15 +145,15 @@ pub enum ReplicaError {
         /// The index of the last entry in the local log.
         last: u64,
     },
-    /// A committed entry cannot be read, most likely because a newer release wrote it.
+    /// A committed Raft log entry cannot be read, most likely because a newer release wrote it.
     #[error("cannot read entry {index} of the replicated log: {error}")]
     Entry {
-        /// The entry's log index.
+        /// The Raft log index of the entry that cannot be decoded.
         index: u64,
         /// The reason why the log entry or snapshot cannot be decoded.
         error: CodecError,
     },
-    /// A snapshot cannot be read.
+    /// A Raft snapshot cannot be decoded.
     #[error("cannot read the snapshot at log entry {index}: {error}")]
     Snapshot {
         /// The index of the last entry that the snapshot covers.
@@ -174,12 +176,13 @@ pub enum ReplicaError {
          {configured:?}; use the same member list on every member"
     )]
     OtherMembers {
-        /// The member IDs in the log.
+        /// The cluster member IDs that are recorded in the Raft log.
         recorded: Vec<u64>,
         /// The member IDs in the configuration file.
         configured: Vec<u64>,
     },
-    /// A member that joins with an empty disk has voted before.
+    /// A member that joins the cluster with an empty disk has voted in Raft before under the same
+    /// ID.
     #[error(
         "member {0} is joining with an empty replicated log, but it has voted before and may have lost \
          entries that it acknowledged; add it under an ID that was never used before"
@@ -190,7 +193,7 @@ pub enum ReplicaError {
     Raft(String),
 }
 
-/// The reason why a proposal was rejected. A rejected proposal is not written to the log.
+/// The reason why a Raft proposal was rejected. A rejected proposal is not written to the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This member is not the leader. Proposals are never forwarded, so they are never duplicated.
@@ -205,7 +208,7 @@ pub enum ProposeError {
     /// A leadership transfer is in progress, or too many entries are uncommitted. Retry later.
     #[error("a switchover is in progress, or too many changes are waiting to be replicated")]
     Busy,
-    /// The command is too large for one log entry.
+    /// The proposed command is too large for one log entry.
     #[error(transparent)]
     Codec(#[from] CodecError),
     /// The command needs a higher feature level than the cluster has.
@@ -214,12 +217,12 @@ pub enum ProposeError {
          {cluster} (`holdfast cluster status` shows every member's release)"
     )]
     Level {
-        /// The feature level that the command needs.
+        /// The cluster feature level that the proposed command needs.
         needed: u32,
         /// The feature level that all members are known to support.
         cluster: u32,
     },
-    /// The replica stopped after an error.
+    /// The Raft replica has halted after an error, and accepts no more proposals.
     #[error("replication on this member has stopped after an error")]
     Halted,
 }
@@ -230,10 +233,10 @@ pub enum TransferError {
     /// Only the leader can transfer leadership.
     #[error("this member is not the leader")]
     NotLeader,
-    /// The successor is not another voting member.
+    /// The target of the leadership transfer is not another voting member.
     #[error("member {0} is not one of the other members of the cluster")]
     NoSuchMember(MemberId),
-    /// The successor is a witness, which cannot become the owner.
+    /// The target of the leadership transfer is a witness, which cannot become the active node.
     #[error("member {0} is a witness and cannot become the owner")]
     Witness(MemberId),
 }

@@ -49,11 +49,13 @@ use std::collections::BTreeMap;
 /// The result of checking whether a leader's log holds every sequence number grant ever committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Continuity {
-    /// The log is complete, so the existing keys can still be used.
+    /// The leader's log has every sequence number grant, so the existing Child SA keys can still be
+    /// used.
     Complete,
-    /// The log may be incomplete, so no existing key may be used.
+    /// The leader's log may lack sequence number grants, so no existing Child SA key may be used.
     MaybeIncomplete,
-    /// Votes that would decide the question may still arrive. Check again later.
+    /// Votes that would show whether the leader's log is complete may still arrive. Check again
+    /// later.
     Undecided,
 }
 
@@ -63,7 +65,7 @@ pub(crate) struct VoteResponses {
     term: u64,
     /// For each respondent, whether it granted its vote and its process is registered in the log.
     registered: BTreeMap<MemberId, bool>,
-    /// The time of the first continuity check in this term.
+    /// The time of the first check in this Raft term of whether the leader's log is complete.
     asked: Option<Nanos>,
 }
 
@@ -76,12 +78,13 @@ impl VoteResponses {
 }
 
 impl Replica {
-    /// Returns the identity of this process.
+    /// Returns the boot counter and the random number that identify this run of the member's
+    /// daemon.
     pub(crate) fn process_identity(&self) -> ProcessIdentity {
         ProcessIdentity { incarnation: self.config.incarnation, process: self.config.process }
     }
 
-    /// Returns whether an owner has registered this process in the log.
+    /// Returns whether an active node has recorded this run of the daemon in the Raft log.
     pub(crate) fn is_registered(&self) -> bool {
         self.state.membership().process(self.config.id) == Some(self.process_identity())
     }
@@ -98,8 +101,8 @@ impl Replica {
         }
     }
 
-    /// Checks whether this leader may keep using the existing keys. While some members run a
-    /// release without this check, the keys stay in use.
+    /// Checks whether this leader may keep using the existing Child SA keys. While some members run
+    /// a release without this check, the keys stay in use.
     pub fn continuity(&mut self, now: Nanos) -> Continuity {
         let (term, own) = (self.term(), self.config.id);
         if mutated(Mutation::ContinuityAssumed) {

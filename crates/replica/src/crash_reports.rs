@@ -24,17 +24,17 @@ use holdfast_packet::Nanos;
 use raft::StateRole;
 use std::collections::BTreeMap;
 
-/// The maximum number of remembered deaths: one per member, counting both old and new members
-/// during a membership change.
+/// The maximum number of remembered process crashes: one per member, counting both old and new
+/// members during a membership change.
 const DEATHS_MAX: usize = 2 * crate::MEMBERS_MAX;
 
-/// A process that is known to be dead.
+/// A cluster member's daemon process that is known to have crashed.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Death {
-    /// The ID of the member that ran the process.
+    /// The ID of the cluster member whose daemon process crashed.
     #[prost(uint64, tag = "1")]
     pub(crate) member: u64,
-    /// The random number that the process chose at startup.
+    /// The random number that identifies the crashed daemon process, which it chose at startup.
     #[prost(fixed64, tag = "2")]
     pub(crate) process: u64,
 }
@@ -47,7 +47,8 @@ pub(crate) struct Deaths {
 }
 
 impl Deaths {
-    /// Remembers a death until `until`. Returns whether it was newly recorded.
+    /// Remembers the crash of a member's process until `until`. Returns whether it was newly
+    /// recorded.
     fn learn(&mut self, now: Nanos, death: Death, until: Nanos) -> bool {
         self.known.retain(|_, (_, until)| now < *until);
         let member = MemberId(death.member);
@@ -60,7 +61,7 @@ impl Deaths {
         true
     }
 
-    /// Returns whether this process died recently.
+    /// Returns whether the given process of `member` was recently reported as crashed.
     pub(crate) fn contains_process(&self, now: Nanos, member: MemberId, process: u64) -> bool {
         self.known.get(&member).is_some_and(|(dead, until)| *dead == process && now < *until)
     }
@@ -70,7 +71,7 @@ impl Deaths {
         self.known.get(&member).is_some_and(|(_, until)| now < *until)
     }
 
-    /// Returns the recent deaths, to pass on to other members.
+    /// Returns the recently reported process crashes, to pass on to other members.
     pub(crate) fn recent(&self, now: Nanos) -> Vec<Death> {
         let recent = self.known.iter().filter(|(_, (_, until))| now < *until);
         recent.map(|(member, (process, _))| Death { member: member.0, process: *process }).collect()
@@ -119,8 +120,8 @@ impl Replica {
         }
     }
 
-    /// Records a death. Returns whether this member was following the dead process and is now free
-    /// to vote.
+    /// Records the crash of a member's process. Returns whether this member was following the dead
+    /// process and is now free to vote.
     fn learn_death(&mut self, now: Nanos, death: Death) -> bool {
         let (member, number) = (MemberId(death.member), death.process);
         let until = now.plus_ns(self.config.timing.promise_ns());

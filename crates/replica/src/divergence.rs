@@ -19,7 +19,8 @@ use raft::RawNode;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 
 impl Replica {
-    /// Detects divergence from a leader's append, and recovers from it when the snapshot arrives.
+    /// Detects that a leader's append conflicts with locally committed entries, and recovers from
+    /// it when the snapshot arrives.
     pub(crate) fn handle_divergence(&mut self, message: &Message) {
         if message.term < self.term() {
             return;
@@ -57,7 +58,7 @@ impl Replica {
         places.find(|(index, term)| *index > 0 && differs(*index, *term)).map(|(index, _)| index)
     }
 
-    /// Discards this member's own history and continues from the snapshot.
+    /// Discards this member's diverged Raft log and continues from the leader's snapshot.
     fn discard_history(&mut self, snapshot: &Snapshot) -> Result<(), ReplicaError> {
         let metadata = snapshot.get_metadata();
         let (index, term) = (metadata.index, metadata.term);

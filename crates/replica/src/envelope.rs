@@ -32,7 +32,7 @@ const FLAG_ECHO: u8 = 1;
 /// that do not know this flag are never registered.
 const FLAG_REGISTERED: u8 = 2;
 
-/// The extension field for the sender's `MemberInfo`.
+/// The protobuf extension field of a Raft message for the sender's `MemberInfo`.
 const MEMBER_INFO_FIELD: u32 = 1_000;
 /// The extension field for the random number that identifies the sender's process.
 const PROCESS_FIELD: u32 = 1_001;
@@ -45,7 +45,8 @@ const FORGOTTEN_FIELD: u32 = 1_002;
 const SNAPSHOT_KEY: u8 = 9 << 3 | 2;
 const SNAPSHOT_DATA_KEY: u8 = 1 << 3 | 2;
 
-/// The maximum size of a message in bytes, which is that of a snapshot with its header.
+/// The maximum size of a Raft message between members in bytes, which is that of a snapshot with
+/// its header.
 pub const ENVELOPE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The size from which a message is parsed without copying its content. Appends are always smaller,
@@ -55,7 +56,7 @@ const SHARED_BYTES_MIN: usize = 8 * 1024 * 1024;
 /// The reason why a message from another member was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
-    /// The message is shorter than the header or longer than the limit.
+    /// The message from another member is shorter than the header or longer than the limit.
     #[error("the replication message has an invalid length in bytes ({0})")]
     Length(usize),
     /// The message has another format version, so its sender runs an incompatible release.
@@ -67,29 +68,29 @@ pub enum MessageError {
     /// The enclosed Raft message is malformed.
     #[error("the message is malformed")]
     Malformed,
-    /// The sender, receiver or term stated in the message is wrong.
+    /// The sender, receiver or term stated in the Raft message is wrong.
     #[error(
         "the message names the wrong sender or receiver (from member {from} to member {to}); check the members' IDs and addresses"
     )]
     Misdirected {
-        /// The sender stated in the message.
+        /// The member ID of the sender that the rejected Raft message states.
         from: u64,
-        /// The receiver stated in the message.
+        /// The member ID of the receiver that the rejected Raft message states.
         to: u64,
     },
-    /// The sender's ID is invalid or is this member's own ID.
+    /// The ID of the Raft message's sender is invalid or is this member's own ID.
     #[error("the sender's member ID {0} is invalid or is this member's own ID")]
     InvalidSender(MemberId),
-    /// The sender was removed from the cluster.
+    /// The sender of the Raft message was removed from the cluster.
     #[error(
         "member {0} was removed from the cluster, or was excluded by `holdfast cluster force-quorum`; empty its \
          data directory and add it under a new ID"
     )]
     Retired(MemberId),
-    /// The message has a type that members do not exchange.
+    /// The Raft message has a type that members do not exchange.
     #[error("the replication message is of a type that members do not exchange")]
     Kind,
-    /// The replica stopped after an error.
+    /// The Raft replica has halted after an error, and accepts no more messages.
     #[error("replication on this member has stopped after an error")]
     Halted,
 }
@@ -116,7 +117,7 @@ pub(crate) struct MemberInfo {
     /// Whether the member wants the cluster's feature level to rise only on an operator's command.
     #[prost(bool, tag = "55")]
     pub(crate) manual_level_raise: bool,
-    /// The dead processes that caused the member to request votes.
+    /// The crashed processes of other members that caused this member to start an election.
     #[prost(message, repeated, tag = "56")]
     pub(crate) deaths: Vec<Death>,
     /// Whether the member handles crash reports.
@@ -144,12 +145,12 @@ impl MemberInfo {
     }
 }
 
-/// One message between members.
+/// One Raft message between cluster members, with the header that carries the lease timestamps.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Envelope {
     pub(crate) from: MemberId,
     pub(crate) term: u64,
-    /// The send time on the sender's clock.
+    /// The time at which the Raft message was sent, on the sender's clock.
     pub(crate) sent: Nanos,
     /// The latest send time among the messages accepted from the receiver, if the receiver is the
     /// leader.
@@ -324,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_content_is_encoded_last_and_round_trips() {
+    fn raft_message_encodes_snapshot_content_last_and_round_trips() {
         for length in [0, 1, 127, 128, 100_000, SHARED_BYTES_MIN] {
             let mut envelope = sample();
             (envelope.member_info, envelope.process, envelope.forgotten_until) = (None, 0, 0);
@@ -365,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_header_and_unknown_version_are_rejected() {
+    fn raft_message_with_a_truncated_header_or_unknown_version_is_rejected() {
         let bytes = sample().encode().unwrap().into_vec();
         for length in 0..HEADER_LEN {
             assert!(Envelope::decode(bytes[..length].to_vec()).is_err(), "{length} bytes");

@@ -41,7 +41,7 @@ pub fn force_quorum(config: &Config, recovered: &Recovered) -> Result<Checkpoint
     })
 }
 
-/// Applies the whole log, committed or not.
+/// Applies the whole Raft log to the state for a force-quorum, committed or not.
 fn apply_all(
     config: &Config,
     store: LogStore,

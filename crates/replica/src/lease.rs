@@ -142,16 +142,17 @@ struct Heard {
 #[derive(Clone, Debug)]
 pub(crate) struct Promise {
     heard: Option<Heard>,
-    /// The expiry of the promise to the leader that was heard last.
+    /// The expiry of the follower's promise to its latest Raft leader not to vote for another
+    /// member.
     until: Nanos,
-    /// The expiry of the promises to earlier leaders, including any made before this process
-    /// started.
+    /// The expiry of the follower's promises to earlier leaders not to vote for another member,
+    /// including any made before this process started.
     others_until: Nanos,
 }
 
 impl Promise {
-    /// Creates the state at startup. Promises made before the restart are unknown, so this assumes
-    /// a promise that lasts until `until`.
+    /// Creates the follower's lease state at startup. Promises not to vote that were made before
+    /// the restart are unknown, so this assumes a promise that lasts until `until`.
     pub(crate) fn at_boot(until: Nanos) -> Self {
         Self { heard: None, until: Nanos::ZERO, others_until: until }
     }
@@ -177,7 +178,8 @@ impl Promise {
         heard.map(|heard| heard.newest)
     }
 
-    /// Ends the promise to a dead process. Returns whether there was such a promise.
+    /// Ends the follower's promise not to vote, if it was made to a leader process that has
+    /// crashed. Returns whether there was such a promise.
     pub(crate) fn release(&mut self, dead: Process) -> bool {
         let is_heard = self.heard.is_some_and(|heard| heard.leader == dead && dead.number != 0);
         let any = mutated(Mutation::DeathOfAnother) && self.heard.is_some();
@@ -187,7 +189,8 @@ impl Promise {
         is_heard || any
     }
 
-    /// Returns whether a promise is still in effect, so that vote requests must be dropped.
+    /// Returns whether the follower's promise not to vote for another leader is still in effect, so
+    /// that vote requests must be dropped.
     pub(crate) fn is_active(&self, now: Nanos) -> bool {
         now < self.until.max(self.others_until)
     }
@@ -198,20 +201,20 @@ impl Promise {
 pub(crate) struct Lease {
     term: u64,
     ends: BTreeMap<MemberId, Nanos>,
-    /// Whether the lease was given up for the rest of the term, for example for a leadership
+    /// Whether the leader lease was given up for the rest of the term, for example for a leadership
     /// transfer.
     suspended: bool,
     until: Option<Nanos>,
 }
 
 impl Lease {
-    /// Ends the lease immediately and forgets the followers' promises.
+    /// Ends the leader lease immediately and forgets the followers' promises not to vote.
     pub(crate) fn withdraw(&mut self) {
         self.ends.clear();
         self.until = None;
     }
 
-    /// Ends the lease and prevents its renewal for the rest of the term.
+    /// Ends the leader lease and prevents its renewal for the rest of the term.
     pub(crate) fn suspend(&mut self, term: u64) {
         self.enter(term);
         self.suspended = true;
@@ -269,7 +272,7 @@ impl Lease {
         }
     }
 
-    /// Returns the expiry time of the lease, or `None` if there is no lease.
+    /// Returns the expiry time of the leader lease, or `None` if there is no lease.
     pub(crate) fn until(&self) -> Option<Nanos> {
         self.until
     }
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn three_member_lease_follows_the_most_recent_follower_echo() {
+    fn leader_lease_with_three_members_follows_the_latest_follower_acknowledgement() {
         let mut lease = Lease::default();
         lease.renew(7, Nanos::from_ms(100), OWN, D, &voters(3));
         assert_eq!(lease.until(), None, "its own promise alone is no quorum");
@@ -299,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn five_member_lease_follows_the_second_most_recent_follower_echo() {
+    fn leader_lease_with_five_members_follows_the_second_latest_follower_acknowledgement() {
         let mut lease = Lease::default();
         for (member, sent_ms) in [(2, 90), (3, 95), (4, 80), (5, 10)] {
             lease.echoed(1, MemberId(member), Nanos::from_ms(sent_ms), D);
@@ -324,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn suspended_lease_is_not_renewed_until_the_next_term() {
+    fn suspended_leader_lease_is_not_renewed_until_the_next_term() {
         let mut lease = Lease::default();
         lease.echoed(7, MemberId(2), Nanos::from_ms(90), D);
         lease.renew(7, Nanos::from_ms(90), OWN, D, &voters(3));

@@ -63,7 +63,7 @@ impl Replica {
         self.member_infos.insert(from, info);
     }
 
-    /// Takes the next pending membership step. Returns whether a step was taken.
+    /// Takes the next pending step of a Raft membership change. Returns whether a step was taken.
     pub(crate) fn advance_membership(&mut self) -> bool {
         if !self.may_propose_membership() {
             return false;
@@ -124,7 +124,7 @@ impl Replica {
             && (self.config.manual_level_raise || others.any(|info| info.manual_level_raise))
     }
 
-    /// Starts or stops asking the leader to keep the cluster at its current level.
+    /// Starts or stops asking the leader to keep the cluster at its current feature level.
     pub const fn hold_level(&mut self, is_held: bool) {
         self.config.manual_level_raise = is_held;
     }

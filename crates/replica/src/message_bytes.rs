@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use std::fmt;
 
-/// The bytes of one message between members, in two parts.
+/// The bytes of one Raft message between members, in two parts.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct MessageBytes {
     head: Vec<u8>,
@@ -19,18 +19,18 @@ pub struct MessageBytes {
 }
 
 impl MessageBytes {
-    /// Creates a message that consists of `head` followed by `tail`.
+    /// Creates the bytes of a Raft message that consists of `head` followed by `tail`.
     pub(crate) fn new(head: Vec<u8>, tail: Bytes) -> Self {
         Self { head, tail }
     }
 
-    /// Returns the length of the message in bytes.
+    /// Returns the length of the encoded Raft message in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.head.len().saturating_add(self.tail.len())
     }
 
-    /// Returns whether the message is empty.
+    /// Returns whether the encoded Raft message is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -45,7 +45,8 @@ impl MessageBytes {
         piece.extend_from_slice(cut(&self.tail, at, end));
     }
 
-    /// Returns the whole message as one vector. This copies the shared part, if there is one.
+    /// Returns the whole encoded Raft message as one vector. This copies the shared part, if there
+    /// is one.
     #[must_use]
     pub fn into_vec(mut self) -> Vec<u8> {
         self.head.extend_from_slice(&self.tail);
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copied_pieces_of_any_size_reassemble_the_message() {
+    fn raft_message_copied_in_pieces_of_any_size_is_reassembled_intact() {
         let message = MessageBytes::new((0..10).collect(), (10..30).collect());
         let whole: Vec<u8> = (0..30).collect();
         assert_eq!(message.len(), 30);

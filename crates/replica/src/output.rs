@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-/// An action for the caller. Outputs must be performed in order.
+/// An action, such as sending a message or writing to disk, that the Raft replica asks its caller
+/// to perform. Outputs must be performed in order.
 pub enum Output {
-    /// Send a message to a member. Messages may be lost, and may be reordered across lanes.
+    /// Send a Raft message to a member. Messages may be lost, and may be reordered across lanes.
     Send {
         /// The cluster member to which the Raft message is sent.
         to: MemberId,
@@ -26,7 +27,7 @@ pub enum Output {
     /// An entry was committed and applied. Within one process, entries are reported in order and
     /// never twice.
     Applied {
-        /// The entry's log index.
+        /// The Raft log index of the entry that was applied.
         index: u64,
         /// The term in which the entry was proposed. The term and the index identify a proposal.
         term: u64,
@@ -40,7 +41,7 @@ pub enum Output {
         /// The index of the last entry that the snapshot covers.
         index: u64,
     },
-    /// The role, the term or the known leader changed.
+    /// This member's Raft role, the term or the known leader changed.
     RoleChanged {
         /// This member's new Raft role.
         role: Role,
@@ -56,14 +57,14 @@ pub enum Output {
     /// The other members or their addresses changed. Connect to these members only. Each address
     /// comes from the configuration file, the log or the member itself.
     MembersChanged {
-        /// Every other member with its address.
+        /// Every other cluster member, with the address at which to connect to it.
         others: BTreeMap<MemberId, String>,
         /// The IDs of removed members, whose connections must be rejected.
         retired: BTreeSet<MemberId>,
     },
     /// Drop an obsolete state or log outside the time-critical thread, because dropping it is slow.
     Discard(Superseded),
-    /// The replica has stopped permanently. The caller must terminate the process.
+    /// The Raft replica has stopped permanently. The caller must terminate the process.
     Halted(ReplicaError),
 }
 
@@ -92,11 +93,11 @@ impl fmt::Debug for Output {
 /// A member's Raft role in the current term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// The member follows a leader or waits for one.
+    /// The member follows a Raft leader or waits for one.
     Follower,
     /// The member is requesting votes or pre-votes.
     Candidate,
-    /// The member is the leader.
+    /// The member is the Raft leader.
     Leader,
 }
 
@@ -104,12 +105,13 @@ pub enum Role {
 /// messages on another lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// Heartbeats, vote requests and their responses. They are small, and delaying them makes the
-    /// lease expire.
+    /// The connection between two members that carries Raft heartbeats, vote requests and their
+    /// responses. They are small, and delaying them makes the lease expire.
     Heartbeat,
-    /// Log entries and their acknowledgements.
+    /// The connection between two members that carries Raft log entries and their acknowledgements.
     Append,
-    /// Snapshots, which are rare and large (up to [`crate::ENVELOPE_BYTES_MAX`]).
+    /// The connection between two members that carries Raft snapshots, which are rare and large (up
+    /// to [`crate::ENVELOPE_BYTES_MAX`]).
     Snapshot,
 }
 
@@ -124,7 +126,7 @@ pub struct HardState {
     pub commit: u64,
 }
 
-/// The Raft type of a log entry.
+/// Whether a Raft log entry holds a command or a membership change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EntryKind {
     /// A Raft log entry that holds a state machine command or is empty.
@@ -134,16 +136,16 @@ pub enum EntryKind {
     Configuration,
 }
 
-/// One entry of the log.
+/// One entry of the Raft log, as it is stored on disk.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LogEntry {
     /// The term in which the entry was proposed.
     pub term: u64,
-    /// The entry's log index.
+    /// The entry's index in the Raft log.
     pub index: u64,
     /// Whether the Raft log entry is a command or a membership change.
     pub kind: EntryKind,
-    /// The encoded payload, which may be empty. Contains keys.
+    /// The encoded payload of the Raft log entry, which may be empty. Contains keys.
     pub data: Bytes,
 }
 
@@ -153,7 +155,7 @@ impl fmt::Debug for LogEntry {
     }
 }
 
-/// A snapshot of the state, with its position in the log.
+/// A snapshot of the replicated state, with its position in the Raft log.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SnapshotImage {
     /// The index of the last entry that the snapshot covers.
@@ -171,14 +173,14 @@ impl fmt::Debug for SnapshotImage {
     }
 }
 
-/// A new starting point for the stored log, which supersedes everything stored earlier.
+/// A new starting point for the Raft log on disk, which supersedes everything stored earlier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The snapshot with which the log starts.
+    /// The snapshot with which the Raft log starts after this checkpoint.
     pub snapshot: SnapshotImage,
-    /// The hard state at this point in the sequence of writes.
+    /// The Raft hard state (term, vote and commit index) at the time of the checkpoint.
     pub hard_state: HardState,
-    /// All entries after the snapshot at this point in the sequence of writes.
+    /// All Raft log entries after the snapshot at the time of the checkpoint.
     pub entries: Vec<LogEntry>,
 }
 
@@ -199,16 +201,16 @@ impl Checkpoint {
     }
 }
 
-/// One write request. Its parts must be stored in field order, and all before the call to
-/// `persisted(number)`.
+/// One request to write Raft state to disk. Its parts must be stored in field order, and all before
+/// the call to `persisted(number)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteBatch {
-    /// The batch number, which counts up from 1 in each process.
+    /// The number of the disk write batch, which counts up from 1 in each process.
     pub number: u64,
-    /// Whether the batch must be synced before it is reported as persisted. If `false`, no sync is
-    /// needed and reporting the batch is optional.
+    /// Whether the disk write batch must be synced before it is reported as persisted. If `false`,
+    /// no sync is needed and reporting the batch is optional.
     pub must_sync: bool,
-    /// A checkpoint that replaces the stored log.
+    /// A snapshot with its following entries, which replaces the whole Raft log on disk.
     pub checkpoint: Option<Checkpoint>,
     /// The entries to append. An entry that conflicts with a stored entry replaces that entry and
     /// all later ones.
@@ -221,11 +223,11 @@ pub struct WriteBatch {
 /// [`crate::wal::recover`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// The hard state; all zero for a new member.
+    /// The Raft hard state that was read from disk; all zero for a new member.
     pub hard_state: HardState,
-    /// The newest snapshot.
+    /// The newest Raft snapshot that was read from disk.
     pub snapshot: Option<SnapshotImage>,
-    /// The contiguous entries that follow the snapshot.
+    /// The contiguous Raft log entries that follow the snapshot.
     pub entries: Vec<LogEntry>,
 }
 

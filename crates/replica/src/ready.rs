@@ -28,7 +28,7 @@ use raft::Ready;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 use std::collections::VecDeque;
 
-/// The write batches that were output but not yet reported as stored.
+/// The batches of Raft log writes that were handed to the caller but not yet reported as stored.
 #[derive(Default)]
 pub(crate) struct Writes {
     last_number: u64,
@@ -39,13 +39,13 @@ struct PendingWrite {
     number: u64,
     /// The number of the last Ready that is fully stored once this batch is stored.
     ready: u64,
-    /// The messages to send once this batch is stored.
+    /// The Raft messages to send once this write batch is on disk.
     held: Vec<Message>,
     changes_vote: bool,
     snapshot: Option<SnapshotImage>,
 }
 
-/// The result of putting a Ready into the store.
+/// The result of putting a raft-rs `Ready` into the in-memory log store.
 struct Stored {
     batch: Option<WriteBatch>,
     changes_vote: bool,
@@ -63,7 +63,7 @@ impl Writes {
         self.pending.iter().any(|write| write.changes_vote)
     }
 
-    /// Returns whether any batch is not stored yet.
+    /// Returns whether any batch of Raft log writes is not on disk yet.
     pub(crate) fn are_pending(&self) -> bool {
         !self.pending.is_empty()
     }
@@ -149,7 +149,7 @@ impl Replica {
         }
     }
 
-    /// Puts a Ready into the store and builds its write batch.
+    /// Puts a raft-rs `Ready` into the in-memory log store and builds its disk write batch.
     fn store_ready(&mut self, now: Nanos, ready: &Ready) -> Result<Stored, ()> {
         let received = Some(ready.snapshot()).filter(|snapshot| !snapshot.is_empty());
         if let Some(snapshot) = received {
@@ -269,7 +269,8 @@ impl Replica {
         if members { self.members_applied() } else { Ok(()) }
     }
 
-    /// Completes the batches up to `number` and sends the messages that were held for them.
+    /// Completes the disk write batches up to `number` and sends the Raft messages that were held
+    /// for them.
     pub(crate) fn finish_writes(&mut self, now: Nanos, number: u64) {
         while self.writes.pending.front().is_some_and(|write| write.number <= number) {
             let Some(write) = self.writes.pending.pop_front() else { break };
@@ -356,14 +357,14 @@ impl Replica {
         }
     }
 
-    /// Returns how long a deleted key may remain in a file.
+    /// Returns how long the key of a deleted SA may remain in the log files on disk.
     fn key_erasure_delay_ms(&self) -> u64 {
         let per_mib_ms = 1_000;
         let size_mib = self.node.store().snapshot_bytes().unwrap_or(0) / (1024 * 1024);
         self.config.compaction.key_erasure_ms.max(size_mib.saturating_mul(per_mib_ms))
     }
 
-    /// Returns whether it is time to rewrite the log to remove deleted keys.
+    /// Returns whether it is time to rewrite the Raft log to erase the keys of deleted SAs.
     fn is_key_erasure_due(&self, now: Nanos) -> bool {
         let since = self.keys_cleared;
         since.is_some_and(|since| since.plus_ms(self.key_erasure_delay_ms()) <= now)

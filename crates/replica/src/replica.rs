@@ -18,8 +18,8 @@ use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{CAMPAIGN_TRANSFER, ProgressState, RawNode, SnapshotStatus, StateRole};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The maximum number of overdue ticks processed in one call. With more, a leader that had merely
-/// stalled would step down before it could hear from its followers again.
+/// The maximum number of overdue Raft ticks processed in one call. With more, a leader that had
+/// merely stalled would step down before it could hear from its followers again.
 const OVERDUE_TICKS_MAX: u64 = 2;
 
 /// The number of election timeouts for which a leader that stepped down does not campaign. This is
@@ -43,7 +43,7 @@ pub struct ProposalId {
 /// A member's replication progress, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberProgress {
-    /// The member's ID.
+    /// The ID of the cluster member whose replication progress this is.
     pub id: MemberId,
     /// The index of the last entry known to be on the member's disk.
     pub matched: u64,
@@ -58,12 +58,12 @@ pub struct MemberProgress {
 /// A snapshot that was sent to a member and is not acknowledged yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SentSnapshot {
-    /// The time at which the snapshot was sent or delivered.
+    /// The time at which the Raft snapshot was sent or delivered to the follower.
     pub(crate) last_progress: Nanos,
     pub(crate) delivered: bool,
 }
 
-/// A replica's status, for display to the operator.
+/// A Raft replica's role, term and log positions, for display to the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// This member's Raft role.
@@ -76,11 +76,11 @@ pub struct Status {
     pub commit: u64,
     /// The index of the last Raft log entry that was applied.
     pub applied: u64,
-    /// The last index in the log.
+    /// The index of the last entry in the local Raft log.
     pub last: u64,
-    /// The expiry time of the lease, if there is one.
+    /// The expiry time of this member's leader lease, if there is one.
     pub lease_until: Option<Nanos>,
-    /// The progress of all members. Empty unless this member is the leader.
+    /// The replication progress of all members. Empty unless this member is the leader.
     pub members: Vec<MemberProgress>,
 }
 
@@ -95,7 +95,7 @@ pub struct Replica {
     pub(crate) writes: Writes,
     pub(crate) outputs: VecDeque<Output>,
     pub(crate) snapshots_sent: BTreeMap<MemberId, SentSnapshot>,
-    /// The time of the oldest deletion of a key that may still be in a file.
+    /// The time of the oldest deletion of an SA key that may still be in a log file on disk.
     pub(crate) keys_cleared: Option<Nanos>,
     pub(crate) configuration: Configuration,
     /// The latest information that each other member advertised about itself.
@@ -104,7 +104,7 @@ pub struct Replica {
     pub(crate) members_changed: bool,
     /// The term and index of this leader's latest automatic membership proposal.
     pub(crate) membership_proposal: Option<(u64, u64)>,
-    /// Whether the current snapshot contains the membership.
+    /// Whether the current Raft snapshot contains the list of cluster members.
     pub(crate) snapshot_has_members: bool,
     /// Whether this member reports that it could serve immediately as the owner.
     pub(crate) healthy: bool,
@@ -113,7 +113,7 @@ pub struct Replica {
     /// Whether this member has committed entries that its leader lacks; see
     /// [`crate::divergence`].
     pub(crate) diverged: bool,
-    /// Whether this process was registered in the log at the last check.
+    /// Whether this run of the daemon was recorded in the Raft log at the last check.
     pub(crate) was_registered: bool,
     /// How often another process with this member's ID replaced this process in the log.
     pub(crate) displaced: u32,
@@ -352,7 +352,7 @@ impl Replica {
         }
     }
 
-    /// Returns the time of this member's first tick after `now`.
+    /// Returns the time of this member's first Raft tick after `now`.
     fn tick_after(&self, now: Nanos) -> Nanos {
         let tick_ns = self.config.timing.tick_ns();
         let passed = now.since(self.next_tick) / tick_ns.max(1);
@@ -405,7 +405,7 @@ impl Replica {
         self.drive(now);
     }
 
-    /// Reports that batch `number` and all earlier batches are stored.
+    /// Reports that write batch `number` and all earlier batches of the Raft log are on disk.
     pub fn persisted(&mut self, now: Nanos, number: u64) {
         if self.halted {
             return;
@@ -683,7 +683,7 @@ impl Replica {
         self.outputs.push_back(Output::Halted(error));
     }
 
-    /// Returns the state after all applied entries.
+    /// Returns the replicated state after all applied Raft log entries.
     #[must_use]
     pub fn state(&self) -> &State {
         &self.state
@@ -707,7 +707,7 @@ impl Replica {
         self.node.raft.state == StateRole::Leader
     }
 
-    /// Returns this member's role in the current term.
+    /// Returns this member's Raft role in the current term.
     #[must_use]
     pub fn role(&self) -> Role {
         match self.node.raft.state {
@@ -717,7 +717,7 @@ impl Replica {
         }
     }
 
-    /// Returns the current term.
+    /// Returns the current Raft term.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.node.raft.term
@@ -735,7 +735,7 @@ impl Replica {
         self.config.process
     }
 
-    /// Returns the expiry time of the lease, if the lease is valid at `now`.
+    /// Returns the expiry time of this member's leader lease, if the lease is valid at `now`.
     #[must_use]
     pub fn lease_until(&self, now: Nanos) -> Option<Nanos> {
         self.lease.until().filter(|until| now < *until)
@@ -758,7 +758,7 @@ impl Replica {
         id == self.config.id || heard.is_some_and(|heard| self.now.since(*heard) < timeout_ns)
     }
 
-    /// Returns the status for display to the operator.
+    /// Returns the Raft replica's role, term and log positions for display to the operator.
     #[must_use]
     pub fn status(&self) -> Status {
         let raft = &self.node.raft;

@@ -30,15 +30,15 @@ struct Content {
     source: Mutex<Source>,
 }
 
-/// The work that is still pending for a snapshot.
+/// The encoding or decoding work that is still pending for a Raft snapshot.
 enum Source {
-    /// The frozen state still has to be encoded.
+    /// The frozen copy of the replicated state still has to be encoded as a snapshot.
     Origin(Box<Origin>),
-    /// The received bytes still have to be decoded.
+    /// The snapshot that was received from the leader still has to be decoded.
     Received,
-    /// The result of decoding, which the replica has not taken yet.
+    /// The result of decoding a received snapshot, which the replica has not taken yet.
     Restored(Box<Result<State, CodecError>>),
-    /// Nothing is left to do.
+    /// The snapshot needs no further encoding or decoding.
     Done,
 }
 

@@ -25,14 +25,14 @@ pub(crate) struct LogStore {
     snapshot: SnapshotMetadata,
     /// The snapshot's content, or `None` once it is on disk and no member needs it.
     data: Option<SnapshotData>,
-    /// The size of the content in bytes at the time it was freed.
+    /// The size of the snapshot's content in bytes at the time it was freed from memory.
     data_len: u64,
     /// Whether a member needs a new snapshot, because none is available or the current one is too
     /// old for it.
     snapshot_wanted: Cell<bool>,
     /// Whether a member is still waiting for a snapshot.
     is_awaited: Cell<bool>,
-    /// The total number of entries that were overwritten by conflicting entries.
+    /// The total number of Raft log entries that were overwritten by conflicting entries.
     replaced: u64,
 }
 

@@ -22,12 +22,12 @@ const ONE: MemberId = MemberId(1);
 const TWO: MemberId = MemberId(2);
 const THREE: MemberId = MemberId(3);
 
-/// Returns a harmless command that is distinguishable by its target.
+/// Returns a harmless log command for tests, which drains the backend server with the given ID.
 fn drain(target: u64) -> Command {
     Command::SetTarget { target: TargetId(target), draining: true }
 }
 
-/// Returns a cluster of three members with a stable owner, and that owner.
+/// Returns a simulated cluster of three members with a stable active node, and that node's ID.
 fn settled(seed: u64, conditions: Conditions) -> (Network, MemberId) {
     let mut network = Network::new(3, seed, conditions);
     let owner = network.run_until_owned();

@@ -8,27 +8,27 @@
 /// `election_order` module).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// The length of one tick in milliseconds.
+    /// The length of one Raft tick in milliseconds.
     pub tick_ms: u64,
     /// The leader's heartbeat interval in ticks.
     pub heartbeat_ticks: u64,
     /// The number of ticks after a message from the leader during which a follower votes for no
     /// other member. The member with the lowest rank campaigns one tick later.
     pub election_ticks: u64,
-    /// The additional ticks that each higher rank waits before it campaigns.
+    /// The additional ticks that each later member in the election order waits before it campaigns.
     pub stagger_ticks: u64,
 }
 
 /// The reason why a [`Timing`] is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimingError {
-    /// A tick or the heartbeat interval is zero.
+    /// The Raft tick length or the heartbeat interval is zero.
     #[error("the tick and the heartbeat interval must not be zero")]
     Zero,
     /// The election timeout is too short for the lease to be renewed before it expires.
     #[error("the election timeout must be at least three heartbeat intervals")]
     ElectionTooShort,
-    /// Two ranks would campaign in the same tick.
+    /// The election timeouts are not staggered, so two members would campaign in the same tick.
     #[error("the delay between the members' election attempts must be at least 1 tick")]
     NoStagger,
     /// The longest election timeout exceeds an hour, which suggests a wrong unit.
@@ -76,7 +76,7 @@ impl Timing {
         Ok(())
     }
 
-    /// Returns the length of one tick in nanoseconds.
+    /// Returns the length of one Raft tick in nanoseconds.
     #[must_use]
     pub const fn tick_ns(&self) -> u64 {
         self.tick_ms.saturating_mul(1_000_000)
@@ -126,14 +126,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timing_presets_are_valid() {
+    fn raft_election_timing_presets_are_valid() {
         assert_eq!(Timing::DEFAULT.check(), Ok(()));
         assert_eq!(Timing::RELAXED.check(), Ok(()));
         assert_eq!(Timing::FAST.check(), Ok(()));
     }
 
     #[test]
-    fn invalid_timings_are_rejected() {
+    fn invalid_raft_election_timings_are_rejected() {
         let hasty = Timing { election_ticks: 2, ..Timing::DEFAULT };
         assert_eq!(hasty.check(), Err(TimingError::ElectionTooShort));
         assert_eq!(Timing { tick_ms: 0, ..Timing::DEFAULT }.check(), Err(TimingError::Zero));

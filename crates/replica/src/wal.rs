@@ -33,8 +33,8 @@ pub use writer::{FileOp, SnapshotTask, WalWriter};
 
 use holdfast_crypto::aead::AeadKey;
 
-/// The size in bytes at which a new segment is started. It bounds the amount that a restart maps
-/// and reads at once.
+/// The size in bytes at which a new segment file of the write-ahead log is started. It bounds the
+/// amount that a restart maps and reads at once.
 pub const SEGMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The member-local key that encrypts the log and the snapshots. It is zeroized on drop.
@@ -54,16 +54,17 @@ impl std::fmt::Debug for WalKey {
     }
 }
 
-/// An error in reading or writing the log. The first four variants need operator action; none is
-/// ever repaired silently.
+/// An error in reading or writing the write-ahead log. The first four variants need operator
+/// action; none is ever repaired silently.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
-    /// The log is corrupt in the middle, or lacks more at its end than a torn write explains.
+    /// The write-ahead log is corrupt in the middle, or lacks more at its end than a torn write
+    /// explains.
     #[error("{file} is damaged at byte {offset}: {what}")]
     Damaged {
         /// The name of the affected file of the write-ahead log.
         file: String,
-        /// The byte offset in the file.
+        /// The byte offset of the corruption in the write-ahead log file.
         offset: u64,
         /// The description of the integrity check that the log file failed.
         what: &'static str,
@@ -75,21 +76,21 @@ pub enum WalError {
     DecryptionFailed {
         /// The name of the affected file of the write-ahead log.
         file: String,
-        /// The byte offset in the file.
+        /// The byte offset in the write-ahead log file at which decryption failed.
         offset: u64,
     },
-    /// A file or another part of the log is missing.
+    /// A file or another part of the write-ahead log is missing.
     #[error("{0} is missing")]
     Missing(String),
-    /// The file was written by a newer release.
+    /// The write-ahead log file was written by a newer release.
     #[error("{file} has format {found}, which only a newer release can read: upgrade this member")]
     Newer {
         /// The name of the affected file of the write-ahead log.
         file: String,
-        /// The file's format version.
+        /// The format version that the write-ahead log file states.
         found: u8,
     },
-    /// The data exceeds the limits of the format.
+    /// The data exceeds a size limit of the write-ahead log's file format.
     #[error("{0} is too large to store")]
     TooLarge(&'static str),
     /// A snapshot from the leader is corrupt or incompatible with this release.
@@ -97,7 +98,7 @@ pub enum WalError {
     Unreadable(holdfast_cluster::CodecError),
 }
 
-/// Returns the file name of a segment.
+/// Returns the file name of a write-ahead log segment.
 #[must_use]
 pub fn segment_name(number: u64) -> String {
     format!("log-{number:016x}.hfl")
@@ -109,7 +110,8 @@ pub fn snapshot_name(index: u64) -> String {
     format!("snapshot-{index:016x}.hfs")
 }
 
-/// Returns whether a file name belongs to the log. The data directory also holds other files.
+/// Returns whether a file name belongs to the write-ahead log. The data directory also holds other
+/// files.
 #[must_use]
 pub fn is_wal_file(name: &str) -> bool {
     segment_number(name).is_some() || snapshot_index(name).is_some()

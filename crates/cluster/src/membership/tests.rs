@@ -102,7 +102,7 @@ fn cancelling_a_membership_change_removes_the_learner() {
 }
 
 #[test]
-fn membership_state_and_commands_round_trip() {
+fn cluster_membership_state_and_commands_round_trip_through_encoding() {
     let mut state = three();
     begin(&mut state, Some(4), Some(2));
     configure(&mut state, &[1, 3, 4], &[1, 2, 3], &[]);
@@ -120,7 +120,7 @@ fn membership_state_and_commands_round_trip() {
 }
 
 #[test]
-fn a_cluster_without_recorded_members_writes_what_earlier_releases_read() {
+fn snapshot_without_recorded_members_stays_readable_by_earlier_releases() {
     assert_eq!(State::new().membership.to_wire(), None);
     assert_eq!(State::new().membership().level(), crate::level::FIRST);
 }

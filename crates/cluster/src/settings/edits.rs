@@ -72,7 +72,8 @@ impl Settings {
         edits
     }
 
-    /// Returns ascending ranks for the entries of a list, keeping existing ranks where possible.
+    /// Returns ascending sort keys (ranks) for the entries of a configuration list, keeping
+    /// existing ranks where possible.
     fn ranks(&self, names: &[&str]) -> Vec<u64> {
         let current: Vec<_> =
             names.iter().map(|name| self.active.get(*name).map(Setting::rank)).collect();
@@ -102,7 +103,7 @@ impl Settings {
     }
 }
 
-/// Returns the list or section to which a setting belongs.
+/// Returns the configuration list or section to which a setting belongs.
 fn kind_of(name: &str) -> &str {
     name.split_once('.').map_or(name, |(kind, _)| kind)
 }
@@ -116,7 +117,7 @@ mod tests {
         text.as_bytes().into()
     }
 
-    /// Returns a list of entries, each with its name as its text.
+    /// Returns a configuration list for tests, each with its name as its text.
     fn list(names: &str) -> SettingMap {
         let entry = |(place, name): (usize, &str)| {
             (format!("list.{name}"), Setting::new(place as u64 + 1, text(name)))
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn list_diff_uses_few_edits_and_yields_the_wanted_order() {
+    fn config_list_diff_uses_few_edits_and_yields_the_wanted_order() {
         for (from, to, most) in [
             ("", "a b c", 3),
             ("a b c", "a b c", 0),
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn list_keeps_its_order_after_many_insertions_at_one_position() {
+    fn config_list_keeps_its_order_after_many_insertions_at_one_position() {
         let mut settings = Settings::default();
         let mut names = vec!["a".to_owned(), "z".to_owned()];
         for number in 0..100 {
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn partial_update_edits_only_the_named_settings_that_differ() {
+    fn partial_config_update_edits_only_the_named_settings_that_differ() {
         let settings = Settings { active: list("a b"), ..Settings::default() };
         let is_list = |name: &str| name.starts_with("list.");
         let wish = |name: &str, it: Option<&str>| (name.to_owned(), it.map(text));

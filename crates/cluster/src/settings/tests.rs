@@ -14,7 +14,7 @@ fn without(name: &str) -> SettingEdit {
     SettingEdit { name: name.to_owned(), to: None }
 }
 
-/// A state with one owner, which issues all commands.
+/// A replicated state for tests, with one active node that issues all configuration commands.
 struct Log {
     state: State,
     spares_users: bool,
@@ -157,7 +157,7 @@ fn config_can_be_rolled_back_to_every_revision_in_the_history() {
 }
 
 #[test]
-fn a_snapshot_has_the_settings_and_the_hash_covers_them() {
+fn raft_snapshot_and_state_hash_include_the_cluster_configuration() {
     let mut log = Log::new();
     let before = log.state.hash();
     log.change(vec![to("a", "hush hush")], 30);
@@ -266,7 +266,7 @@ fn config_revert_stops_at_a_confirmation_or_a_change_by_an_older_release() {
 }
 
 #[test]
-fn login_is_revoked_only_by_a_later_change_to_its_user() {
+fn vpn_login_is_revoked_only_by_a_later_config_change_to_its_user() {
     let mut log = Log::new();
     let users = ["changed", "removed", "moved", "spared", "untracked"];
     log.change(users.map(|user| to(&format!("user.{user}"), "old")).to_vec(), 0);

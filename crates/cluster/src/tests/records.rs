@@ -36,7 +36,7 @@ pub(super) fn any_hold() -> impl Strategy<Value = Command> {
 }
 
 #[test]
-fn records_are_inherited_after_a_takeover_until_the_new_owner_adopts_them() {
+fn sa_records_count_as_inherited_after_failover_until_the_new_active_node_adopts_them() {
     let (mut log, first) = with_children();
     assert_eq!(standing_owners(&log.0), [first; 3]);
     assert_eq!(log.0.inherited(), 0);
@@ -68,7 +68,7 @@ fn adopting_an_sa_record_after_failover_changes_only_its_owner() {
 }
 
 #[test]
-fn record_rewritten_by_the_new_owner_belongs_to_it_immediately() {
+fn sa_record_rewritten_by_the_new_active_node_belongs_to_it_immediately() {
     let (mut log, _) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -91,7 +91,7 @@ fn deposed_active_node_cannot_adopt_sa_records() {
 }
 
 #[test]
-fn concurrent_takeovers_have_one_winner_and_records_are_adopted_once() {
+fn concurrent_takeovers_have_one_winner_and_sa_records_are_adopted_once() {
     let (mut log, first) = with_children();
     let (second, rival) = (owner(2, 1, 3), owner(3, 1, 3));
     log.take_ownership(second);
@@ -134,7 +134,7 @@ fn stale_delete_from_an_earlier_epoch_is_rejected_and_names_both_owners() {
 }
 
 #[test]
-fn rejected_delete_rolls_back_the_whole_exchange() {
+fn rejected_sa_deletion_rolls_back_all_changes_of_its_ike_exchange() {
     let (mut log, first) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -187,7 +187,7 @@ fn marking_a_stale_or_unknown_sa_record_inactive_is_rejected() {
 }
 
 #[test]
-fn adopting_too_many_records_in_one_command_is_rejected() {
+fn adopting_too_many_sa_records_in_one_log_command_is_rejected() {
     let (mut log, first) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -204,7 +204,7 @@ fn long_reason_for_an_inactive_sa_is_truncated_at_a_character_boundary() {
 }
 
 #[test]
-fn snapshot_preserves_the_owner_of_each_record() {
+fn raft_snapshot_preserves_which_node_wrote_each_sa_record() {
     let (mut log, first) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -225,7 +225,7 @@ fn snapshot_preserves_the_owner_of_each_record() {
 /// Checks that log entries and snapshots stay readable, with the exact bytes of a release whose SA
 /// records named no owner.
 #[test]
-fn logs_and_snapshots_without_record_owners_stay_readable() {
+fn old_raft_logs_and_snapshots_without_sa_record_owners_stay_readable() {
     let deletion = [
         &[0x08, 0x01, 0x22, 0x0b, 0x0a, 0x02, 0x08, 0x01, 0x12, 0x05, 0x25][..],
         &[0x00, 0x10, 0x00, 0x00],
@@ -249,7 +249,7 @@ fn logs_and_snapshots_without_record_owners_stay_readable() {
 
 proptest! {
     #[test]
-    fn record_counters_stay_correct_and_adoption_loses_no_records(
+    fn sa_record_counters_stay_correct_and_failover_loses_no_records(
         commands in commands(),
     ) {
         let mut state = State::new();
@@ -344,7 +344,7 @@ fn child_sa_with_an_ipv6_peer_round_trips_and_needs_its_feature_level() {
 }
 
 #[test]
-fn byte_counts_reported_in_grants_survive_takeovers_and_snapshots() {
+fn child_sa_byte_counts_survive_failovers_and_raft_snapshots() {
     let (mut log, first) = with_children();
     let mut grant = |owner, direction, bytes| {
         let grants = vec![GrantItem { spi: spi(0x1000), direction, packets: 100, bytes }];

@@ -34,7 +34,7 @@ fn takeover_with_an_incomplete_log_retires_child_sa_keys_for_all_owners() {
 }
 
 #[test]
-fn sas_recorded_after_keys_were_retired_work_normally() {
+fn sas_created_after_a_failover_that_retired_all_keys_work_normally() {
     let (mut log, second) = spent();
     log.change(second, vec![put_ike(IKE), put_child(IKE, parameters(0x3000, true))]);
     assert!(!log.child(0x3000).has_retired_keys());
@@ -43,7 +43,7 @@ fn sas_recorded_after_keys_were_retired_work_normally() {
 }
 
 #[test]
-fn snapshot_preserves_retired_keys_and_registered_processes() {
+fn raft_snapshot_preserves_retired_child_sa_keys_and_member_process_ids() {
     let (mut log, _) = spent();
     let start = ProcessIdentity { incarnation: Incarnation(3), process: 99 };
     log.apply(&Command::Members(MemberCommand::Started(vec![(MemberId(2), start)])));

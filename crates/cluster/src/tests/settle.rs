@@ -42,7 +42,7 @@ fn owner_that_stopped_for_a_switchover_gets_no_grants_and_changes_no_sas() {
 }
 
 #[test]
-fn incomplete_switchover_settlement_is_treated_like_a_crash() {
+fn switchover_with_incomplete_final_sequence_numbers_is_treated_like_a_crash() {
     let (mut log, first) = with_children();
     log.apply(&settle(first, vec![item(0x1000, 700, 90, &[])], false));
     let before = log.child(0x1000).clone();
@@ -53,7 +53,7 @@ fn incomplete_switchover_settlement_is_treated_like_a_crash() {
 }
 
 #[test]
-fn impossible_sequence_numbers_void_the_switchover_settlement() {
+fn switchover_with_impossible_final_sequence_numbers_is_treated_like_a_crash() {
     let (_, first) = with_children();
     let impossible = [
         item(0x1000, 0, 90, &[]),
@@ -72,7 +72,7 @@ fn impossible_sequence_numbers_void_the_switchover_settlement() {
 }
 
 #[test]
-fn switchover_keeps_the_inbound_floor_of_an_earlier_failover() {
+fn switchover_keeps_the_anti_replay_lower_bound_of_an_earlier_failover() {
     let (mut log, _) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -83,7 +83,7 @@ fn switchover_keeps_the_inbound_floor_of_an_earlier_failover() {
 }
 
 #[test]
-fn snapshot_preserves_a_switchover_settlement() {
+fn raft_snapshot_preserves_the_final_sequence_numbers_of_a_switchover() {
     let (mut log, first) = with_children();
     log.apply(&settle(first, vec![item(0x1000, 700, 90, &[(3, 5), (80, 82)])], true));
     let mut restored = State::restore(&log.0.snapshot()).unwrap();
@@ -96,7 +96,7 @@ fn snapshot_preserves_a_switchover_settlement() {
 }
 
 #[test]
-fn switchover_settlement_from_a_non_owner_is_rejected() {
+fn final_sequence_numbers_from_a_node_that_is_not_active_are_rejected() {
     let (mut log, first) = with_children();
     let stranger = owner(2, 1, 2);
     assert_eq!(

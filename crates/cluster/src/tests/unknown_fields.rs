@@ -40,7 +40,7 @@ fn later_fields(state: &State) -> [Vec<u8>; 3] {
 }
 
 #[test]
-fn fields_of_a_later_release_survive_the_log_snapshots_and_a_takeover() {
+fn sa_record_fields_of_a_later_release_survive_the_log_snapshots_and_a_takeover() {
     let expected = [NEWS.to_vec(), NEWS.to_vec(), MORE.to_vec()];
     let mut log = Log::default();
     let first = owner(1, 1, 1);
@@ -62,7 +62,7 @@ fn fields_of_a_later_release_survive_the_log_snapshots_and_a_takeover() {
 }
 
 #[test]
-fn state_hash_covers_unknown_fields() {
+fn replicated_state_hash_covers_unknown_protobuf_fields() {
     let first = owner(1, 1, 1);
     let hash = |entry: &[u8]| {
         let mut log = Log::default();
@@ -78,7 +78,7 @@ fn state_hash_covers_unknown_fields() {
 }
 
 #[test]
-fn unknown_fields_are_omitted_from_debug_output() {
+fn unknown_protobuf_fields_are_omitted_from_debug_output() {
     let command = Command::decode(&entry_of_a_later_release(owner(1, 1, 1))).unwrap();
     let text = format!("{command:?}");
     assert!(!text.contains("110, 101, 119") && !text.contains("new"), "{text}");

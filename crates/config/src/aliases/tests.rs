@@ -29,7 +29,8 @@ fn ca(header: &str, name: &str, pem: &str) -> String {
     format!("[[{header}]]\nname = \"{name}\"\ncertificate = '''\n{pem}'''\n")
 }
 
-/// Returns a member's file that has every released name and value.
+/// Returns a member's configuration file that uses the original spelling of every aliased option
+/// and value.
 fn released_file() -> String {
     let addresses = "[addresses]\ncommon_ipv6 = \"2001:db8::100\"\noutside_prefix_ipv6 = \"2001:db8::/64\"\n\
                      further_common = [\"198.51.100.101\"]\n";
@@ -73,7 +74,7 @@ fn with_new(text: &str, alias: &Alias, keeps_released: bool) -> String {
     lines.join("\n") + "\n"
 }
 
-/// Returns the aliases that a member's file can have.
+/// Returns the option aliases that a member's configuration file can have.
 fn of_member() -> impl Iterator<Item = &'static Alias> {
     ALIASES.iter().filter(|it| !["marks", "former_psk_digest"].contains(&it.released))
 }
@@ -91,7 +92,7 @@ fn listed(problems: &[Problem]) -> Vec<String> {
 }
 
 #[test]
-fn every_alias_gives_the_same_configuration_and_the_same_replicated_settings() {
+fn every_option_alias_gives_the_same_configuration_and_the_same_replicated_settings() {
     let (files, released) = (key_files(), released_file());
     let folder = files.path();
     let expected = meaning(&released, folder);
@@ -116,7 +117,7 @@ fn every_alias_gives_the_same_configuration_and_the_same_replicated_settings() {
 }
 
 #[test]
-fn the_agent_reads_gue_and_marks_alike_but_not_both() {
+fn agent_config_accepts_the_gue_section_or_its_alias_marks_but_not_both() {
     let parse = |text: &str| AgentConfig::parse(text, Path::new("/"));
     let released = parse(RELEASED_TARGET).unwrap();
     assert!(released.gue.is_some());
@@ -128,7 +129,7 @@ fn the_agent_reads_gue_and_marks_alike_but_not_both() {
 }
 
 #[test]
-fn both_names_of_an_option_are_an_error_at_the_line_of_the_alias() {
+fn config_option_set_under_both_names_is_an_error_at_the_line_of_the_alias() {
     let (files, released) = (key_files(), released_file());
     for alias in of_member().filter(|it| !it.section.is_empty() && it.new != it.released) {
         let both = with_new(&released, alias, true);
@@ -158,7 +159,7 @@ fn ca_and_authority_entries_can_be_mixed_and_keep_their_order() {
 }
 
 #[test]
-fn errors_name_an_option_as_it_was_written_and_suggest_the_documented_name() {
+fn config_errors_name_an_option_as_it_was_written_and_suggest_the_documented_name() {
     let files = key_files();
     for (line, expected) in [
         ("liveness_s = -1", "liveness_s: must be"),
@@ -178,7 +179,7 @@ fn errors_name_an_option_as_it_was_written_and_suggest_the_documented_name() {
 }
 
 #[test]
-fn an_export_has_the_documented_spelling_and_reads_back_identically() {
+fn exported_config_uses_the_documented_option_names_and_reads_back_identically() {
     let files = key_files();
     let document = Document::parse(&released_file(), files.path()).unwrap();
     let export = render(document.settings());
@@ -195,7 +196,7 @@ fn an_export_has_the_documented_spelling_and_reads_back_identically() {
 }
 
 #[test]
-fn names_of_settings_are_shown_in_the_documented_spelling() {
+fn config_setting_names_are_shown_as_the_manual_spells_them() {
     for (stored, shown) in [
         ("authority.a.b", "ca.a.b"),
         ("tunnel.spread_by", "tunnel.affinity"),

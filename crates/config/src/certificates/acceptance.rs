@@ -150,7 +150,8 @@ impl Check<'_, '_> {
         }
     }
 
-    /// Checks what the built-in clients of Windows, Apple and Android require.
+    /// Checks the gateway's certificates against what the built-in clients of Windows, Apple and
+    /// Android require.
     fn devices(&self, connection: &Connection, offset: usize, has_names: bool) {
         let warn = |what: &str, remedy: &str| {
             self.problems.warn(offset, format!("connection {:?}: {what}", connection.name), remedy);

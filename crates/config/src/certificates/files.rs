@@ -41,7 +41,7 @@ pub(super) const CRL: Item =
 const PASSPHRASE: &str = "passphrase";
 const PASSPHRASE_FILE: &str = "passphrase_file";
 
-/// An item as plain PEM, and where it came from.
+/// A certificate, key or CRL as plain PEM, and where it came from.
 pub(super) struct Content {
     pub(super) pem: Zeroizing<String>,
     pub(super) offset: usize,
@@ -55,7 +55,8 @@ impl Item {
         read_bounded(path, self.max_bytes).map(|bytes| to_utf8(&bytes).0)
     }
 
-    /// Reads the item from its section, and reports what is wrong with it.
+    /// Reads a certificate, key or CRL from its configuration section, and reports what is wrong
+    /// with it.
     pub(super) fn read(
         self,
         s: &Section<'_, '_>,
@@ -162,8 +163,8 @@ pub(crate) fn embed_files(entry: &mut Table, folder: &Path) -> Result<(), String
     Ok(())
 }
 
-/// Returns the fix for a file that [`plain_pem`] cannot convert, with a command that can be pasted
-/// into a shell.
+/// Returns the fix for a certificate or key file that [`plain_pem`] cannot convert, with a command
+/// that can be pasted into a shell.
 pub fn conversion_remedy(error: PkiError, path: &Path) -> String {
     let file = format!("'{}'", path.to_string_lossy().replace('\'', "'\\''"));
     match error {

@@ -30,7 +30,7 @@ fn example() -> String {
         .replace("local_id = \"198.51.100.100\"", OUR_NAMES)
 }
 
-/// Creates a directory with the files that the example names.
+/// Creates a directory with the certificate and key files that the example configuration names.
 fn folder() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     for (name, text) in
@@ -203,7 +203,7 @@ fn all_eap_tls_connections_must_trust_the_same_cas() {
     assert!(said.contains("but no certificate is configured"), "{said}");
 }
 
-/// Returns the warnings and faults of a file that a member starts with.
+/// Returns the warnings and faults of a configuration file that a member starts with.
 fn findings(text: &str, folder: &Path) -> String {
     let config = Config::parse(text, folder).unwrap();
     config.warnings.iter().map(|it| format!("{it}\n")).collect()
@@ -241,7 +241,7 @@ fn a_pkcs12_bundle_is_replicated_as_plain_pem_without_its_passphrase() {
 }
 
 #[test]
-fn a_crl_of_no_configured_ca_fails_the_check_but_not_the_start() {
+fn crl_without_a_configured_ca_fails_config_check_but_the_daemon_still_starts() {
     let folder = folder();
     let mut ca = CertificateParams::default();
     ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -273,7 +273,7 @@ fn a_crl_of_no_configured_ca_fails_the_check_but_not_the_start() {
 }
 
 #[test]
-fn certificates_that_clients_will_reject_are_reported() {
+fn config_check_reports_gateway_certificates_that_vpn_clients_will_reject() {
     use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
     let folder = folder();
     let made = |name: &str, purposes: &[ExtendedKeyUsagePurpose]| {

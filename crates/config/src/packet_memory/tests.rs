@@ -4,7 +4,7 @@ use std::fs;
 const NICS: [&str; 2] = ["0000:41:00.0", "0000:c1:00.0"];
 const VIRTUAL: [&str; 2] = ["net_null0", "net_null1"];
 
-/// Returns the options of a file that has PCI NICs and no `[dpdk]` section.
+/// Returns the DPDK options of a configuration file that has PCI NICs and no `[dpdk]` section.
 fn automatic() -> Dpdk {
     Dpdk { memory_mb: None, rx_descriptors: None, tx_descriptors: None, ..Default::default() }
 }
@@ -14,7 +14,8 @@ fn demand<'a>(devices: [&str; 2], workers: u16, dpdk: &'a Dpdk) -> Demand<'a> {
     Demand::new([&outside, &inside], None, dpdk).unwrap()
 }
 
-/// Returns the allocation and the layout on a machine with one node.
+/// Returns the packet memory allocation and its division into pools on a machine with one NUMA
+/// node.
 fn with_free(demand: &Demand<'_>, free_mb: u32) -> (Allocation, Layout) {
     let allocation = demand.allocate(Path::new("/nowhere"), |_| free_mb);
     let layout = demand.layout(&allocation);
@@ -27,7 +28,8 @@ fn put(root: &Path, file: &str, text: &str) {
     fs::write(file, text).unwrap();
 }
 
-/// Returns a machine with CPUs 0 to 3 on node 0, CPUs 4 to 7 on node 1, and the NICs on `nodes`.
+/// Returns a fake sysfs tree with CPUs 0 to 3 on NUMA node 0, CPUs 4 to 7 on node 1, and the NICs
+/// on `nodes`.
 fn two_nodes(nodes: [u16; 2]) -> tempfile::TempDir {
     let machine = tempfile::tempdir().unwrap();
     for (node, cpus) in [(0, "0-3\n"), (1, "4-7\n")] {
@@ -46,7 +48,7 @@ fn allocate(demand: &Demand<'_>, root: &Path, free_mb: [u32; 2]) -> Allocation {
 }
 
 #[test]
-fn automatic_memory_provides_full_rings_and_the_wanted_holding_buffers() {
+fn automatic_dpdk_memory_provides_full_nic_rings_and_buffers_for_waiting_packets() {
     let dpdk = automatic();
     for workers in [1, 2, 8, 32] {
         for mtu in [None, Some(9_000)] {
@@ -75,7 +77,7 @@ fn buffers_for_waiting_packets_scale_with_packet_rate_and_commit_time() {
 }
 
 #[test]
-fn hugepages_reserved_for_the_earlier_default_still_suffice() {
+fn hugepages_reserved_for_the_earlier_default_packet_memory_still_suffice() {
     for dpdk in [automatic(), Dpdk { memory_mb: Some(64), ..automatic() }] {
         for (workers, rings, held_min) in
             [(1, [2_048, 1_024], 7_809), (2, [512, 512], 1_665), (4, [512, 512], 1_024)]
@@ -103,7 +105,7 @@ fn explicit_packet_memory_sizes_are_kept_or_rejected_if_too_small() {
 }
 
 #[test]
-fn a_small_machine_gives_an_eighth_of_its_ram_unless_a_rate_is_set() {
+fn packet_memory_is_an_eighth_of_a_small_machines_ram_unless_a_packet_rate_is_set() {
     let machine = tempfile::tempdir().unwrap();
     let wanted = |ram_mb: u32, dpdk: &Dpdk| {
         put(machine.path(), "proc/meminfo", &format!("MemTotal:   {} kB\n", ram_mb << 10));
@@ -114,7 +116,7 @@ fn a_small_machine_gives_an_eighth_of_its_ram_unless_a_rate_is_set() {
 }
 
 #[test]
-fn memory_that_the_queues_do_not_need_becomes_holding_buffers() {
+fn dpdk_memory_that_nic_queues_do_not_need_becomes_buffers_for_waiting_packets() {
     let held = |memory_mb, free_mb, devices| {
         let dpdk = Dpdk { memory_mb: Some(memory_mb), ..Default::default() };
         with_free(&demand(devices, 1, &dpdk), free_mb).1.held
@@ -134,7 +136,7 @@ fn extra_mbufs_taken_by_a_driver_reduce_the_buffers_for_waiting_packets() {
 }
 
 #[test]
-fn the_default_memory_suffices_for_af_xdp_and_for_jumbo_frames() {
+fn the_default_packet_memory_suffices_for_af_xdp_and_for_jumbo_frames() {
     let dpdk = Dpdk::default();
     let xdp = demand(["net_af_xdp0,iface=a", "net_af_xdp1,iface=b"], 1, &dpdk);
     xdp.check().unwrap();
@@ -151,7 +153,7 @@ fn the_default_memory_suffices_for_af_xdp_and_for_jumbo_frames() {
 }
 
 #[test]
-fn a_virtual_port_beside_a_nic_keeps_small_rings() {
+fn virtual_dpdk_port_beside_a_pci_nic_keeps_small_descriptor_rings() {
     let dpdk = automatic();
     let demand = demand([NICS[0], VIRTUAL[0]], 1, &dpdk);
     let rings: Vec<_> = demand.devices.iter().map(|device| demand.rings_of(device, 0)).collect();
@@ -159,7 +161,7 @@ fn a_virtual_port_beside_a_nic_keeps_small_rings() {
 }
 
 #[test]
-fn memory_is_taken_on_the_numa_node_of_the_nics() {
+fn packet_memory_is_taken_on_the_numa_node_of_the_nics() {
     let (machine, dpdk) = (two_nodes([1, 1]), automatic());
     let (root, one) = (machine.path(), demand(NICS, 1, &dpdk));
     let ideal_mb = one.ideal_mb();
@@ -172,7 +174,7 @@ fn memory_is_taken_on_the_numa_node_of_the_nics() {
 }
 
 #[test]
-fn with_nics_on_two_nodes_the_pools_are_where_the_workers_are() {
+fn with_nics_on_two_numa_nodes_the_mbuf_pools_are_on_the_workers_node() {
     let machine = two_nodes([0, 1]);
     for (cpus, [home, other]) in [(vec![], [0, 1]), (vec![5], [1, 0])] {
         let dpdk = Dpdk { cpus, memory_mb: Some(256), ..automatic() };

@@ -10,8 +10,8 @@ use std::fs;
 use std::path::Path;
 use toml::{Table, Value};
 
-/// A member's file with only the required options of each section. [`Chapter::parse_with`] adds the
-/// certificates.
+/// A member's configuration file with only the required options of each section.
+/// [`Chapter::parse_with`] adds the certificates.
 const DAEMON: &str = r#"
 member = { id = 1, data_dir = "data" }
 cluster = { ca = "ca", certificate = "pem", key = "key", member = [{ id = 1, address = "10.99.0.1:7000" }] }
@@ -36,7 +36,7 @@ outside_prefix = "198.51.100.0/24"
 inside_prefix = "192.0.2.0/24"
 "#;
 
-/// An agent's file with only the required options of each section.
+/// A backend agent's configuration file with only the required options of each section.
 const AGENT: &str = r#"
 target = { name = "a" }
 cluster = { ca = "ca", certificate = "pem", key = "key", member = [{ id = 1, address = "10.99.0.1:7001" }] }
@@ -99,7 +99,8 @@ impl Chapter {
         problems.iter().find_map(|it| it.what.strip_prefix(&prefix).map(str::to_owned))
     }
 
-    /// Returns what is wrong with an option in an example. The files that it names need not exist.
+    /// Returns what is wrong with a configuration option in an example in the manual. The files
+    /// that it names need not exist.
     fn mistake(&self, name: &str, value: &Value) -> Option<String> {
         let row = self.rows.iter().find(|row| row.name == name);
         let released = Alias::find(self.path(), name).map_or(&[][..], |alias| alias.values);
@@ -137,7 +138,7 @@ fn the_reference_page_of_options_is_current() {
 }
 
 #[test]
-fn the_reference_has_exactly_the_sections_and_options_of_the_parser() {
+fn the_option_reference_has_exactly_the_sections_and_options_of_the_config_parser() {
     for program in Program::ALL {
         let chapters = program.chapters();
         let paths = || chapters.iter().map(Chapter::path);
@@ -168,7 +169,7 @@ fn defaults_in_the_option_reference_match_the_parser() {
 }
 
 #[test]
-fn stated_types_and_keywords_are_those_that_the_parser_asks_for() {
+fn types_and_keywords_in_the_option_reference_match_the_config_parser() {
     for_each_option(|chapter, row| {
         let refusal = chapter.refusal(row.name, 0.5.into());
         let refusal = refusal.unwrap_or_else(|| panic!("{row:?} accepts a fraction"));
@@ -245,7 +246,8 @@ fn toml_blocks(page: &str) -> Vec<(usize, String)> {
     blocks
 }
 
-/// Returns the mistakes in the sections at `path`, and in the sections within them.
+/// Returns the mistakes in an example's configuration sections at `path`, and in the sections
+/// within them.
 fn section_mistakes(chapters: &[Chapter], path: &str, sections: &Value) -> Vec<String> {
     let find = |path: &str| chapters.iter().find(|chapter| chapter.path() == path);
     let Some(chapter) = find(path) else {
@@ -266,8 +268,8 @@ fn section_mistakes(chapters: &[Chapter], path: &str, sections: &Value) -> Vec<S
     mistakes
 }
 
-/// Returns the mistakes in an example, which may be a fragment. An option before the first header
-/// may be of any section.
+/// Returns the mistakes in a configuration example from the manual, which may be a fragment. An
+/// option before the first header may be of any section.
 fn example_mistakes(text: &str) -> Vec<String> {
     let is_agent = text.starts_with("# holdfast-target");
     let chapters = if is_agent { Program::Agent } else { Program::Daemon }.chapters();
@@ -303,7 +305,7 @@ fn examples_in_the_manual_have_valid_options_in_the_documented_spelling() {
 }
 
 #[test]
-fn the_check_of_examples_accepts_fragments_and_finds_each_kind_of_mistake() {
+fn checker_of_config_examples_in_the_manual_accepts_fragments_and_finds_each_kind_of_mistake() {
     let agent = concat!("# holdfast-target\n", include_str!("../target-example.toml"));
     for text in
         [include_str!("../example.toml"), agent, "clamp_mss = false", "[[ca]]\ncrl_file = 'a'"]

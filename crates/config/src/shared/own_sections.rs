@@ -16,19 +16,20 @@ use std::path::Path;
 use toml::{Table, Value};
 use zeroize::Zeroizing;
 
-/// The file in the data directory that has the own sections of the last valid configuration file.
+/// The file in the data directory that has the member-local sections of the last valid
+/// configuration file.
 const COPY: &str = "configuration-own";
 
-/// The number of lines of the own sections that are searched for `data_dir`: several times as many
-/// as the example file has.
+/// The number of lines of the member-local configuration sections that are searched for `data_dir`:
+/// several times as many as the example file has.
 const DATA_DIR_LINES_MAX: usize = 1_000;
 
 /// The number of bytes of a damaged configuration file that are searched for `data_dir`. It is
 /// limited because the beginning is parsed again for each line.
 const DATA_DIR_BYTES_MAX: usize = 32 * 1_024;
 
-/// A placeholder for `[addresses]`, the only shared section that is needed to parse the own
-/// sections.
+/// A placeholder for `[addresses]`, the only cluster-wide configuration section that is needed to
+/// parse the member-local sections.
 const PLACEHOLDER_ADDRESSES: &str = "[addresses]\ncommon = \"198.51.100.1\"\ninside = \"192.0.2.1\"\n\
                              outside_prefix = \"198.51.100.0/24\"\ninside_prefix = \"192.0.2.0/24\"\n";
 
@@ -121,7 +122,8 @@ fn completed(lines: &[u8], folder: &Path) -> Option<Table> {
     table(&kept.filter(|kept| kept.starts_with(lines))?)
 }
 
-/// Gives `[cluster]` the members that `later` lists. Members that both list keep their entries.
+/// Replaces the member list in the `[cluster]` configuration section with that of `later`. Members
+/// that both list keep their entries.
 fn follow_members(cluster: &mut Table, later: &Table) {
     let members =
         |it: &Table| it.get("member").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -138,7 +140,8 @@ fn follow_members(cluster: &mut Table, later: &Table) {
     cluster.extend(later.get("join").map(|join| ("join".to_owned(), join.clone())));
 }
 
-/// Returns the lines of a file that is not valid TOML without those of its shared sections.
+/// Returns the lines of a configuration file that is not valid TOML, except those in its
+/// cluster-wide sections.
 fn own_lines(file: &[u8]) -> Zeroizing<Vec<u8>> {
     // After a power failure the unwritten end of a file can read as zeroes.
     let written = file.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);

@@ -10,7 +10,8 @@ use toml::de::DeTable;
 use toml::{Table, Value};
 use zeroize::{Zeroize, Zeroizing};
 
-/// The spelling that a conversion produces.
+/// The set of option names that a configuration is converted to: the original ones or those that
+/// the manual uses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Spelling {
     Released,
@@ -49,8 +50,8 @@ fn conflict(alias: &Alias) -> String {
     format!("{what}; {remedy}")
 }
 
-/// Returns the text of a setting in another spelling, or `None` if it stays as it is. A text that
-/// is not TOML stays, and the parser reports it.
+/// Returns the text of a configuration setting with the other spelling of its option names, or
+/// `None` if it stays as it is. A text that is not TOML stays, and the parser reports it.
 pub(super) fn respelled(
     section: &str,
     text: &str,
@@ -69,8 +70,8 @@ pub(super) fn respelled(
     is_changed.map(|_| None)
 }
 
-/// Removes the entries of a list from a file, under either name of the list. They keep the order
-/// that they have in `text`.
+/// Removes the entries of a list from a configuration file, under either name of the list. They
+/// keep the order that they have in `text`.
 pub(super) fn take_entries(file: &mut Table, list: &str, text: &str) -> Vec<Value> {
     let mut lists: Vec<(&str, Vec<Value>)> = Vec::new();
     for name in aliases::spellings("", list) {

@@ -18,7 +18,7 @@ use x509_parser::extensions::GeneralName;
 /// The maximum total number of attempts to match a private key with a certificate.
 const KEY_TRIALS_MAX: usize = 1_024;
 
-/// The directories in which a program looks for certificates, keys and CRLs.
+/// The directories in which strongSwan or libreswan looks for certificates, keys and CRLs.
 pub(super) struct Folders {
     /// The directories with end-entity certificates.
     pub(super) hosts: Vec<PathBuf>,
@@ -28,7 +28,7 @@ pub(super) struct Folders {
 }
 
 impl Folders {
-    /// Returns the standard directories next to a `swanctl.conf`.
+    /// Returns the standard certificate and key directories next to a `swanctl.conf`.
     pub(super) fn of_swanctl(folder: &Path) -> Self {
         let all = |names: &[&str]| names.iter().map(|name| folder.join(name)).collect();
         Self {
@@ -39,7 +39,7 @@ impl Folders {
         }
     }
 
-    /// Returns the standard directories next to an `ipsec.conf`.
+    /// Returns the standard certificate and key directories next to an `ipsec.conf`.
     pub(super) fn of_ipsec(folder: &Path) -> Self {
         let one = |name: &str| vec![folder.join("ipsec.d").join(name)];
         Self {
@@ -51,7 +51,7 @@ impl Folders {
     }
 }
 
-/// The names in a certificate.
+/// The identities in a certificate that the importer found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CertificateNames {
     pub(super) subject: DistinguishedName,
@@ -69,7 +69,7 @@ pub(super) struct GatewayCertificate {
     pub(super) facts: CertificateNames,
 }
 
-/// A trusted CA.
+/// A CA that the imported configuration trusts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Authority {
     pub(super) name: String,
@@ -78,7 +78,7 @@ pub(super) struct Authority {
     pub(super) facts: CertificateNames,
 }
 
-/// The certificates, keys and CRLs that were found.
+/// The certificates, keys and CRLs that the importer found.
 #[derive(Default)]
 pub(super) struct Certificates {
     hosts: Vec<PathBuf>,
@@ -86,16 +86,17 @@ pub(super) struct Certificates {
     pub(super) authorities: Vec<Authority>,
     /// CRLs that cannot be read or belong to none of the CAs.
     pub(super) unused_crls: Vec<PathBuf>,
-    /// The gateway certificates that connections use.
+    /// The gateway certificates that imported connections use.
     pub(super) own: Vec<GatewayCertificate>,
-    /// Results by certificate file, so that each file is examined once.
+    /// The identities in each certificate file, so that each file is examined once.
     facts: BTreeMap<PathBuf, Option<CertificateNames>>,
     key_of: BTreeMap<PathBuf, Result<PathBuf, String>>,
     key_trials: usize,
 }
 
 impl Certificates {
-    /// Scans the directories, and loads the CA certificates that the configuration names.
+    /// Scans the certificate directories, and loads the CA certificates that the imported
+    /// configuration names.
     pub(super) fn find(
         folders: &Folders,
         named: &[String],
@@ -170,12 +171,12 @@ impl Certificates {
         }
     }
 
-    /// Returns whether the private key of a certificate is in the files.
+    /// Returns whether the private key of a certificate is among the imported files.
     pub(super) fn has_key(&mut self, name: &str, files: &mut Files) -> bool {
         self.place_of(name).is_some_and(|path| self.key_of(&path, files).is_ok())
     }
 
-    /// Returns the names in the certificate that a connection names.
+    /// Returns the names in the certificate that an imported connection names.
     pub(super) fn facts(&mut self, name: &str, files: &mut Files) -> Option<CertificateNames> {
         let path = self.place_of(name)?;
         self.facts_at(&path, files).cloned()
@@ -188,8 +189,8 @@ impl Certificates {
             .as_ref()
     }
 
-    /// Returns the certificate for a connection, which names files or leaves the choice to
-    /// `identity`.
+    /// Returns the gateway's certificate for an imported connection, which names files or leaves
+    /// the choice to `identity`.
     pub(super) fn choose(
         &mut self,
         named: &[String],

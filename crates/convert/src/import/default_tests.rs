@@ -3,7 +3,8 @@
 use super::option_tests::{PEOPLE, SITE, conf, expect, gateway_files, ipsec, swanctl, try_import};
 use super::*;
 
-/// The ends of a site-to-site connection, which leave no doubt about the sides.
+/// The `left` and `right` options of a site-to-site connection in an `ipsec.conf`, which leave no
+/// doubt about which end is the gateway.
 const ENDS: &str = "left=%defaultroute; right=203.0.113.9";
 
 fn site(lines: &str) -> Import {
@@ -39,7 +40,7 @@ fn import_states_differing_defaults_once_and_only_where_they_apply() {
 }
 
 #[test]
-fn the_loss_of_sha1_for_esp_is_reported_where_peers_are_likely_to_need_it() {
+fn import_reports_the_loss_of_sha1_for_esp_where_peers_are_likely_to_need_it() {
     let weak = "proposals = aes256-sha256-modp1024";
     for (import, is_reported) in [
         (swanctl_site(weak, ""), true),
@@ -86,7 +87,7 @@ fn import_reports_a_restart_action_unless_the_start_option_covers_it() {
 }
 
 #[test]
-fn the_dialect_is_guessed_from_typical_options_and_the_summary_says_so() {
+fn import_guesses_strongswan_or_libreswan_from_typical_options_and_says_so() {
     let base = format!("conn a; authby=secret; auto=add; rightsubnet=10.2.0.0/16; {ENDS}");
     for (lines, expected, is_guess) in [
         ("type=tunnel", Dialect::StrongSwan, true),
@@ -109,7 +110,7 @@ fn the_dialect_is_guessed_from_typical_options_and_the_summary_says_so() {
 }
 
 #[test]
-fn options_that_affect_peers_are_translated_or_reported() {
+fn import_translates_or_reports_options_that_affect_peers() {
     for (lines, expected) in [
         ("dpdaction=none; dpddelay=10", &["dpd_interval_s = 0"][..]),
         ("rightdns=10.1.0.53", &["# DNS server 10.1.0.53: left out"]),
@@ -128,7 +129,7 @@ fn options_that_affect_peers_are_translated_or_reported() {
 }
 
 #[test]
-fn attributes_and_scripts_of_strongswan_conf_are_reported() {
+fn import_reports_attributes_and_scripts_in_strongswan_conf() {
     let daemon = "charon { tls { version_min = 1.0 }\n\
         start-scripts { all = swanctl --load-all\n up = swanctl --load-all && swanctl --initiate --child a\n }\n\
         plugins { attr { load = yes\n dns = 10.1.0.53\n 25 = example.org\n } } }";
@@ -147,7 +148,7 @@ fn attributes_and_scripts_of_strongswan_conf_are_reported() {
 }
 
 #[test]
-fn a_dns_server_within_the_pool_is_reserved() {
+fn import_reserves_the_address_of_a_dns_server_within_the_pool() {
     for (dns, expected) in [
         ("10.9.0.99", "reserved = [\"10.9.0.99\"]"),
         ("10.1.0.53", "!reserved"),
@@ -158,7 +159,7 @@ fn a_dns_server_within_the_pool_is_reserved() {
 }
 
 #[test]
-fn transport_mode_does_not_ask_for_a_service_address_within_local_ts() {
+fn import_of_transport_mode_does_not_ask_for_a_service_address_within_local_ts() {
     let (tunnel, transport) =
         ("# [addresses] needs a service", "# [addresses]: if you set service");
     expect(&site("type=transport"), &[transport, &format!("!{tunnel}")]);
@@ -166,7 +167,7 @@ fn transport_mode_does_not_ask_for_a_service_address_within_local_ts() {
 }
 
 #[test]
-fn peers_with_the_same_remote_id_are_told_to_get_their_own_identities() {
+fn import_advises_separate_identities_for_peers_with_the_same_remote_id() {
     let import = site("rightid=@sun; conn b; also=a; right=203.0.113.77");
     let fix = "they also share the remote_id sun, so give each peer its own identity";
     assert_eq!(import.text.matches(fix).count(), 2, "{}", *import.text);
@@ -185,7 +186,7 @@ fn import_reports_that_only_the_first_listed_certificate_is_used() {
 }
 
 #[test]
-fn an_intermediate_ca_that_the_gateway_sent_is_reported() {
+fn import_reports_an_intermediate_ca_that_the_original_gateway_sent() {
     let params = |name: &str, is_ca: bool| {
         let mut params = rcgen::CertificateParams::new(["gateway.example.org".to_owned()]).unwrap();
         params.distinguished_name.push(rcgen::DnType::CommonName, name);

@@ -9,21 +9,22 @@ use zeroize::Zeroizing;
 
 /// The maximum nesting depth of includes, the same as in strongSwan and libreswan.
 pub(super) const DEPTH_MAX: usize = 10;
-/// The maximum number of files, and of `include` statements. One file per connection is common.
+/// The maximum number of files in one import, and of `include` statements. One file per connection
+/// is common.
 pub(super) const FILES_MAX: usize = 8_192;
-/// The maximum size of one file. The largest configurations have a few megabytes.
+/// The maximum size of one imported file. The largest configurations have a few megabytes.
 pub(super) const FILE_BYTES_MAX: u64 = 16 << 20;
-/// The maximum size of all files together. A file that is included twice counts twice.
+/// The maximum size of all imported files together. A file that is included twice counts twice.
 const TOTAL_BYTES_MAX: u64 = 64 << 20;
-/// The maximum number of options and sections in all files: 50 for each connection of the largest
-/// configuration.
+/// The maximum number of options and sections in all imported files: 50 for each connection of the
+/// largest configuration.
 const STATEMENTS_MAX: usize = 200_000;
-/// The maximum length of an option or section name, in bytes.
+/// The maximum length of an option or section name in an imported file, in bytes.
 const NAME_BYTES_MAX: usize = 256;
-/// The maximum total number of directory entries that are examined.
+/// The maximum total number of directory entries that the importer examines.
 const ENTRIES_MAX: usize = 1 << 18;
 
-/// A reader of files that remembers which ones it could not read.
+/// The importer's file reader, which remembers which ones it could not read.
 #[derive(Default)]
 pub(super) struct Files {
     read: usize,
@@ -31,27 +32,28 @@ pub(super) struct Files {
     statements: usize,
     entries: usize,
     bytes: u64,
-    /// The first limit that was exceeded. Nothing is read after that.
+    /// The first size limit that the imported files exceeded. Nothing is read after that.
     exceeded: Option<ImportError>,
     /// The items that were not imported, each with the reason.
     pub(super) left_out: Vec<String>,
 }
 
 impl Files {
-    /// Reads the file that the operator named, which may be a pipe.
+    /// Reads the file that the operator asked to import, which may be a pipe.
     pub(super) fn first(&mut self, path: &Path) -> Result<Zeroizing<String>, ImportError> {
         let text = self.bytes(path).and_then(|bytes| decoded(&bytes));
         self.within_limits()?;
         text.map_err(|source| ImportError::Unreadable { path: path.to_owned(), source })
     }
 
-    /// Returns an error if a limit was exceeded, because the result would then lack an unknown
-    /// part.
+    /// Returns an error if the imported files exceeded a size limit, because the result would then
+    /// lack an unknown part.
     pub(super) fn within_limits(&mut self) -> Result<(), ImportError> {
         self.exceeded.take().map_or(Ok(()), Err)
     }
 
-    /// Counts an option, a section or a secret, and returns the limit that it exceeds.
+    /// Counts an option, a section or a secret in an imported file, and returns the size limit that
+    /// it exceeds.
     pub(super) fn count_statement(&mut self, name: &str) -> Result<(), &'static str> {
         self.statements = self.statements.saturating_add(1);
         match () {
@@ -88,7 +90,7 @@ impl Files {
         if self.exceeded.is_some() { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
     }
 
-    /// Reads a file that the configuration refers to, or records why it cannot be read.
+    /// Reads a file that the imported configuration refers to, or records why it cannot be read.
     fn other<T>(
         &mut self,
         path: &Path,
@@ -268,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn include_patterns_match_like_shell_globs() {
+    fn import_matches_include_patterns_like_shell_globs() {
         for (pattern, name, expected) in [
             ("*.conf", "a.conf", true),
             ("*.conf", "a.conf.old", false),
@@ -287,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn includes_are_sorted_and_skip_hidden_files() {
+    fn import_sorts_included_files_and_skips_hidden_ones() {
         let folder = tempfile::tempdir().unwrap();
         for name in ["b.conf", "a.conf", ".c.conf", "d.txt"] {
             std::fs::write(folder.path().join(name), name).unwrap();

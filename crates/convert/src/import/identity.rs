@@ -5,15 +5,15 @@ use holdfast_crypto::SecretBytes;
 use holdfast_ike::Identity;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The set of peers that an identity string selects.
+/// The set of peers that an IKE identity in a strongSwan or libreswan configuration selects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum IdentityMatch {
     /// Matches every peer, whatever its IKE identity.
     #[default]
     Anybody,
-    /// Exactly one identity.
+    /// Matches exactly one IKE identity.
     Exactly(Identity),
-    /// Every identity that matches a pattern.
+    /// Matches every IKE identity that fits a wildcard pattern.
     Like(String),
     /// An identity that Holdfast's configuration cannot express, with the reason.
     Unusable(&'static str),
@@ -47,12 +47,12 @@ impl IdentityMatch {
         }
     }
 
-    /// Returns the identity if exactly one is selected.
+    /// Returns the IKE identity if the imported identity string matches exactly one.
     pub(super) const fn exactly(&self) -> Option<&Identity> {
         if let Self::Exactly(identity) = self { Some(identity) } else { None }
     }
 
-    /// Returns whether `identity` is selected.
+    /// Returns whether the imported identity string or pattern matches the IKE identity `identity`.
     pub(super) fn admits(&self, identity: &Identity) -> bool {
         match self {
             Self::Anybody => true,
@@ -133,7 +133,7 @@ fn typed(kind: &str, name: &str) -> Option<IdentityMatch> {
     })
 }
 
-/// Parses an identity without a type prefix, and infers the type from its form.
+/// Parses an IKE identity without a type prefix, and infers the type from its form.
 fn untyped(text: &str) -> IdentityMatch {
     if let Ok(address) = text.parse::<IpAddr>() {
         return exactly(Identity::from(address));
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_identity_notation_is_translated_to_holdfast_notation() {
+    fn import_translates_every_ike_identity_notation() {
         for (text, expected) in [
             ("moon.example.org", "moon.example.org"),
             ("@moon.example.org", "moon.example.org"),
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcards_patterns_and_unsupported_identities_are_distinguished() {
+    fn import_distinguishes_wildcard_pattern_and_unsupported_ike_identities() {
         for text in ["", "%any", "*", "0.0.0.0", "::"] {
             assert_eq!(IdentityMatch::of(text), IdentityMatch::Anybody, "{text}");
         }

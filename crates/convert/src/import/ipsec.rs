@@ -28,10 +28,10 @@ const VIRTUAL: &[&str] = &["vhost:", "vnet:", "%no", "%priv", "%all", "%v4:", "%
 /// The number of characters of a public key that a comment shows.
 const KEY_SHOWN: usize = 16;
 
-/// The values of `auto` with which a section is loaded.
+/// The values of `auto` with which strongSwan or libreswan loads a section of `ipsec.conf`.
 const LOADED: &[&str] = &["add", "route", "start", "up", "ondemand", "keep"];
 
-/// Returns whether the program loads a `conn` or `ca` section.
+/// Returns whether strongSwan or libreswan loads a `conn` or `ca` section of `ipsec.conf`.
 pub(super) fn is_loaded(settings: &Settings) -> bool {
     settings.get("auto").is_some_and(|auto| LOADED.contains(&auto.as_str()))
 }
@@ -73,7 +73,7 @@ pub(super) fn setup(
     }
 }
 
-/// Reads the `ca` sections, and returns the files of their certificates.
+/// Reads the `ca` sections of an `ipsec.conf`, and returns the files of their certificates.
 pub(super) fn authorities(
     sections: &[Resolved],
     all: &mut Source,
@@ -92,20 +92,21 @@ pub(super) fn authorities(
     loaded().filter_map(|it| it.settings.get("cacert").cloned()).collect()
 }
 
-/// The context in which the connections of one file are read.
+/// The context in which the importer reads the connections of one `ipsec.conf`.
 pub(super) struct Reader<'a> {
     pub(super) dialect: Dialect,
-    /// The values of `--local`.
+    /// The values of the import option `--local`, which identify the gateway's end of each
+    /// connection.
     pub(super) local: &'a [String],
     pub(super) listen: Option<&'a str>,
     pub(super) resources: &'a mut Resources,
     pub(super) files: &'a mut Files,
-    /// A pseudo-connection that collects the settings and findings for all connections.
+    /// A pseudo-connection that collects the settings and findings for all imported connections.
     pub(super) all: &'a mut Source,
 }
 
 impl Reader<'_> {
-    /// Returns the connections that the program loads.
+    /// Returns the connections of an `ipsec.conf` that strongSwan or libreswan would load.
     pub(super) fn connections(self, sections: &[Resolved]) -> Vec<Source> {
         let Self { dialect, local, listen, resources, files, all } = self;
         let (loaded, others): (Vec<_>, Vec<_>) =
@@ -147,7 +148,7 @@ impl Reader<'_> {
     }
 }
 
-/// One `conn` section with everything that it inherits.
+/// One `conn` section of an `ipsec.conf` with everything that it inherits.
 struct Conn<'a> {
     settings: &'a Settings,
     dialect: Dialect,
@@ -155,7 +156,8 @@ struct Conn<'a> {
 }
 
 impl Conn<'_> {
-    /// Returns the value of an option that the program knows.
+    /// Returns the value of a `conn` option, if the program that the file is for (strongSwan or
+    /// libreswan) knows the option.
     fn get(&self, key: &str) -> Option<&str> {
         let (place, name) = options::of_conn(key);
         self.settings.get(key).map(String::as_str).filter(|_| !self.dialect.lacks(place, name))

@@ -8,16 +8,17 @@ use super::{EXPANDED_BYTES_MAX, ImportError};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The maximum number of sections from which one section inherits, directly or indirectly.
+/// The maximum number of sections from which one `ipsec.conf` section inherits, directly or
+/// indirectly.
 const ALSO_MAX: usize = 64;
 /// The overhead that each inherited option counts against [`EXPANDED_BYTES_MAX`], in addition to
 /// its text.
 const OPTION_BYTES: usize = 64;
 
-/// The options of a section. Their names have `-` where the file may have `_`.
+/// The options of an `ipsec.conf` section. Their names have `-` where the file may have `_`.
 pub(super) type Settings = BTreeMap<String, String>;
 
-/// The keyword with which a section begins.
+/// The keyword with which an `ipsec.conf` section begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Conn,
@@ -25,7 +26,7 @@ pub(super) enum Kind {
     Setup,
 }
 
-/// A section as it is written.
+/// An `ipsec.conf` section as it is written, without inherited options.
 struct RawSection {
     kind: Kind,
     name: String,
@@ -34,24 +35,24 @@ struct RawSection {
     also: Vec<(String, bool)>,
 }
 
-/// A section with everything that it inherits.
+/// An `ipsec.conf` section with all the options that it inherits.
 pub(super) struct Resolved {
     pub(super) name: String,
     pub(super) settings: Settings,
-    /// The sections that it refers to and that could not be followed.
+    /// The sections that this `ipsec.conf` section inherits from but that could not be resolved.
     pub(super) missing: Vec<String>,
 }
 
-/// The sections of a configuration in their order.
+/// The sections of an `ipsec.conf`, in file order.
 #[derive(Default)]
 pub(super) struct Sections {
     all: Vec<RawSection>,
     places: BTreeMap<(Kind, String), usize>,
-    /// The section to which lines are added.
+    /// The index of the `ipsec.conf` section that is being parsed.
     current: Option<usize>,
 }
 
-/// The state of following the `also` lines of one section.
+/// The state of following the `also` lines of one `ipsec.conf` section.
 #[derive(Default)]
 struct Walk {
     seen: Vec<(usize, bool)>,
@@ -60,12 +61,13 @@ struct Walk {
     steps: usize,
 }
 
-/// Reads the next value. A key ID starts with `@#`, in which `#` does not start a comment.
+/// Reads the next value in an `ipsec.conf`. A key ID starts with `@#`, in which `#` does not start
+/// a comment.
 fn value(text: &mut Scanner<'_>) -> Result<String, SyntaxError> {
     text.value("#", "@#")
 }
 
-/// Parses `text`, the content of the file `path`, and the files that it includes.
+/// Parses `text`, the content of the `ipsec.conf` at `path`, and the files that it includes.
 pub(super) fn parse(text: &str, path: &Path, files: &mut Files) -> Result<Sections, ImportError> {
     let mut sections = Sections::default();
     sections.read(text, path, 0, files)?;
@@ -128,8 +130,8 @@ impl Sections {
         self.current = Some(place);
     }
 
-    /// Sets an option, or returns `None` outside of a section. If an option is repeated, the last
-    /// value wins.
+    /// Sets an option of the current `ipsec.conf` section, or returns `None` outside of a section.
+    /// If an option is repeated, the last value wins.
     fn set(&mut self, key: &str, value: &str) -> Option<()> {
         let section = self.all.get_mut(self.current?)?;
         match key.to_ascii_lowercase().replace('_', "-") {
@@ -141,20 +143,20 @@ impl Sections {
         Some(())
     }
 
-    /// Returns every option as it is written.
+    /// Returns every option of the `ipsec.conf` as it is written, without inheritance.
     pub(super) fn lines(&self) -> impl Iterator<Item = (Kind, &str, &str)> {
         self.all.iter().flat_map(|it| {
             it.settings.iter().map(|(key, value)| (it.kind, key.as_str(), value.as_str()))
         })
     }
 
-    /// Returns the number of sections of a kind.
+    /// Returns the number of `ipsec.conf` sections with the given keyword, such as `conn`.
     pub(super) fn count(&self, kind: Kind) -> usize {
         self.all.iter().filter(|it| it.kind == kind).count()
     }
 
-    /// Returns the sections of a kind with what they inherit, or `None` if they expand beyond the
-    /// limit.
+    /// Returns the `ipsec.conf` sections of a kind with the options that they inherit, or `None` if
+    /// they expand beyond the limit.
     pub(super) fn resolved(&self, kind: Kind, dialect: Dialect) -> Option<Vec<Resolved>> {
         let default = self.places.get(&(kind, "%default".to_owned())).copied();
         let mut left = EXPANDED_BYTES_MAX;
@@ -239,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conn_section_inherits_from_default_also_and_alsoflip() {
+    fn imported_conn_section_inherits_from_default_also_and_alsoflip() {
         let text = "version 2\nconfig setup\n\tuniqueids=never\n\nconn %default\n\tauto=add\n\tike=a\n\n\
                     conn one\n\talso=shared\n\talsoflip=other\n\tike = b # comment\n\tesp=\n\
                     conn shared\n  left=192.0.2.1\n  esp=c\n  rightid=@#6162\n  also=one\n\

@@ -17,28 +17,31 @@ pub(super) struct Key {
     pub(super) psk: SecretBytes,
 }
 
-/// The key that the other program uses for a peer.
+/// The pre-shared key that strongSwan or libreswan uses for a peer.
 #[derive(Clone, Copy)]
 pub(super) struct Chosen<'a> {
     pub(super) psk: &'a SecretBytes,
-    /// Whether a different key fits the peer equally well.
+    /// Whether a different pre-shared key matches the peer equally well.
     pub(super) is_ambiguous: bool,
 }
 
-/// The maximum number of keys that are compared from each group of keys that do not name the peer.
+/// The maximum number of pre-shared keys that the importer compares from each group of keys that do
+/// not name the peer.
 const UNNAMED_COMPARED: usize = 8;
 
-/// The explanation for a secret that is missing or cannot be decoded.
+/// The importer's explanation for a secret that is missing or cannot be decoded.
 pub(super) const BROKEN: &str =
     "the secret is missing, or is not valid hexadecimal (after 0x) or base64 (after 0s)";
 
-/// The explanation for a secret that Holdfast has no use for.
+/// The importer's explanation for a secret that Holdfast has no use for.
 pub(super) const OTHER_KIND: &str = "this type of secret cannot be imported";
-/// The maximum number of keys whose owner is a pattern. Each such key is compared with every peer.
+/// The maximum number of imported pre-shared keys whose identity is a wildcard pattern. Each such
+/// key is compared with every peer.
 pub(super) const PATTERNS_MAX: usize = 256;
 
-/// Decodes an unquoted key: hexadecimal after `0x`, base64 after `0s`, and otherwise plain text.
-/// Returns `None` if the key is empty or invalid, as it then is for the other programs too.
+/// Decodes an unquoted pre-shared key: hexadecimal after `0x`, base64 after `0s`, and otherwise
+/// plain text. Returns `None` if the key is empty or invalid, as it then is for the other programs
+/// too.
 pub(super) fn of_word(word: &str) -> Option<SecretBytes> {
     let prefix = word.get(..2).unwrap_or_default();
     let bytes = match prefix {
@@ -53,8 +56,8 @@ pub(super) fn from_hex(digits: &str) -> Option<SecretBytes> {
     of_word(&Zeroizing::new(format!("0x{digits}")))
 }
 
-/// Grades how well a key's owners match an identity: 0 for no match, 1 for a wildcard, 2 for an
-/// exact match.
+/// Grades how well the identities of a pre-shared key match an IKE identity: 0 for no match, 1 for
+/// a wildcard, 2 for an exact match.
 fn match_quality(owners: &[IdentityMatch], identity: Option<&Identity>) -> u8 {
     let one = |owner: &IdentityMatch| match (owner, identity) {
         (IdentityMatch::Anybody, _) => 1,
@@ -65,7 +68,8 @@ fn match_quality(owners: &[IdentityMatch], identity: Option<&Identity>) -> u8 {
     owners.iter().map(one).max().unwrap_or(1)
 }
 
-/// Returns the first few or the last few key indexes.
+/// Returns the first few or the last few indexes of the pre-shared keys, depending on which the
+/// source program prefers.
 fn preferred(places: &[usize], prefers_first: bool) -> &[usize] {
     let (first, last) =
         (places.chunks(UNNAMED_COMPARED).next(), places.rchunks(UNNAMED_COMPARED).next());
@@ -73,24 +77,26 @@ fn preferred(places: &[usize], prefers_first: bool) -> &[usize] {
     part.unwrap_or_default()
 }
 
-/// The keys of a configuration, indexed by their owners.
+/// The pre-shared keys of an imported configuration, indexed by the IKE identities that they belong
+/// to.
 pub(super) struct Keys<'a> {
     keys: &'a [Key],
     /// Whether a key with several owners must fit both ends, as in libreswan. For strongSwan one
     /// end is enough. Of keys that fit equally well, libreswan takes the first and strongSwan the
     /// last.
     is_strict: bool,
-    /// The identities that keys name, in the order of the files.
+    /// The IKE identities that imported pre-shared keys name, in the order of the files.
     named: Vec<&'a Identity>,
     of_owner: HashMap<&'a Identity, Vec<usize>>,
-    /// For each identity, the keys that it shares with every peer.
+    /// For each identity, the pre-shared keys that it shares with every peer.
     shared_by: HashMap<&'a Identity, Vec<usize>>,
-    /// The preferred keys that are for every peer, and all keys with patterns.
+    /// The preferred pre-shared keys that apply to every peer, and all keys with identity patterns.
     general: Vec<usize>,
 }
 
 impl<'a> Keys<'a> {
-    /// Builds the index, or returns `None` if too many keys have patterns.
+    /// Builds the index of pre-shared keys, or returns `None` if too many keys have identity
+    /// patterns.
     pub(super) fn new(keys: &'a [Key], is_strict: bool) -> Option<Self> {
         let has_pattern =
             |key: &Key| key.owners.iter().any(|owner| matches!(owner, IdentityMatch::Like(_)));
@@ -118,8 +124,8 @@ impl<'a> Keys<'a> {
         Some(Self { keys, is_strict, named, of_owner, shared_by, general })
     }
 
-    /// Returns the key that the other programs use between `own` and `peer`. A `peer` of `None`
-    /// means a peer that no key names.
+    /// Returns the pre-shared key that strongSwan or libreswan uses between `own` and `peer`. A
+    /// `peer` of `None` means a peer that no key names.
     fn between(&self, own: Option<&Identity>, peer: Option<&Identity>) -> Option<Chosen<'a>> {
         let of_peer = peer.and_then(|peer| self.of_owner.get(peer));
         let of_own = [&self.of_owner, &self.shared_by].into_iter().filter_map(|it| it.get(own?));
@@ -142,8 +148,8 @@ impl<'a> Keys<'a> {
         Some(Chosen { psk, is_ambiguous })
     }
 
-    /// Returns every peer that can use a connection, with its key: first the peers that keys name,
-    /// then one entry for all others.
+    /// Returns every peer that can use an imported connection, with its pre-shared key: first the
+    /// peers that keys name, then one entry for all others.
     pub(super) fn peers(
         &self,
         own: &IdentityMatch,
@@ -173,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn psks_are_decoded_as_strongswan_and_libreswan_decode_them() {
+    fn import_decodes_psks_as_strongswan_and_libreswan_do() {
         for (word, expected) in [
             ("plain", Some(&b"plain"[..])),
             ("0x00ff:10_a", Some(&[0x00, 0x0f, 0xf1, 0x0a])),
@@ -213,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_psk_that_names_both_ends_is_preferred() {
+    fn import_prefers_the_strongswan_psk_that_names_both_identities() {
         let keys = [
             key(&["moon"], "own"),
             key(&["sun"], "peer"),
@@ -231,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_peers_of_a_wildcard_connection_are_derived_from_the_psk_owners() {
+    fn import_derives_the_peers_of_a_wildcard_connection_from_the_psk_identities() {
         let keys = [
             key(&["moon", "carol@x"], "c"),
             key(&["dave@x"], "d"),

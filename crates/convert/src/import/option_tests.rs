@@ -72,8 +72,8 @@ pub(super) fn swanctl(connections: &str, rest: &str) -> Import {
     try_import(&[("swanctl.conf", &text.replace("; ", "\n"))], &ImportOptions::default()).unwrap()
 }
 
-/// Asserts that the result has a line with each prefix, or has no such line if the prefix starts
-/// with `!`.
+/// Asserts that the imported configuration has a line with each prefix, or has no such line if the
+/// prefix starts with `!`.
 #[track_caller]
 pub(super) fn expect(import: &Import, expected: &[&str]) {
     for line in expected {
@@ -96,7 +96,7 @@ const AS_WRITTEN: &str = "local_ts = [\"10.1.0.0/16\"]";
 const SWAPPED: &str = "local_ts = [\"10.2.0.0/16\"]";
 
 #[test]
-fn the_local_side_is_chosen_as_in_the_source_program_and_a_guess_is_reported() {
+fn import_chooses_left_or_right_as_the_source_program_does_and_reports_a_guess() {
     for (ends, side, is_guess) in [
         ("left=%any; right=203.0.113.9", AS_WRITTEN, true),
         ("right=203.0.113.9", AS_WRITTEN, true),
@@ -150,14 +150,14 @@ fn ipsec_conf_that_fits_strongswan_and_libreswan_equally_is_reported_as_a_guess(
 }
 
 #[test]
-fn a_libreswan_connection_without_a_peer_does_not_become_open_to_everybody() {
+fn import_does_not_open_a_libreswan_connection_without_a_peer_to_everybody() {
     let refused = "REFUSED right is not set, so libreswan does not load this connection";
     expect(&ipsec(&format!("{SITE}; left=%eth0")), &[refused, "![[connection]]"]);
     expect(&ipsec(&format!("{SITE}; left=%eth0; right=%any")), &["!REFUSED ", "[[connection]]"]);
 }
 
 #[test]
-fn source_addresses_at_both_ends_of_a_site_are_a_sign_of_libreswan() {
+fn import_takes_source_addresses_at_both_ends_as_a_sign_of_libreswan() {
     let lines = format!(
         "{SITE}; left=192.0.2.1; right=203.0.113.1; leftsourceip=10.1.0.1; rightsourceip=10.2.0.1"
     );
@@ -176,7 +176,7 @@ fn source_addresses_at_both_ends_of_a_site_are_a_sign_of_libreswan() {
 }
 
 #[test]
-fn of_two_keys_for_one_peer_the_preferred_one_is_taken_and_the_other_is_reported() {
+fn import_takes_the_preferred_of_two_psks_for_one_peer_and_reports_the_other() {
     let text = conf(&format!("{SITE}; left=%defaultroute; right=%any; leftid=@gw; rightid=@sun"));
     for owners in ["@gw @sun", "@sun", "@gw", ""] {
         for (dialect, second, expected) in [
@@ -193,14 +193,14 @@ fn of_two_keys_for_one_peer_the_preferred_one_is_taken_and_the_other_is_reported
 }
 
 #[test]
-fn a_remote_id_that_admits_every_peer_is_never_written() {
+fn import_never_writes_a_remote_id_that_admits_every_peer() {
     for id in ["%any", "*", "@*", "fqdn:*", "email:*", "@%any", "fqdn:%any"] {
         expect(&ipsec(&format!("{PEOPLE}; rightid={id}")), &["!remote_id"]);
     }
 }
 
 #[test]
-fn a_connection_with_a_pool_waits_for_its_peer() {
+fn imported_connection_with_an_address_pool_waits_for_its_peer_to_initiate() {
     expect(
         &ipsec(&format!("{PEOPLE}; left=%defaultroute; right=203.0.113.9; auto=start")),
         &["pool = ", "!start", "# the peer has to initiate, because it gets its address"],
@@ -234,7 +234,7 @@ fn import_reports_the_lost_limit_of_one_device_per_identity_for_pool_connections
 }
 
 #[test]
-fn a_gateway_that_used_only_eap_tls_gets_a_remark() {
+fn import_adds_a_remark_for_a_gateway_that_used_only_eap_tls() {
     let remark = "# the previous gateway authenticated itself with EAP-TLS only; if any Holdfast";
     expect(&ipsec(&format!("{PEOPLE}; leftauth=eap-tls; rightauth=eap-tls")), &[remark]);
     expect(&ipsec(&format!("{PEOPLE}; rightauth=eap-tls")), &[&format!("!{remark}")]);
@@ -261,7 +261,7 @@ fn import_options_select_the_local_side_and_strongswan_or_libreswan_syntax() {
 }
 
 #[test]
-fn restrictions_in_an_ipsec_conf_are_translated_or_marked() {
+fn import_translates_or_flags_access_restrictions_in_ipsec_conf() {
     let eap = "rightauth=eap-mschapv2; eap_identity=%identity";
     for (lines, expected) in [
         (String::new(), &["auth = \"certificate\"", "!WIDER ", "!remote_id"][..]),
@@ -316,7 +316,7 @@ fn restrictions_in_an_ipsec_conf_are_translated_or_marked() {
 }
 
 #[test]
-fn libreswan_defaults_and_keywords_keep_their_meaning() {
+fn import_keeps_the_meaning_of_libreswan_defaults_and_keywords() {
     let base = "conn a; ikev2=insist; left=%defaultroute; leftcert=gateway.pem; leftid=%fromcert; \
                 leftsubnet=10.1.0.0/16; right=%any; rightid=%fromcert; rightaddresspool=10.9.0.10-10.9.0.99; auto=add";
     for (lines, expected) in [
@@ -350,7 +350,7 @@ fn libreswan_defaults_and_keywords_keep_their_meaning() {
 }
 
 #[test]
-fn restrictions_in_a_swanctl_conf_are_translated_or_marked() {
+fn import_translates_or_flags_access_restrictions_in_swanctl_conf() {
     for (remote, rest, expected) in [
         ("", "", &["auth = \"certificate\"", "!WIDER "][..]),
         ("certs = client.pem", "", &["remote_id = \"O=Example, CN=client\"", "WIDER pinned"]),
@@ -388,7 +388,7 @@ fn restrictions_in_a_swanctl_conf_are_translated_or_marked() {
 }
 
 #[test]
-fn strongswan_conf_supplies_dns_servers_and_its_restrictions_are_marked() {
+fn import_takes_dns_servers_from_strongswan_conf_and_flags_its_restrictions() {
     let text = conf(&format!("{PEOPLE}; rightauth=eap-radius"));
     for (charon, expected) in [
         (
@@ -423,7 +423,7 @@ fn import_reports_a_crl_that_belongs_to_no_ca() {
 }
 
 #[test]
-fn connections_are_joined_only_if_they_served_the_same_peers() {
+fn import_merges_connections_only_if_they_served_the_same_peers() {
     let site = |name: &str, address: &str, local: &str, remote: &str| {
         format!(
             "{name} {{ remote_addrs = {address}; local {{ auth = psk }}; remote {{ auth = psk }}; \
@@ -461,7 +461,7 @@ fn connections_are_joined_only_if_they_served_the_same_peers() {
 }
 
 #[test]
-fn a_section_that_config_check_refuses_becomes_a_comment() {
+fn import_comments_out_a_section_that_config_check_refuses() {
     let addresses: Vec<String> = (1..=17).map(|host| format!("203.0.113.{host}")).collect();
     let lines =
         format!("{SITE}; rightid=@a; conn b; also=a; rightid=@b; right={}", addresses.join(","));
@@ -482,7 +482,7 @@ fn a_section_that_config_check_refuses_becomes_a_comment() {
 }
 
 #[test]
-fn every_option_is_listed_once_and_each_that_matters_is_reported() {
+fn importer_lists_every_known_option_once_and_reports_each_that_matters() {
     let mut seen = std::collections::HashSet::new();
     for (place, name, is_quiet) in options::test_support::all() {
         assert!(seen.insert((place, name)), "{name} is listed twice");
@@ -499,7 +499,7 @@ fn every_option_is_listed_once_and_each_that_matters_is_reported() {
 }
 
 #[test]
-fn input_above_a_limit_is_refused_with_the_limit() {
+fn import_refuses_oversized_input_and_names_the_limit() {
     let error = |files: &[(&str, &str)]| {
         try_import(files, &ImportOptions::default()).unwrap_err().to_string()
     };
@@ -532,7 +532,7 @@ fn input_above_a_limit_is_refused_with_the_limit() {
 }
 
 #[test]
-fn sql_databases_are_reported_without_their_passwords() {
+fn import_reports_strongswan_sql_databases_without_their_passwords() {
     let text = conf(SITE);
     for plugin in ["sql", "attr-sql"] {
         let daemon = |value: &str| {
@@ -553,7 +553,7 @@ fn sql_databases_are_reported_without_their_passwords() {
 }
 
 #[test]
-fn a_wildcard_name_of_the_certificate_is_never_suggested_as_local_id() {
+fn import_never_suggests_a_wildcard_certificate_name_as_local_id() {
     let key = rcgen::KeyPair::generate().unwrap();
     let names = ["*.example.org", "vpn.example.org"].map(str::to_owned);
     let certificate = rcgen::CertificateParams::new(names).unwrap().self_signed(&key).unwrap();
@@ -575,7 +575,7 @@ fn a_wildcard_name_of_the_certificate_is_never_suggested_as_local_id() {
 }
 
 #[test]
-fn a_missing_libreswan_certificate_is_reported_with_its_export_command() {
+fn import_reports_a_missing_libreswan_certificate_with_its_export_command() {
     let text = conf(&format!("{PEOPLE}; left=%defaultroute; right=%any; leftcert=\"Ann's VPN\""));
     let command = "`pk12util -o gateway.p12 -n 'Ann'\\''s VPN' -d sql:/var/lib/ipsec/nss`";
     for dialect in [Dialect::Libreswan, Dialect::StrongSwan] {
@@ -588,7 +588,7 @@ fn a_missing_libreswan_certificate_is_reported_with_its_export_command() {
 }
 
 #[test]
-fn a_private_key_is_found_in_der_and_in_pkcs12() {
+fn import_finds_a_private_key_in_der_and_in_pkcs12() {
     let key = openssl::pkey::PKey::private_key_from_pem(GATEWAY.as_bytes()).unwrap();
     let bundle = |passphrase: &str| {
         let mut builder = openssl::pkcs12::Pkcs12::builder();
@@ -612,7 +612,7 @@ fn a_private_key_is_found_in_der_and_in_pkcs12() {
 }
 
 #[test]
-fn a_section_with_a_refused_pool_names_a_pool_and_no_remote_ts() {
+fn imported_connection_with_a_refused_pool_names_a_pool_and_no_remote_ts() {
     for list in ["%dhcp", "10.9.0.0/24, %radius"] {
         let import = ipsec(&format!(
             "conn a; keyexchange=ikev2; authby=secret; leftsubnet=10.1.0.0/16; right=%any; \
@@ -626,7 +626,7 @@ fn a_section_with_a_refused_pool_names_a_pool_and_no_remote_ts() {
 }
 
 #[test]
-fn a_passphrase_is_reported_for_a_certificate_that_is_chosen_by_identity() {
+fn import_reports_a_passphrase_for_a_certificate_that_is_chosen_by_identity() {
     let text = "connections { a { local { id = gateway.example.org\n }\n remote { }\n \
                 children { a { } } } }";
     let key = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
@@ -638,7 +638,7 @@ fn a_passphrase_is_reported_for_a_certificate_that_is_chosen_by_identity() {
 }
 
 #[test]
-fn libreswan_accepts_any_identity_for_fromcert_with_a_pre_shared_key() {
+fn import_treats_libreswan_fromcert_with_a_psk_as_any_identity() {
     let read = |id: &str, dialect| {
         let text = conf(&format!("{SITE}; left=%defaultroute; right=%any; {id}=%fromcert"));
         let choices = ImportOptions { dialect: Some(dialect), ..ImportOptions::default() };
@@ -653,7 +653,7 @@ fn libreswan_accepts_any_identity_for_fromcert_with_a_pre_shared_key() {
 }
 
 #[test]
-fn a_repeated_user_is_named_and_the_other_users_of_the_entry_are_imported() {
+fn import_reports_a_duplicate_user_and_keeps_the_other_users_of_the_secret() {
     let text = conf(&format!("{PEOPLE}; rightauth=eap-mschapv2"));
     let secrets = "username phone1 : EAP one\nusername phone2 : EAP two\n";
     let files = [("ipsec.conf", &*text), ("ipsec.secrets", secrets)];
@@ -672,7 +672,7 @@ fn two_sites(a: &str, b: &str) -> Import {
 }
 
 #[test]
-fn a_second_tunnel_to_the_same_network_gets_a_remark_about_metric() {
+fn import_suggests_a_metric_for_a_second_tunnel_to_the_same_network() {
     let remark =
         "# the connection a has the same remote_ts; if this tunnel is its backup, set metric = 1";
     let to = |network: &str| format!("leftsubnet=10.1.0.0/16; rightsubnet={network}");
@@ -685,7 +685,7 @@ fn a_second_tunnel_to_the_same_network_gets_a_remark_about_metric() {
 }
 
 #[test]
-fn traffic_between_peers_is_reported_where_local_ts_names_their_addresses() {
+fn import_reports_traffic_between_peers_where_local_ts_names_their_addresses() {
     let hub = |local: &str| {
         two_sites(
             &format!("leftsubnet={local}; rightsubnet=10.2.0.0/16"),

@@ -11,10 +11,11 @@ use When::{Is, Off, On};
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-/// The number of characters of a value that a comment repeats.
+/// The number of characters of an option's value that a comment in the imported configuration
+/// repeats.
 const VALUE_SHOWN: usize = 120;
 
-/// The kind of section in which an option appears.
+/// The kind of section in which a strongSwan or libreswan option appears.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Place {
     /// An option in a `conn` section of `ipsec.conf`.
@@ -39,7 +40,7 @@ pub(super) enum Place {
     Daemon,
 }
 
-/// The programs that know an option.
+/// Whether strongSwan, libreswan or both know an option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Program {
     Both,
@@ -47,7 +48,8 @@ pub(super) enum Program {
     Libreswan,
 }
 
-/// The values for which an effect applies. All other values are harmless.
+/// The values of a strongSwan or libreswan option for which leaving it out of the import has an
+/// effect. All other values are harmless.
 #[derive(Debug, Clone, Copy)]
 enum When {
     On,
@@ -57,20 +59,20 @@ enum When {
 
 #[derive(Debug, Clone, Copy)]
 enum Effect {
-    /// The reader of the format translates the option, and reports the values that it cannot
-    /// translate.
+    /// The importer translates the option, and reports the values that it cannot translate.
     Translated,
     /// The option does not affect which peers are admitted, what they can reach or whether they can
     /// connect, beyond what [`super::defaults`] reports for all connections.
     Harmless,
-    /// Dropping the option admits no additional peers, but the operator may miss its effect.
+    /// Leaving the option out of the import admits no additional peers, but the operator may miss
+    /// its effect.
     Noted(When, &'static str),
-    /// Peers may do more without the option.
+    /// Leaving the option out of the import lets peers do more than before.
     Widening(When, &'static str),
-    /// The option restricts the peers, so more peers are admitted without it. It has no effect on
-    /// the gateway's own side.
+    /// The strongSwan or libreswan option restricts the peers, so more peers are admitted without
+    /// it. It has no effect on the gateway's own side.
     Restriction(&'static str),
-    /// The connection cannot work without the option.
+    /// The imported connection cannot work without this option, which Holdfast lacks.
     Unsupported(When, Obstacle, &'static str),
 }
 
@@ -309,12 +311,13 @@ fn find<'a>(place: Place, name: &'a str) -> Option<(Program, Effect)> {
     index.get(&(place, name)).copied()
 }
 
-/// Returns the programs that know an option.
+/// Returns whether strongSwan, libreswan or both know an option.
 pub(super) fn program(place: Place, name: &str) -> Option<Program> {
     find(place, name).map(|(program, _)| program)
 }
 
-/// Returns the place and name under which the table lists an option of a `conn` section.
+/// Returns the section type and name under which the importer's table of known options lists an
+/// option of a `conn` section.
 pub(super) fn of_conn(key: &str) -> (Place, &str) {
     match key.strip_prefix("left").or(key.strip_prefix("right")) {
         // `left` and `right` themselves are translated, as `id` is.
@@ -324,7 +327,7 @@ pub(super) fn of_conn(key: &str) -> (Place, &str) {
     }
 }
 
-/// An option as written in a file.
+/// An option and its value, as written in a strongSwan or libreswan file.
 #[derive(Clone, Copy)]
 pub(super) struct Setting<'a> {
     pub(super) place: Place,
@@ -333,7 +336,7 @@ pub(super) struct Setting<'a> {
     /// The option's name as it is shown in the comments of the imported configuration.
     pub(super) label: &'a str,
     pub(super) value: &'a str,
-    /// Whether the option describes the gateway's own side.
+    /// Whether the imported option describes the gateway's own end of the connection.
     pub(super) is_local: bool,
 }
 
@@ -373,7 +376,8 @@ impl<'a> Setting<'a> {
 pub(super) mod test_support {
     use super::{Harmless, Place, TABLE, Translated};
 
-    /// Returns every name with its place and whether it is harmless or translated.
+    /// Returns every known strongSwan and libreswan option with its section type, and whether it is
+    /// harmless or translated.
     pub(crate) fn all() -> impl Iterator<Item = (Place, &'static str, bool)> {
         TABLE.iter().flat_map(|&(place, _, effect, names)| {
             let is_quiet = matches!(effect, Translated | Harmless);

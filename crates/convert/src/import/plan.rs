@@ -16,23 +16,24 @@ use holdfast_ike::{Identity, Start};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 
-/// The maximum number of pairs of a connection and one of its peers. There may be far more pairs
-/// than connections.
+/// The maximum number of pairs of an imported connection and one of its peers. There may be far
+/// more pairs than connections.
 const PEERS_MAX: usize = 16 * CONNECTIONS_MAX;
-/// The maximum size of the subnets and comments of all sections, which are repeated for each key of
-/// a connection.
+/// The maximum size of the subnets and comments of all generated sections, which are repeated for
+/// each pre-shared key of a connection.
 const TEXT_BYTES_MAX: usize = 16 << 20;
-/// The maximum number of subnet pairs that are compared. Above it, a merge is assumed to add pairs.
+/// The maximum number of subnet pairs that the importer compares. Above it, merging connections is
+/// assumed to add pairs.
 const PAIRS_COMPARED: usize = 4_096;
 
 pub(super) const PAIRS: &str = "the peer may combine any of their local subnets with any of their remote subnets, not only the original pairs";
 pub(super) const ALGORITHMS: &str = "algorithms that were allowed for only some of their subnets are now accepted \
     for all of them";
 
-/// The local and the remote subnets of one child or connection.
+/// The local and the remote subnets of one imported Child SA configuration or connection.
 pub(super) type Tunnel = (BTreeSet<String>, BTreeSet<String>);
 
-/// A `[[connection]]` section to be generated.
+/// A `[[connection]]` section that the importer generates.
 pub(super) struct Section {
     pub(super) name: String,
     /// The indexes of the source connections that this section was generated from.
@@ -47,7 +48,7 @@ pub(super) struct Section {
     pub(super) credential: Option<String>,
     pub(super) local_ids: Vec<String>,
     pub(super) local_addresses: Vec<IpAddr>,
-    /// The pool that takes the place of `remote_ts`.
+    /// The address pool that takes the place of `remote_ts`.
     pub(super) pool: Option<String>,
     /// The local traffic selectors, as prefixes. An empty list means the default.
     pub(super) local_ts: Vec<String>,
@@ -55,10 +56,10 @@ pub(super) struct Section {
     pub(super) options: Options,
     pub(super) remarks: Vec<String>,
     pub(super) wider: Vec<String>,
-    /// The reasons why the section cannot be used and is written as a comment.
+    /// The reasons why the imported connection cannot be used and is written as a comment.
     pub(super) reasons: Vec<Reason>,
-    /// The conditions by which the other program selected its peers, and which Holdfast does not
-    /// check.
+    /// The conditions by which strongSwan or libreswan selected its peers, and which Holdfast does
+    /// not check.
     dropped: Vec<String>,
     tunnels: Vec<Tunnel>,
 }
@@ -75,7 +76,8 @@ impl Section {
         self.reasons.push(Reason { kind, what });
     }
 
-    /// Returns whether the section's peers authenticate with certificates from the CA `authority`.
+    /// Returns whether the imported connection's peers authenticate with certificates from the CA
+    /// `authority`.
     pub(super) fn trusts(&self, authority: &str) -> bool {
         let is_named = self.authorities.iter().any(|name| name == authority);
         self.methods.1.has_certificate() && (self.authorities.is_empty() || is_named)
@@ -101,8 +103,8 @@ impl Section {
         (remote, psk, self.methods.1, self.authorities.clone())
     }
 
-    /// Returns the dropped conditions without their side, which differs between mirrored
-    /// connections.
+    /// Returns the conditions on peers that the import drops, without their `left` or `right` side,
+    /// which differs between mirrored connections.
     fn conditions(&self) -> impl Iterator<Item = &str> {
         self.dropped.iter().map(|it| it.trim_start_matches("left").trim_start_matches("right"))
     }
@@ -144,8 +146,8 @@ impl Section {
         self.wider.extend(other.wider);
     }
 
-    /// Records that Holdfast cannot distinguish the peers of `later` from the peers of this
-    /// section.
+    /// Records that Holdfast cannot distinguish the peers of the imported connection `later` from
+    /// the peers of this one.
     fn shadow(&mut self, later: &mut Self) {
         let first = &self.name;
         let fix = match &self.remote {
@@ -175,8 +177,8 @@ const AMBIGUOUS_KEY: &str = "psk: several keys match this peer equally well, and
     the original gateway prefers was imported; if the peer uses another key, add it as previous_psk";
 const OWN_ADDRESS: &str = "local_ts: add the gateway's own address if peers still need to reach it";
 
-/// Returns whether the union of all local subnets and the union of all remote subnets form a pair
-/// that no tunnel had.
+/// Returns whether merging tunnels allows new traffic: whether the union of all local subnets and
+/// the union of all remote subnets form a pair that no tunnel had.
 pub(super) fn adds_pairs(tunnels: &[Tunnel]) -> bool {
     let local: BTreeSet<&String> = tunnels.iter().flat_map(|it| &it.0).collect();
     let remote: BTreeSet<&String> = tunnels.iter().flat_map(|it| &it.1).collect();
@@ -199,8 +201,8 @@ pub(super) fn local_ids(sections: &[&Section]) -> Vec<String> {
     ids
 }
 
-/// Returns the sections in the order in which they have to be written, or the limit that they
-/// exceed.
+/// Returns the imported `[[connection]]` sections in the order in which they have to be written, or
+/// the limit that they exceed.
 pub(super) fn sections(sources: &mut [Source], keys: &Keys<'_>) -> Result<Vec<Section>, String> {
     let mut sections: Vec<Section> = Vec::new();
     let mut audiences: HashMap<PeerSelection, Vec<usize>> = HashMap::new();
@@ -319,8 +321,8 @@ fn finish(sections: &mut [Section]) {
 
 type Peer<'a> = (Option<Identity>, Option<Chosen<'a>>);
 
-/// Returns the peers of a connection, except the `known` peers, which have their own connections. A
-/// connection that cannot work gets a single entry.
+/// Returns the peers of an imported connection, except the `known` peers, which have their own
+/// connections. A connection that cannot work gets a single entry.
 fn peers<'a>(source: &mut Source, keys: &Keys<'a>, known: &HashSet<Identity>) -> Vec<Peer<'a>> {
     for (side, id_match) in
         [("local", source.local.id_match.clone()), ("remote", source.remote.id_match.clone())]
@@ -442,7 +444,7 @@ fn select(source: &Source, peer: Option<&Identity>, section: &mut Section) {
     }
 }
 
-/// Returns the inner addresses of an end, as far as they are known.
+/// Returns the inner addresses of one end of an imported connection, as far as they are known.
 fn prefixes(end: &End, identity: Option<&Identity>) -> Vec<String> {
     let mut outer = outer(end, identity);
     let of = |selector: &ranges::Selector| match selector.addresses {
@@ -452,8 +454,8 @@ fn prefixes(end: &End, identity: Option<&Identity>) -> Vec<String> {
     end.selectors.iter().flat_map(of).collect()
 }
 
-/// Returns the outer addresses of an end: the configured addresses, or else its identity if that is
-/// an address.
+/// Returns the outer addresses of one end of an imported connection: the configured addresses, or
+/// else its identity if that is an address.
 fn outer(end: &End, identity: Option<&Identity>) -> Vec<IpAddr> {
     match identity.and_then(identity::address_of) {
         Some(address) if end.addresses.is_empty() => vec![address],

@@ -12,7 +12,7 @@ const IKE_DEFAULTS: [&str; 2] = [
 const ESP_DEFAULTS: [&str; 2] =
     ["aes256gcm16-aes128gcm16-ke1_mlkem768-ke1_none", "aes256-aes128-sha256-ke1_mlkem768-ke1_none"];
 
-/// The protocol that a proposal is for.
+/// The protocol (IKE or ESP) that an imported proposal is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     Ike,
@@ -37,14 +37,14 @@ impl Protocol {
     }
 }
 
-/// The result of translating a list of proposals.
+/// The result of translating a list of strongSwan or libreswan proposals.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Proposals {
     /// The usable proposals in Holdfast's notation. An empty list means the defaults.
     pub(super) taken: Vec<String>,
     /// The algorithms that Holdfast does not support.
     pub(super) missing: Vec<String>,
-    /// Whether none of the requested proposals is usable.
+    /// Whether Holdfast supports none of the imported IKE or ESP proposals.
     pub(super) none_supported: bool,
     /// The policy for extended sequence numbers (ESN), if the list specifies one.
     pub(super) esn: Option<Esn>,
@@ -147,7 +147,8 @@ const FAMILIES: &[(Kind, &str, &[&str])] = &[
     (Kind::Cipher, "aes_ctr", &["aes256ctr", "aes128ctr"]),
 ];
 
-/// Name prefixes that classify unsupported algorithms. Any other name is taken to be a cipher.
+/// The prefixes of strongSwan and libreswan algorithm names that classify unsupported algorithms.
+/// Any other name is taken to be a cipher.
 const OTHERS: &[(Kind, &[&str])] = &[
     (
         Kind::Integrity,
@@ -266,8 +267,8 @@ impl AlgorithmsByKind {
     }
 }
 
-/// Translates a list of proposals. Set `adds_defaults` for a program that appends its defaults to
-/// the list.
+/// Translates a list of IKE or ESP proposals to Holdfast's notation. Set `adds_defaults` for a
+/// program that appends its defaults to the list.
 pub(super) fn read(list: &str, protocol: Protocol, adds_defaults: bool) -> Proposals {
     let mut proposals = Proposals::default();
     let list = list.trim();
@@ -312,7 +313,7 @@ pub(super) fn read(list: &str, protocol: Protocol, adds_defaults: bool) -> Propo
     proposals
 }
 
-/// Reads a list of libreswan, which adds no defaults. Its `aes` has 256 or 128 bits, while
+/// Reads a proposal list of libreswan, which adds no defaults. Its `aes` has 256 or 128 bits, while
 /// strongSwan's has 128.
 pub(super) fn read_libreswan(list: &str, protocol: Protocol) -> Proposals {
     const SEPARATORS: [char; 5] = [',', '-', '+', ';', '!'];
@@ -361,7 +362,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_proposal_strings_parse_to_the_default_proposals() {
+    fn importers_default_proposal_strings_parse_to_the_gateways_default_proposals() {
         let ike = IKE_DEFAULTS.map(|text| text.parse::<IkeProposal>().unwrap());
         assert_eq!(ike.as_slice(), IkeProposal::defaults());
         let esp = ESP_DEFAULTS.map(|text| text.parse::<EspProposal>().unwrap());
@@ -369,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn every_translated_algorithm_name_is_accepted_by_holdfast() {
+    fn every_imported_algorithm_name_is_accepted_by_the_config_parser() {
         for (kind, word, _) in KNOWN {
             let proposal = match kind {
                 Kind::Aead => (*word).to_owned(),
@@ -429,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn aes_without_a_length_has_two_lengths_only_for_libreswan() {
+    fn import_expands_plain_aes_to_two_key_lengths_only_for_libreswan() {
         for list in ["aes-sha2;dh14", "aes_cbc-sha2;dh14", "3des-sha1, AES-sha2;dh14"] {
             let taken = read_libreswan(list, Protocol::Ike).taken;
             assert_eq!(taken, ["aes256-aes128-sha256-modp2048"], "{list}");
@@ -439,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn default_proposals_are_appended_after_the_explicit_ones() {
+    fn import_appends_default_proposals_after_the_explicit_ones() {
         assert_eq!(
             read("3des-sha1", Protocol::Esp, true),
             Proposals { missing: vec!["3des".to_owned()], ..Proposals::default() }

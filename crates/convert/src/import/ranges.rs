@@ -26,7 +26,8 @@ impl Selector {
     pub(super) const OF_END: Self =
         Self { addresses: Addresses::OfEnd, has_protocol_or_port: false };
 
-    /// Reads `10.0.0.0/8[tcp/80]`, `10.0.0.1-10.0.0.9` or `dynamic`.
+    /// Parses an imported traffic selector such as `10.0.0.0/8[tcp/80]`, `10.0.0.1-10.0.0.9` or
+    /// `dynamic`.
     pub(super) fn of(text: &str) -> Option<Self> {
         let (addresses, limits) = text.split_once('[').unwrap_or((text, ""));
         let limits = limits.trim_end_matches(']').trim();
@@ -38,7 +39,7 @@ impl Selector {
     }
 }
 
-/// Returns whether a text such as `tcp/80` selects a protocol or a port.
+/// Returns whether a traffic selector's suffix such as `tcp/80` selects a protocol or a port.
 pub(super) fn has_protocol_or_port(limits: &str) -> bool {
     !limits.split('/').all(|part| matches!(part, "" | "any" | "%any" | "0"))
 }
@@ -165,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn dynamic_selectors_and_port_restrictions_are_recognized() {
+    fn import_recognizes_dynamic_traffic_selectors_and_port_restrictions() {
         let of = |text| Selector::of(text).unwrap();
         assert_eq!(of("dynamic"), Selector::OF_END);
         assert_eq!(

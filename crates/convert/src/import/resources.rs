@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use zeroize::Zeroizing;
 
-/// A user name and its password.
+/// A user name and its password, from the imported secrets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct User {
     pub(super) name: String,
@@ -41,7 +41,7 @@ impl Pool {
     }
 }
 
-/// A RADIUS server.
+/// A RADIUS server from the imported strongSwan configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Server {
     pub(super) name: String,
@@ -50,7 +50,8 @@ pub(super) struct Server {
     pub(super) accounting: bool,
 }
 
-/// Everything in the source configuration except the connections.
+/// The certificates, keys, users, pools and RADIUS servers of the configuration that is being
+/// imported.
 #[derive(Default)]
 pub(super) struct Resources {
     pub(super) keys: Vec<Key>,
@@ -60,7 +61,7 @@ pub(super) struct Resources {
     pub(super) pools: BTreeMap<String, Pool>,
     pub(super) daemon: Daemon,
     pub(super) certificates: Certificates,
-    /// The options with which the other program downloaded CRLs or asked OCSP responders.
+    /// The options with which strongSwan or libreswan downloaded CRLs or asked OCSP responders.
     pub(super) revocation_sources: Vec<String>,
 }
 
@@ -90,7 +91,8 @@ fn nss_export(nickname: &str) -> String {
 }
 
 impl Resources {
-    /// Adds a user for each owner of a secret, or returns which of them are left out and why.
+    /// Adds a user for each identity that an imported password belongs to, or returns which of them
+    /// are left out and why.
     pub(super) fn add_users(
         &mut self,
         owners: &[IdentityMatch],
@@ -130,7 +132,7 @@ impl Resources {
         ))
     }
 
-    /// Finds the credentials of both ends of a connection, and its pool.
+    /// Finds the credentials of both ends of an imported connection, and its address pool.
     pub(super) fn provide(&mut self, source: &mut Source, files: &mut Files) {
         if source.reasons.iter().any(|reason| reason.kind == Obstacle::Ikev1) {
             return;
@@ -381,7 +383,8 @@ impl Resources {
         }
     }
 
-    /// Returns the pools that a connection names, as the one pool that it can have here.
+    /// Merges the address pools that an imported connection names into the single pool that
+    /// Holdfast allows.
     fn pool(&self, list: &str) -> Pool {
         let parts = || items(list).filter_map(|name| self.pools.get(name));
         let mut seen = BTreeSet::new();

@@ -25,10 +25,11 @@ pub(super) fn report(sections: &mut [Section], resources: &Resources) {
     }
 }
 
-/// The first section with each `remote_ts`.
+/// The first imported connection with each `remote_ts`.
 type Primaries<'a> = BTreeMap<BTreeSet<&'a String>, &'a Section>;
 
-/// Returns the remark for a section that has the `remote_ts` of an earlier connection.
+/// Returns the importer's remark for a connection that has the `remote_ts` of an earlier
+/// connection.
 fn backup<'a>(section: &'a Section, primaries: &mut Primaries<'a>) -> Option<String> {
     // Connections that accept any inner address from roaming peers are not backups of each other.
     let is_site = specific(&section.remote_ts).next().is_some()
@@ -63,7 +64,7 @@ fn peer_networks(usable: &[&Section], resources: &Resources) -> BTreeMap<Address
     networks
 }
 
-/// Returns the remark for a section whose `local_ts` covers addresses of other peers.
+/// Returns the importer's remark for a connection whose `local_ts` covers addresses of other peers.
 fn between_peers(section: &Section, networks: &BTreeMap<AddressRange, String>) -> Option<String> {
     let own: BTreeSet<AddressRange> = specific(&section.remote_ts).collect();
     let (network, whose) = specific(&section.local_ts).find_map(|local| {

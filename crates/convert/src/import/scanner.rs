@@ -1,18 +1,20 @@
 //! A character scanner with the lexical rules that `swanctl.conf` and `ipsec.conf` share.
 
-/// A syntax error and its line. It never quotes the file, which may contain secrets.
+/// A syntax error in an imported file, and its line. It never quotes the file, which may contain
+/// secrets.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SyntaxError {
     pub(super) line: usize,
     pub(super) what: &'static str,
 }
 
-/// The maximum length of a value in bytes, which is enough for a thousand subnets.
+/// The maximum length of a value in an imported file in bytes, which is enough for a thousand
+/// subnets.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 /// The number of characters within which a closing typographic quote is looked for.
 const TYPOGRAPHIC_MAX: usize = 256;
 
-/// A cursor over the unread part of a text.
+/// A cursor over the unread part of an imported configuration file.
 pub(super) struct Scanner<'a> {
     rest: &'a str,
     line: usize,
@@ -186,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn typographic_quotes_hold_a_word_together() {
+    fn import_scanner_reads_text_in_typographic_quotes_as_one_word() {
         let word = |text| Scanner::new(text).word(|c| is_blank(c) || c == '#');
         for (text, expected) in [
             ("“a # b” c", "“a # b”"),
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn quoted_strings_keep_special_characters_and_resolve_escapes() {
+    fn import_scanner_keeps_special_characters_and_resolves_escapes_in_quoted_strings() {
         let read = |text| Scanner::new(text).quoted();
         assert_eq!(read(r#"a "b""#).as_deref(), Ok("a "));
         assert_eq!(read(r#"a \"b\" \\ # }\t" rest"#).as_deref(), Ok("a \"b\" \\ # }\t"));

@@ -12,28 +12,29 @@ use super::scanner::{Scanner, is_blank};
 use super::text;
 use std::path::Path;
 
-/// The maximum number of words that are read from one entry: the identities, the colon, the type
-/// and the secret.
+/// The maximum number of words that are read from one `ipsec.secrets` entry: the identities, the
+/// colon, the type and the secret.
 const WORDS_MAX: usize = 256;
 
-/// One word of an entry, and whether it was quoted.
+/// One word of an `ipsec.secrets` entry, and whether it was quoted.
 struct Word {
     text: String,
     is_quoted: bool,
 }
 
-/// A possibly incomplete entry.
+/// A possibly incomplete entry of `ipsec.secrets`.
 #[derive(Default)]
 struct Entry {
     line: usize,
     words: Vec<Word>,
-    /// The number of words that are still expected, once the colon has been seen.
+    /// The number of words that the `ipsec.secrets` entry still lacks, once the colon has been
+    /// seen.
     missing: Option<usize>,
 }
 
 impl Entry {
-    /// Returns whether the entry is complete. strongSwan's entries end with their line, and
-    /// libreswan's at the next unindented line.
+    /// Returns whether the `ipsec.secrets` entry is complete. strongSwan's entries end with their
+    /// line, and libreswan's at the next unindented line.
     fn is_complete(&self) -> bool {
         self.missing == Some(0)
     }
@@ -53,11 +54,11 @@ impl Entry {
     }
 }
 
-/// The content of an entry.
+/// The secret that an `ipsec.secrets` entry holds.
 enum Secret {
     Key(Key),
     Password(Key),
-    /// The file of a private key.
+    /// The path of a private key file that `ipsec.secrets` names.
     File(String),
 }
 
@@ -119,8 +120,8 @@ fn entries(text: &str, path: &Path, files: &mut Files) -> Result<Vec<Entry>, Imp
     Ok(entries)
 }
 
-/// Splits a line into words. Quoted strings have no escapes, and a comment starts only after
-/// whitespace.
+/// Splits a line of `ipsec.secrets` into words. Quoted strings have no escapes, and a comment
+/// starts only after whitespace.
 fn words(line: &str) -> Vec<Word> {
     let mut text = Scanner::new(line);
     let mut words = Vec::new();
@@ -143,7 +144,7 @@ fn words(line: &str) -> Vec<Word> {
     }
 }
 
-/// Parses the words of one entry.
+/// Parses the words of one `ipsec.secrets` entry.
 fn entry(mut words: impl Iterator<Item = Word>) -> Result<Secret, &'static str> {
     let mut owners = Vec::new();
     loop {
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn strongswan_and_libreswan_secrets_are_parsed() {
+    fn import_parses_strongswan_and_libreswan_secrets() {
         let text = "# sample\n\
                     10.1.0.1 10.2.0.1 : PSK \"with blanks # and \\backslash \"\n\
                     : PSK 0x616263 # a comment\n\
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_secrets_are_reported_by_line_without_their_content() {
+    fn import_reports_invalid_secrets_by_line_without_their_content() {
         let (keys, left_out) = read_all("\n: PSK 0xsecret\nsecret secret\n: PSK\n: PSK \"good\"\n");
         assert_eq!(keys, [(0, "good".to_owned())]);
         assert_eq!(left_out.len(), 3, "{left_out:?}");

@@ -38,7 +38,8 @@ impl Dialect {
         }
     }
 
-    /// Returns whether only the other program knows an option.
+    /// Returns whether this program (strongSwan or libreswan) lacks an option that the other one
+    /// knows.
     pub(super) fn lacks(self, place: Place, name: &str) -> bool {
         matches!(
             (self, options::program(place, name)),
@@ -47,8 +48,8 @@ impl Dialect {
         )
     }
 
-    /// Returns the program that more of the file's options and values are specific to, or `None` in
-    /// a tie.
+    /// Returns the program (strongSwan or libreswan) that more of the file's options and values are
+    /// specific to, or `None` in a tie.
     pub(super) fn of(sections: &Sections) -> Option<Self> {
         let mut signs: BTreeSet<(&str, bool)> = sections
             .lines()
@@ -76,7 +77,8 @@ impl Dialect {
         }
     }
 
-    /// Returns the likelier program for a file that both accept, from the habits of their users.
+    /// Guesses whether an `ipsec.conf` that both programs accept is for strongSwan or libreswan,
+    /// from the options that their users typically write.
     pub(super) fn guess(sections: &Sections) -> Self {
         let connections = sections.resolved(Kind::Conn, Self::Libreswan).unwrap_or_default();
         let mut loaded = connections.iter().map(|it| &it.settings).filter(|it| is_loaded(it));
@@ -99,8 +101,8 @@ impl Dialect {
     }
 }
 
-/// Returns which program's users tend to write a line that both accept, or `None` if all of them
-/// do.
+/// Returns whether an `ipsec.conf` line that both programs accept is more typical of libreswan than
+/// of strongSwan, or `None` if it is typical of both.
 fn suggests_libreswan(key: &str, value: &str) -> Option<bool> {
     match key {
         "ike" | "esp" if value.contains("sha2_") => Some(true),
@@ -115,8 +117,8 @@ fn suggests_libreswan(key: &str, value: &str) -> Option<bool> {
     }
 }
 
-/// Returns whether both ends have a subnet and one address to send from. To strongSwan that address
-/// would be a pool.
+/// Returns whether both ends of an `ipsec.conf` connection have a subnet and one address to send
+/// from. To strongSwan that address would be a pool.
 fn has_source_addresses(settings: &Settings) -> bool {
     ["left", "right"].into_iter().all(|side| {
         let get = |name: &str| settings.get(&format!("{side}{name}"));
@@ -173,7 +175,8 @@ fn is_libreswan_value(key: &str, name: &str, value: &str) -> Option<bool> {
     }
 }
 
-/// The prefixes of the options for the gateway's end and for the peer's end.
+/// The `ipsec.conf` option prefixes (`left` or `right`) for the gateway's end and for the peer's
+/// end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Sides {
     pub(super) local: &'static str,
@@ -183,17 +186,19 @@ pub(super) struct Sides {
 pub(super) const LEFT: Sides = Sides { local: "left", remote: "right" };
 const RIGHT: Sides = Sides { local: "right", remote: "left" };
 
-/// The facts about the gateway that hold for all connections of a file.
+/// The evidence, from all connections of an `ipsec.conf`, on which of its hosts is the gateway.
 pub(super) struct Gateway<'a> {
     dialect: Dialect,
-    /// The values of `--local`.
+    /// The values of the import option `--local`, which identify the gateway's end of each
+    /// connection.
     given: &'a [String],
-    /// Hosts that are the gateway in a connection that leaves no doubt.
+    /// The hosts that are unambiguously the gateway's end in some connection of the `ipsec.conf`.
     certain: BTreeSet<&'a str>,
-    /// Hosts that are an end of every connection, if there are several connections.
+    /// Hosts that are an end of every connection in the `ipsec.conf`, if there are several
+    /// connections.
     everywhere: BTreeSet<&'a str>,
-    /// Hosts that earlier guesses took as the gateway. Later guesses agree, or the gateway would be
-    /// its own peer.
+    /// Hosts that the importer's earlier guesses took as the gateway. Later guesses agree, or the
+    /// gateway would be its own peer.
     guessed: BTreeSet<String>,
 }
 
@@ -224,8 +229,9 @@ impl<'a> Gateway<'a> {
         }
     }
 
-    /// Returns the sides of a connection and, if they are a guess, a sentence that says so.
-    /// `has_key` returns whether the private key of a certificate is in the files.
+    /// Returns whether the gateway is `left` or `right` in a connection and, if that is a guess, a
+    /// sentence that says so. `has_key` returns whether the private key of a certificate is in the
+    /// files.
     pub(super) fn sides(
         &mut self,
         settings: &Settings,
@@ -301,7 +307,8 @@ impl<'a> Gateway<'a> {
     }
 }
 
-/// Returns the sides for which `is_local` holds at exactly one end.
+/// Returns whether the gateway is `left` or `right`, if `is_local` holds for exactly one of the
+/// two.
 fn only(mut is_local: impl FnMut(&str) -> bool) -> Option<Sides> {
     match (is_local("left"), is_local("right")) {
         (true, false) => Some(LEFT),
@@ -321,7 +328,8 @@ fn host<'a>(settings: &'a Settings, side: &str) -> Option<&'a str> {
     settings.get(side).map(String::as_str).filter(|list| items(list).any(is_host))
 }
 
-/// Returns the sides if they do not depend on the machine's addresses.
+/// Returns whether the gateway is `left` or `right` in a connection, if that does not depend on the
+/// machine's addresses.
 fn evident(dialect: Dialect, settings: &Settings) -> Option<Sides> {
     let value = |side: &str| settings.get(side).map_or("%any", String::as_str);
     match dialect {

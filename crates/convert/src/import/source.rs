@@ -9,12 +9,13 @@ use holdfast_ike::Start;
 use serde::Serialize;
 use std::net::IpAddr;
 
-/// Holdfast's limits for values that the other programs do not limit.
+/// Holdfast's limits for values that strongSwan and libreswan do not limit.
 const LIFETIME_S_MIN: u64 = 60;
 const DPD_S_MAX: u64 = 86_400;
-/// The maximum number of reasons that are listed for one connection.
+/// The maximum number of reasons that are listed for one connection that cannot be imported.
 const REASONS_MAX: usize = 32;
-/// The maximum number of proposals that merged children or connections keep.
+/// The maximum number of proposals that the importer's merged Child SA configurations or
+/// connections keep.
 const PROPOSALS_MAX: usize = 256;
 const WINDOW_DEFAULT: u64 = 1_024;
 const WINDOW_MAX: u64 = 131_072;
@@ -24,24 +25,25 @@ const WINDOW_MAX: u64 = 131_072;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Obstacle {
-    /// The connection uses IKEv1.
+    /// The connection cannot be imported because it uses IKEv1.
     Ikev1,
-    /// The connection does not carry IP traffic in ESP, or needs an unsupported feature.
+    /// The connection cannot be imported because it does not carry IP traffic in ESP, or needs an
+    /// unsupported feature.
     Kind,
-    /// The connection uses XAuth or an unsupported EAP method.
+    /// The connection cannot be imported because it uses XAuth or an unsupported EAP method.
     Eap,
-    /// A certificate or public key cannot be used, or is not in the files.
+    /// A certificate or public key cannot be used, or is not among the imported files.
     Certificates,
-    /// The peers get addresses from a pool that is not in the files, or the gateway requests a
-    /// virtual IP address itself.
+    /// The peers get addresses from a pool that is not in the imported files, or the gateway
+    /// requests a virtual IP address itself.
     VirtualAddresses,
-    /// None of the connection's proposals is supported.
+    /// None of the imported connection's IKE or ESP proposals is supported.
     Algorithms,
-    /// An identity cannot be expressed in Holdfast's configuration, or is ambiguous.
+    /// An imported IKE identity cannot be expressed in Holdfast's configuration, or is ambiguous.
     Identity,
-    /// The files contain no pre-shared key or password for the connection.
+    /// The imported files contain no pre-shared key or password for the connection.
     NoKey,
-    /// `holdfast config check` refuses the generated section.
+    /// `holdfast config check` refuses the section that the importer generated.
     Check,
 }
 
@@ -80,13 +82,15 @@ impl Obstacle {
 /// An obstacle to importing a connection, with its details.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Reason {
-    /// The category of the obstacle.
+    /// The category of the reason why a connection cannot be imported.
     pub kind: Obstacle,
-    /// The explanation, in terms of the source file's options.
+    /// The explanation of why the connection cannot be imported, in terms of the source file's
+    /// options.
     pub what: String,
 }
 
-/// The settings that have a Holdfast option. `None` or an empty list selects Holdfast's default.
+/// The settings of an imported connection that have a Holdfast option. `None` or an empty list
+/// selects Holdfast's default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Options {
     pub(super) transport: bool,
@@ -122,8 +126,8 @@ impl Options {
         };
     }
 
-    /// Merges the options of another child or connection of the same peer, so that the result
-    /// allows both.
+    /// Merges the options of another imported Child SA configuration or connection of the same
+    /// peer, so that the result allows both.
     pub(super) fn join(&mut self, other: &Self) {
         let shorter = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
         self.transport |= other.transport;
@@ -160,23 +164,23 @@ fn join_proposals(own: &mut Vec<String>, other: &[String], protocol: Protocol) {
     own.truncate(PROPOSALS_MAX);
 }
 
-/// The remark for a connection that the other program initiated, but whose peer has no known IP
-/// address.
+/// The importer's remark for a connection that the original gateway initiated, but whose peer has
+/// no known IP address.
 const PEER_MUST_INITIATE: &str = "the peer has to initiate, because its IP address is unknown; set \
     remote_addresses and start to let Holdfast initiate";
 
-/// The explanation for a selector that cannot be read.
+/// The importer's explanation for a traffic selector that cannot be read.
 pub(super) const NO_NETWORK: &str = "the value is not an IP address, prefix or range";
-/// The explanation for a connection that uses IKEv1.
+/// The importer's explanation for a connection that uses IKEv1.
 pub(super) const NO_IKEV1: &str = "Holdfast does not support IKEv1";
-/// The remark on a connection that does not select an IKE version.
+/// The importer's remark on a connection that does not select an IKE version.
 pub(super) const IKEV1_TOO: &str = "the original connection may also have accepted IKEv1; only \
     IKEv2 peers can connect to Holdfast";
-/// The explanation for a policy that discards traffic.
+/// The importer's explanation for a policy that discards traffic.
 pub(super) const DROP_POLICY: &str = "this policy discards traffic and cannot be imported, so Holdfast may forward the traffic that the original \
      gateway discarded";
 
-/// The method by which an end authenticates.
+/// The method by which one end of an imported connection authenticates.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(super) enum AuthMethod {
     #[default]
@@ -199,11 +203,12 @@ impl AuthMethod {
     }
 }
 
-/// One end of a connection.
+/// One end (the gateway or its peer) of an imported connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct End {
     pub(super) id_match: IdentityMatch,
-    /// Whether the file gives the identity, rather than leaving it to a default.
+    /// Whether the imported file gives this end's IKE identity, rather than leaving it to a
+    /// default.
     pub(super) is_named: bool,
     pub(super) method: AuthMethod,
     /// The files of this end's own certificates.
@@ -218,7 +223,8 @@ pub(super) struct End {
     pub(super) selectors: Vec<Selector>,
 }
 
-/// The origin of a policy by which the other program kept one IKE SA for each identity.
+/// The origin of the uniqueness policy by which strongSwan or libreswan kept one IKE SA for each
+/// identity.
 #[derive(Debug, Clone)]
 pub(super) enum Uniqueness {
     /// The default of `uniqueids` in an `ipsec.conf`.
@@ -234,16 +240,17 @@ pub(super) struct Source {
     pub(super) local: End,
     pub(super) remote: End,
     pub(super) options: Options,
-    /// The pools from which peers get their addresses, as the file names them.
+    /// The pools from which peers get their virtual IP addresses, as the imported file names them.
     pub(super) pools: Option<String>,
-    /// The name of the gateway's credential.
+    /// The name of the `[[credential]]` entry with the gateway's certificate for the imported
+    /// connection.
     pub(super) own_certificate: Option<String>,
     /// The identities in the gateway's certificate, if they replace a missing or unconfirmed local
     /// identity.
     pub(super) certificate_identities: Vec<String>,
     /// The CAs that issue the peers' certificates. An empty list means all CAs.
     pub(super) authorities: Vec<String>,
-    /// Notes for the operator about settings that have no equivalent.
+    /// Notes for the operator about imported settings that have no equivalent in Holdfast.
     pub(super) remarks: Vec<String>,
     /// The ways in which Holdfast allows peers more than the original gateway did.
     pub(super) wider: Vec<String>,
@@ -252,11 +259,11 @@ pub(super) struct Source {
     pub(super) reasons: Vec<Reason>,
     /// The program whose `ipsec.conf` has the connection, or `None` for `swanctl.conf`.
     pub(super) dialect: Option<Dialect>,
-    /// Whether the file leaves open which end is the gateway.
+    /// Whether the imported file leaves open which end is the gateway.
     pub(super) is_side_guessed: bool,
-    /// The option by which peers without a known revocation status were refused.
+    /// The imported option by which peers without a known revocation status were refused.
     pub(super) strict_revocation: Option<String>,
-    /// The policy by which an identity could have only one device connected.
+    /// The original gateway's policy by which an identity could have only one device connected.
     pub(super) uniqueness: Option<Uniqueness>,
     /// The options that restarted a tunnel after it had ended, each with the equivalent value of
     /// `start`.
@@ -283,7 +290,7 @@ impl Source {
         self.remarks.retain(|remark| !remark.ends_with(PEER_MUST_INITIATE));
     }
 
-    /// Makes the gateway wait for the peer to initiate.
+    /// Configures the imported connection so that the gateway waits for the peer to initiate.
     pub(super) fn wait_for_peer(&mut self) {
         self.options.start = Start::Never;
         self.options.remote_addresses.clear();
@@ -306,7 +313,7 @@ impl Source {
         self.remarks.push(what.into());
     }
 
-    /// Records the action after a DPD timeout or a Delete.
+    /// Records the imported connection's action after a DPD timeout or a Delete.
     pub(super) fn restart(&mut self, key: &str, action: &str) {
         let start = match action.to_ascii_lowercase().as_str() {
             it if it.contains("start") => Start::Now,
@@ -316,8 +323,8 @@ impl Source {
         self.restarts.push((format!("{key} = {action}"), start));
     }
 
-    /// Reports the recorded actions that `start` does not cover. They are not translated, because
-    /// `start` also initiates a tunnel that was never up.
+    /// Reports the imported restart actions that `start` does not cover. They are not translated,
+    /// because `start` also initiates a tunnel that was never up.
     pub(super) fn report_restarts(&mut self) {
         let lost = || self.restarts.iter().filter(|(_, start)| *start > self.options.start);
         let Some(start) = lost().map(|(_, start)| *start).max() else { return };
@@ -342,8 +349,8 @@ impl Source {
                 gateway refused"));
     }
 
-    /// Reports that a pool serves several devices of one identity. `global` is the policy of all
-    /// connections.
+    /// Reports that, after the import, a pool serves several devices of one identity. `global` is
+    /// the policy of all connections.
     pub(super) fn report_devices(&mut self, global: Option<&Uniqueness>) {
         const CHANGE: &str = "the original gateway allowed one connected device for each identity, but Holdfast \
             allows any number; set devices_per_user in the [[pool]] to limit them";
@@ -412,7 +419,8 @@ impl Source {
         }
     }
 
-    /// Reports unsupported algorithms, or records an obstacle if no proposal is usable.
+    /// Reports unsupported algorithms, or marks the connection as not importable if no proposal is
+    /// usable.
     pub(super) fn propose(&mut self, key: &str, list: &str, proposals: &Proposals) {
         if proposals.none_supported {
             let what = format!("{key} = {list}: Holdfast supports none of these proposals");
@@ -425,7 +433,8 @@ impl Source {
         }
     }
 
-    /// Translates an authentication method, and records an obstacle if Holdfast does not have it.
+    /// Translates an authentication method, and marks the connection as not importable if Holdfast
+    /// lacks the method.
     pub(super) fn authenticate(&mut self, key: &str, method: &str, is_peer: bool) -> AuthMethod {
         const SIGNATURES: [&str; 7] =
             ["pubkey", "rsa", "ecdsa", "eddsa", "ed25519", "ed448", "ike:"];
@@ -472,8 +481,8 @@ impl Source {
         method
     }
 
-    /// Returns the first of `keys` that has a valid value, with that value. An invalid value is
-    /// reported.
+    /// Returns the first of the imported options `keys` that has a valid value, with that value. An
+    /// invalid value is reported.
     fn first<'k>(
         &mut self,
         get: OptionLookup<'_>,
@@ -497,8 +506,8 @@ impl Source {
         self.first(get, &[key], seconds).map(|(_, delay)| delay.min(DPD_S_MAX))
     }
 
-    /// Clamps a value to Holdfast's limits, and adds a remark if it changes. 0 means no limit and
-    /// becomes `most`.
+    /// Clamps an imported value to Holdfast's limits, and adds a remark if it changes. 0 means no
+    /// limit and becomes `most`.
     fn bounded(&mut self, key: &str, value: u64, least: u64, most: u64) -> u64 {
         let meant = if value == 0 { most } else { value };
         let taken = meant.clamp(least, most);
@@ -510,7 +519,8 @@ impl Source {
         taken
     }
 
-    /// Returns the lifetime in seconds from the first of `keys` that has a valid value.
+    /// Returns an SA lifetime in seconds from the first of the imported options `keys` that has a
+    /// valid value.
     pub(super) fn lifetime(&mut self, get: OptionLookup<'_>, keys: &[&str]) -> Option<u64> {
         let (key, value) = self.first(get, keys, seconds)?;
         Some(self.bounded(key, value, LIFETIME_S_MIN, LIFETIME_S_MAX))
@@ -538,7 +548,7 @@ impl Source {
     }
 }
 
-/// A function that looks up an option in a section of the file.
+/// A function that looks up an option in a section of the imported file.
 type OptionLookup<'a> = &'a dyn Fn(&str) -> Option<&'a str>;
 
 /// The option names for each Child SA limit, in order of precedence.
@@ -584,7 +594,7 @@ pub(super) fn is_name(text: &str) -> bool {
     text.contains(char::is_alphabetic) && !text.contains(['%', '/', ':'])
 }
 
-/// Returns whether a value disables an option.
+/// Returns whether a value in an imported file disables its option.
 pub(super) fn is_off(value: &str) -> bool {
     matches!(
         value.trim().to_ascii_lowercase().as_str(),
@@ -606,7 +616,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_and_volume_units_are_parsed() {
+    fn import_parses_time_and_volume_units() {
         for (text, expected) in [
             ("3600", Some(3600)),
             ("60m", Some(3600)),
@@ -623,7 +633,7 @@ mod tests {
     }
 
     #[test]
-    fn merged_options_allow_both_original_connections() {
+    fn import_merges_the_options_of_two_connections_so_that_both_are_allowed() {
         let one = Options {
             ike: vec!["aes128-sha256-ecp256".to_owned()],
             child_lifetime_s: Some(600),

@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// The options of strongSwan's daemon.
+/// The options that are imported from `strongswan.conf`, the configuration of strongSwan's daemon.
 #[derive(Default)]
 pub(super) struct Daemon {
     pub(super) servers: Vec<Server>,
@@ -23,7 +23,8 @@ pub(super) struct Daemon {
 }
 
 impl Daemon {
-    /// Reads the file if it exists, and records findings that apply to every connection in `all`.
+    /// Reads `strongswan.conf` if it exists, and records findings that apply to every connection in
+    /// `all`.
     pub(super) fn read(path: &Path, files: &mut Files, all: &mut Source) -> Self {
         let mut daemon = Self::default();
         let Some(text) = path.exists().then(|| files.optional(path)).flatten() else {
@@ -116,7 +117,8 @@ fn report_databases(charon: &Section, files: &mut Files) {
     }
 }
 
-/// Reports the options that the table lists. The parser limits the depth of the recursion.
+/// Reports the options in `strongswan.conf` that the importer's table of known options lists. The
+/// parser limits the depth of the recursion.
 fn report(section: &Section, prefix: &str, all: &mut Source) {
     for (key, value) in section.values() {
         let name = format!("{prefix}{key}");

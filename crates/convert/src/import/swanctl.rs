@@ -28,8 +28,8 @@ fn within<'a>(
     section.section(name).into_iter().flat_map(Section::sections)
 }
 
-/// Returns the connections. `all` collects the findings that apply to every connection, and
-/// `left_out` collects the items that cannot be imported.
+/// Returns the connections of a `swanctl.conf`. `all` collects the findings that apply to every
+/// connection, and `left_out` collects the items that cannot be imported.
 pub(super) fn read(
     root: &Section,
     resources: &mut Resources,
@@ -124,7 +124,8 @@ fn connection(name: &str, section: &Section, all: &mut Source) -> Source {
     source
 }
 
-/// Reports the options of a section. `side` is `local` or `remote` for an authentication round.
+/// Reports what is lost by not importing the options of a `swanctl.conf` section. `side` is `local`
+/// or `remote` for an authentication round.
 fn report(source: &mut Source, section: &Section, place: Place, side: &str) {
     for (name, value) in section.values() {
         let label = if side.is_empty() { name.to_owned() } else { format!("{side}: {name}") };

@@ -8,20 +8,21 @@ use super::{EXPANDED_BYTES_MAX, ImportError};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The maximum nesting depth of sections. Real files use four levels, and each level uses stack
-/// space.
+/// The maximum nesting depth of `swanctl.conf` sections. Real files use four levels, and each level
+/// uses stack space.
 const NESTED_MAX: usize = 32;
 /// The overhead that each section or option counts against [`EXPANDED_BYTES_MAX`], in addition to
 /// its text.
 const ENTRY_BYTES: usize = 64;
 
-/// A section with its options and subsections, in file order.
+/// A `swanctl.conf` section with its options and subsections, in file order.
 #[derive(Clone, Default)]
 pub(super) struct Section {
-    /// Keys and values; an empty value clears what is inherited.
+    /// The options of a `swanctl.conf` section and their values; an empty value clears what is
+    /// inherited.
     values: Ordered<String>,
     sections: Ordered<Self>,
-    /// The sections from which this section inherits, by their paths from the root.
+    /// The sections from which this `swanctl.conf` section inherits, by their paths from the root.
     references: Vec<String>,
 }
 
@@ -52,12 +53,12 @@ impl<T> Ordered<T> {
 }
 
 impl Section {
-    /// Returns the value of an option, unless it is empty.
+    /// Returns the value of a `swanctl.conf` option, unless it is empty.
     pub(super) fn get(&self, key: &str) -> Option<&str> {
         self.values.get(key).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// Returns every option that has a non-empty value.
+    /// Returns every option of the `swanctl.conf` section that has a non-empty value.
     pub(super) fn values(&self) -> impl Iterator<Item = (&str, &str)> {
         let all = self.values.entries.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         all.filter(|(_, value)| !value.is_empty())
@@ -92,7 +93,8 @@ impl Section {
     }
 }
 
-/// Parses `text`, the content of the file `path`, and the files that it includes.
+/// Parses `text`, the content of the strongSwan configuration file `path`, and the files that it
+/// includes.
 pub(super) fn parse(text: &str, path: &Path, files: &mut Files) -> Result<Section, ImportError> {
     let mut root = Section::default();
     let place = Place { path, include_depth: 0, nested: 0, open: 0 };
@@ -106,13 +108,13 @@ pub(super) fn parse(text: &str, path: &Path, files: &mut Files) -> Result<Sectio
     })
 }
 
-/// The file and nesting depth of a statement.
+/// The file and nesting depth of a `swanctl.conf` statement that is being parsed.
 #[derive(Clone, Copy)]
 struct Place<'a> {
     path: &'a Path,
     include_depth: usize,
     nested: usize,
-    /// The number of sections that this file has opened and must still close.
+    /// The number of `swanctl.conf` sections that this file has opened and must still close.
     open: usize,
 }
 
@@ -127,7 +129,7 @@ impl Place<'_> {
     }
 }
 
-/// Reads statements up to the end of the section or the file.
+/// Parses `swanctl.conf` statements up to the end of the section or the file.
 fn statements(
     text: &mut Scanner<'_>,
     into: &mut Section,
@@ -172,8 +174,8 @@ fn statements(
     }
 }
 
-/// Reads a section, starting after its opening brace or after the colon that introduces its
-/// references.
+/// Parses a `swanctl.conf` section, starting after its opening brace or after the colon that
+/// introduces its references.
 fn section(
     text: &mut Scanner<'_>,
     name: &str,
@@ -318,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn exponentially_expanding_references_are_refused() {
+    fn import_refuses_exponentially_expanding_swanctl_conf_references() {
         let value = "x".repeat(50_000);
         let doubling =
             |n: usize| format!("s{n} {{ v = {value}\n a : s{0} {{}}\n b : s{0} {{}}\n }}\n", n + 1);
@@ -327,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn included_files_add_to_the_section_they_are_in() {
+    fn files_included_in_swanctl_conf_add_to_the_enclosing_section() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("swanctl.conf");
         std::fs::create_dir(folder.path().join("conf.d")).unwrap();

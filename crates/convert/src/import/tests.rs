@@ -120,7 +120,7 @@ fn site_to_site_and_road_warrior_connections_are_imported_from_swanctl_conf() {
 }
 
 #[test]
-fn settings_without_an_equivalent_are_reported_in_comments() {
+fn import_reports_settings_without_an_equivalent_in_comments() {
     let import = import_of(&[("swanctl.conf", SITES), ("conf.d/secrets.conf", SECRETS)], false);
     let text = &import.text;
     for line in [
@@ -207,7 +207,7 @@ conn old
 ";
 
 #[test]
-fn ipsec_conf_connections_to_the_same_peer_are_merged() {
+fn import_merges_ipsec_conf_connections_to_the_same_peer() {
     let secrets = "@gate.example.org @sun.example.org : PSK 0x00ff\n";
     let import = import_of(&[("ipsec.conf", STRONGSWAN), ("ipsec.secrets", secrets)], false);
     let connections = accepted(&import);
@@ -278,7 +278,7 @@ fn imported_psks_parse_back_to_the_same_bytes() {
 }
 
 #[test]
-fn source_text_cannot_inject_lines_or_control_characters_into_the_result() {
+fn imported_text_cannot_inject_lines_or_control_characters_into_the_generated_config() {
     let evil = "\\n[[target]]\\nname = \\\"x\\\"\\r\u{2028}\u{85}\u{1b}[2J";
     let text = format!(
         "connections {{ a {{ local {{ auth = psk\n id = \"{evil}\" }}\n remote {{ auth = psk }}\n\
@@ -304,7 +304,7 @@ fn ipv6_connections_are_imported_with_a_note_on_the_required_addresses() {
 }
 
 #[test]
-fn empty_foreign_and_missing_files_are_errors() {
+fn import_fails_on_empty_unrelated_and_missing_files() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("some.conf");
     let error = |text: &str| {
@@ -343,7 +343,7 @@ fn import_ipsec(connection: &str) -> Import {
 }
 
 #[test]
-fn swanctl_conf_options_with_an_equivalent_are_translated() {
+fn import_translates_swanctl_conf_options_that_have_an_equivalent() {
     for (connection, child, expected) in [
         ("rekey_time = 2h", "", "ike_lifetime_s = 7200"),
         ("reauth_time = 10800", "", "ike_lifetime_s = 10800"),
@@ -371,7 +371,7 @@ fn swanctl_conf_options_with_an_equivalent_are_translated() {
 }
 
 #[test]
-fn ipsec_conf_options_with_an_equivalent_are_translated() {
+fn import_translates_ipsec_conf_options_that_have_an_equivalent() {
     for (lines, expected) in [
         ("ikelifetime=2h", "ike_lifetime_s = 7200"),
         ("keylife=20m", "child_lifetime_s = 1200"),
@@ -446,7 +446,7 @@ fn unsupported_swanctl_conf_connections_are_commented_out_with_a_reason() {
 }
 
 #[test]
-fn an_invalid_psk_is_reported_without_its_value() {
+fn import_reports_an_invalid_psk_without_its_value() {
     let text = swanctl_with("", "").replace("secret = key", "secret = 0xkey");
     let import = import_of(&[("swanctl.conf", &text)], false);
     assert!(
@@ -657,7 +657,7 @@ fn certificates_users_and_pools_are_imported_with_their_connections() {
 }
 
 #[test]
-fn certificates_of_an_ipsec_conf_are_found_in_ipsec_d() {
+fn import_finds_the_certificates_of_an_ipsec_conf_in_ipsec_d() {
     let conf = "conn people\n\tleft=192.0.2.1\n\tleftcert=gateway.pem\n\tleftsubnet=10.1.0.0/16\n\
                 \tright=%any\n\trightauth=eap-mschapv2\n\trightsourceip=10.3.0.0/28\n\
                 \trightdns=10.1.0.53\n\tkeyexchange=ikev2\n\tauto=add\n\

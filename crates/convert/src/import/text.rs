@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_encodings_and_line_endings_decode_to_the_same_text() {
+    fn import_decodes_all_encodings_and_line_endings_to_the_same_text() {
         let wide = |text: &str, unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
             text.encode_utf16().flat_map(unit).collect()
         };
@@ -97,14 +97,14 @@ mod tests {
     }
 
     #[test]
-    fn bytes_of_a_legacy_code_page_survive_decoding() {
+    fn import_preserves_the_bytes_of_a_legacy_code_page() {
         let text = decode(b"K\xe4se \xc3\xbc").unwrap();
         assert_eq!(*bytes(&text), b"K\xe4se \xc3\xbc");
         assert_eq!(shown(&text), "K\u{fffd}se ü");
     }
 
     #[test]
-    fn curly_quotes_and_invisible_characters_are_removed() {
+    fn import_removes_curly_quotes_and_invisible_characters() {
         assert_eq!(
             plain("„10.1.0.0/16“,\n\u{a0}“moon\u{200b}.example.org”"),
             "10.1.0.0/16,  moon.example.org"
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn displayed_text_has_line_breaks_and_control_characters_escaped() {
+    fn import_escapes_line_breaks_and_control_characters_in_displayed_text() {
         assert_eq!(shown("a\nb\u{1b}[2J\u{85}\u{2028}"), "a\\nb\\u{1b}[2J\\u{85}\\u{2028}");
     }
 }

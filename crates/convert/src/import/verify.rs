@@ -9,15 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// The maximum number of times the check is run. One run lists a limited number of errors, and an
-/// error hides later ones.
+/// The maximum number of times the importer runs the configuration check on its result. One run
+/// lists a limited number of errors, and an error hides later ones.
 const ROUNDS_MAX: usize = 32;
 
 /// The prefixes of the addresses in [`MEMBER`], which are reserved (RFC 6890, RFC 5180) and not
 /// used in real networks.
 const PLACEHOLDERS: [&str; 2] = ["192.0.0.", "2001:2:"];
 
-/// A member file that meets every requirement that the header comments of the result can state.
+/// A member's configuration file against which imported sections are checked. It meets every
+/// requirement that their header comments can state.
 const MEMBER: &str = r#"
 [member]
 id = 1
@@ -50,15 +51,16 @@ name = "placeholder"
 address = "192.0.0.80"
 "#;
 
-/// One finding, with the kind and the number of the section in which it was made.
+/// One error or warning from checking the imported configuration, with the kind and the number of
+/// its section.
 struct Finding {
     table: Option<(String, usize)>,
     text: String,
     is_fatal: bool,
 }
 
-/// Turns each section that the check refuses into a comment, and adds the warnings to the others.
-/// Findings that belong to no connection are returned.
+/// Turns each imported section that the configuration check refuses into a comment, and adds the
+/// warnings to the others. Findings that belong to no connection are returned.
 pub(super) fn verify(
     sections: &mut [Section],
     resources: &mut Resources,

@@ -46,7 +46,7 @@ pub(super) fn list(texts: &[String]) -> String {
     format!("[{}]", texts.join(", "))
 }
 
-/// Renders the whole result: the header comments and all sections.
+/// Renders the whole imported configuration: the header comments and all sections.
 pub(super) fn text(
     import: &Import,
     path: &str,
@@ -68,7 +68,7 @@ pub(super) fn text(
     text
 }
 
-/// Appends the connections, after the sections that they refer to.
+/// Appends the imported connections to the output, after the sections that they refer to.
 pub(super) fn tables<'a>(
     text: &mut String,
     sections: impl Iterator<Item = &'a Section>,
@@ -132,7 +132,8 @@ fn resources(text: &mut String, needed: &Needed<'_>) {
     }
 }
 
-/// Returns notes on the settings that the operator must add to other sections.
+/// Returns notes on the settings that the operator must add to other configuration sections after
+/// an import.
 fn needs(import: &Import, sections: &[Section]) -> Vec<String> {
     let mut needs = Vec::new();
     let usable = || sections.iter().filter(|section| section.is_usable());
@@ -215,7 +216,8 @@ fn connection_section(text: &mut String, section: &Section) {
     }
 }
 
-/// Returns the options of a section that differ from their defaults. Each value is on one line.
+/// Returns the options of an imported `[[connection]]` section that differ from their defaults.
+/// Each value is on one line.
 fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
     let options = &section.options;
     let mut values = vec![("name", quoted(&String::from_utf8_lossy(&bytes(&section.name))))];
@@ -270,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quoted_strings_round_trip_through_toml() {
+    fn strings_quoted_by_the_importer_round_trip_through_toml() {
         for text in ["a", "a\"b\\c", "\n\r\t\u{0}\u{7f}\u{85}", "\u{202e}x", "ü #", "'''"] {
             let line = format!("k = {}", *quoted(text));
             assert_eq!(line.lines().count(), 1);

@@ -41,12 +41,12 @@ pub(super) enum AuthMethod {
     Mixed,
 }
 
-/// The settings that a client needs to use a connection.
+/// The settings that a VPN client needs to use a connection.
 #[derive(Debug)]
 pub struct ClientSettings {
     pub(super) connection: Connection,
     pub(super) method: AuthMethod,
-    /// The name or address that the client connects to.
+    /// The name or address that the VPN client connects to.
     pub(super) server: String,
     /// The gateway's IKE identity.
     pub(super) identity: Identity,
@@ -130,12 +130,13 @@ impl ClientSettings {
         self.networks().any(|range| matches!(range, AddressRange::V4(..)) && is_everything(&range))
     }
 
-    /// Returns whether the tunnel leads only to the common addresses, which clients connect to.
+    /// Returns whether the tunnel leads only to the cluster's own virtual IP addresses, which
+    /// clients connect to.
     pub(super) fn reaches_only_the_gateway(&self) -> bool {
         self.networks().all(|range| range.span() == 0 && self.common.contains(&range.first()))
     }
 
-    /// Returns whether the user has a certificate.
+    /// Returns whether the VPN user authenticates with a certificate.
     pub(super) const fn user_has_certificate(&self) -> bool {
         matches!(self.method, AuthMethod::Certificate | AuthMethod::Tls)
     }
@@ -194,7 +195,8 @@ impl ClientSettings {
         Err(Unusable::new(what, remedy))
     }
 
-    /// Returns whether the connection has a pre-shared key that the profile does not include.
+    /// Returns whether the connection has a pre-shared key that the VPN client profile does not
+    /// include.
     pub(super) fn lacks_key(&self) -> bool {
         self.key.is_none() && !self.connection.psk.is_empty()
     }
@@ -250,7 +252,7 @@ const fn method_of(connection: &Connection) -> AuthMethod {
     }
 }
 
-/// Returns the string option `key` of every entry of `list` in the settings.
+/// Returns the string option `key` of every entry of `list` in the cluster-wide configuration.
 fn texts(settings: &SettingMap, list: &str, key: &str) -> Vec<String> {
     let entries = settings.iter().filter(|(name, _)| name.split('.').next() == Some(list));
     let texts = entries.filter_map(|(_, setting)| {
@@ -346,7 +348,7 @@ fn plain_name(identity: &Identity) -> String {
     }
 }
 
-/// Returns the profile's user as text, if there is a text form, and as an identity.
+/// Returns the user of the VPN client profile as text, if there is a text form, and as an identity.
 fn user(
     connection: &Connection,
     requested: Option<&str>,

@@ -14,8 +14,8 @@ pub(super) const fn cbc(mode: BlockMode, integrity: IntegrityAlgorithm) -> AeadA
     AeadAlgorithm::Composed(Composition { mode, integrity })
 }
 
-/// The algorithms that a client supports, in order of preference, each with the client's name for
-/// it.
+/// The algorithms that a VPN client supports, in order of preference, each with the client's name
+/// for it.
 #[derive(Debug)]
 pub(super) struct SupportedAlgorithms {
     pub(super) encryption: &'static [(IkeEncryption, &'static str)],
@@ -26,7 +26,7 @@ pub(super) struct SupportedAlgorithms {
     pub(super) esp: &'static [(AeadAlgorithm, [&'static str; 2])],
 }
 
-/// The algorithms that were selected for a client, by the client's names.
+/// The algorithms that were selected for a VPN client, by the client's names.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SelectedAlgorithms {
     pub(super) encryption: &'static str,

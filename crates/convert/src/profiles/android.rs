@@ -41,7 +41,7 @@ const SUPPORTED: SupportedAlgorithms = SupportedAlgorithms {
     ],
 };
 
-/// Returns the instructions and values, in the order of Android's settings form.
+/// Returns the VPN setup instructions and values, in the order of Android's settings form.
 pub(super) fn form(access: &ClientSettings) -> Result<Zeroizing<String>, Unusable> {
     SUPPORTED.shared_with(&access.connection)?;
     let server = access.only_name()?;

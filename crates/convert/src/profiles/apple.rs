@@ -50,7 +50,8 @@ const SUPPORTED: SupportedAlgorithms = SupportedAlgorithms {
     ],
 };
 
-/// Returns the profile, with the CA certificates embedded as payloads.
+/// Returns the VPN profile (`.mobileconfig`) for Apple devices, with the CA certificates embedded
+/// as payloads.
 pub(super) fn profile(access: &ClientSettings) -> Result<Zeroizing<String>, Unusable> {
     let name = &access.connection.name;
     let mut plist = Plist::new();
@@ -178,7 +179,7 @@ impl Plist {
         self.key(key).line(&format!("<integer>{value}</integer>"))
     }
 
-    /// Writes the keys that every payload starts with.
+    /// Writes the keys that every payload of an Apple configuration profile starts with.
     fn payload(&mut self, access: &ClientSettings, kind: &str, part: &str) {
         let id = uuid(&["apple", part, &access.server, &access.connection.name]);
         self.text("PayloadType", kind).number("PayloadVersion", "1");

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_profile_uuid_is_well_formed_and_depends_on_all_parts() {
+    fn vpn_profile_uuid_is_well_formed_and_depends_on_all_inputs() {
         let uuid_of = |parts: &[&str]| uuid(parts);
         let one = uuid_of(&["a", "bc"]);
         assert_eq!(one, uuid_of(&["a", "bc"]));

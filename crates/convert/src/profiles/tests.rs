@@ -79,7 +79,7 @@ fn value_of(plist: &str, key: &str) -> Option<String> {
 }
 
 #[test]
-fn every_eap_profile_has_the_server_and_ca_but_no_private_key() {
+fn every_eap_client_profile_has_the_server_and_ca_but_no_private_key() {
     for client in Client::value_variants() {
         let wish = ProfileOptions { user: Some("alice".to_owned()), ..ProfileOptions::default() };
         let profile = written(*client, PEOPLE, &wish).unwrap();
@@ -97,7 +97,7 @@ fn every_eap_profile_has_the_server_and_ca_but_no_private_key() {
 }
 
 #[test]
-fn a_profile_contains_the_psk_only_on_request() {
+fn vpn_client_profile_contains_the_psk_only_on_request() {
     for client in [Client::Apple, Client::Strongswan, Client::Android, Client::Networkmanager] {
         let without = written(client, KEYED, &ProfileOptions::default()).unwrap();
         assert!(!without.text.contains(KEY), "{}", *without.text);
@@ -117,7 +117,7 @@ fn a_profile_contains_the_psk_only_on_request() {
 }
 
 #[test]
-fn a_client_that_cannot_connect_is_refused_with_the_remedy() {
+fn profile_for_a_vpn_client_that_cannot_connect_is_refused_with_a_suggested_fix() {
     use Client as C;
     let with = |more: &str| format!("{PEOPLE}\n{more}");
     let keyed = |more: &str| format!("{KEYED}\n{more}");
@@ -217,7 +217,7 @@ const NASTY: &[&str] = &[
 ];
 
 #[test]
-fn malicious_names_are_escaped_in_every_profile_format() {
+fn malicious_names_are_escaped_in_every_vpn_client_profile_format() {
     for name in NASTY {
         let connection = format!("{PEOPLE}\nremote_id = {}", toml::Value::from(*name));
         let settings = settings(name, &connection, GATEWAY_RSA);
@@ -254,7 +254,7 @@ fn malicious_names_are_escaped_in_every_profile_format() {
 }
 
 #[test]
-fn the_server_name_must_be_in_the_certificate_for_android_and_windows() {
+fn android_and_windows_profiles_require_the_server_name_in_the_certificate() {
     let wish = |server: &str| ProfileOptions {
         server: Some(server.to_owned()),
         ..ProfileOptions::default()

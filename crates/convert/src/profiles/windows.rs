@@ -51,7 +51,7 @@ const GLOBAL_V6: &str = "2000::/3";
 /// a password.
 const EAP_TLS: &str = " `\n  -EapConfigXmlStream (New-EapConfiguration -Tls -UserCertificate -VerifyServerIdentity).EapConfigXmlStream";
 
-/// Checks the requirements that only Windows has.
+/// Checks that the connection meets the requirements that only the Windows VPN client has.
 fn check(access: &ClientSettings) -> Result<(), Unusable> {
     if !access.is_server_named() {
         let what = format!(
@@ -74,7 +74,7 @@ fn check(access: &ClientSettings) -> Result<(), Unusable> {
     Ok(())
 }
 
-/// Returns the PowerShell script.
+/// Returns the PowerShell script that sets up the VPN connection on Windows.
 pub(super) fn script(access: &ClientSettings) -> Result<Zeroizing<String>, Unusable> {
     check(access)?;
     let selected = SUPPORTED.shared_with(&access.connection)?;
@@ -119,7 +119,8 @@ Set-VpnConnectionIPsecConfiguration -AllUserConnection -ConnectionName $name -Fo
     Ok(Zeroizing::new(text))
 }
 
-/// Returns the script's header comment, with the steps for a manual setup.
+/// Returns the header comment of the PowerShell script, with the steps for a manual VPN setup on
+/// Windows.
 fn manual_steps(access: &ClientSettings, is_split: bool) -> String {
     let sign_in =
         if access.user_has_certificate() { "Certificate" } else { "User name and password" };

@@ -9,23 +9,23 @@ use std::collections::BTreeSet;
 /// time.
 #[derive(Clone, Debug)]
 pub struct Conditions {
-    /// The members' timing.
+    /// The Raft election timing of the simulated cluster members.
     pub timing: Timing,
-    /// The members' log compaction thresholds.
+    /// The simulated members' log compaction thresholds.
     pub compaction: Compaction,
-    /// The minimum and maximum delay of a message.
+    /// The minimum and maximum delay of a message in the simulated network.
     pub delay_us: (u64, u64),
-    /// The number of lost messages per thousand.
+    /// The number of messages per thousand that the simulated network loses.
     pub loss_per_mille: u64,
-    /// The minimum and maximum duration of a synced write.
+    /// The minimum and maximum duration of a synced write on a simulated disk.
     pub sync_us: (u64, u64),
-    /// The maximum clock drift in either direction, in parts per million.
+    /// The maximum drift of a simulated member's clock in either direction, in parts per million.
     pub drift_ppm: u64,
     /// Whether the sender learns that a snapshot was lost, as it does when a connection breaks.
     pub reports_lost_snapshots: bool,
     /// Whether a new leader proposes to take ownership, as the `member` layer does.
     pub take_ownership: bool,
-    /// The members that vote but never become the owner.
+    /// The simulated members that vote but never become the active node.
     pub witnesses: BTreeSet<MemberId>,
     /// The highest feature level that the members' configuration allows.
     pub level_max: u32,

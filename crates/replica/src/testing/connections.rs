@@ -8,26 +8,26 @@ use crate::Lane;
 use holdfast_cluster::MemberId;
 use std::collections::BTreeMap;
 
-/// A connection, identified by sender, receiver and lane.
+/// A simulated TCP connection between members, identified by sender, receiver and lane.
 pub(super) type Connection = (MemberId, MemberId, Lane);
 
 /// The parameters of the simulated connections between members.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionConditions {
-    /// The number of messages per thousand that stall their connection.
+    /// The number of messages per thousand that stall their simulated TCP connection.
     pub held_up_per_mille: u64,
-    /// The duration of a stall, in microseconds of global simulation time.
+    /// The duration of a TCP connection's stall, in microseconds of global simulation time.
     pub held_up_us: u64,
     /// Whether each heartbeat is also sent over the append connection, as the daemon does.
     pub heartbeats_twice: bool,
 }
 
-/// The earliest time at which each connection can deliver its next message.
+/// The earliest time at which each simulated TCP connection can deliver its next message.
 #[derive(Debug, Default)]
 pub(super) struct Connections(BTreeMap<Connection, u64>);
 
 impl Connections {
-    /// Stalls a connection until `until_ns`.
+    /// Stalls a simulated TCP connection until `until_ns`.
     pub(super) fn stall_connection(&mut self, connection: Connection, until_ns: u64) {
         let earliest = self.0.entry(connection).or_default();
         *earliest = until_ns.max(*earliest);

@@ -10,14 +10,14 @@ struct StoredFile {
     synced: usize,
 }
 
-/// The files of one member.
+/// The simulated disk of one cluster member, with its log and snapshot files.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     files: BTreeMap<String, StoredFile>,
 }
 
 impl Disk {
-    /// Performs one file operation.
+    /// Performs one file operation on the simulated disk.
     pub fn perform(&mut self, op: FileOp) {
         match op {
             FileOp::Create { name, bytes } => {
@@ -55,7 +55,7 @@ impl Disk {
         }
     }
 
-    /// Returns all files on the disk.
+    /// Returns all files on the simulated disk.
     #[must_use]
     pub fn files(&self) -> Vec<NamedBytes<'_>> {
         self.files.iter().map(|(name, file)| NamedBytes { name, bytes: &file.bytes }).collect()
@@ -66,7 +66,7 @@ impl Disk {
         self.files.get_mut(name).map(|file| &mut file.bytes)
     }
 
-    /// Returns the total size of all files in bytes.
+    /// Returns the total size of all files on the simulated disk in bytes.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         self.files.values().map(|file| file.bytes.len()).sum()

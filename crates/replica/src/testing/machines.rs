@@ -25,7 +25,7 @@ impl Network {
         self.nodes.insert(id, node);
     }
 
-    /// Starts a new machine with an empty disk that is configured to join the cluster.
+    /// Starts a new simulated machine with an empty disk that is configured to join the cluster.
     pub fn join(&mut self, id: MemberId) {
         assert!(!self.nodes.contains_key(&id), "member {id} is there already");
         self.add_machine(id, true);
@@ -47,7 +47,8 @@ impl Network {
         self.disk_restored = true;
     }
 
-    /// Returns whether a member halted because it was removed or found a duplicate of itself.
+    /// Returns whether a simulated member halted because it was removed or found a duplicate of
+    /// itself.
     #[must_use]
     pub fn has_ended(&self, id: MemberId) -> bool {
         self.node(id).ended
@@ -104,7 +105,7 @@ impl Network {
         config
     }
 
-    /// Starts a member from the contents of its disk.
+    /// Starts a simulated member from the contents of its disk.
     pub fn start(&mut self, id: MemberId) {
         let now = self.local_now(id);
         self.start_at(id, now);
@@ -138,7 +139,7 @@ impl Network {
         self.drain(id);
     }
 
-    /// Crashes a member. Unsynced writes are lost or torn.
+    /// Crashes a simulated member. Unsynced writes are lost or torn.
     pub fn crash(&mut self, id: MemberId) {
         let mut prng = self.prng.clone();
         let node = self.node_mut(id);

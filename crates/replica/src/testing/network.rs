@@ -8,7 +8,7 @@ use holdfast_cluster::{Command, Effect, MemberId};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The time that it takes to detect a broken connection.
+/// The time that a simulated member takes to detect a broken connection.
 const NOTICE_NS: u64 = 50_000_000;
 
 /// The key that encrypts the logs of all simulated members.
@@ -25,10 +25,10 @@ pub(super) struct Node {
     pub(super) disk: Disk,
     pub(super) boot: u64,
     pub(super) offset_ns: u64,
-    /// The clock rate, in local nanoseconds per million global nanoseconds.
+    /// The rate of a simulated member's clock, in local nanoseconds per million global nanoseconds.
     pub(super) rate: u64,
     pub(super) stalled_until: u64,
-    /// Whether the member was added to the running cluster.
+    /// Whether the simulated member was added to the running cluster.
     pub(super) joins: bool,
     /// Whether the member halted because it was removed or found a duplicate of itself.
     pub(super) ended: bool,
@@ -45,7 +45,7 @@ pub(super) struct Running {
     pub(super) effects: Vec<Effect>,
     pub(super) replaced: u64,
     pub(super) persist: bool,
-    /// The addresses that the member uses for the other members.
+    /// The addresses that the simulated member uses for the other members.
     pub(super) peers: BTreeMap<MemberId, String>,
 }
 
@@ -60,7 +60,7 @@ pub struct Network {
     pub(super) nodes: BTreeMap<MemberId, Node>,
     pub(super) initial_members: Vec<MemberId>,
     cut: BTreeSet<(MemberId, MemberId)>,
-    /// The extra delay of every message to or from a member.
+    /// The extra delay of every message to or from a simulated member.
     slow_links_ns: BTreeMap<MemberId, u64>,
     connections: Connections,
     pub(super) hashes: BTreeMap<u64, u64>,
@@ -81,8 +81,8 @@ impl std::fmt::Debug for Network {
 }
 
 impl Network {
-    /// Creates a cluster of `members` members. They start a few milliseconds apart, so that their
-    /// ticks are not aligned.
+    /// Creates a simulated cluster of `members` members. They start a few milliseconds apart, so
+    /// that their ticks are not aligned.
     #[must_use]
     pub fn new(members: u64, seed: u64, conditions: Conditions) -> Self {
         let mut network = Self {
@@ -113,7 +113,7 @@ impl Network {
         network
     }
 
-    /// Returns the IDs of all members.
+    /// Returns the IDs of all members of the simulated cluster.
     #[must_use]
     pub fn members(&self) -> Vec<MemberId> {
         self.nodes.keys().copied().collect()
@@ -125,7 +125,7 @@ impl Network {
         self.now_ns
     }
 
-    /// Returns the current time on a member's clock.
+    /// Returns the current time on a simulated member's clock.
     #[must_use]
     pub fn local_now(&self, id: MemberId) -> Nanos {
         self.local(id, self.now_ns)
@@ -155,7 +155,7 @@ impl Network {
         at
     }
 
-    /// Drops all messages between a member and the others, in both directions.
+    /// Drops all messages between a simulated member and the others, in both directions.
     pub fn isolate(&mut self, id: MemberId) {
         for other in self.members() {
             self.cut.insert((id, other));
@@ -168,7 +168,7 @@ impl Network {
         self.cut.insert((from, to));
     }
 
-    /// Delays every message to or from a member.
+    /// Delays every message to or from a simulated member.
     pub fn slow_down_link(&mut self, id: MemberId, delay_us: u64) {
         self.slow_links_ns.insert(id, delay_us * 1_000);
     }
@@ -184,20 +184,20 @@ impl Network {
         self.node_mut(id).stalled_until = until;
     }
 
-    /// Sets whether a member's disk completes writes.
+    /// Sets whether a member's simulated disk completes writes.
     pub fn set_disk_answers(&mut self, id: MemberId, answers: bool) {
         if let Some(running) = &mut self.node_mut(id).running {
             running.persist = answers;
         }
     }
 
-    /// Returns the number of snapshots in flight.
+    /// Returns the number of Raft snapshots in flight in the simulated network.
     #[must_use]
     pub fn snapshots_on_the_way(&self) -> usize {
         self.events.values().filter(|event| is_snapshot(event)).count()
     }
 
-    /// Drops the snapshots in flight.
+    /// Drops the Raft snapshots in flight in the simulated network.
     pub fn lose_snapshots_on_the_way(&mut self) {
         self.events.retain(|_, event| !is_snapshot(event));
     }
@@ -219,24 +219,25 @@ impl Network {
         self.lease_overlap_forgiven = true;
     }
 
-    /// Returns the number of steps after which more than one lease was valid.
+    /// Returns the number of simulation steps after which more than one member had a valid leader
+    /// lease.
     #[must_use]
     pub fn lease_overlaps(&self) -> u64 {
         self.lease_overlaps
     }
 
-    /// Returns a member's replica, if the member is running.
+    /// Returns a simulated member's Raft replica, if the member is running.
     #[must_use]
     pub fn replica(&self, id: MemberId) -> Option<&Replica> {
         self.node(id).running.as_ref().map(|running| &running.replica)
     }
 
-    /// Returns a running member's replica for changing it.
+    /// Returns a mutable reference to the Raft replica of a running simulated member.
     pub fn replica_mut(&mut self, id: MemberId) -> Option<&mut Replica> {
         self.node_mut(id).running.as_mut().map(|running| &mut running.replica)
     }
 
-    /// Returns a member's disk.
+    /// Returns a member's simulated disk.
     pub fn disk_mut(&mut self, id: MemberId) -> &mut Disk {
         &mut self.node_mut(id).disk
     }
@@ -247,7 +248,8 @@ impl Network {
         self.node(id).running.as_ref().map_or(&[], |running| &running.applied)
     }
 
-    /// Returns the effects that a running member has seen since it started.
+    /// Returns the effects of the log commands that a simulated member has applied since it
+    /// started.
     #[must_use]
     pub fn effects(&self, id: MemberId) -> &[Effect] {
         self.node(id).running.as_ref().map_or(&[], |running| &running.effects)
@@ -266,7 +268,7 @@ impl Network {
         self.node(id).running.as_ref().map_or(0, |running| running.replaced)
     }
 
-    /// Returns the members with a valid lease.
+    /// Returns the simulated members that have a valid leader lease.
     #[must_use]
     pub fn lease_holders(&self) -> Vec<MemberId> {
         let valid = |id: &MemberId| {
@@ -276,7 +278,7 @@ impl Network {
         self.nodes.keys().copied().filter(valid).collect()
     }
 
-    /// Returns the member that owns the common address and holds the lease.
+    /// Returns the simulated member that is the active node and holds the leader lease.
     #[must_use]
     pub fn owner(&self) -> Option<MemberId> {
         self.lease_holders().into_iter().find(|id| {
@@ -333,7 +335,7 @@ impl Network {
         }
     }
 
-    /// Runs until a member owns the common address.
+    /// Runs the simulation until a member becomes the active node.
     pub fn run_until_owned(&mut self) -> MemberId {
         self.run_until("somebody owns the address", 10_000, |network| network.owner().is_some());
         self.owner().expect("just seen")
@@ -486,7 +488,7 @@ impl Network {
         self.schedule_delivery((from, to, lane), Event::Deliver { to, from, lane, bytes });
     }
 
-    /// Schedules the delivery of a message over a connection.
+    /// Schedules the delivery of a message over a simulated connection.
     fn schedule_delivery(&mut self, connection: Connection, message: Event) {
         let (low, high) = self.conditions.delay_us;
         let mut at = self.now_ns + self.prng.between(low * 1_000, high * 1_000);

@@ -27,7 +27,8 @@ fn watch(network: &mut Network, owner: MemberId, ms: u64) -> (u64, bool) {
     (without, network.owner() == Some(owner) && term(network) == before)
 }
 
-/// Stalls one lane between the owner and all other members, in both directions.
+/// Stalls one of the simulated TCP connections between the active node and all other members, in
+/// both directions.
 fn stall_connection(network: &mut Network, owner: MemberId, lane: Lane) {
     for other in others(network, owner) {
         network.stall_connection(owner, other, lane, HELD_UP_US);

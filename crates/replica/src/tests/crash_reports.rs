@@ -112,7 +112,7 @@ fn crash_report_for_an_earlier_process_does_not_depose_a_restarted_owner() {
 }
 
 #[test]
-fn running_process_that_was_reported_dead_rejoins_the_quorum() {
+fn running_member_that_was_wrongly_reported_dead_rejoins_the_raft_quorum() {
     for seed in 0..50 {
         let (mut network, owner) = settled(seed, Conditions::default());
         let standby = others(&network, owner)[1];

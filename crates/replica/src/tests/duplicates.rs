@@ -36,7 +36,7 @@ fn heard_beside_its_copy(seed: u64, above: bool, times: u32) -> bool {
 }
 
 #[test]
-fn duplicate_member_with_the_lower_process_number_halts() {
+fn of_two_daemons_with_one_member_id_the_one_with_the_lower_random_number_halts() {
     for seed in 0..10 {
         assert!(heard_beside_its_copy(seed, true, 40), "seed {seed}");
         assert!(!heard_beside_its_copy(seed, false, 40), "seed {seed}: the other one would");
@@ -44,7 +44,7 @@ fn duplicate_member_with_the_lower_process_number_halts() {
 }
 
 #[test]
-fn late_messages_from_an_earlier_process_do_not_halt_a_member() {
+fn late_raft_messages_from_before_a_restart_are_not_mistaken_for_a_duplicate_member() {
     for seed in 0..10 {
         assert!(!heard_beside_its_copy(seed, true, 4), "seed {seed}");
     }

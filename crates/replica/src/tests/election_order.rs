@@ -5,7 +5,7 @@ use crate::Timing;
 use crate::testing::{Conditions, Network, Prng};
 use holdfast_cluster::MemberId;
 
-/// Returns a cluster in which `owner` has been the owner for a while.
+/// Returns a simulated cluster in which `owner` has been the active node for a while.
 fn owned_by(owner: MemberId, members: u64, seed: u64, conditions: Conditions) -> Network {
     let mut network = Network::new(members, seed, conditions);
     let first = network.run_until_owned();
@@ -69,7 +69,7 @@ fn failover_from_any_owner_takes_at_most_38_ms_without_split_votes() {
 }
 
 #[test]
-fn stalls_of_25_ms_do_not_depose_an_owner_of_any_rank() {
+fn stalls_of_25_ms_do_not_depose_the_raft_leader_whatever_its_election_priority() {
     for owner in [ONE, TWO, THREE] {
         for seed in 0..20 {
             let mut network = owned_by(owner, 3, seed, Conditions::default());

@@ -44,7 +44,7 @@ fn leader_proposal_is_applied_on_all_members() {
 }
 
 #[test]
-fn proposals_from_a_follower_or_for_another_owner_are_rejected() {
+fn raft_proposals_from_a_follower_or_for_another_active_node_are_rejected() {
     let (mut network, owner) = settled(4, Conditions::default());
     let follower = others(&network, owner)[0];
     assert_eq!(
@@ -114,7 +114,7 @@ fn stalls_of_25_ms_do_not_depose_a_leader() {
 }
 
 #[test]
-fn a_stalling_disk_does_not_cost_the_lease() {
+fn raft_leader_keeps_its_lease_while_a_disk_stalls() {
     let (mut network, owner) = settled(23, Conditions::default());
     network.conditions_mut().sync_us = (150_000, 200_000);
     for target in 0..20 {
@@ -148,7 +148,7 @@ fn leadership_transfer_reaches_the_chosen_member_within_8_ms() {
 }
 
 #[test]
-fn the_lease_ends_before_the_successor_can_hear_of_the_transfer() {
+fn leader_lease_ends_before_the_successor_learns_of_a_leadership_transfer() {
     let (mut network, owner) = settled(31, Conditions::default());
     let successor = others(&network, owner)[0];
     let replica = network.replica(owner).unwrap();
@@ -188,7 +188,7 @@ fn cluster_recovers_within_80_ms_from_a_transfer_to_an_unreachable_member() {
 }
 
 #[test]
-fn transfer_from_a_follower_or_to_an_invalid_member_is_rejected() {
+fn leadership_transfer_from_a_follower_or_to_an_invalid_member_is_rejected() {
     let (mut network, owner) = settled(33, Conditions::default());
     let follower = others(&network, owner)[0];
     let transfer = |network: &mut Network, from, to| {
@@ -289,7 +289,7 @@ fn follower_storing_a_snapshot_answers_heartbeats_and_gets_no_second_snapshot() 
 }
 
 #[test]
-fn a_lost_snapshot_is_sent_again() {
+fn a_lost_raft_snapshot_is_sent_again() {
     let compaction =
         Compaction { entries: 50, bytes: 1 << 20, retained_entries: 10, ..Compaction::default() };
     let (mut network, owner) = settled(42, Conditions { compaction, ..Conditions::default() });
@@ -325,7 +325,7 @@ fn relaxed_timing_fails_over_within_260_ms() {
 }
 
 #[test]
-fn status_lists_all_members_on_the_leader_only() {
+fn raft_status_lists_all_members_on_the_leader_only() {
     let (network, owner) = settled(51, Conditions::default());
     let status = network.replica(owner).unwrap().status();
     let ids: Vec<_> = status.members.iter().map(|member| member.id).collect();

@@ -82,7 +82,8 @@ fn transport_over_ipv6() -> ChildSaParameters {
     }
 }
 
-/// Checks the part of the state that both releases wrote.
+/// Checks the part of the replicated state that is the same in the stored data directories of both
+/// earlier releases.
 fn assert_common_content(state: &State) {
     let owner = state.owner().unwrap();
     assert_eq!((owner.member, owner.incarnation), (TWO, Incarnation(1)));

@@ -79,7 +79,7 @@ fn key_of_a_deleted_sa_is_erased_from_all_members_files_within_ten_seconds() {
 }
 
 #[test]
-fn offline_member_erases_a_deleted_key_after_it_returns() {
+fn offline_member_erases_the_key_of_a_deleted_sa_from_disk_after_it_returns() {
     let (mut network, owner) = settled(62, Conditions::default());
     change(&mut network, owner, put(1, CLEARED));
     let away = super::others(&network, owner)[0];
@@ -93,7 +93,7 @@ fn offline_member_erases_a_deleted_key_after_it_returns() {
 }
 
 #[test]
-fn key_in_an_overwritten_uncommitted_entry_is_erased() {
+fn sa_key_in_an_overwritten_uncommitted_raft_entry_is_erased_from_disk() {
     let (mut network, owner) = settled(63, Conditions::default());
     network.isolate(owner);
     let claim = network.replica(owner).unwrap().owner_claim();

@@ -141,7 +141,7 @@ fn restart_inside_a_lease(seed: u64, quarantine: bool) -> u64 {
 }
 
 #[test]
-fn boot_quarantine_prevents_overlapping_leases_after_a_restart() {
+fn voting_delay_at_startup_prevents_overlapping_leader_leases() {
     let overlaps: u64 = (0..200).map(|seed| restart_inside_a_lease(seed, true)).sum();
     assert_eq!(overlaps, 0);
 }
@@ -153,7 +153,7 @@ fn without_the_voting_delay_at_startup_a_restart_gives_two_leader_leases() {
 }
 
 #[test]
-fn delayed_transfer_request_never_causes_overlapping_leases() {
+fn delayed_leadership_transfer_request_never_causes_overlapping_leases() {
     // The request to campaign is delayed by more than an election timeout. It reaches the successor
     // only after the leader has abandoned the transfer and campaigned again.
     for seed in 0..100 {
@@ -242,7 +242,7 @@ fn leader_without_a_quorum_loses_its_lease() {
 }
 
 #[test]
-fn lease_expires_without_any_further_call_to_the_replica() {
+fn leader_lease_expires_without_any_further_call_to_the_replica() {
     let (network, owner) = settled(72, Conditions::default());
     let replica = network.replica(owner).unwrap();
     let now = network.local_now(owner);

@@ -33,7 +33,7 @@ fn is_over(network: &Network) -> bool {
     })
 }
 
-/// Runs until the membership change that was just started has finished.
+/// Runs the simulation until the membership change that was just started has finished.
 fn finish(network: &mut Network, most_ms: u64) {
     network.run_for_ms(10);
     network.run_until("the change of members is over", most_ms, is_over);

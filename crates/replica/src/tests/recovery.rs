@@ -45,7 +45,7 @@ fn committed_entries_survive_the_power_failure_of_all_members() {
 }
 
 #[test]
-fn states_converge_after_random_crashes_and_restarts() {
+fn raft_replica_states_converge_after_random_crashes_and_restarts() {
     for seed in 0..60 {
         let conditions = Conditions {
             compaction: small_log(),
@@ -108,7 +108,7 @@ fn sent(replica: &mut Replica) -> Vec<MessageType> {
 }
 
 #[test]
-fn a_heartbeat_is_answered_at_once_unless_its_term_is_not_stored_yet() {
+fn raft_heartbeat_is_answered_at_once_unless_its_term_is_not_on_disk_yet() {
     let members = vec![MemberId(1), MemberId(2), MemberId(3)];
     let config = Config::new(ONE, members, Timing::DEFAULT, Incarnation(1));
     let mut replica = Replica::new(config, Recovered::default(), Nanos::ZERO).unwrap();
@@ -195,7 +195,7 @@ fn member_halts_if_its_disk_lost_acknowledged_entries() {
 }
 
 #[test]
-fn a_stored_log_with_a_hole_or_a_lost_end_is_refused() {
+fn replica_refuses_a_stored_raft_log_with_a_gap_or_a_lost_end() {
     let start = |recovered| {
         let config = Config::new(ONE, vec![ONE], Timing::DEFAULT, Incarnation(1));
         Replica::new(config, recovered, Nanos::ZERO).map(|_| ())

@@ -9,7 +9,7 @@ fn term(network: &Network, id: MemberId) -> u64 {
 }
 
 #[test]
-fn restored_member_does_not_elect_a_second_leader_in_a_forgotten_term() {
+fn member_restored_from_backup_does_not_elect_a_second_leader_in_one_raft_term() {
     for seed in 0..100 {
         let (mut network, first) = settled(seed, Conditions::default());
         let copies: Vec<_> = others(&network, first)
@@ -57,7 +57,7 @@ fn skipping_terms_for_a_restarted_voter_does_not_slow_down_failover() {
 }
 
 #[test]
-fn restored_single_member_does_not_lead_a_forgotten_term_again() {
+fn single_member_restored_from_backup_does_not_lead_the_same_raft_term_again() {
     for seed in 0..20 {
         let mut network = Network::new(1, seed, Conditions::default());
         let alone = network.run_until_owned();

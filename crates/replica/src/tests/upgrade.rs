@@ -18,7 +18,7 @@ fn config() -> Config {
 }
 
 #[test]
-fn a_log_of_the_first_release_is_read_in_full() {
+fn wal_written_by_the_first_release_is_read_in_full() {
     let files = [
         NamedBytes { name: "log-0000000000000002.hfl", bytes: SEGMENT },
         NamedBytes { name: "snapshot-0000000000000006.hfs", bytes: SNAPSHOT },
@@ -78,7 +78,7 @@ fn follower_with(data: Vec<u8>) -> (Replica, Vec<Output>) {
 }
 
 #[test]
-fn entry_with_an_unknown_field_is_applied_and_stored_unchanged() {
+fn raft_entry_with_an_unknown_field_is_applied_and_stored_unchanged() {
     let mut data = drain(7).encode().unwrap().to_vec();
     // Add field 999 (length-delimited), as a newer release might.
     data.extend_from_slice(&[0xba, 0x3e, 3, b'n', b'e', b'w']);
@@ -92,7 +92,7 @@ fn entry_with_an_unknown_field_is_applied_and_stored_unchanged() {
 }
 
 #[test]
-fn entry_in_a_newer_format_halts_the_member_with_an_upgrade_hint() {
+fn raft_entry_in_a_newer_format_halts_the_member_with_an_upgrade_hint() {
     let mut data = drain(7).encode().unwrap().to_vec();
     assert_eq!(data.get(..2), Some(&[8, 1][..]), "the format is the first field");
     data[1] = 2;

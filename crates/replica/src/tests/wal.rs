@@ -39,12 +39,12 @@ fn recovered(disk: &Disk) -> Recovered {
 }
 
 #[test]
-fn recovery_from_an_empty_disk_gives_an_empty_log() {
+fn wal_recovery_from_an_empty_disk_gives_an_empty_log() {
     assert_eq!(recovered(&Disk::default()), Recovered::default());
 }
 
 #[test]
-fn stored_entries_and_hard_state_are_recovered() {
+fn wal_recovers_stored_entries_and_raft_hard_state() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     store(&mut disk, &mut writer, &batch(1, vec![entry(1, 1, 0), entry(2, 1, 300)], 1));
@@ -56,7 +56,7 @@ fn stored_entries_and_hard_state_are_recovered() {
 }
 
 #[test]
-fn conflicting_entry_replaces_the_stored_entry_and_all_later_ones() {
+fn conflicting_wal_entry_replaces_the_stored_entry_and_all_later_ones() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     let first = (1..=5).map(|index| entry(index, 1, 9)).collect();
@@ -66,7 +66,7 @@ fn conflicting_entry_replaces_the_stored_entry_and_all_later_ones() {
 }
 
 #[test]
-fn a_restart_begins_a_new_segment_and_deletes_the_old_one() {
+fn a_restart_begins_a_new_wal_segment_and_deletes_the_old_one() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     store(&mut disk, &mut writer, &batch(1, vec![entry(1, 1, 9)], 1));
@@ -79,7 +79,7 @@ fn a_restart_begins_a_new_segment_and_deletes_the_old_one() {
 }
 
 #[test]
-fn checkpoint_deletes_older_segments_and_snapshots() {
+fn wal_checkpoint_deletes_older_segments_and_snapshots() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     for round in 1..=3u64 {
@@ -110,7 +110,7 @@ fn checkpoint_deletes_older_segments_and_snapshots() {
 }
 
 #[test]
-fn full_segments_rotate_and_a_missing_segment_is_detected() {
+fn full_wal_segments_rotate_and_a_missing_segment_is_detected() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     for index in 1..=40 {
@@ -126,7 +126,7 @@ fn full_segments_rotate_and_a_missing_segment_is_detected() {
 }
 
 #[test]
-fn recovery_with_the_wrong_key_fails() {
+fn wal_recovery_with_the_wrong_key_fails() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     store(&mut disk, &mut writer, &batch(1, vec![entry(1, 1, 9)], 1));
@@ -135,7 +135,7 @@ fn recovery_with_the_wrong_key_fails() {
 }
 
 #[test]
-fn payloads_are_not_readable_on_disk() {
+fn wal_payloads_are_encrypted_on_disk() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     let secret = b"the salt and the key of a child sa";
@@ -161,7 +161,7 @@ fn small_log() -> (Disk, Vec<usize>) {
 }
 
 #[test]
-fn log_truncated_at_any_byte_recovers_the_complete_records() {
+fn wal_truncated_at_any_byte_recovers_the_complete_records() {
     let (disk, ends) = small_log();
     let name = segment_name(1);
     for len in 0..disk.len_bytes() {
@@ -183,7 +183,7 @@ fn log_truncated_at_any_byte_recovers_the_complete_records() {
 }
 
 #[test]
-fn corrupt_byte_fails_recovery_unless_it_is_in_the_last_record() {
+fn corrupt_byte_fails_wal_recovery_unless_it_is_in_the_last_record() {
     let (disk, _) = small_log();
     let name = segment_name(1);
     let len = disk.len_bytes();
@@ -215,7 +215,7 @@ fn corrupt_byte_fails_recovery_unless_it_is_in_the_last_record() {
 }
 
 #[test]
-fn truncation_before_the_last_segment_is_reported_as_corruption() {
+fn wal_truncation_before_the_last_segment_is_reported_as_corruption() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     for index in 1..=17 {
@@ -230,7 +230,7 @@ fn truncation_before_the_last_segment_is_reported_as_corruption() {
 }
 
 #[test]
-fn a_damaged_or_missing_snapshot_is_refused() {
+fn wal_recovery_refuses_a_damaged_or_missing_snapshot() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     let data = Zeroizing::new(vec![9; 100]);
@@ -261,7 +261,7 @@ fn a_damaged_or_missing_snapshot_is_refused() {
 }
 
 #[test]
-fn a_crash_between_any_two_steps_of_a_start_or_a_checkpoint_loses_nothing() {
+fn wal_loses_nothing_in_a_crash_between_any_two_steps_of_a_start_or_a_checkpoint() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     store(&mut disk, &mut writer, &batch(1, vec![entry(1, 1, 9), entry(2, 1, 9)], 2));
@@ -304,7 +304,7 @@ fn a_crash_between_any_two_steps_of_a_start_or_a_checkpoint_loses_nothing() {
 }
 
 #[test]
-fn crash_during_the_first_start_recovers_an_empty_log() {
+fn crash_during_the_first_start_recovers_an_empty_wal() {
     let recovery = recover(&key(), &[]).unwrap();
     let (_, ops) = WalWriter::start(key(), [1; 32], &recovery).unwrap();
     let [crate::wal::FileOp::Create { name, bytes }] = ops.as_slice() else {
@@ -322,7 +322,7 @@ fn crash_during_the_first_start_recovers_an_empty_log() {
 
 proptest! {
     #[test]
-    fn recovery_rejects_random_bytes_without_panicking(
+    fn wal_recovery_rejects_random_bytes_without_panicking(
         bytes in proptest::collection::vec(any::<u8>(), 0..300),
         of_snapshot in any::<bool>(),
     ) {
@@ -333,7 +333,7 @@ proptest! {
     }
 
     #[test]
-    fn a_crash_at_random_keeps_every_synced_batch(seed in any::<u64>()) {
+    fn wal_keeps_every_synced_batch_after_a_random_crash(seed in any::<u64>()) {
         let mut prng = Prng::new(seed);
         let mut disk = Disk::default();
         let mut writer = begin(&mut disk, 1);

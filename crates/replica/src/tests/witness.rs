@@ -106,7 +106,7 @@ fn leadership_transfer_to_a_witness_is_rejected() {
 }
 
 #[test]
-fn the_brisk_timing_fails_over_within_23_ms() {
+fn the_fastest_election_timing_preset_fails_over_within_23_ms() {
     let timing = Timing::FAST;
     let mut worst_us = 0;
     for seed in 0..100 {
@@ -124,7 +124,7 @@ fn the_brisk_timing_fails_over_within_23_ms() {
 }
 
 #[test]
-fn members_learn_each_others_release_and_level() {
+fn cluster_members_learn_each_others_release_and_feature_level() {
     let (network, owner) = cluster(3, 1, 11);
     let replica = network.replica(owner).unwrap();
     for id in network.members() {

@@ -14,19 +14,20 @@ const HEAD_CRC_AT: usize = HEAD_LEN - 4;
 pub(super) const CHAIN_LEN: usize = 4;
 const TAG_LEN: usize = 16;
 
-/// The maximum payload size. An entry holds at most one command and its header.
+/// The maximum payload size of a write-ahead log record. An entry holds at most one command and its
+/// header.
 const PAYLOAD_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// The type of a segment.
+/// Whether a write-ahead log segment continues the previous segment or restarts the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SegmentKind {
-    /// A segment that continues the previous segment.
+    /// A write-ahead log segment that continues the previous segment.
     Continuation = 0,
-    /// A segment that restarts the log.
+    /// A write-ahead log segment that restarts the log and supersedes all earlier segments.
     Checkpoint = 1,
 }
 
-/// The header of a segment.
+/// The header of a write-ahead log segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) number: u64,
@@ -82,7 +83,7 @@ impl Header {
     }
 }
 
-/// The decoded content of a record.
+/// The decoded content of a write-ahead log record.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Record {
     HardState(HardState),
@@ -137,7 +138,7 @@ impl Record {
     }
 }
 
-/// A segment being written.
+/// The encoder of the records of one write-ahead log segment.
 pub(super) struct SegmentWriter {
     header: Header,
     header_bytes: [u8; HEADER_LEN],
@@ -147,7 +148,7 @@ pub(super) struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    /// Starts a new segment and appends its header to `into`.
+    /// Starts a new write-ahead log segment and appends its header to `into`.
     pub(super) fn begin(header: Header, into: &mut Vec<u8>) -> Self {
         let header_bytes = header.encode();
         into.extend_from_slice(&header_bytes);
@@ -159,7 +160,7 @@ impl SegmentWriter {
         self.header.number
     }
 
-    /// Appends a record to `into`.
+    /// Encodes a write-ahead log record and appends it to `into`.
     pub(super) fn push(
         &mut self,
         key: &WalKey,
@@ -232,19 +233,20 @@ fn associated(header: &[u8; HEADER_LEN], head: &[u8; HEAD_LEN]) -> [u8; HEADER_L
     padded(&[header, head])
 }
 
-/// The result of reading a segment up to its end or its first invalid record.
+/// The result of reading a write-ahead log segment up to its end or its first invalid record.
 pub(super) struct Scan {
     pub(super) header: Header,
     pub(super) records: Vec<Record>,
-    /// The running checksum after the last intact record.
+    /// The running checksum after the last intact record of the log segment.
     pub(super) chain: u32,
-    /// The offset at which the intact part ends, if that is before the end of the file.
+    /// The offset at which the intact part of the log segment ends, if that is before the end of
+    /// the file.
     pub(super) broken_at: Option<usize>,
     /// Whether an intact record header follows the invalid record, which rules out a torn write.
     pub(super) has_later_header: bool,
 }
 
-/// Reads a segment. Fails only on errors that a torn write cannot explain.
+/// Reads a write-ahead log segment. Fails only on errors that a torn write cannot explain.
 pub(super) fn scan(file: &str, bytes: &[u8], key: &WalKey) -> Result<Scan, WalError> {
     let header = Header::decode(file, bytes)?;
     let header_bytes = header.encode();
@@ -273,7 +275,7 @@ pub(super) fn scan(file: &str, bytes: &[u8], key: &WalKey) -> Result<Scan, WalEr
     Ok(scan)
 }
 
-/// Returns the record at the start of `rest`, if its checksums are valid.
+/// Returns the write-ahead log record at the start of `rest`, if its checksums are valid.
 fn check_record<'a>(
     scan: &Scan,
     rest: &'a [u8],

@@ -7,35 +7,37 @@ use super::{
 use crate::output::{HardState, LogEntry, Recovered};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A file of the data directory.
+/// The name and contents of a file in the data directory, as input to the recovery of the
+/// write-ahead log.
 #[derive(Clone, Copy, Debug)]
 pub struct NamedBytes<'a> {
-    /// The file name, without the directory.
+    /// The name of the log or snapshot file, without the directory.
     pub name: &'a str,
-    /// The file's contents.
+    /// The contents of the log or snapshot file.
     pub bytes: &'a [u8],
 }
 
-/// An incomplete write at the end of the log, which recovery discarded. Nothing in it was
-/// acknowledged.
+/// An incomplete write at the end of the write-ahead log, which recovery discarded. Nothing in it
+/// was acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornTail {
-    /// The segment's file name.
+    /// The file name of the log segment that ends in an incomplete write.
     pub segment: String,
-    /// The offset at which the intact part ends.
+    /// The offset at which the intact part of the log segment ends.
     pub offset: u64,
-    /// The number of discarded bytes.
+    /// The number of bytes that recovery discarded from the end of the write-ahead log.
     pub bytes: u64,
 }
 
-/// The result of reading the log.
+/// The result of recovering the write-ahead log from disk at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Recovery {
-    /// The state that the replica starts from.
+    /// The Raft state, read from disk, that the replica starts from.
     pub recovered: Recovered,
-    /// The discarded incomplete write, if any, for the event log.
+    /// The incomplete write that recovery discarded from the end of the write-ahead log, if any,
+    /// for the event log.
     pub torn_tail: Option<TornTail>,
-    /// The number of the next segment, never used before.
+    /// The number of the next write-ahead log segment, never used before.
     pub(super) next_segment: u64,
     /// The names of all existing log and snapshot files.
     pub(super) files: BTreeSet<String>,
@@ -159,8 +161,8 @@ fn check_neighbour(
     Ok(())
 }
 
-/// Replays the records in order. Returns the index and term of the starting snapshot, and the
-/// recovered log.
+/// Replays the write-ahead log records in order. Returns the index and term of the starting
+/// snapshot, and the recovered log.
 fn replay(segments: Vec<Scan>) -> Result<((u64, u64), Recovered), WalError> {
     let mut begin = (0, 0);
     let mut entries: Vec<LogEntry> = Vec::new();

@@ -9,38 +9,39 @@ use holdfast_crypto::aead::AeadKey;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A file operation for the caller. All operations must be performed, in order.
+/// A file operation that the write-ahead log asks its caller to perform. All operations must be
+/// performed, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileOp {
     /// Create a file that does not exist, with these bytes; sync it and its directory.
     Create {
-        /// The name of the write-ahead log file within the data directory.
+        /// The name of the log segment file to create, relative to the data directory.
         name: String,
         /// The initial contents of the new log segment file.
         bytes: Vec<u8>,
     },
     /// Write a file under another name, sync it, rename it to `name`, sync the directory.
     Replace {
-        /// The name of the write-ahead log file within the data directory.
+        /// The name of the file to replace atomically, relative to the data directory.
         name: String,
         /// The complete contents of the file that is replaced atomically.
         bytes: Vec<u8>,
     },
     /// Append to a file made by `Create`; no sync yet.
     Append {
-        /// The name of the write-ahead log file within the data directory.
+        /// The name of the log segment file to append to, relative to the data directory.
         name: String,
         /// The bytes to append to the log segment file.
         bytes: Vec<u8>,
     },
     /// Sync the appended data to disk. Consecutive syncs of one file may be merged.
     Sync {
-        /// The name of the write-ahead log file within the data directory.
+        /// The name of the log segment file to sync, relative to the data directory.
         name: String,
     },
     /// Delete a file. A missing file is not an error.
     Delete {
-        /// The name of the write-ahead log file within the data directory.
+        /// The name of the log or snapshot file to delete, relative to the data directory.
         name: String,
     },
 }
@@ -51,7 +52,7 @@ pub struct WalWriter {
     key: Arc<WalKey>,
     entropy: Entropy,
     segment: SegmentWriter,
-    /// The files that the next checkpoint supersedes.
+    /// The log and snapshot files that the next checkpoint supersedes.
     files: BTreeSet<String>,
 }
 
@@ -164,8 +165,8 @@ impl WalWriter {
         }
     }
 
-    /// Starts the next segment. The full segment is synced first, because only the last segment may
-    /// have a torn end.
+    /// Starts the next write-ahead log segment. The full segment is synced first, because only the
+    /// last segment may have a torn end.
     fn rotate(&mut self, ops: &mut Vec<FileOp>) -> Result<(), WalError> {
         let full = segment_name(self.segment.number());
         ops.push(FileOp::Sync { name: full.clone() });
