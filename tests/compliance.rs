@@ -5,10 +5,10 @@
 //!   | section | must or should | requirement, paraphrased | implementation | evidence |
 //!
 //!   implementation  `exchange.rs`             a source file in crates/ike/src
-//!                   `pki/signature.rs`        a file in another crate's src, or a path from the root
+//!                   `pki/signature.rs`        a file in another crate's src, or a full repo path
 //!   evidence        `a_dead_peer_is_noticed`  test names, or paths of test files
 //!                   untested: why             implemented, judging by the code
-//!                   not met: why              missing or different; tests may show what is done instead
+//!                   not met: why              missing or different; tests may show what happens
 //!                   not ours: why             concerns a feature that Holdfast does not have
 //! ```
 //!

@@ -57,7 +57,7 @@ fn workspace_packages() -> Vec<Package> {
 }
 
 #[test]
-fn crates_depend_only_on_lower_layers() {
+fn workspace_crates_depend_only_on_crates_in_lower_layers() {
     let layers: BTreeMap<&str, u32> = LAYERS.iter().copied().collect();
     let mut upward = Vec::new();
     for package in workspace_packages() {
@@ -80,7 +80,7 @@ fn crates_depend_only_on_lower_layers() {
 }
 
 #[test]
-fn confined_third_party_crates_have_only_one_dependent() {
+fn each_restricted_third_party_dependency_is_used_by_only_one_workspace_crate() {
     for package in workspace_packages() {
         for dependency in &package.dependencies {
             for (name, home) in CONFINED {

@@ -60,7 +60,7 @@ fn shipped(text: &str) -> &str {
 }
 
 #[test]
-fn pure_crates_use_no_sockets_clocks_threads_or_files() {
+fn sans_io_crates_use_no_sockets_clocks_threads_or_files() {
     let mut offences = Vec::new();
     for krate in PURE {
         let mut files = Vec::new();
@@ -179,7 +179,7 @@ const INVARIANTS: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn each_invariant_is_enforced_in_one_module() {
+fn calls_that_enforce_a_safety_invariant_appear_in_only_one_source_module() {
     let member = root().join("crates/member/src");
     let mut files = Vec::new();
     rust_files(&member, &mut files);
@@ -235,7 +235,7 @@ fn open_fields(file: &str, name: &str) -> Vec<String> {
 }
 
 #[test]
-fn fields_of_member_components_are_private_to_their_modules() {
+fn struct_fields_of_cluster_node_components_are_private_to_their_modules() {
     for (_, name, module) in COMPONENTS {
         let open = open_fields(&format!("{module}.rs"), name);
         assert!(open.is_empty(), "{name} exposes {open:?}: add a method for the purpose instead");
@@ -313,7 +313,7 @@ fn modules_are_named_after_their_directory_and_not_mod_rs() {
 }
 
 #[test]
-fn no_test_is_ignored() {
+fn no_test_in_the_repository_has_the_ignore_attribute() {
     let attribute = ["#[", "ignore"].concat();
     for file in all_rust_files() {
         let text = fs::read_to_string(&file).expect("a source file is readable");

@@ -41,8 +41,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 // ---- the tests -----------------------------------------------------------------------------
 
 #[test]
-fn ring_device_returns_sent_frames_in_order() {
-    in_own_process("ring_device_returns_sent_frames_in_order", || {
+fn dpdk_ring_device_returns_sent_frames_in_order() {
+    in_own_process("dpdk_ring_device_returns_sent_frames_in_order", || {
         let (pool, _port, mut queue) = one_port("net_ring0");
         let sent: Vec<Vec<u8>> = (0..200u32).map(|i| frame(i, 60 + i as usize)).collect();
         for chunk in sent.chunks(BURST) {
@@ -92,8 +92,8 @@ fn rx_burst_never_exceeds_the_callers_capacity() {
 }
 
 #[test]
-fn an_mbuf_behaves_like_the_model_buffer() {
-    in_own_process("an_mbuf_behaves_like_the_model_buffer", || {
+fn dpdk_mbuf_matches_a_reference_buffer_under_random_operations() {
+    in_own_process("dpdk_mbuf_matches_a_reference_buffer_under_random_operations", || {
         const SEED: u64 = 0x1dea;
         println!("seed {SEED}");
         let (pool, _port, _queue) = one_port("net_ring0");
@@ -108,8 +108,8 @@ fn an_mbuf_behaves_like_the_model_buffer() {
 }
 
 #[test]
-fn exhausted_buffer_pool_recovers_when_buffers_are_freed() {
-    in_own_process("exhausted_buffer_pool_recovers_when_buffers_are_freed", || {
+fn exhausted_mbuf_pool_recovers_when_mbufs_are_freed() {
+    in_own_process("exhausted_mbuf_pool_recovers_when_mbufs_are_freed", || {
         let eal = start(&["net_null0"]);
         let options = MempoolOptions { buffers: 63, thread_cache: 0, ..MempoolOptions::default() };
         let pool = Mempool::new(eal, "small", &options).unwrap();
@@ -123,8 +123,8 @@ fn exhausted_buffer_pool_recovers_when_buffers_are_freed() {
 }
 
 #[test]
-fn long_buffers_return_to_their_own_pool_from_any_tx_queue() {
-    in_own_process("long_buffers_return_to_their_own_pool_from_any_tx_queue", || {
+fn large_mbufs_return_to_their_own_pool_from_any_tx_queue() {
+    in_own_process("large_mbufs_return_to_their_own_pool_from_any_tx_queue", || {
         let eal = start(&["net_ring0", "net_null0"]);
         let options = MempoolOptions { thread_cache: 0, ..MempoolOptions::default() };
         let pool = Mempool::new(eal, "packets", &options).unwrap();
@@ -150,8 +150,8 @@ fn long_buffers_return_to_their_own_pool_from_any_tx_queue() {
 }
 
 #[test]
-fn a_queue_with_fast_free_gets_buffers_of_its_own_pool_only() {
-    in_own_process("a_queue_with_fast_free_gets_buffers_of_its_own_pool_only", || {
+fn tx_queue_with_fast_free_gets_mbufs_of_its_own_pool_only() {
+    in_own_process("tx_queue_with_fast_free_gets_mbufs_of_its_own_pool_only", || {
         let eal = start(&["net_ring0"]);
         let options = MempoolOptions { thread_cache: 0, ..MempoolOptions::default() };
         let pool = Mempool::new(eal, "packets", &options).unwrap();
@@ -244,8 +244,8 @@ fn pcap_device_passes_frames_unchanged() {
 }
 
 #[test]
-fn a_frame_longer_than_a_buffer_is_refused_and_counted() {
-    in_own_process("a_frame_longer_than_a_buffer_is_refused_and_counted", || {
+fn dpdk_port_refuses_and_counts_a_frame_longer_than_an_mbuf() {
+    in_own_process("dpdk_port_refuses_and_counts_a_frame_longer_than_an_mbuf", || {
         let dir = tempfile::tempdir().unwrap();
         let input = dir.path().join("in.pcap");
         write_pcap(&input, &[frame(1, 60), frame(2, 5_000), frame(3, 100)]);
@@ -319,8 +319,8 @@ fn port_statistics_count_rx_and_tx_packets() {
 }
 
 #[test]
-fn port_restarts_and_each_misuse_returns_an_error() {
-    in_own_process("port_restarts_and_each_misuse_returns_an_error", || {
+fn dpdk_port_restarts_and_each_api_misuse_returns_an_error() {
+    in_own_process("dpdk_port_restarts_and_each_api_misuse_returns_an_error", || {
         let eal = start(&["net_null0", "net_ring0"]);
         let again = Eal::start(&EalConfig::new(Vec::new(), "again"));
         assert!(matches!(again, Err(DpdkError::AlreadyStarted)), "{again:?}");
@@ -371,8 +371,8 @@ fn port_is_reported_as_lost_after_a_driver_reset_event() {
 }
 
 #[test]
-fn port_is_opened_by_device_name_and_index() {
-    in_own_process("port_is_opened_by_device_name_and_index", || {
+fn dpdk_port_is_opened_by_device_name_and_index() {
+    in_own_process("dpdk_port_is_opened_by_device_name_and_index", || {
         let eal = start(&["net_null0", "net_null1"]);
         let second = Port::open_of_device(eal, "net_null1", 0).unwrap();
         assert!(matches!(Port::open(eal, "net_null1"), Err(DpdkError::AlreadyOpen { .. })));

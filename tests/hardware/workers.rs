@@ -41,8 +41,8 @@ const PINGS: u32 = 50;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[test]
-fn workers_of_three_members_on_one_host_reply_only_while_they_hold_a_lease() {
-    let test = "workers_of_three_members_on_one_host_reply_only_while_they_hold_a_lease";
+fn data_plane_workers_reply_only_while_their_node_holds_the_ownership_lease() {
+    let test = "data_plane_workers_reply_only_while_their_node_holds_the_ownership_lease";
     if is_child() {
         return assert_replies_only_with_lease();
     }
@@ -57,8 +57,8 @@ fn workers_of_three_members_on_one_host_reply_only_while_they_hold_a_lease() {
 }
 
 #[test]
-fn two_workers_run_on_the_queues_of_the_same_ports() {
-    let test = "two_workers_run_on_the_queues_of_the_same_ports";
+fn two_data_plane_workers_run_on_the_queues_of_the_same_dpdk_ports() {
+    let test = "two_data_plane_workers_run_on_the_queues_of_the_same_dpdk_ports";
     in_own_process(test, || {
         let plan = |queues, memory_mb| WorkerOptions {
             outside: config::Port::new("net_null0", queues),

@@ -153,7 +153,7 @@ struct Algorithm {
     in_kernel: &'static str,
 }
 
-/// The algorithm that every mode and IP version is tested with.
+/// The ESP algorithm with which every mode and IP version is tested against the Linux kernel.
 const DEFAULT_ALGORITHM: Algorithm =
     Algorithm { proposal: "aes256gcm16", in_kernel: "rfc4106(gcm(aes))" };
 /// One ESP algorithm of each cipher family other than the default. Each is tested with one
@@ -165,7 +165,7 @@ const OTHER_ALGORITHMS: [Algorithm; 4] = [
     Algorithm { proposal: "chacha20poly1305", in_kernel: "rfc7539esp(chacha20,poly1305)" },
 ];
 
-/// The parameters of an SA between the host and the common address.
+/// The parameters of one SA that is tested between a Linux peer and the cluster.
 #[derive(Debug, Clone, Copy)]
 struct Case {
     algorithm: Algorithm,

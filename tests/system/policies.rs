@@ -32,7 +32,7 @@ fn setup_with_download(settings: &str, download_s: u64) -> Result<TestSetup, Tes
     .connected()
 }
 
-/// Returns the client's whole log.
+/// Returns the whole log of the strongSwan client.
 fn client_log(setup: &TestSetup) -> String {
     fs::read_to_string(setup.client.log()).expect("the client logs")
 }

@@ -32,12 +32,13 @@ const BUFFER_KIB: &str = "16384";
 /// The direction of the packets to capture on a device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// Received packets. At the far end of a link, these are the packets that the link's host
-    /// sends.
+    /// Capture only received packets. At the far end of a link, these are the packets that the
+    /// link's host sends.
     In,
-    /// Transmitted packets. At the host's end of a link, these are the packets that the host sends.
+    /// Capture only transmitted packets. At the host's end of a link, these are the packets that
+    /// the host sends.
     Out,
-    /// Both received and transmitted packets.
+    /// Capture both received and transmitted packets.
     Both,
 }
 
@@ -51,7 +52,7 @@ pub struct Capture {
 /// The pcap file of a finished packet capture, with its count of missed frames.
 #[derive(Debug, Clone)]
 pub struct CaptureFile {
-    /// The pcap file.
+    /// The path of the pcap file that tcpdump wrote.
     pub path: PathBuf,
     /// The number of frames that the kernel dropped. If it is not 0, the capture is incomplete.
     pub dropped_frames: u64,

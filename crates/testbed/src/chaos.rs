@@ -7,7 +7,7 @@
 //!                                  |               |
 //!                       captures of what each sends and of what reaches the targets
 //!                                  |               |
-//!          OwnerFrames, OutsideAnalysis, Deliveries (pure) --> Report: guarantees, outage per fault
+//!          OwnerFrames, OutsideAnalysis, Deliveries (pure) --> Report: guarantees, outages
 //! ```
 //!
 //! One fault is active at a time (two for `kill_twice`). The cluster must then recover: every
@@ -53,7 +53,8 @@ use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The maximum length of a round, which limits its captures to a few hundred MiB.
+/// The maximum duration of one round of the chaos test, which limits the round's packet captures to
+/// a few hundred MiB.
 const ROUND_LIMIT: Duration = Duration::from_secs(8 * 60);
 /// The timeout for the cluster to start or recover.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -79,7 +80,7 @@ const DOWNLOAD_BYTES_PER_S: u64 = 512 << 10;
 pub struct ChaosOptions {
     /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// The members' timing profile.
+    /// The timing profile that sets how fast the cluster members detect failures.
     pub profile: Profile,
     /// The seed that selects the faults, their timing and the affected members.
     pub seed: u64,
@@ -326,8 +327,8 @@ impl Round {
         Ok(is_settled)
     }
 
-    /// Waits until every member is healthy again after the last fault, and returns whether that
-    /// happened.
+    /// Waits until every cluster member is healthy again after the last injected fault, and returns
+    /// whether that happened.
     fn wait_until_healthy(&mut self, report: &mut Report) -> Result<bool, TestbedError> {
         let end = Instant::now() + SETTLE_TIMEOUT;
         while let Some(owner) = self.settle(None, report)? {

@@ -10,9 +10,10 @@ use std::process;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tempfile::TempDir;
 
-/// The prefix of every namespace name, before the process ID.
+/// The prefix of the name of every network namespace that a testbed creates, before the process ID.
 const NAMESPACE_PREFIX: &str = "hf";
-/// The prefix of every directory name, before the process ID.
+/// The prefix of the name of every temporary directory that a testbed creates, before the process
+/// ID.
 const DIRECTORY_PREFIX: &str = "holdfast-bed-";
 /// The tmpfs for large files that need not outlive the testbed.
 pub(crate) const TMPFS_DIR: &str = "/dev/shm";
@@ -42,8 +43,8 @@ pub fn clean_up_orphans() -> Result<Vec<String>, TestbedError> {
     clean_up(&|id| !Path::new(&format!("/proc/{id}")).exists())
 }
 
-/// Removes everything that this process created. Suitable for a panic hook, because it takes no
-/// lock and needs no guard.
+/// Removes the testbed namespaces and directories that this process created. Suitable for a panic
+/// hook, because it takes no lock and needs no guard.
 pub fn clean_up_own() {
     // There is no caller to report a failure to.
     let _ = clean_up(&|id| id == process::id());
@@ -110,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn creator_pid_is_parsed_from_testbed_names_only() {
+    fn testbed_cleanup_parses_the_creator_pid_only_from_its_own_resource_names() {
         assert_eq!(namespace_creator("hf123x0-client"), Some(123));
         assert_eq!(directory_creator(Path::new("/dev/shm/holdfast-bed-77-AbC")), Some(77));
         for hostile_host in ["hfmine", "somebody-else", "hf12-client", "hfoxx"] {

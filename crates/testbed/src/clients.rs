@@ -8,7 +8,8 @@
 //!       '--> software   the client programs
 //!                |
 //!   host, on the outside network --.
-//!   host, behind a NAT  -----------+--> one cluster for all rows --> targets with a separate service address
+//!   host, behind a NAT  -----------+--> one cluster for all rows --> targets with a separate
+//!                                                                    service address
 //! ```
 //!
 //! Each row of the test matrix combines a client, an authentication method and a location. A row
@@ -45,7 +46,8 @@ const LOCATIONS: [(&str, Location); 2] = [
     ("direct", Location::Outside(Ipv4Addr::new(198, 51, 100, 77))),
     ("behind-nat", Location::BehindNat(Ipv4Addr::new(198, 51, 100, 78))),
 ];
-/// The locations for client software that needs a dedicated host.
+/// The network locations (with and without NAT) for VPN client software that needs a dedicated test
+/// host.
 const DEDICATED_LOCATIONS: [(&str, Location); 2] = [
     ("own-direct", Location::Outside(Ipv4Addr::new(198, 51, 100, 79))),
     ("own-nat", Location::BehindNat(Ipv4Addr::new(198, 51, 100, 80))),
@@ -87,12 +89,13 @@ pub struct Matrix {
     pub rows: Vec<Row>,
 }
 
-/// The result for one client, authentication method and location.
+/// The interoperability test result for one VPN client, authentication method and network location.
 #[derive(Debug, Clone, Serialize)]
 pub struct Row {
     /// The name of the interoperability test case, such as `windows-password-nat`.
     pub name: String,
-    /// The client, and how an emulation differs from the real client.
+    /// A description of the tested VPN client, including how an emulation differs from the real
+    /// client.
     pub client: String,
     /// Whether the client passed every step of the interoperability test case.
     pub passed: bool,
@@ -265,7 +268,7 @@ impl Lab {
         Ok(result)
     }
 
-    /// Boots a dedicated host for this row's client software.
+    /// Boots a dedicated test host for the VPN client software of one interoperability test case.
     fn boot_dedicated_host(&self, case: Case) -> Result<Host, TestbedError> {
         let (name, location) = DEDICATED_LOCATIONS[usize::from(case.location > 0)];
         Host::boot(&self.testbed, name, location, case.profile.software, &self.options.packages)
@@ -323,7 +326,7 @@ impl Trial<'_> {
         self.host.request().map_err(at("no traffic after the failover"))
     }
 
-    /// Makes the owner initiate the connection.
+    /// Makes the owner (active node) initiate the IKE connection to the VPN client.
     fn initiate_from_gateway(&mut self) -> Result<(), TestbedError> {
         let owner = self.cluster.wait_for_owner(TIMEOUT)?;
         self.cluster.run_cli(owner, &["connection", "start", settings::RESPONDER]).map(drop)
@@ -382,7 +385,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn each_authentication_method_is_tested_with_and_without_nat() {
+    fn interop_matrix_covers_each_authentication_method_with_and_without_nat() {
         let names: Vec<String> =
             cases(&["windows".to_owned()]).into_iter().map(Case::name).collect();
         let expected = ["certificate", "certificate-nat", "password", "password-nat"];
@@ -396,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn interop_row_reports_that_a_client_is_emulated() {
+    fn interop_report_says_when_a_vpn_client_is_emulated() {
         let case = cases(&["apple-psk".to_owned()])[0];
         let row = case.row(Err("does not connect: no".to_owned()));
         let text = serde_json::to_value(&row).expect("JSON");

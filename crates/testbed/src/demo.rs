@@ -27,18 +27,20 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The length of the measurement window after each kill.
+/// The time for which the demo measures traffic after it kills the owner (active node), in
+/// milliseconds.
 const AFTER_KILL_MS: u64 = 10_000;
 /// The time by which the measurement window starts before the owner is killed, so that the window
 /// includes the start of the outage.
 const BEFORE_KILL_MS: u64 = 50;
 /// The idle time before the download, used to measure the baseline.
 const BASELINE: Duration = Duration::from_secs(3);
-/// The delay from the kill to the restart of the killed member.
+/// The time that the demo waits before it restarts the cluster member that it killed.
 const RESTART_AFTER: Duration = Duration::from_secs(4);
-/// The minimum time between two kills, so that their windows do not overlap.
+/// The minimum time between two kills of the owner (active node) in the demo, so that their
+/// measurement windows do not overlap.
 const BETWEEN_KILLS_MS: u64 = 12_000;
-/// The timeout for traffic to resume after a kill.
+/// The timeout for traffic to resume after the demo kills the owner (active node).
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of probe replies after which traffic counts as recovered.
 const RECOVERED_ANSWERS: u64 = 100;
@@ -55,22 +57,22 @@ are standbys. The demo kills the owner with SIGKILL and measures what the client
 Everything runs in network namespaces on this machine and is removed at the end.
 ";
 
-/// Options for the demo.
+/// Options for the failover demo, which kills the owner (active node) during a download.
 #[derive(Debug, Clone)]
 pub struct DemoOptions {
     /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// The members' timing profile.
+    /// The timing profile that sets how fast the cluster members detect failures.
     pub profile: Profile,
     /// The number of times that the owner is killed.
     pub kills: u8,
     /// The size of each client's download.
     pub download_bytes: u64,
-    /// Whether to add a password client and a certificate client.
+    /// Whether the demo adds two VPN clients: one with a password and one with a certificate.
     pub clients: bool,
     /// Whether to save captures and logs.
     pub keep: bool,
-    /// The directory for the chart and any saved files.
+    /// The output directory for the demo's chart and for any saved packet captures and logs.
     pub output: PathBuf,
 }
 
@@ -91,7 +93,7 @@ struct Event {
     is_captured: bool,
 }
 
-/// A receiver for progress messages.
+/// A receiver for the progress messages that a long test run prints.
 pub trait Progress {
     /// Reports one line of progress.
     fn report_line(&mut self, line: &str);
@@ -282,7 +284,8 @@ impl<'a> DemoRun<'a> {
         Ok(connections)
     }
 
-    /// Waits until the download has progressed far enough for kill `number`.
+    /// Waits until the demo's download has progressed far enough to kill the owner (active node)
+    /// for failover `number`.
     fn wait_for_kill_point(&mut self, number: u8, download: &Download) -> Result<(), TestbedError> {
         let turns = u64::from(self.options.kills) + 1;
         let due = self.testbed.content.bytes / turns * u64::from(number);
@@ -452,7 +455,7 @@ fn evaluate_download(
     }
 }
 
-/// Evaluates the downloads of the additional clients.
+/// Evaluates the HTTP downloads of the demo's additional VPN clients for the report.
 fn evaluate_extra_clients(observed: &Observed, expected_sha256: &str) -> Vec<Client> {
     let judge = |seen: &Observations| {
         let log = &seen.download;

@@ -8,16 +8,16 @@ use crate::time::Timestamp;
 use crate::wire::Announcement;
 use std::fmt::Write;
 
-/// A client's download.
+/// One VPN client's download, which the demo's chart draws as a throughput graph.
 #[derive(Debug, Clone, Copy)]
 pub struct Lane<'a> {
-    /// The client's display name, shown if there are several clients.
+    /// The VPN client's name, which labels its graph if the demo's chart has several clients.
     pub display_name: &'a str,
-    /// The record of the download.
+    /// The bytes that the client's HTTP download received over time.
     pub log: &'a DownloadLog,
 }
 
-/// The data that a chart shows.
+/// The downloads, probe replies and failovers that the demo's chart shows.
 #[derive(Debug)]
 pub struct ChartData<'a> {
     /// The time at the left edge of the demo's chart.
@@ -50,7 +50,8 @@ impl ChartData<'_> {
         bytes.windows(2).map(rate).collect()
     }
 
-    /// Returns the throughput of every download, and the upper end of the axis.
+    /// Returns the throughput over time of every download, and the upper end of the chart's
+    /// throughput axis.
     fn rates(&self, count: usize) -> (Vec<Vec<f64>>, f64) {
         let rates: Vec<Vec<f64>> =
             self.lanes.iter().map(|lane| self.throughput_mbit_s(lane, count)).collect();
@@ -124,7 +125,8 @@ const HEIGHT: f64 = ZOOM_TOP + ZOOM_HEIGHT + 36.0;
 /// label.
 const ZOOMED_KILLS: usize = 3;
 const ZOOM_GAP: f64 = 28.0;
-/// The time range of a detail view: from shortly before the kill until after a normal recovery.
+/// The time range of the chart's detail view of a failover: from shortly before the owner is killed
+/// until after a normal recovery.
 const ZOOM_FROM_MS: u64 = 50;
 const ZOOM_SPAN_MS: u64 = 350;
 /// The milliseconds per bar in the chart's detail view of a failover.
@@ -371,7 +373,7 @@ const COLUMNS: usize = 72;
 const ROWS: usize = 6;
 /// The block characters that fill a terminal cell in steps of one eighth, for drawing bars.
 const EIGHTHS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-/// The milliseconds per character in the detail view of a kill.
+/// The milliseconds per character in the terminal chart's detail view of a failover.
 const ZOOM_MS: u64 = 5;
 const ZOOM_BEFORE_MS: u64 = 50;
 
@@ -496,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn throughput_and_probe_replies_are_binned_by_interval() {
+    fn demo_chart_bins_throughput_and_probe_replies_by_interval() {
         with_chart_data(|chart| {
             let rates = chart.throughput_mbit_s(&chart.lanes[0], 10);
             assert!((7.9..8.1).contains(&rates[2]), "{rates:?}");
@@ -525,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn terminal_chart_shows_owner_and_outage_within_80_columns() {
+    fn demo_terminal_chart_shows_active_node_and_outage_within_80_columns() {
         let drawn = with_chart_data(terminal);
         assert!(drawn.contains("11111222222"), "{drawn}");
         assert!(drawn.contains("|··········"), "{drawn}");
@@ -533,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn chart_axes_end_on_round_numbers() {
+    fn demo_chart_axes_end_on_round_numbers() {
         assert_eq!([nice_ceiling(36.0), nice_ceiling(1.0), nice_ceiling(95.0)], [40.0, 1.0, 100.0]);
     }
 }

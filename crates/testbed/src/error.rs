@@ -12,25 +12,25 @@ pub enum TestbedError {
     /// A system tool (`ip`, `tcpdump`, `swanctl`, ...) failed.
     #[error("{program} failed: {detail}")]
     Tool {
-        /// The program with its first arguments.
+        /// The name and first arguments of the system tool that failed.
         program: String,
-        /// The program's error output.
+        /// The error output of the system tool that failed.
         detail: String,
     },
     /// A file or socket operation failed.
     #[error("{what}: {source}")]
     Io {
-        /// The operation that failed.
+        /// A description of the file or socket operation that failed.
         what: String,
         /// The operating system error.
         source: io::Error,
     },
-    /// An expected event did not happen in time.
+    /// The testbed timed out while it waited for an expected event.
     #[error("timed out after {waited_ms} ms waiting for {what}{hint}")]
     Timeout {
         /// A description of the event that the testbed waited for in vain.
         what: String,
-        /// The time waited, in milliseconds.
+        /// The time that the testbed waited before it timed out, in milliseconds.
         waited_ms: u64,
         /// The latest available explanation for a timeout, including its leading separator, or an
         /// empty string.
@@ -39,9 +39,9 @@ pub enum TestbedError {
     /// A program refused a request or gave a response that the testbed does not understand.
     #[error("{program} answered unexpectedly: {detail}")]
     Answer {
-        /// The name of the program.
+        /// The name of the program that refused a request or gave an unexpected response.
         program: String,
-        /// The program's response.
+        /// The refusal or unexpected response that a program gave to the testbed.
         detail: String,
     },
     /// A capture file cannot be read.

@@ -52,11 +52,12 @@ const ROUNDS_MIN: usize = 5;
 pub struct FailoverOptions {
     /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// The members' timing profile.
+    /// The timing profile that sets how fast the cluster members detect failures.
     pub profile: Profile,
     /// The number of times that the owner is killed for each SA count.
     pub kills: usize,
-    /// Kills of the owner of a second cluster with one SA and `brisk` timing.
+    /// The number of times that the benchmark kills the owner (active node) of a second cluster,
+    /// which has one SA and the fast `brisk` timing.
     pub brisk_kills: usize,
     /// The number of planned switchovers for each SA count.
     pub handovers: usize,
@@ -96,7 +97,7 @@ pub fn run(
     Ok(results)
 }
 
-/// A sequence of measurements to run on a cluster.
+/// A function that runs a sequence of failover measurements on a Holdfast cluster.
 type Scenario = fn(
     &FailoverOptions,
     &mut Holdfast,
@@ -104,7 +105,8 @@ type Scenario = fn(
     &mut dyn Progress,
 ) -> Result<(), TestbedError>;
 
-/// Starts a cluster with `profile`, runs `what` on it and adds the measurements to `results`.
+/// Starts a cluster with the timing `profile`, runs the failover measurements `what` on it and adds
+/// them to `results`.
 fn with_cluster(
     options: &FailoverOptions,
     profile: Profile,
@@ -217,7 +219,8 @@ fn first_line(text: &str) -> &str {
     text.lines().next().unwrap_or_default()
 }
 
-/// The baseline systems that are measured for comparison.
+/// The keepalived and strongSwan setups whose failover times the benchmark compares with
+/// Holdfast's.
 #[derive(Default)]
 struct Baselines {
     fast: Vec<(System, Box<dyn BaselineSystem>)>,

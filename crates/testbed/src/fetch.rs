@@ -17,9 +17,9 @@ use std::time::Duration;
 
 /// The time without received data after which an HTTP download fails.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// The timeout for a short connection.
+/// The timeout for a short HTTP request that asks a target (backend server) for its name.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum size of the response headers.
+/// The maximum size of the HTTP response headers that the test client accepts.
 const HEAD_LIMIT_BYTES: usize = 8192;
 /// The interval within which the progress records of a download are merged, to keep the log of a
 /// long download small.
@@ -29,7 +29,7 @@ const RECORD_INTERVAL_NS: u64 = 1_000_000;
 /// a one-in-four chance.
 const CONNECTIONS_MAX: usize = 200;
 
-/// The record of a download.
+/// The progress, checksum and outcome of one HTTP download through the tunnel.
 #[derive(Debug, Clone, Default)]
 pub struct DownloadLog {
     /// The cumulative number of body bytes received, over time.
@@ -40,17 +40,18 @@ pub struct DownloadLog {
     pub sha256: String,
     /// The name of the target that served the download.
     pub target: String,
-    /// The error, if the download ended early.
+    /// The error that ended the HTTP download early, if any.
     pub failure: Option<String>,
 }
 
 impl DownloadLog {
-    /// Returns the number of body bytes received.
+    /// Returns the number of HTTP body bytes that the download received.
     pub fn bytes(&self) -> u64 {
         self.progress.last().map_or(0, |&(_, total)| total)
     }
 
-    /// Returns the longest stall that overlaps the window from `from` to `to`.
+    /// Returns the download's longest time without progress that overlaps the window from `from` to
+    /// `to`.
     pub fn longest_stall_ms(&self, from: Timestamp, to: Timestamp) -> f64 {
         let Some(&(end, _)) = self.progress.last() else { return to.ms_since(from) };
         let end = if self.failure.is_some() { to } else { to.min(end) };
@@ -71,7 +72,7 @@ struct Shared {
     log: Mutex<DownloadLog>,
 }
 
-/// A running download.
+/// An HTTP download through the tunnel that runs in the background.
 #[derive(Debug)]
 pub struct Download {
     shared: Arc<Shared>,
@@ -121,7 +122,7 @@ impl Download {
         Ok(Self { shared, thread })
     }
 
-    /// Returns the number of body bytes received so far.
+    /// Returns the number of HTTP body bytes that the download has received so far.
     pub fn bytes(&self) -> u64 {
         self.shared.bytes.load(Ordering::Relaxed)
     }
@@ -270,12 +271,13 @@ fn parse_head(text: &str) -> io::Result<Head> {
     })
 }
 
-/// The results of many short connections.
+/// The results of many short HTTP connections through the tunnel, which show how they were
+/// load-balanced.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ShortConnections {
-    /// The number of connections that each target served.
+    /// The number of short HTTP connections that each target (backend server) served.
     pub per_target: BTreeMap<String, u64>,
-    /// The errors of the connections that failed.
+    /// The errors of the short HTTP connections that failed.
     pub failures: Vec<String>,
 }
 
@@ -338,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn http_headers_are_separated_from_the_first_body_bytes() {
+    fn testbed_http_client_separates_headers_from_the_first_body_bytes() {
         let text =
             b"HTTP/1.1 200 OK\r\nContent-Length: 7\r\nHoldfast-Target: target2\r\n\r\ntarget2";
         let (head, body) = read_head(&mut text.as_slice()).expect("a head");
@@ -347,14 +349,14 @@ mod tests {
     }
 
     #[test]
-    fn http_error_status_and_incomplete_headers_are_errors() {
+    fn testbed_http_client_fails_on_an_error_status_or_incomplete_headers() {
         assert!(parse_head("HTTP/1.1 404 Not Found\r\nContent-Length: 1\r\n").is_err());
         assert!(parse_head("HTTP/1.1 200 OK\r\n").is_err());
         assert!(read_head(&mut b"HTTP/1.1 200".as_slice()).is_err());
     }
 
     #[test]
-    fn longest_download_stall_ignores_stalls_outside_the_time_window() {
+    fn testbed_download_log_ignores_stalls_outside_the_time_window() {
         let progress = (0..100).chain(400..500).map(|ms| (at(ms), ms)).collect();
         let log = DownloadLog { progress, ..DownloadLog::default() };
         assert_eq!(log.longest_stall_ms(at(50), at(450)), 301.0);
@@ -367,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_download_that_failed_stalls_to_the_end_of_the_window() {
+    fn testbed_counts_a_failed_download_as_stalled_to_the_end_of_the_window() {
         let progress = (0..100).map(|ms| (at(ms), ms)).collect();
         let failure = Some("reset".to_owned());
         let log = DownloadLog { progress, failure, ..DownloadLog::default() };
@@ -375,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn download_progress_records_within_one_millisecond_are_merged() {
+    fn testbed_merges_download_progress_records_within_one_millisecond() {
         let mut progress = Vec::new();
         for ns in [0, 400_000, 900_000, 1_200_000] {
             record(&mut progress, Timestamp(ns), ns);

@@ -6,9 +6,9 @@ use std::net::Ipv4Addr;
 /// The fields of a captured Ethernet frame that the testbed uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
-    /// An IPv4 ARP packet.
+    /// A captured frame that holds an IPv4 ARP packet.
     Arp(Arp),
-    /// An IPv4 packet.
+    /// A captured frame that holds an IPv4 packet.
     Ipv4(Ipv4),
     /// A frame that is neither ARP nor IPv4.
     Other,
@@ -17,9 +17,9 @@ pub enum Frame {
 /// An IPv4 ARP packet (RFC 826).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Arp {
-    /// The sender's IP address.
+    /// The sender IP address in a captured ARP packet.
     pub sender: Ipv4Addr,
-    /// The target IP address.
+    /// The target IP address in a captured ARP packet.
     pub target: Ipv4Addr,
 }
 
@@ -31,7 +31,7 @@ impl Arp {
     }
 }
 
-/// An IPv4 packet.
+/// The addresses and parsed payload of a captured IPv4 packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ipv4 {
     /// The source address of a captured IPv4 packet.
@@ -42,7 +42,7 @@ pub struct Ipv4 {
     pub content: Content,
 }
 
-/// Content of an IPv4 packet.
+/// The kind of payload in a captured IPv4 packet, such as IKE, ESP or TCP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
     /// An IKE message, on port 500 or behind the non-ESP marker on port 4500.
@@ -51,14 +51,14 @@ pub enum Content {
     Esp(Esp),
     /// A NAT keepalive (RFC 3948, 2.3).
     Keepalive,
-    /// A TCP segment.
+    /// A captured packet that holds a TCP segment.
     Tcp {
         /// Whether the TCP segment has the RST flag set.
         reset: bool,
     },
     /// A UDP datagram that is not on an IKE or NAT-T port.
     Udp,
-    /// An ICMP message.
+    /// A captured packet that holds an ICMP message.
     Icmp,
     /// A non-initial fragment, another protocol, or a packet too short to classify.
     Other,
@@ -106,7 +106,7 @@ impl Ike {
 pub struct Esp {
     /// Security parameters index.
     pub spi: u32,
-    /// Sequence number, the low 32 bits.
+    /// The low 32 bits of a captured ESP packet's sequence number.
     pub sequence: u32,
     /// Explicit IV of AES-GCM.
     pub iv: u64,
@@ -282,14 +282,14 @@ mod tests {
     }
 
     #[test]
-    fn esp_is_parsed_with_and_without_udp_encapsulation() {
+    fn testbed_frame_parser_reads_esp_with_and_without_udp_encapsulation() {
         let expected = Content::Esp(Esp { spi: 0x1234, sequence: 9, iv: 77 });
         assert_eq!(content(50, &esp(0x1234, 9, 77)), expected);
         assert_eq!(content(17, &udp(4500, &esp(0x1234, 9, 77))), expected);
     }
 
     #[test]
-    fn ike_is_parsed_on_ports_500_and_4500() {
+    fn testbed_frame_parser_reads_ike_on_ports_500_and_4500() {
         let message = ike(Ike::AUTH, true, 1);
         let Content::Ike(on_500) = content(17, &udp(500, &message)) else { panic!("no IKE") };
         assert_eq!(
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn keepalives_tcp_resets_udp_and_icmp_are_classified() {
+    fn testbed_frame_parser_classifies_nat_keepalives_tcp_resets_udp_and_icmp() {
         assert_eq!(content(17, &udp(4500, &[0xff])), Content::Keepalive);
         assert_eq!(content(17, &udp(53, &[1, 2])), Content::Udp);
         let mut segment = [0u8; 20];
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn gratuitous_arp_has_the_same_sender_and_target() {
+    fn testbed_frame_parser_recognizes_gratuitous_arp_by_equal_sender_and_target() {
         let frame = ethernet([2; 6], 0x0806, &arp(B, B, [2; 6]));
         let Some(Frame::Arp(packet)) = parse_ethernet(&frame) else { panic!("no ARP") };
         assert!(packet.announces(B));
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_frames_are_never_misparsed() {
+    fn testbed_frame_parser_never_misreads_a_truncated_frame() {
         let whole = ethernet([2; 6], 0x0800, &ipv4(A, B, 17, &udp(4500, &esp(1, 2, 3))));
         for length in 0..whole.len() {
             let parsed = parse_ethernet(&whole[..length]);

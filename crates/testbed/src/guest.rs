@@ -47,7 +47,7 @@ const CONTROL_ENDS: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 98, 0, 1), Ipv4Addr::new(
 /// The timeout for each step of a test with a VPN client, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The network location of a guest.
+/// The network location of a VPN client's virtual machine: on the outside network or behind a NAT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Location {
     /// The client's virtual machine is directly on the outside network, with this address.
@@ -389,7 +389,8 @@ mount -t hostfs -o {dir} none $root{dir}"
     )
 }
 
-/// Returns the script that runs submitted jobs in order.
+/// Returns the shell script with which the user-mode Linux guest runs the commands that a test
+/// submits, in order.
 fn serve(dir: &Path) -> String {
     let dir = dir.display();
     format!(

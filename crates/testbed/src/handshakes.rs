@@ -24,7 +24,8 @@ use std::time::{Duration, Instant};
 
 /// The timeout for a gateway to start.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The number of peers that connect before timing starts.
+/// The number of peers that connect to warm the gateway up before the IKE handshake benchmark
+/// starts timing.
 const WARM_UP: usize = 200;
 /// The number of concurrent handshakes. It is below the thresholds at which either system demands
 /// cookies or limits a single address.
@@ -33,23 +34,24 @@ const CHARON_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x03, 0x01];
 /// Clock ticks per second in `/proc/PID/stat` (fixed for user space; see `man 5 proc`).
 const TICKS_PER_S: f64 = 100.0;
 
-/// The gateway under test.
+/// The gateway that the IKE handshake benchmark measures: Holdfast or strongSwan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Gateway {
-    /// A single-member cluster, pinned to one CPU.
+    /// A Holdfast cluster with a single member, pinned to one CPU.
     HoldfastAlone,
     /// A Holdfast cluster of three members, each with its log on this machine's disk.
     HoldfastThree,
-    /// strongSwan, pinned to one CPU.
+    /// A strongSwan gateway, pinned to one CPU.
     Charon,
 }
 
 impl Gateway {
-    /// All gateways, in the order in which they are measured.
+    /// All gateways that the IKE handshake benchmark compares, in the order in which they are
+    /// measured.
     pub const ALL: [Self; 3] = [Self::Charon, Self::HoldfastAlone, Self::HoldfastThree];
 
-    /// Returns the gateway's display name.
+    /// Returns the gateway's name in the results of the IKE handshake benchmark.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -63,7 +65,7 @@ impl Gateway {
 /// The result of one round of the IKE handshake benchmark for one gateway.
 #[derive(Debug, Clone, Serialize)]
 pub struct Round {
-    /// The gateway that was measured.
+    /// The gateway (Holdfast or strongSwan) whose IKE handshake rate was measured.
     pub gateway: Gateway,
     /// The number of peers that connected during the timed period.
     pub peers: usize,
@@ -80,11 +82,11 @@ pub struct Round {
 pub struct HandshakeOptions {
     /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// The number of peers in each round.
+    /// The number of peers that connect in each round of the IKE handshake benchmark.
     pub peers: usize,
     /// The number of rounds of the IKE handshake benchmark for each gateway.
     pub rounds: usize,
-    /// The gateways to measure.
+    /// The gateways (Holdfast or strongSwan) whose IKE handshake rate is measured.
     pub gateways: Vec<Gateway>,
 }
 
@@ -111,7 +113,7 @@ pub fn measure(
     Ok(rounds)
 }
 
-/// Formats the rounds as CSV, one line per round.
+/// Formats the results of the IKE handshake benchmark as CSV, one line per round.
 #[must_use]
 pub fn csv(rounds: &[Round]) -> String {
     let mut text = String::from("gateway,peers,per_second,cpu_us_each,resident_octets_each\n");
@@ -281,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_time_and_resident_memory_are_read_from_proc() {
+    fn handshake_benchmark_reads_cpu_time_and_resident_memory_from_proc() {
         let text = "71 (a (b) c) S 1 71 71 0 -1 4194560 893 0 0 0 150 25 0 0 20 0 3 0 9 0 0";
         assert!((cpu_s_in(text) - 1.75).abs() < 1e-9);
         assert!(cpu_s_in("").abs() < 1e-9);
@@ -289,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn handshake_csv_rows_have_as_many_fields_as_the_header() {
+    fn handshake_benchmark_csv_rows_have_as_many_fields_as_the_header() {
         let round = Round {
             gateway: Gateway::HoldfastAlone,
             peers: 5_000,

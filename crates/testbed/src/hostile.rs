@@ -42,7 +42,7 @@ const UDP_HEADER_LEN: usize = 8;
 const ETHERNET_HEADER_LEN: usize = 14;
 /// A snap length larger than any frame in the testbed.
 const SNAP_BYTES: &str = "2048";
-/// Kernel buffer of the capture.
+/// The size of the kernel buffer for capturing the client's packets, in KiB.
 const BUFFER_KIB: &str = "16384";
 const INSIDE_HOST_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x01, 0x02];
 const OUTSIDE_HOST_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x01, 0x01];
@@ -53,7 +53,8 @@ const PACE: Duration = Duration::from_micros(250);
 /// An unauthenticated host on the outside network, which is removed on drop.
 #[derive(Debug)]
 pub struct UnauthenticatedHost {
-    /// The host's namespace, in which another IPsec client can be started.
+    /// The network namespace of the unauthenticated test host, in which another IPsec client can be
+    /// started.
     pub namespace: Namespace,
 }
 
@@ -135,7 +136,7 @@ fn send_raw(neighbour: Ipv4Addr, packets: &[Vec<u8>]) -> io::Result<()> {
     Ok(())
 }
 
-/// Builds an IPv4 packet to the common address.
+/// Builds an IPv4 packet to the common address (the cluster VIP).
 pub fn ipv4(source: Ipv4Addr, protocol: u8, payload: &[u8]) -> Vec<u8> {
     ipv4_between(source, COMMON, protocol, payload)
 }
@@ -173,7 +174,8 @@ fn udp_header(source: SocketAddrV4, port: u16, payload: &[u8]) -> Vec<u8> {
     datagram
 }
 
-/// The kinds of messages a client sends to the common address.
+/// The protocol of a packet that a client sends to the common address (the cluster VIP): IKE or
+/// ESP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// An IKE message, on UDP port 500 or 4500.
@@ -294,7 +296,7 @@ impl ClientCapture {
         }
     }
 
-    /// Stops the capture.
+    /// Stops capturing the VPN client's packets.
     pub fn stop(&mut self) {
         self.tcpdump.stop(Signal::INT);
     }
@@ -315,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn ike_and_esp_are_distinguished_by_port_and_non_esp_marker() {
+    fn testbed_distinguishes_captured_ike_from_esp_by_port_and_non_esp_marker() {
         assert_eq!(parsed(500, b"ike"), Some((Kind::Ike, b"ike".to_vec())));
         assert_eq!(parsed(4500, b"\0\0\0\0ike"), Some((Kind::Ike, b"ike".to_vec())));
         assert_eq!(parsed(4500, b"\0\0\x01\0esp"), Some((Kind::Esp, b"\0\0\x01\0esp".to_vec())));
@@ -324,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn spi_and_sequence_number_are_read_from_an_esp_packet() {
+    fn testbed_reads_spi_and_sequence_number_from_a_captured_esp_packet() {
         let packet = ipv4(OUTSIDE_HOST, PROTOCOL_ESP, &[0, 0, 1, 2, 0, 0, 0, 9, 77]);
         let message = Message::parse(&packet).expect("ESP");
         assert_eq!(message.spi_and_sequence(), Some((258, 9)));

@@ -14,7 +14,7 @@ const LOSS_PERCENT: u8 = 50;
 /// full.
 const SLOW_QUEUE: [&str; 7] = ["tbf", "rate", "64kbit", "burst", "2kb", "latency", "400ms"];
 
-/// A link of a member.
+/// One of a cluster member's network links: outside, inside or management.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Link {
@@ -27,10 +27,10 @@ pub enum Link {
 }
 
 impl Link {
-    /// All links of a member.
+    /// The outside, inside and management links that every cluster member has.
     pub const ALL: [Self; 3] = [Self::Outside, Self::Inside, Self::Management];
 
-    /// Returns the link's name in reports.
+    /// Returns the name of the member's network link in the chaos test's reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Outside => "outside",
@@ -39,7 +39,7 @@ impl Link {
         }
     }
 
-    /// Returns the device in the member's namespace.
+    /// Returns the name of the link's network interface in the member's namespace.
     pub fn device(self) -> &'static str {
         if self == Self::Management { "mgmt" } else { self.name() }
     }
@@ -67,9 +67,9 @@ impl Link {
 pub enum Impairment {
     /// The link keeps its carrier but drops all frames in both directions.
     Silent,
-    /// The member can send, but receives nothing.
+    /// The impaired link lets the member send frames, but delivers none to the member.
     Deaf,
-    /// The member receives, but nothing that it sends arrives.
+    /// The impaired link delivers frames to the member, but drops all that the member sends.
     Mute,
     /// The link drops half of the frames in each direction.
     Lossy,
@@ -81,7 +81,7 @@ pub enum Impairment {
 }
 
 impl Impairment {
-    /// Returns the impairment's name in reports.
+    /// Returns the name of the link fault in the chaos test's reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Silent => "silent",
@@ -136,7 +136,7 @@ fn table(member: u8, link: Link) -> String {
     format!("impair_m{member}_{}", link.name())
 }
 
-/// Adds or deletes the root queue at both ends of a link.
+/// Adds or deletes the `tc` root qdisc that slows a link down, at both ends of the link.
 fn change_queues(
     topology: &Topology,
     member: u8,

@@ -28,16 +28,16 @@ pub enum Network {
     Management,
 }
 
-/// Running captures of every link.
+/// The running packet captures of every link in the testbed.
 #[derive(Debug)]
 pub struct LinkCaptures {
     captures: Vec<(Network, Sender, Capture)>,
 }
 
-/// Finished captures of every link.
+/// The finished packet captures of every link in the testbed.
 #[derive(Debug)]
 pub struct FinishedLinkCaptures {
-    /// Each link's network and capture.
+    /// The packet capture of each testbed link, with the network that the link belongs to.
     pub taps: Vec<(Network, Tap)>,
 }
 
@@ -112,7 +112,7 @@ impl FinishedLinkCaptures {
         OutsideAnalysis::read(&outside)
     }
 
-    /// Returns the captures of one network.
+    /// Returns the packet captures of one testbed network: outside, inside or management.
     pub fn of(&self, wire: Network) -> impl Iterator<Item = &Tap> {
         self.taps.iter().filter(move |(of, _)| *of == wire).map(|(_, tap)| tap)
     }
@@ -242,7 +242,7 @@ mod tests {
     const FROM: Sender = Sender::Member(2);
 
     #[test]
-    fn client_packet_is_parsed_with_and_without_gue_encapsulation() {
+    fn capture_analysis_parses_client_packets_with_and_without_gue_encapsulation() {
         let inner = ipv4(CLIENT_INNER, COMMON, 6, &[0; 20]);
         let clear = ethernet([2; 6], 0x0800, &inner);
         let clear = InnerPacket::parse(AT, FROM, &clear).expect("a packet");
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn reply_is_attributed_to_its_member_and_non_client_packets_are_ignored() {
+    fn capture_analysis_attributes_a_reply_to_its_node_and_skips_non_client_packets() {
         let mut answer = ethernet([2; 6], 0x0800, &ipv4(COMMON, CLIENT_INNER, 6, &[0; 20]));
         answer[..6].copy_from_slice(&member_inside_mac(3));
         let answer = InnerPacket::parse(AT, Sender::Target(1), &answer).expect("a packet");

@@ -56,7 +56,7 @@ pub enum LoadDirection {
 }
 
 impl LoadDirection {
-    /// Returns the direction's name in reports.
+    /// Returns the name of the traffic direction in the load test's reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Answers => "answers",
@@ -72,12 +72,12 @@ pub struct Load {
     pub direction: LoadDirection,
     /// A capture file with the frames to send in a loop.
     pub frames: PathBuf,
-    /// The approximate packet rate.
+    /// The approximate rate at which the load test generates traffic, in packets per second.
     pub packets_per_s: u64,
     /// The duration of the load. If the owner is killed, the load runs this long both before the
     /// kill and after recovery.
     pub time: Duration,
-    /// Whether the owner is killed.
+    /// Whether the owner (active node) is killed during the load test.
     pub kill_owner: bool,
 }
 
@@ -94,20 +94,21 @@ pub struct Outcome {
     pub packets_sent: u64,
     /// Packets received from the tunnel.
     pub packets_received: u64,
-    /// Packets sent but not received.
+    /// The number of packets that the load test sent but that never came out of the tunnel.
     pub packets_lost: u64,
     /// Lost packets as a percentage of sent packets.
     pub loss_percent: f64,
-    /// The number of packets that each receiver got.
+    /// The number of the load test's packets that each receiving host got.
     pub packets_per_receiver: BTreeMap<String, u64>,
-    /// The longest gap between probe replies.
+    /// The longest gap between replies to UDP echo probes during the load test, in milliseconds.
     pub longest_gap_ms: f64,
     /// The drop counters that the members reported for the test. A killed member's counters are
     /// missing.
     pub drop_reasons: BTreeMap<String, u64>,
 }
 
-/// A cluster, a client with a tunnel, and hosts for the generator.
+/// The load test's setup: a cluster, a VPN client with a tunnel, and hosts for the packet
+/// generator.
 #[derive(Debug)]
 pub struct Lab {
     // Drop order matters: processes must stop before their namespaces are removed.
@@ -282,7 +283,7 @@ impl Lab {
     }
 }
 
-/// Returns the increase of each counter.
+/// Returns the increase of each drop counter between two readings.
 fn since(now: &BTreeMap<String, u64>, before: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
     let grown = |(name, count): (&String, &u64)| {
         (name.clone(), count - before.get(name).copied().unwrap_or(0).min(*count))

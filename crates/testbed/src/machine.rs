@@ -2,7 +2,7 @@
 //! behind an IOMMU.
 //!
 //! ```text
-//!   scripts/image --> disk --> UEFI --> Debian --> holdfastd --vfio-pci--> NICs --> testbed networks
+//!   scripts/image --> disk --> UEFI --> Debian --> holdfastd --vfio-pci--> NICs --> testbed
 //!                                          ^
 //!                                          ssh, over the management network
 //! ```
@@ -318,12 +318,12 @@ impl Machine {
         Ok(())
     }
 
-    /// Powers the machine off abruptly.
+    /// Powers the virtual machine off abruptly.
     pub fn power_off(mut self) {
         self.process.kill_now();
     }
 
-    /// Returns the last lines of the machine's console.
+    /// Returns the last lines of the virtual machine's console output.
     pub fn log_tail(&self, lines: usize) -> String {
         self.process.log_tail(lines)
     }

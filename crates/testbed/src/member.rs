@@ -34,9 +34,9 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Programs {
     /// The path of the `holdfastd` daemon.
     pub holdfastd: PathBuf,
-    /// The operator's CLI.
+    /// The path of `holdfast`, the operator's CLI.
     pub holdfast: PathBuf,
-    /// The agent that runs on targets.
+    /// The path of `holdfast-target`, the agent that runs on targets (backend servers).
     pub holdfast_target: PathBuf,
 }
 
@@ -91,7 +91,7 @@ pub enum Profile {
 }
 
 impl Profile {
-    /// Returns the profile's name in the configuration.
+    /// Returns the timing profile's name in a member's configuration file.
     pub fn name(self) -> &'static str {
         match self {
             Self::Default => "default",
@@ -106,9 +106,10 @@ impl Profile {
 pub struct ClusterOptions {
     /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// The members' timing profile.
+    /// The timing profile that sets how fast the cluster members detect failures.
     pub profile: Profile,
-    /// Additional options for the client's connection, one per line.
+    /// Additional options for the client's `[[connection]]` table in the members' configuration,
+    /// one per line.
     pub connection_settings: String,
 }
 
@@ -143,7 +144,7 @@ impl Status {
         self.number("/cluster/owner/member").and_then(|member| u8::try_from(member).ok())
     }
 
-    /// Returns the current ownership epoch.
+    /// Returns the ownership epoch, which increases with each failover, from a member's status.
     pub fn epoch(&self) -> Option<u64> {
         self.number("/cluster/owner/epoch")
     }
@@ -565,7 +566,7 @@ impl Cluster {
         words.collect()
     }
 
-    /// Returns the path of the log of member `number`.
+    /// Returns the path of the file that holds the log output of member `number`'s daemon.
     pub fn log(&self, number: u8) -> PathBuf {
         self.dir.join(format!("member-{number}.log"))
     }
@@ -580,7 +581,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the numbers of all members.
+    /// Returns the numbers that identify the members of the test cluster.
     pub fn numbers(&self) -> Vec<u8> {
         self.members.iter().map(|member| member.number).collect()
     }
@@ -621,7 +622,7 @@ mod tests {
     }
 
     #[test]
-    fn member_status_is_parsed_with_defaults_for_missing_fields() {
+    fn testbed_parses_node_status_json_with_defaults_for_missing_fields() {
         let full = status(
             r#"{"cluster":{"owner":{"member":2},"applied_index":7,"commit_index":9},
                 "child_sas":[{"takeover_ready":true},{"takeover_ready":false}]}"#,

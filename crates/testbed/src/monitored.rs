@@ -2,8 +2,10 @@
 //! exporter for each member.
 //!
 //! ```text
-//!   strongSwan clients   downloads, short connections --> 3 members <-- sockets -- 3 exporters on one loopback
-//!   the swarm            any number of tunnels       -->                             ^  metrics clients
+//!   strongSwan clients   downloads, short connections --> 3 members
+//!   the swarm            any number of tunnels        -->     ^
+//!                                                             | sockets
+//!                                     metrics clients --> 3 exporters on one loopback
 //! ```
 
 use crate::error::TestbedError;
@@ -24,27 +26,29 @@ use std::time::{Duration, Instant};
 const CLIENTS: u8 = 4;
 /// The number of configured connections that no peer uses.
 const SILENT: usize = 2;
-/// The size and rate of each download.
+/// The size and rate of each HTTP download that generates traffic for the monitoring dashboard.
 const FILE_BYTES: u64 = 24 << 20;
 const PACE_BYTES_PER_S: u64 = 1 << 20;
 /// The timeout for each step of setting up and running the test cluster.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The first exporter's port. The other exporters use the following ports.
+/// The TCP port of the first member's Prometheus exporter. The other exporters use the following
+/// ports.
 const FIRST_PORT: u16 = 9181;
 
-/// Options for the sample cluster.
+/// Options for the test cluster that produces sample metrics for the monitoring dashboard.
 #[derive(Debug, Clone)]
 pub struct MonitoredOptions {
     /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// The members' timing profile.
+    /// The timing profile that sets how fast the cluster members detect failures.
     pub profile: Profile,
     /// The number of idle connections with one tunnel each, in addition to the clients with
     /// traffic.
     pub tunnels: usize,
 }
 
-/// The sample cluster with its clients and exporters.
+/// A running test cluster with VPN clients and Prometheus exporters, which produces sample metrics
+/// for the monitoring dashboard.
 #[derive(Debug)]
 pub struct MonitoredCluster {
     // Drop order matters: processes must stop before their namespaces are removed.
@@ -55,7 +59,7 @@ pub struct MonitoredCluster {
     swarm: Swarm,
     /// The running Holdfast cluster.
     pub cluster: Cluster,
-    /// The testbed that everything runs on.
+    /// The network namespaces and links on which the monitored cluster and its clients run.
     pub testbed: Testbed,
 }
 
@@ -118,7 +122,7 @@ impl MonitoredCluster {
         self.testbed.topology.member(1)
     }
 
-    /// Returns the listen address of the exporter for member `number`.
+    /// Returns the listen address of the Prometheus exporter for member `number`.
     pub fn address(&self, number: u8) -> String {
         format!("127.0.0.1:{}", port(number))
     }

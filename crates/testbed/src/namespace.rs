@@ -39,7 +39,7 @@ impl Namespace {
         Ok(namespace)
     }
 
-    /// Returns the name, as `ip netns` lists it.
+    /// Returns the network namespace's name, as `ip netns` lists it.
     pub fn name(&self) -> &str {
         &self.name
     }

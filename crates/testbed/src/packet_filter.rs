@@ -8,9 +8,9 @@ use std::fmt::Write;
 /// The direction of the packets to drop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FilterDirection {
-    /// Packets that the host receives.
+    /// The packet filter drops packets that the host receives.
     In,
-    /// Packets that the host sends.
+    /// The packet filter drops packets that the host sends.
     Out,
 }
 

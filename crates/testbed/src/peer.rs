@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// The identity the client presents.
+/// The IKE identity of the testbed's strongSwan client.
 pub const CLIENT_IDENTITY: &str = "client@holdfast.example";
-/// The identity the cluster presents.
+/// The IKE identity of the cluster under test.
 pub const GATEWAY_IDENTITY: &str = "holdfast.example";
 /// The testbed's pre-shared key, which protects nothing real.
 pub const PRE_SHARED_KEY: &str = "for the test bed only, of no value";
@@ -42,16 +42,16 @@ const PLUGINS: &str = "random nonce aesni aes sha1 sha2 md5 mgf1 hmac kdf gcm cc
 pub(crate) enum Esp {
     /// charon's own implementation: tunnel mode only, always UDP-encapsulated.
     UserSpace,
-    /// The Linux kernel's ESP implementation.
+    /// The strongSwan client uses the Linux kernel's ESP implementation.
     Kernel,
 }
 
 /// The client's connection settings. Everything else keeps strongSwan's default.
 #[derive(Debug, Clone)]
 pub struct Connection {
-    /// Additional connection settings, one per line.
+    /// Additional swanctl.conf settings for the client's connection, one per line.
     pub connection_settings: String,
-    /// Additional Child SA settings, one per line.
+    /// Additional swanctl.conf settings for the client's Child SA, one per line.
     pub child_settings: String,
     /// The pre-shared key the client uses.
     pub pre_shared_key: String,
@@ -79,11 +79,11 @@ impl Default for Connection {
 /// Additional settings for the charon daemon.
 #[derive(Debug, Clone, Default)]
 pub struct Daemon {
-    /// Additional plugins, separated by spaces.
+    /// Additional strongSwan plugins for charon to load, separated by spaces.
     pub plugins: String,
     /// Additional settings for strongSwan's charon daemon, one per line.
     pub settings: String,
-    /// Configuration sections for plugins.
+    /// Additional strongswan.conf sections that configure charon's plugins.
     pub plugin_settings: String,
 }
 

@@ -69,15 +69,16 @@ pub fn join(testbed: &Testbed, number: u8) -> Result<Namespace, TestbedError> {
     Ok(host)
 }
 
-/// A client on its own host.
+/// An additional strongSwan test client that runs in its own network namespace.
 #[derive(Debug)]
 pub struct Peer {
-    /// The client's number, starting at 2.
+    /// The number that identifies an additional test client. The numbers start at 2, after the
+    /// default client.
     pub number: u8,
     // Drop order matters: processes must stop before their namespace is removed.
     /// The client's strongSwan daemon.
     pub swan: StrongSwan,
-    /// The client's namespace.
+    /// The network namespace in which an additional test client runs.
     pub host: Namespace,
 }
 
@@ -120,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_additional_test_client_gets_its_own_connection_table() {
+    fn testbed_configures_a_separate_connection_for_each_additional_client() {
         let tables = connection_tables(3, "liveness_s = 0");
         assert_eq!(tables.matches("[[connection]]").count(), 2);
         assert!(tables.contains("remote_ts = [\"10.77.0.12/32\"]\nliveness_s = 0\n"), "{tables}");

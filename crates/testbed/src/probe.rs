@@ -17,11 +17,11 @@ pub const PROBE_INTERVAL: Duration = Duration::from_millis(1);
 /// The delay after which the prober skips the send times that it has missed, instead of sending a
 /// burst.
 const LATE_LIMIT: Duration = Duration::from_millis(20);
-/// The length of a probe: its number, followed by padding.
+/// The length in bytes of a UDP echo probe's payload: its number, followed by padding.
 const PROBE_BYTES: usize = 32;
 /// The length of a large probe, which nearly fills the client's tunnel device.
 const LARGE_PROBE_BYTES: usize = 1_300;
-/// The time between two large probes.
+/// The interval between two UDP echo probes that nearly fill the tunnel's MTU.
 const LARGE_PROBE_INTERVAL: Duration = Duration::from_millis(5);
 /// The number of consecutive probes that must be answered for the tunnel to count as working, which
 /// a path that loses half of its frames hardly ever does.
@@ -29,7 +29,7 @@ const SERVICE_RUN: usize = 10;
 /// The nice value of the probing threads, so that a busy machine does not delay the measurement.
 const NICENESS: i32 = -10;
 
-/// The record of all probes and replies.
+/// The send times of all UDP echo probes and the arrival times of their replies.
 #[derive(Debug, Clone, Default)]
 pub struct ProbeLog {
     /// The send time of each probe, indexed by probe number.
@@ -192,7 +192,7 @@ impl Prober {
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// Returns the arrival time of the latest reply, if any.
+    /// Returns the arrival time of the latest reply to a UDP echo probe, if any.
     pub fn last_answer(&self) -> Option<Timestamp> {
         match self.shared.last_answer.load(Ordering::Relaxed) {
             0 => None,
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn outage_is_the_longest_gap_between_replies_in_the_window() {
+    fn testbed_prober_reports_the_longest_gap_between_replies_as_the_outage() {
         let outage = log(400..450).outage(at(200), at(900));
         assert_eq!(outage.outage_ms, 51.0);
         assert_eq!((outage.probes_sent, outage.probes_lost), (700, 50));
@@ -337,19 +337,19 @@ mod tests {
     }
 
     #[test]
-    fn outage_ignores_gaps_outside_the_window() {
+    fn testbed_prober_ignores_reply_gaps_outside_the_measurement_window() {
         assert!(log(400..450).outage(at(500), at(900)).outage_ms <= 1.0);
     }
 
     #[test]
-    fn unfinished_outage_counts_to_the_end_of_the_window() {
+    fn testbed_prober_counts_an_unfinished_outage_to_the_end_of_the_window() {
         let outage = log(400..1000).outage(at(200), at(900));
         assert!(outage.outage_ms > 500.0, "{outage:?}");
         assert_eq!(outage.probes_lost, 500);
     }
 
     #[test]
-    fn heavy_loss_counts_as_time_without_service_but_a_single_loss_does_not() {
+    fn testbed_prober_counts_heavy_packet_loss_as_downtime_but_not_a_single_loss() {
         let mut log = log(100..101);
         log.answers.retain(|(number, _)| !(400..=600).contains(number) || number % 2 == 1);
         assert_eq!(log.outage(at(0), at(900)).outage_ms, 2.0);
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn only_host_stalls_during_the_outage_are_subtracted_from_it() {
+    fn testbed_prober_subtracts_only_host_stalls_that_overlap_the_outage() {
         let mut log = log(400..600);
         log.sent.retain(|sent| {
             !(at(100)..at(190)).contains(sent) && !(at(450)..at(499)).contains(sent)
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn probe_log_without_any_reply_is_one_long_outage() {
+    fn testbed_prober_reports_one_long_outage_if_no_reply_arrives() {
         let outage = log(0..1000).outage(at(0), at(900));
         assert_eq!((outage.outage_ms, outage.probes_lost), (900.0, 900));
     }

@@ -141,12 +141,12 @@ impl Process {
         Ok(Self { name: name.to_owned(), log: log.to_owned(), child, ended: None })
     }
 
-    /// Returns the process ID.
+    /// Returns the PID of the background process.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// Returns the path of the log file.
+    /// Returns the path of the file that receives the background process's output.
     pub fn log(&self) -> &Path {
         &self.log
     }
@@ -174,7 +174,7 @@ impl Process {
         })
     }
 
-    /// Returns the last `lines` lines of the log.
+    /// Returns the last `lines` lines of the background process's output.
     pub fn log_tail(&self, lines: usize) -> String {
         tail(&self.log, lines)
     }

@@ -5,7 +5,8 @@
 use std::path::Path;
 use std::{env, fs};
 
-/// The environment variable that makes the tests write the pages instead of comparing them.
+/// The environment variable that makes the tests write the manual's generated reference pages
+/// instead of comparing them.
 const UPDATE: &str = "HOLDFAST_UPDATE_DOCS";
 
 /// Asserts that `docs/NAME` consists of `text` and a note that the page is generated.

@@ -12,14 +12,14 @@ use std::fmt::Write;
 const CHILD_SAS: u64 = 1;
 /// The minimum download size for a full demo run.
 pub const DOWNLOAD_MIN_BYTES: u64 = 256 << 20;
-/// The number of short connections that must succeed.
+/// The number of short HTTP connections through the tunnel that must succeed in the demo.
 pub const CONNECTIONS_MIN: u64 = 300;
-/// Expected median outage on a shared two-core machine.
+/// The median failover outage that the demo expects on a shared two-core machine, in milliseconds.
 const OUTAGE_EXPECTED_MS: f64 = 150.0;
 /// Expected longest stall of the download on a shared two-core machine.
 const STALL_EXPECTED_MS: f64 = 1000.0;
 
-/// The results of a demo run.
+/// The results of one run of the failover demo.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Report {
     /// Whether the cluster kept every guarantee that the test run checked.
@@ -28,22 +28,22 @@ pub struct Report {
     pub profile: String,
     /// The number of cluster members.
     pub members: u8,
-    /// The number of targets.
+    /// The number of targets (backend servers) in the demo.
     pub targets: u8,
     /// The measurements for each time that the owner (active node) was killed.
     pub kills: Vec<Kill>,
     /// The median outage of all failovers in the demo, in milliseconds.
     pub outage_median_ms: f64,
-    /// Measurements from before the first kill, for comparison.
+    /// The packet loss and longest reply gap before the demo's first failover, for comparison.
     pub baseline: Baseline,
-    /// The download through the tunnel.
+    /// The result of the demo's HTTP download through the tunnel.
     pub download: Download,
-    /// The results of the additional clients, if any.
+    /// The download results of the demo's additional VPN clients, if any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub clients: Vec<Client>,
     /// The number of short connections that each target served.
     pub connections_per_target: BTreeMap<String, u64>,
-    /// Short connections that failed.
+    /// The number of the demo's short HTTP connections through the tunnel that failed.
     pub connections_failed: u64,
     /// IKE_SA_INIT and IKE_AUTH exchanges in the 10 s after each kill, summed over all kills.
     pub ike_negotiations_after_kill: u64,
@@ -74,9 +74,9 @@ pub struct Report {
     pub capture_dropped_frames: u64,
     /// The paths of the saved captures.
     pub pcap: Vec<String>,
-    /// The path of the chart.
+    /// The path of the demo's SVG chart.
     pub svg: String,
-    /// The machine that ran the demo.
+    /// The CPU, kernel and load of the machine that ran the demo.
     pub machine: Machine,
     /// Each guarantee, with the measured result and whether it held.
     pub promises: Vec<Check>,
@@ -87,7 +87,8 @@ pub struct Report {
 /// The measurements of one failover, which was caused by killing the owner (active node).
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Kill {
-    /// Seconds from the first probe to the kill.
+    /// The time at which the demo killed the owner (active node), in seconds after the first UDP
+    /// echo probe.
     pub at_s: f64,
     /// The longest gap between replies to a 1 kHz UDP echo prober within 10 s of the kill.
     pub outage_ms: f64,
@@ -108,9 +109,9 @@ pub struct Kill {
     pub announced_after_ms: Option<f64>,
     /// The time from the kill to the new owner's first ESP packet on the outside network.
     pub first_esp_after_ms: Option<f64>,
-    /// The longest stall of the download.
+    /// The longest time for which the HTTP download made no progress during this failover.
     pub longest_stall_ms: f64,
-    /// The bytes downloaded at the time of the kill.
+    /// The number of bytes that had been downloaded when the owner (active node) was killed.
     pub download_bytes: u64,
     /// IKE_SA_INIT and IKE_AUTH exchanges within 10 s of the kill.
     pub ike_negotiations: u64,
@@ -120,10 +121,10 @@ pub struct Kill {
     pub rejoined_after_ms: Option<f64>,
 }
 
-/// Probe measurements from before the first kill.
+/// The UDP echo probe measurements from before the demo's first failover.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Baseline {
-    /// The longest gap between probe replies.
+    /// The longest gap between replies to UDP echo probes before the demo's first failover.
     pub longest_gap_ms: f64,
     /// The number of UDP echo probes that were sent.
     pub probes_sent: u64,
@@ -131,44 +132,44 @@ pub struct Baseline {
     pub probes_lost: u64,
 }
 
-/// The result of a download.
+/// The result of one HTTP download through the tunnel in the failover demo.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Download {
-    /// The number of bytes received.
+    /// The number of bytes that the HTTP download received.
     pub bytes: u64,
     /// Whether the SHA-256 of the received data is correct.
     pub sha256_ok: bool,
     /// TCP resets on the client's tunnel device, in either direction.
     pub tcp_resets: u64,
-    /// The longest stall around any kill.
+    /// The longest time for which the HTTP download made no progress during any failover.
     pub longest_stall_ms: f64,
     /// The duration of the download.
     pub seconds: f64,
     /// The target that served the download.
     pub target: String,
-    /// The error, if the download ended early.
+    /// The error that ended the HTTP download early, if any.
     pub failure: Option<String>,
 }
 
-/// The result of an additional client.
+/// The download result of one of the demo's additional VPN clients.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Client {
     /// The client's type and authentication method.
     pub client: String,
-    /// The number of kills that happened during the client's download.
+    /// The number of times that the owner (active node) was killed during the client's download.
     pub kills_in_mid_download: usize,
-    /// The client's download.
+    /// The result of an additional VPN client's HTTP download.
     pub download: Download,
 }
 
 /// A description of the machine that took the measurements.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Machine {
-    /// The number of CPUs.
+    /// The number of CPUs in the machine that took the measurements.
     pub cpus: usize,
-    /// The CPU model.
+    /// The CPU model of the machine that took the measurements.
     pub cpu_model: String,
-    /// Kernel release.
+    /// The Linux kernel release of the machine that took the measurements.
     pub kernel: String,
     /// The one-minute load average at the end of the run.
     pub load_1min: f64,
@@ -192,14 +193,15 @@ impl Machine {
     }
 }
 
-/// A guarantee and the result of checking it.
+/// A guarantee that a test run checks, such as no IV reuse, with the measured result and the
+/// verdict.
 #[derive(Debug, Clone, Serialize)]
 pub struct Check {
     /// The text of the guarantee that the test run checks.
     pub promise: String,
     /// The measured result that shows whether a guarantee held.
     pub found: String,
-    /// Whether the guarantee held.
+    /// Whether the cluster kept the checked guarantee during the test run.
     pub kept: bool,
 }
 
@@ -214,7 +216,8 @@ impl Check {
         Self::new(format!("no {what}"), format!("{found} found"), found == 0)
     }
 
-    /// Returns the check's line in a report. `failure` is the verdict if the check did not pass.
+    /// Returns the line that shows a guarantee and its result in a test report. `failure` is the
+    /// verdict if the check did not pass.
     pub fn line(&self, failure: &str) -> String {
         let verdict = if self.kept { "PASS" } else { failure };
         format!("  {verdict}  {:<56} {}", self.promise, self.found)
@@ -393,7 +396,7 @@ impl Download {
 }
 
 impl Client {
-    /// Checks that the client's download survived every kill.
+    /// Checks that an additional VPN client's download survived every failover in the demo.
     fn check(&self, expected_bytes: u64, kills: usize) -> Check {
         let Download { bytes, sha256_ok, tcp_resets, failure, .. } = &self.download;
         let found = failure.clone().unwrap_or_else(|| {
@@ -482,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn each_demo_failure_violates_only_its_own_guarantee() {
+    fn demo_report_marks_only_the_matching_guarantee_as_violated() {
         type Spoil = fn(&mut Report);
         let flaws: [(Spoil, &str); 9] = [
             (|r| r.kills[0].owner_after = Some(1), "a standby took over after every kill"),
@@ -521,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn demo_report_fails_if_a_planned_kill_is_missing() {
+    fn demo_report_fails_if_a_planned_failover_is_missing() {
         assert!(!broken(|r| r.kills.clear()).is_empty());
     }
 
@@ -535,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_lists_each_failover_and_ends_with_the_result() {
+    fn demo_summary_lists_each_failover_and_ends_with_the_result() {
         let mut report = passing_report();
         report.evaluate_checks(1, DOWNLOAD_MIN_BYTES);
         let summary = report.summary();
@@ -551,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn median_handles_odd_even_and_empty_input() {
+    fn demo_report_median_handles_odd_even_and_empty_input() {
         assert_eq!(median([3.0, 1.0, 2.0].into_iter()), 2.0);
         assert_eq!(median([4.0, 1.0].into_iter()), 2.5);
         assert_eq!(median([].into_iter()), 0.0);

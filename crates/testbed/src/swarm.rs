@@ -38,7 +38,7 @@ pub(crate) const SWARM_KEY: &str = "for a swarm of test peers, of no value";
 /// The network of the peers' inner addresses, one address per peer.
 const INNER_NETWORK: u32 = u32::from_be_bytes([10, 80, 0, 0]);
 pub(crate) const INNER_PREFIX: &str = "10.80.0.0/14";
-/// The maximum number of peers, which is the size of the inner network.
+/// The maximum number of emulated IPsec peers, which is the size of their inner network.
 pub const PEERS_MAX: usize = 1 << 18;
 /// The default number of concurrent negotiations, for tests that do not measure the handshake rate.
 /// These take only a small part of the gateway controller's time between two heartbeats.
@@ -50,7 +50,7 @@ const NICE: i32 = 19;
 const PORT_NAT: u16 = 4500;
 const PORT_IKE: u16 = 500;
 const NON_ESP_MARKER: [u8; 4] = [0; 4];
-/// The poll timeout of the event loop.
+/// The poll timeout of the event loop that runs the emulated IPsec peers.
 const POLL_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 2_000_000 };
 /// The timeout after which a negotiation restarts. Half-open SAs are lost when their owner dies.
 const NEGOTIATION_TIMEOUT_MS: u64 = 5_000;
@@ -92,7 +92,7 @@ pub fn inner(index: usize) -> Ipv4Addr {
 /// peers.
 #[derive(Debug, Clone, Copy)]
 pub struct Pace {
-    /// The number of concurrent negotiations.
+    /// The number of IKE negotiations that the emulated peers run concurrently.
     pub concurrency: usize,
     /// The nice value of the thread that emulates the IPsec peers.
     pub nice: i32,
@@ -306,7 +306,7 @@ impl Peers {
         }
     }
 
-    /// Waits for a datagram or the poll timeout.
+    /// Waits until a datagram arrives for the emulated IPsec peers or the poll timeout expires.
     fn wait(&self) -> io::Result<()> {
         let mut sockets = [&self.ike, &self.nat].map(|it| PollFd::new(it, PollFlags::IN));
         match poll(&mut sockets, Some(&POLL_TIMEOUT)) {
@@ -338,7 +338,8 @@ impl Peers {
         self.settle(index);
     }
 
-    /// Processes all pending datagrams, and returns whether there were any.
+    /// Processes all datagrams that have arrived for the emulated IPsec peers, and returns whether
+    /// there were any.
     fn receive(&mut self) -> io::Result<bool> {
         let mut received = false;
         let mut buffer = [0u8; 4096];
@@ -484,7 +485,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_peer_has_an_spi_and_an_inner_address_of_its_own() {
+    fn every_emulated_ipsec_peer_has_its_own_spi_and_inner_address() {
         let mut spis = BTreeSet::new();
         for index in 0..50 {
             let mut client = client(index);

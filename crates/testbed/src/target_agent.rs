@@ -31,7 +31,7 @@ pub enum Delivery {
 }
 
 impl Delivery {
-    /// Returns the method's name in the configuration.
+    /// Returns the name of the delivery method (plain or GUE) in the configuration file.
     pub fn name(self) -> &'static str {
         match self {
             Self::Clear => "clear",
@@ -214,7 +214,8 @@ impl TargetAgents {
         })
     }
 
-    /// Returns the member and epoch of the owner that target `number` follows.
+    /// Returns the member that the agent on target (backend server) `number` treats as the active
+    /// node, and its epoch.
     pub fn owner(&self, number: u8) -> Option<(u64, u64)> {
         let status = self.status(number).ok()?;
         let field = |name: &str| status.pointer(&format!("/owner/{name}")).and_then(Value::as_u64);
@@ -256,7 +257,7 @@ impl TargetAgents {
         }
     }
 
-    /// Returns the numbers of all targets.
+    /// Returns the numbers that identify the targets (backend servers) that run an agent.
     pub fn numbers(&self) -> Vec<u8> {
         self.agents.iter().map(|agent| agent.number).collect()
     }

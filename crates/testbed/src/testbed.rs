@@ -23,7 +23,7 @@ const RESETS_ONLY: &str = "tcp[tcpflags] & tcp-rst != 0";
 /// Options for building a testbed.
 #[derive(Debug, Clone)]
 pub struct TestbedOptions {
-    /// The number of members and targets.
+    /// The number of cluster members and targets (backend servers) to create.
     pub size: Size,
     /// The size of the large file that the targets serve.
     pub large_file_bytes: u64,
@@ -31,7 +31,7 @@ pub struct TestbedOptions {
     pub limit_bytes_per_s: u64,
 }
 
-/// A target that runs on a member's host.
+/// A target (backend server) that runs on the same host as a cluster member.
 #[derive(Debug)]
 struct MemberTarget {
     member: u8,
@@ -44,7 +44,7 @@ struct MemberTarget {
 pub struct Testbed {
     targets: Vec<Target>,
     member_target: Option<MemberTarget>,
-    /// The content that the targets serve.
+    /// The size and checksum of the large file that the targets (backend servers) serve.
     pub content: Content,
     /// The network namespaces and their links.
     pub topology: Topology,
@@ -106,7 +106,7 @@ impl Testbed {
         Download::start_from(&self.topology.client, Some(wanted.to_owned()))
     }
 
-    /// Returns the names of the targets.
+    /// Returns the names of the testbed's targets (backend servers).
     pub fn target_names(&self) -> Vec<String> {
         self.targets.iter().map(|target| target.name.clone()).collect()
     }
@@ -243,9 +243,9 @@ pub struct Captures {
 /// The finished packet captures of a testbed.
 #[derive(Debug)]
 pub struct FinishedCaptures {
-    /// One capture per port of the outside network.
+    /// One packet capture for each bridge port of the outside network.
     pub outside: Vec<Tap>,
-    /// One capture per target port of the inside network.
+    /// One packet capture for each target's (backend server's) bridge port on the inside network.
     pub inside: Vec<Tap>,
     /// The TCP resets captured on the client's tunnel device.
     pub tunnel: Option<crate::capture::CaptureFile>,

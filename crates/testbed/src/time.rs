@@ -40,7 +40,7 @@ impl From<Duration> for Timestamp {
     }
 }
 
-/// Rounds a value to three decimals for reports.
+/// Rounds a measured value to three decimals for test reports.
 pub fn rounded(value: f64) -> f64 {
     (value * 1e3).round() / 1e3
 }

@@ -29,7 +29,7 @@ pub fn exit_code(program: &str, passed: Result<bool, TestbedError>) -> ExitCode 
     }
 }
 
-/// Returns "1 kill" or "2 kills".
+/// Formats a count with a singular or plural noun, such as "1 kill" or "2 kills".
 pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
     let count = count.to_string();
     format!("{count} {noun}{}", if count == "1" { "" } else { "s" })

@@ -33,9 +33,10 @@ pub const INSIDE_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0x100);
 pub const HTTP_PORT: u16 = 80;
 /// Port of the UDP echo servers.
 pub const ECHO_PORT: u16 = 7;
-/// Port on which members listen for each other.
+/// The TCP port on which cluster members accept Raft connections from each other.
 pub const RAFT_PORT: u16 = 7411;
-/// Port on which members listen for targets.
+/// The TCP port on which cluster members accept connections from the agents on targets (backend
+/// servers).
 pub const NOTICE_PORT: u16 = 7412;
 
 /// Returns the inside address of target `number` (from 1).
@@ -108,7 +109,7 @@ pub const CLIENT_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x02, 0x01, 0x01];
 pub struct Size {
     /// The number of cluster members.
     pub members: u8,
-    /// The number of target hosts.
+    /// The number of target (backend server) hosts in the testbed.
     pub targets: u8,
 }
 
@@ -127,11 +128,11 @@ pub struct Size {
 pub struct Topology {
     /// The namespace that holds the bridges and the far end of every link. Captures are taken here.
     pub bridges: Namespace,
-    /// The IPsec client.
+    /// The network namespace of the IPsec client.
     pub client: Namespace,
-    /// The members, in order from number 1.
+    /// The network namespaces of the cluster members, in order from number 1.
     pub members: Vec<Namespace>,
-    /// The targets, in order from number 1.
+    /// The network namespaces of the targets (backend servers), in order from number 1.
     pub targets: Vec<Namespace>,
 }
 

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The minimum polling interval.
+/// The minimum interval at which the testbed polls a condition that it waits for.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The maximum polling interval. The interval grows to 1% of the time waited, because a poll may
 /// start a program or query a busy machine.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// Returns the polling interval to use after waiting for `waited`.
+/// Returns the interval at which to poll a condition that has already been awaited for `waited`.
 fn poll_interval(waited: Duration) -> Duration {
     (waited / 100).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)
 }

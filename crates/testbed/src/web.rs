@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generated_file_is_reproducible_and_matches_its_sha256() {
+    fn testbed_download_file_is_reproducible_and_matches_its_sha256() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let first = Content::generate(dir.path(), 100_001).expect("a file");
         let written = fs::read(dir.path().join(LARGE_FILE)).expect("the file");

@@ -18,7 +18,7 @@ use std::net::Ipv4Addr;
 /// The sender of a frame, identified by the port on which the frame entered the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sender {
-    /// The IPsec client.
+    /// The frame's sender is the IPsec client.
     Client,
     /// The frame's sender is the cluster member with this number.
     Member(u8),
@@ -39,9 +39,9 @@ impl fmt::Display for Sender {
 /// A capture file and the sender of its frames.
 #[derive(Debug, Clone)]
 pub struct Tap {
-    /// The sender of the frames.
+    /// The host that sent the frames in a capture file.
     pub sender: Sender,
-    /// The finished capture file.
+    /// The pcap file that holds the frames of one sender.
     pub file: CaptureFile,
 }
 
@@ -67,20 +67,22 @@ pub struct IkeMessage {
     pub header: Ike,
 }
 
-/// The analysis of the outside network's captures.
+/// The findings from the packet captures of the outside network, such as IV reuse and cleartext
+/// leaks.
 #[derive(Debug, Default)]
 pub struct OutsideAnalysis {
     /// ESP packets that reuse a sequence number or an IV under the same SPI.
     pub repeats: Repeats,
-    /// Packets that should have been inside the tunnel.
+    /// The number of packets that were captured in cleartext although they should have been inside
+    /// the tunnel.
     pub clear_packets: u64,
     /// Cleartext packets that members sent.
     pub clear_packets_of_members: u64,
-    /// Packets sent by targets.
+    /// The number of packets that targets (backend servers) sent on the outside network.
     pub target_packets: u64,
-    /// Every IKE message, in time order.
+    /// Every IKE message captured on the outside network, in time order.
     pub ike: Vec<IkeMessage>,
-    /// Every announcement of the common address, in time order.
+    /// Every captured gratuitous ARP for the common address (the cluster VIP), in time order.
     pub announcements: Vec<Announcement>,
     /// Times of each member's ESP packets, ascending.
     pub esp_of_member: BTreeMap<u8, Vec<Timestamp>>,
@@ -107,7 +109,8 @@ impl OutsideAnalysis {
         Ok(wire)
     }
 
-    /// Adds one captured frame to the analysis.
+    /// Adds one frame that was captured on the outside network to the packet counts and the IKE,
+    /// ESP and ARP records.
     pub fn record(&mut self, at: Timestamp, sender: Sender, frame: &[u8]) {
         self.frames += 1;
         match parse_ethernet(frame) {
@@ -268,14 +271,15 @@ fn is_from_target(packet: &Ipv4, sender: Sender) -> bool {
     matches!(sender, Sender::Target(_)) || inside_source || as_common
 }
 
-/// The analysis of the packets that the targets send.
+/// The counts of reply packets that the targets (backend servers) sent on the inside network.
 #[derive(Debug, Default)]
 pub struct InsideAnalysis {
-    /// Packets to the clients' inner network.
+    /// The number of reply packets that the targets (backend servers) sent to the clients' inner
+    /// network.
     pub replies: u64,
     /// Replies that were not addressed to a member's port, and so bypassed the owner.
     pub replies_bypassing_members: u64,
-    /// The number of replies from each target.
+    /// The number of reply packets that each target (backend server) sent.
     pub replies_per_target: BTreeMap<u8, u64>,
 }
 
@@ -292,7 +296,8 @@ impl InsideAnalysis {
         Ok(wire)
     }
 
-    /// Adds one captured frame to the analysis.
+    /// Adds one frame that was captured on the inside network to the counts of the targets'
+    /// replies.
     pub fn record(&mut self, sender: Sender, frame: &[u8], members: u8) {
         let Some(Frame::Ipv4(packet)) = parse_ethernet(frame) else { return };
         if !packet.destination.octets().starts_with(&[10, 77]) || packet.source == INSIDE {

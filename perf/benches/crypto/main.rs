@@ -35,16 +35,16 @@ use report::Row;
 /// executables.
 const IPSEC_MB: [(&str, &str); 2] =
     [("ipsec-mb", "HOLDFAST_IPSEC_MB"), ("ipsec-mb-system", "HOLDFAST_SYSTEM_IPSEC_MB")];
-/// The number of packets in a burst.
+/// The number of packets in each burst that the cipher benchmark times.
 const BURST: usize = 64;
 /// The number of consecutive bursts that a cipher implementation runs in one round. This is enough
 /// to use each of 1000 SAs once.
 const BURSTS_PER_ROUND: usize = 16;
 /// The default number of rounds that each cipher implementation runs for one result.
 const ROUNDS: usize = 40;
-/// The payload sizes in bytes.
+/// The payload sizes that the cipher benchmark measures, in bytes.
 const SIZES: [usize; 6] = [64, 256, 512, 1024, 1420, 9000];
-/// The numbers of SAs, whose keys are used in rotation.
+/// The numbers of SAs that the cipher benchmark measures. The SAs' keys are used in rotation.
 const SAS: [usize; 2] = [1, 1000];
 /// The offset of the data in a buffer, and the distance between buffers. The distance is an odd
 /// number of cache lines, so that the buffers do not compete for the same cache sets.
@@ -77,7 +77,8 @@ const AEADS: [AeadAlgorithm; 4] = [
     AeadAlgorithm::ChaCha20Poly1305,
 ];
 
-/// The parameters of one measurement, which produces a row for every implementation.
+/// The parameters of one cipher benchmark case, which produces a result row for every
+/// implementation.
 #[derive(Clone, Copy)]
 struct Case {
     direction: Direction,
@@ -105,7 +106,7 @@ fn key_bytes(algorithm: AeadAlgorithm, index: usize) -> Vec<u8> {
     key
 }
 
-/// Packet buffers, and the templates from which they are refilled.
+/// The cipher benchmark's packet buffers, and the templates from which they are refilled.
 struct Packets {
     buffers: Vec<u8>,
     templates: Vec<Vec<u8>>,

@@ -53,7 +53,7 @@ impl AeadBurst for NoAead {
     }
 }
 
-/// A worker with its SAs installed, and the frames that it will receive.
+/// A data plane worker under benchmark, with its SAs installed and the frames that it will receive.
 pub(crate) struct Bench {
     worker: Worker<LoopPort>,
     controls: Controls,
@@ -155,7 +155,8 @@ impl Bench {
         report::median(rounds.collect()) / PACKETS_PER_ROUND as f64
     }
 
-    /// Fills the buffers for one round, then times only the worker's processing.
+    /// Fills the packet buffers for one benchmark round, then times only the data plane worker's
+    /// processing.
     fn round(&mut self) -> std::time::Duration {
         self.fill(PACKETS_PER_ROUND);
         self.time_round()

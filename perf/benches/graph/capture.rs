@@ -21,7 +21,8 @@ fn captures() -> [(&'static str, Option<CaptureFilter>); 4] {
     ]
 }
 
-/// Compares each capture filter with running no capture.
+/// Benchmarks packet processing with each capture filter against processing without a packet
+/// capture.
 pub(crate) fn run(options: &Options, tsc: Tsc) {
     for direction in [Direction::Encrypt, Direction::Decrypt] {
         for size in [Size::Octets(64), Size::Octets(1420)] {

@@ -25,7 +25,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const WORKERS: u32 = 2;
-/// The number of packets per worker in one round.
+/// The number of packets that each data plane worker processes in one round of the handoff
+/// benchmark.
 const PACKETS_PER_ROUND: usize = 512;
 const ROUNDS_PER_RUN: usize = 30;
 /// A small number of SAs that is still large enough that consecutive packets in a burst never share
@@ -225,7 +226,7 @@ fn touch(buffers: &mut [PooledBuf]) -> Duration {
     start.elapsed()
 }
 
-/// One of the two workers, with its benchmark state.
+/// One of the two data plane workers in the handoff benchmark, with its benchmark state.
 struct WorkerBench {
     worker: Worker<LoopPort>,
     controls: Controls,
@@ -253,7 +254,7 @@ impl WorkerBench {
         Self { worker, controls, direction, sas, next: 0, wanted: 0, now, pool: Vec::new() }
     }
 
-    /// Queues this worker's share of a round's frames on its port.
+    /// Queues this data plane worker's share of a benchmark round's frames on its port.
     fn fill(&mut self, frames: &Frames, spread: Arrival) {
         let (first, number) = (self.next, self.worker.id());
         self.next += PACKETS_PER_ROUND * WORKERS as usize;

@@ -50,7 +50,7 @@ const ALL_SIZES: [Size; 6] = [
     Size::Imix,
 ];
 
-/// The command-line options.
+/// The command-line options of the packet processing benchmark.
 struct Options {
     runs: usize,
     /// The number of passes over all benchmark cases. On a shared machine, several passes give each
@@ -61,17 +61,19 @@ struct Options {
     scale: bool,
     /// Measures the overhead of packet capture instead of the main table.
     capture: bool,
-    /// Measures short bursts instead of the main table.
+    /// Whether to benchmark short packet bursts instead of the main benchmark cases.
     bursts: bool,
-    /// Measures the graph's own cost with each kind of cipher instead of the main table.
+    /// Whether to benchmark the packet graph's own cost with each kind of cipher instead of the
+    /// main benchmark cases.
     ciphers: bool,
-    /// Compares cached with uncached frames instead of measuring the main table.
+    /// Whether to compare frames that are in the CPU cache with frames that are not, instead of
+    /// running the main benchmark cases.
     cold: bool,
     /// Measures the cost of handing a packet to another worker instead of the main table.
     handing: bool,
     /// Compares subnet policies with host policies instead of measuring the main table.
     networks: bool,
-    /// A filter: only rows whose names contain all of these words are measured.
+    /// A filter: only benchmark cases whose names contain all of these words are measured.
     only: Vec<String>,
     implementation: Option<String>,
 }

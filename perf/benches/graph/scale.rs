@@ -105,8 +105,8 @@ impl Case {
     }
 }
 
-/// Renders a table with a line for each case. The cells show the total packet rate and the cycles
-/// per packet, with and without cryptography.
+/// Renders the scaling benchmark's results with a line for each case. The cells show the total
+/// packet rate and the cycles per packet, with and without cryptography.
 fn markdown(rows: &[Row]) -> String {
     let heads = ["direction", "sas", "flows", "workers"];
     let table = report::table(rows, &heads, "implementation", Row::mpps);

@@ -29,7 +29,7 @@ fn cpu_ms() -> f64 {
     now.tv_sec as f64 * 1e3 + now.tv_nsec as f64 / 1e6
 }
 
-/// Returns a result row for a duration or a quantity.
+/// Returns a row of the scale benchmark's results for a measured duration or quantity.
 fn result_row(part: &str, sas: u32, name: &str, value: f64, unit: &'static str) -> Row {
     Row { sas: Some(sas), ..Row::default() }.counted(&format!("{part}: {name}"), value, unit)
 }

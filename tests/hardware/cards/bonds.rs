@@ -8,7 +8,7 @@ use holdfast_testbed::wait::wait_until;
 use std::fs;
 use std::path::PathBuf;
 
-/// The NICs of a bond, in order.
+/// The emulated NIC models that form the two links of the bond under test, in order.
 const LINKS: [Card; 2] = [Card::Virtio, Card::E1000e];
 const SIDES: [Side; 2] = [Side::Outside, Side::Inside];
 

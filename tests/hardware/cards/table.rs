@@ -41,7 +41,7 @@ impl CheckResult {
         }
     }
 
-    /// Returns why the check failed or was skipped.
+    /// Returns why a check of an emulated NIC model failed or was skipped.
     fn reason(&self) -> Option<&str> {
         match self {
             Self::Yes => None,
@@ -52,7 +52,7 @@ impl CheckResult {
 }
 
 impl Row {
-    /// Returns whether no check failed.
+    /// Returns whether the emulated NIC model failed none of its checks.
     pub(crate) fn passed(&self) -> bool {
         !self.1.iter().any(|finding| matches!(finding, CheckResult::No(_)))
     }

@@ -27,7 +27,7 @@ use std::time::Duration;
 
 /// The cluster member that runs in the emulated machine.
 const MACHINE: u8 = 3;
-/// The path in the machine to which a release is uploaded.
+/// The path in the emulated appliance to which a release is uploaded for an upgrade.
 const FILE: &str = "/var/tmp/holdfast.system";
 /// The startup timeout. With half a core, the emulated machine takes minutes to boot and catch up.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(600);

@@ -80,7 +80,7 @@ const BEHAVIOURS: &[Row] = &[
     (
         WINDOWS,
         "replays before the window is full",
-        "replays_are_detected_before_the_window_is_full",
+        "esp_replays_are_detected_before_the_replay_window_is_full",
     ),
     (
         REPLAY,
@@ -95,7 +95,7 @@ const BEHAVIOURS: &[Row] = &[
     (
         EXTENDED,
         "and what an SA makes of numbers around each window",
-        "esn_high_half_is_inferred_around_every_window_of_appendix_a2",
+        "esn_high_bits_are_inferred_in_every_window_case_of_rfc_4303_appendix_a2",
     ),
     (
         EXTENDED,
@@ -241,7 +241,7 @@ fn text(path: &str) -> String {
 }
 
 #[test]
-fn every_listed_esp_behaviour_names_an_existing_test() {
+fn every_entry_in_the_esp_test_index_names_an_existing_test() {
     for (place, behaviour, test) in BEHAVIOURS {
         let is_there = text(place).contains(&format!("fn {test}("));
         assert!(is_there, "{behaviour}: there is no test {test} in {place}");

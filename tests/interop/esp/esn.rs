@@ -16,7 +16,8 @@ use holdfast_packet::FlowKey;
 const WRAP: u64 = 1 << 32;
 /// The smallest anti-replay window, in packets.
 const W: u64 = 64;
-/// The largest forward jump that is inferred correctly.
+/// The largest forward jump in ESP sequence numbers for which the high 32 bits of an ESN are
+/// inferred correctly.
 const JUMP_MAX: u64 = 1 << 31;
 
 const FINE: Result<(), DropReason> = Ok(());
@@ -79,7 +80,8 @@ fn cases() -> impl Iterator<Item = Case> {
     Case::senders().filter(case)
 }
 
-/// Returns an SA that has accepted the number `edge` and has not seen the numbers just before it.
+/// Returns an inbound SA that has accepted the sequence number `edge` and has not seen the numbers
+/// just before it.
 fn arrived_at(scapy: &mut Scapy, case: &Case, edge: u64) -> InboundSa {
     let mut sa = InboundSa::new(&case.parameters(), edge.saturating_sub(1_000), u64::MAX);
     let inner = case.inner(61, true);
@@ -89,7 +91,7 @@ fn arrived_at(scapy: &mut Scapy, case: &Case, edge: u64) -> InboundSa {
 }
 
 #[test]
-fn esn_high_half_is_inferred_around_every_window_of_appendix_a2() {
+fn esn_high_bits_are_inferred_in_every_window_case_of_rfc_4303_appendix_a2() {
     let mut scapy = Scapy::start();
     for case in cases() {
         for (edge, number, expected) in ROWS {

@@ -24,7 +24,7 @@ fn is_encrypted_by_scapy(case: &Case) -> bool {
 /// A straightforward model of the window in RFC 4303, which stores every accepted sequence number.
 struct Model {
     window: u64,
-    /// The sequence number before the SA's first.
+    /// The ESP sequence number just before the first one that the SA uses.
     initial: u64,
     top: u64,
     accepted: BTreeSet<u64>,
@@ -175,7 +175,7 @@ fn missing_esp_sequence_numbers_count_as_lost_until_they_arrive() {
 }
 
 #[test]
-fn replays_are_detected_before_the_window_is_full() {
+fn esp_replays_are_detected_before_the_replay_window_is_full() {
     for case in single_algorithm_cases() {
         let mut sa = InboundSa::new(&case.parameters(), 0, 100_000);
         let mut all = || (1..=34).map(|number| arrive(&mut sa, &case, number)).collect::<Vec<_>>();

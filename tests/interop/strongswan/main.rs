@@ -57,7 +57,7 @@ fn wait_for_change<T: PartialEq>(
 }
 
 #[test]
-fn default_settings_connect_and_connections_reach_every_target() {
+fn strongswan_connects_with_default_settings_and_flows_reach_every_backend() {
     let setup = TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
     let connections =
         holdfast_testbed::fetch::short_connections(&setup.testbed.topology.client, 100)

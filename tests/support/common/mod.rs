@@ -88,11 +88,11 @@ impl Default for TestPlan {
     }
 }
 
-/// A running cluster with its clients.
+/// The running cluster, backend servers and VPN clients of an end-to-end test.
 pub(crate) struct TestSetup {
     // Fields drop in order, so processes end before their namespaces are removed.
     pub(crate) client: StrongSwan,
-    /// The additional clients, numbered from 2.
+    /// The additional strongSwan clients of an end-to-end test, numbered from 2.
     pub(crate) peers: Vec<Peer>,
     pub(crate) target_agents: Option<TargetAgents>,
     /// The running packet captures of every link of the testbed.
@@ -190,7 +190,7 @@ impl TestSetup {
         Ok(setup)
     }
 
-    /// Connects every client.
+    /// Makes every VPN client of the test establish its tunnel.
     pub(crate) fn connect_all(&self) -> Result<(), TestbedError> {
         let all = std::iter::once(&self.client).chain(self.peers.iter().map(|peer| &peer.swan));
         for swan in all {

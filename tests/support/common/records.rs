@@ -5,7 +5,7 @@ use holdfast_testbed::error::TestbedError;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// One record of the replicated store.
+/// One IKE SA, Child SA or relation record, as `holdfast store list` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Record {
     /// The kind of the replicated SA record: "ike_sa", "child_sa" or "relation".
@@ -14,11 +14,11 @@ pub(crate) struct Record {
     pub(crate) ike_spi: String,
     /// The cluster's SPI of the Child SA, or zeros in the record of an IKE SA.
     pub(crate) child_spi: String,
-    /// The name of the connection.
+    /// The name of the configured connection that the replicated SA record belongs to.
     pub(crate) connection: String,
 }
 
-/// One cluster member's view of the replicated store.
+/// The replicated SA records, as one cluster member lists them.
 #[derive(Debug, Clone)]
 pub(crate) struct Store {
     /// The SA records that `holdfast store list` shows.

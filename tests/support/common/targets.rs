@@ -25,7 +25,8 @@ use std::time::{Duration, Instant};
 
 /// The UDP port for marked (GUE-encapsulated and authenticated) packets.
 pub(crate) const GUE_PORT: u16 = 6080;
-/// The number of downloaded bytes for which a capture runs.
+/// The number of bytes that a download must advance while the frames on a link are captured and
+/// counted.
 const WINDOW_BYTES: u64 = 1 << 20;
 
 impl TestSetup {

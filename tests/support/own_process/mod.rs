@@ -6,7 +6,7 @@
 use std::env;
 use std::process::Command;
 
-/// The environment variable that marks the child process.
+/// The environment variable that marks the child process in which a test runs its body.
 const CHILD: &str = "HOLDFAST_TEST_CHILD";
 
 /// Runs `body` in a separate process. `test` must be the exact name of the calling test.

@@ -39,7 +39,7 @@ const CLIENT: SocketAddrV4 = SocketAddrV4::new(CLIENT_OUTER, 4500);
 /// The inner source ports of packets that must be delivered, and of packets that must not.
 const VALID_PORT: u16 = 20_077;
 const FORBIDDEN_PORT: u16 = 20_078;
-/// The number of packets sent of each kind.
+/// The number of packets that the test sends for each kind of bad input.
 const PACKETS_PER_KIND: usize = 60;
 /// The number of packets sent at once, which is too few to fill a queue or reach a rate limit.
 const BATCH_LEN: usize = 32;

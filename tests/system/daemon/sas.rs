@@ -21,7 +21,7 @@ fn sa_close_redirects_to_the_active_node_and_reports_when_no_sa_matches() {
 }
 
 #[test]
-fn piped_list_has_all_columns_and_watch_exits_when_the_pipe_closes() {
+fn piped_cli_list_has_all_columns_and_watch_exits_when_the_pipe_closes() {
     let cluster = Cluster::started(88);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let (_, said) = cluster.run_cli(owner, &["target", "list"]);

@@ -13,7 +13,7 @@ impl Cluster {
         serde_json::Deserializer::from_str(&output).into_iter().next()?.ok()
     }
 
-    /// Returns the revision that a member uses and the cluster's current revision.
+    /// Returns the configuration revision that a member uses and the cluster's current revision.
     fn revisions(&self, member: u8) -> Option<(u64, u64)> {
         let shown = self.run_json(member, &["config", "show"])?;
         Some((shown["used_revision"].as_u64()?, shown["revision"].as_u64()?))

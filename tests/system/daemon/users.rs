@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn user_commands_apply_to_all_members_and_never_show_passwords() {
+fn cli_user_commands_apply_to_all_members_and_never_show_passwords() {
     let cluster = Cluster::started(98);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     cluster.wait_for_revision(1);

@@ -23,8 +23,8 @@ pub(crate) struct Frr {
 }
 
 impl Frr {
-    /// Starts the daemons with the configuration `bgp`. They get their own directory, because they
-    /// run as a user who cannot read the testbed's files.
+    /// Starts the FRR routing daemons with the configuration `bgp`. They get their own directory,
+    /// because they run as a user who cannot read the testbed's files.
     pub(crate) fn start(host: &Namespace, bgp: &str) -> Result<Self, TestbedError> {
         let fault = |e| TestbedError::file("prepare", Path::new("a folder for FRR"), e);
         let whole = tempfile::tempdir().map_err(fault)?;
@@ -60,14 +60,14 @@ impl Frr {
         Ok(Self { _daemons: daemons, dir: whole })
     }
 
-    /// Returns the output of a `show` command, or the reason why there is none.
+    /// Returns the output of an FRR `show` command, or the reason why there is none.
     fn show(&self, what: &str) -> String {
         let sockets = self.dir.path().join("frr").display().to_string();
         let shown = run("vtysh", &["--vty_socket", &sockets, "-c", &format!("show {what}")]);
         shown.unwrap_or_else(|error| error.to_string())
     }
 
-    /// Describes the addresses and sessions that the daemons know, for a failed test.
+    /// Describes the addresses and BGP sessions that the FRR daemons know, for a failed test.
     pub(crate) fn describe(&self) -> String {
         ["interface brief", "bgp summary", "bfd peers brief"].map(|what| self.show(what)).concat()
     }

@@ -338,7 +338,7 @@ fn target_that_fails_its_health_check_gets_no_new_flows_until_it_recovers() {
 }
 
 #[test]
-fn flow_to_a_mapped_port_survives_a_failover() {
+fn flow_to_a_mapped_backend_port_survives_a_failover() {
     let plan =
         TestPlan { large_file_bytes: 8 << 20, limit_bytes_per_s: 1 << 20, ..TestPlan::default() };
     let setup = plan.build_with(|cluster, testbed| {
@@ -380,7 +380,7 @@ fn add_uplinks(cluster: &Cluster, testbed: &Testbed) -> Result<Namespace, Testbe
 }
 
 #[test]
-fn additional_common_address_uses_its_own_gateway_and_survives_a_failover() {
+fn additional_cluster_vip_uses_its_own_gateway_and_survives_a_failover() {
     let mut router = None;
     let additional = |third| Ipv4Addr::new(203, 0, third, 100);
     let plan = TestPlan {
@@ -590,7 +590,7 @@ fn bgp_route_to_the_cluster_vip_follows_the_active_node() {
 }
 
 #[test]
-fn aws_hook_moves_the_address_through_the_cloud_api() {
+fn aws_hook_moves_the_cluster_vip_through_the_cloud_api() {
     let root = env!("CARGO_MANIFEST_DIR");
     let script = format!("{root}/tests/system/networks/cloud/test_move_address.py");
     let hook = format!("{root}/appliance/dist/package/examples/move-address-aws");

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rivals_and_handovers_are_accepted_as_option_aliases() {
+    fn failover_benchmark_accepts_rivals_and_handovers_as_option_aliases() {
         for [baselines, switchovers] in
             [["--baselines", "--switchovers"], ["--rivals", "--handovers"]]
         {

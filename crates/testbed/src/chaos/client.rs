@@ -37,7 +37,7 @@ pub fn connection_settings() -> String {
 /// A strongSwan client with its prober, download and capture.
 #[derive(Debug)]
 pub struct Client {
-    /// The client's number, starting at 1.
+    /// The number that identifies a VPN client in the chaos test, starting at 1.
     pub number: u8,
     // Drop order matters: processes must stop before their namespaces are removed.
     prober: Option<Prober>,
@@ -57,7 +57,7 @@ pub struct Observations {
     pub probes: ProbeLog,
     /// The segments on the client's tunnel device that open, close or reset a TCP connection.
     pub resets: Option<CaptureFile>,
-    /// The client's downloads.
+    /// The records of one VPN client's HTTP downloads during a chaos test.
     pub downloads: Vec<DownloadLog>,
 }
 
@@ -66,7 +66,7 @@ pub struct Observations {
 pub struct Totals {
     /// TCP resets on the clients' tunnel devices.
     pub resets: Resets,
-    /// Frames that the tunnel captures missed.
+    /// The number of frames that the packet captures on the clients' tunnel devices missed.
     pub capture_dropped_frames: u64,
     /// The number of HTTP downloads through the tunnel that were completed.
     pub downloads: u64,
@@ -152,12 +152,12 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the number of probe replies so far.
+    /// Returns the number of replies to the client's UDP echo probes so far.
     pub fn answered(&self) -> u64 {
         self.prober.as_ref().map_or(0, Prober::answered)
     }
 
-    /// Returns the log of the probes so far.
+    /// Returns the send and reply times of the client's UDP echo probes so far.
     pub fn probes(&self) -> ProbeLog {
         self.prober.as_ref().map(Prober::log).unwrap_or_default()
     }

@@ -2,7 +2,7 @@
 //! management network drops packets. No failover may occur.
 //!
 //! ```text
-//!   clients --> unthrottled downloads, probes, rekeys     management network --> random packet loss
+//!   clients --> unthrottled downloads, probes, rekeys     management network --> packet loss
 //!                                       |
 //!                 gratuitous ARP, ownership epoch before and after --> ControlReport
 //! ```
@@ -49,7 +49,7 @@ const LOSSY: &str = "calm";
 pub struct ControlOptions {
     /// The Holdfast binaries under test.
     pub programs: Programs,
-    /// The members' timing profile.
+    /// The timing profile that sets how fast the cluster members detect failures.
     pub profile: Profile,
     /// The duration of the control run, a chaos test without faults.
     pub time: Duration,
@@ -68,7 +68,7 @@ pub struct ControlReport {
     pub minutes: f64,
     /// The packet loss between members, in each direction at each member.
     pub loss_percent: f64,
-    /// Owner changes seen in the packet captures.
+    /// The number of times that the owner (active node) changed, according to the packet captures.
     pub owner_changes: u64,
     /// The increase of the ownership epoch. This counts failovers, including any too short to
     /// appear in the captures.
@@ -93,7 +93,7 @@ pub struct ControlReport {
     pub probes_sent: u64,
     /// The number of the first client's UDP echo probes that got no reply.
     pub probes_lost: u64,
-    /// The machine that ran the test.
+    /// The CPU, kernel and load of the machine that ran the test.
     pub machine: Machine,
     /// Each guarantee, with the measured result and whether it held.
     pub promises: Vec<Check>,

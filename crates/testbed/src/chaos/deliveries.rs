@@ -19,7 +19,8 @@ const PROTOCOL_UDP: u8 = 17;
 pub struct Deliveries {
     /// The number of UDP probes that reached a target (backend server).
     pub probes: u64,
-    /// The number of deliveries that repeated an earlier probe.
+    /// The number of times that a target (backend server) received a UDP probe that had already
+    /// been delivered.
     pub repeated: u64,
     seen: HashSet<(Ipv4Addr, u16, u32)>,
 }
@@ -37,7 +38,8 @@ impl Deliveries {
         Ok(deliveries)
     }
 
-    /// Records one frame that was sent to a target.
+    /// Counts a captured frame that was sent to a target (backend server), if the frame holds a UDP
+    /// probe.
     pub fn record(&mut self, frame: &[u8]) {
         if let Some(probe) = probe(frame) {
             self.probes += 1;
@@ -72,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_probe_number_counts_as_a_replay() {
+    fn chaos_checker_counts_a_repeated_probe_number_as_a_replay() {
         let mut deliveries = Deliveries::default();
         for number in [1, 2, 3, 2] {
             deliveries.record(&frame(ECHO_PORT, number));

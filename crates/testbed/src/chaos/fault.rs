@@ -25,7 +25,7 @@ fn scaled(limit_ms: u64, profile: Profile) -> u64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fault {
-    /// The member is killed with SIGKILL and then restarted.
+    /// The fault in which a cluster member is killed with SIGKILL and then restarted.
     Kill,
     /// The member is killed with SIGKILL and restarted at once, and its successor is killed as soon
     /// as the successor has taken over.
@@ -38,32 +38,36 @@ pub enum Fault {
     /// A simulated kernel panic, by SIGSTOP without SIGCONT: the host is silent, but its links stay
     /// up. The member is restarted later.
     KernelPanic,
-    /// One link loses its carrier.
+    /// The fault in which one network link of a cluster member loses its carrier.
     LinkDown(Link),
-    /// Packets from other members are dropped; packets to them get through.
+    /// A one-way partition: packets from other cluster members are dropped, but packets to them get
+    /// through.
     Deaf,
-    /// Packets to other members are dropped; packets from them get through.
+    /// A one-way partition: packets to other cluster members are dropped, but packets from them get
+    /// through.
     Mute,
-    /// The file system that holds the member's log is full.
+    /// The fault in which the file system that holds a member's Raft log is full.
     FullDisk,
     /// The file system that holds the member's log has an error and becomes read-only.
     FailingDisk,
-    /// One worker thread is stopped while the rest of the process runs.
+    /// The fault in which one data plane worker thread is stopped while the rest of the daemon
+    /// runs.
     StuckWorker,
     /// The member is killed with SIGKILL and restarted with a clock that differs by days.
     ClockJump,
-    /// A planned switchover.
+    /// A planned switchover to another cluster member, which the chaos test schedules like a fault.
     Handover,
-    /// One link keeps its carrier but drops or delays frames.
+    /// The fault in which one link of a cluster member keeps its carrier but drops or delays
+    /// frames.
     Impaired(Link, Impairment),
-    /// Writes to the member's log take hundreds of milliseconds.
+    /// The fault in which disk writes to a member's Raft log take hundreds of milliseconds.
     SlowDisk,
-    /// Writes to the member's log never finish.
+    /// The fault in which disk writes to a member's Raft log never finish.
     StalledDisk,
 }
 
 impl Fault {
-    /// Returns the fault's name in reports.
+    /// Returns the name of this kind of fault in the chaos test's reports.
     pub fn name(self) -> String {
         let name = match self {
             Self::Kill => "kill",
@@ -196,7 +200,7 @@ pub struct Step {
     /// A random index that selects the standby member that a fault hits, and the client that rekeys
     /// before the fault.
     pub choice: u8,
-    /// The duration of the fault.
+    /// The time for which the chaos test keeps the fault injected, in milliseconds.
     pub duration_ms: u64,
     /// The pause before the fault is injected.
     pub pause_ms: u64,
@@ -209,9 +213,9 @@ pub struct Step {
 pub enum Rekey {
     /// The client starts no rekey before the fault.
     None,
-    /// A Child SA rekey.
+    /// The client rekeys its Child SA just before the fault is injected.
     Child,
-    /// An IKE SA rekey.
+    /// The client rekeys its IKE SA just before the fault is injected.
     Ike,
 }
 
@@ -230,7 +234,7 @@ impl Schedule {
         Self { random: Prng::new(seed), faults: faults.to_vec(), profile, remaining: Vec::new() }
     }
 
-    /// Returns the next step of the schedule.
+    /// Returns the next fault that the chaos test injects, with its timing.
     pub fn next_step(&mut self) -> Step {
         if self.remaining.is_empty() {
             self.remaining.extend(&self.faults);
@@ -281,13 +285,13 @@ mod tests {
     }
 
     #[test]
-    fn same_seed_gives_the_same_fault_schedule() {
+    fn same_seed_gives_the_same_chaos_fault_schedule() {
         assert_eq!(turns(7), turns(7));
         assert_ne!(turns(7), turns(8));
     }
 
     #[test]
-    fn every_fault_is_scheduled_before_any_is_repeated() {
+    fn chaos_schedule_uses_every_fault_before_repeating_any() {
         for seed in 0..20 {
             let names: BTreeSet<_> =
                 turns(seed).iter().take(Fault::all().len()).map(|turn| turn.fault.name()).collect();
@@ -296,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn partial_fault_is_injected_for_longer_than_its_failover_limit() {
+    fn chaos_schedule_keeps_a_partial_fault_for_longer_than_its_failover_limit() {
         for turn in turns(3).iter().filter(|turn| turn.fault.is_partial()) {
             assert!(turn.fault.limit_ms(Profile::Default).is_some_and(|ms| ms < turn.duration_ms));
         }
@@ -314,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_hit_both_owners_and_standbys() {
+    fn chaos_schedule_injects_faults_into_both_active_and_standby_nodes() {
         let met = turns(1).iter().filter(|turn| turn.hits_owner).count();
         assert!((20..60).contains(&met), "{met}");
     }

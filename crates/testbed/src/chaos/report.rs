@@ -17,16 +17,17 @@ use std::fmt::Write;
 /// The name of the only guarantee that depends on the machine's speed.
 pub const SERVICE_IN_TIME: &str = "service resumed within the time limit";
 
-/// The record of one injected fault.
+/// The chaos test's measurements for one injected fault.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct FaultRecord {
-    /// The name of the fault.
+    /// The name of the kind of fault that the chaos test injected.
     pub fault: String,
     /// The number of the member into which the fault was injected.
     pub member: u8,
     /// Whether the member that the fault hit was the owner (active node).
     pub met_owner: bool,
-    /// The time of the fault, from the start of the round.
+    /// The time at which the fault was injected, in seconds from the start of the chaos test's
+    /// round.
     pub at_s: f64,
     /// The longest gap between replies to the first client's probes, up to the cluster's recovery.
     pub outage_ms: f64,
@@ -45,10 +46,10 @@ pub struct FaultRecord {
     pub reported: Option<bool>,
     /// The time from the end of the fault until every member had caught up.
     pub settled_after_ms: f64,
-    /// The time at which the fault began.
+    /// The time at which the chaos test injected the fault.
     #[serde(skip)]
     pub at: Timestamp,
-    /// The time at which the cluster had recovered.
+    /// The time at which the cluster had recovered from the injected fault.
     #[serde(skip)]
     pub end: Timestamp,
 }
@@ -60,7 +61,7 @@ impl FaultRecord {
         self.limit_ms.is_some_and(|limit_ms| counted_ms > limit_ms as f64)
     }
 
-    /// Returns the progress line for a fault that lasted `lasts_ms`.
+    /// Returns the progress line that the chaos test prints for a fault that lasted `lasts_ms`.
     pub fn line(&self, lasts_ms: u64) -> String {
         let Self { at_s, fault, member, outage_ms, without_service_ms, settled_after_ms, .. } =
             self;
@@ -93,21 +94,23 @@ pub struct Report {
     pub profile: String,
     /// The duration of the chaos test.
     pub minutes: f64,
-    /// The total number of faults.
+    /// The total number of faults that the chaos test injected.
     pub faults: u64,
     /// The number of daemon processes that the chaos test killed, by any kind of fault.
     pub kills: u64,
     /// The number of times that a member was suspended and resumed.
     pub zombies: u64,
-    /// Partitions: one-way packet loss, a management link down, or power loss.
+    /// The number of injected network partitions: one-way packet loss, a management link down, or
+    /// power loss.
     pub partitions: u64,
-    /// Links that dropped or delayed frames with their carrier up, and slow or stalled disks.
+    /// The number of injected partial faults: links that dropped or delayed frames with their
+    /// carrier up, and slow or stalled disks.
     pub partial_faults: u64,
     /// The number of planned switchovers in the chaos test.
     pub handovers: u64,
-    /// Switchovers that failed or timed out.
+    /// The number of planned switchovers that failed or timed out.
     pub handovers_refused: u64,
-    /// Owner changes seen in the packet captures.
+    /// The number of times that the owner (active node) changed, according to the packet captures.
     pub owner_changes: u64,
     /// ESP packets that repeat an SPI and sequence number.
     pub duplicate_spi_seq: u64,
@@ -141,7 +144,7 @@ pub struct Report {
     pub residual_latest_ms: f64,
     /// TCP resets on the clients' tunnel devices.
     pub tcp_resets: u64,
-    /// The TCP resets by kind.
+    /// The numbers of TCP resets on open connections and after a close.
     pub tcp_resets_by_kind: Resets,
     /// The number of HTTP downloads through the tunnel that were completed.
     pub downloads: u64,
@@ -165,7 +168,7 @@ pub struct Report {
     pub outage: BTreeMap<String, Summary>,
     /// The longest time without service for each kind of fault, separately for owners and standbys.
     pub without_service_ms: BTreeMap<String, f64>,
-    /// The longest time without service of all faults.
+    /// The longest time without service that any injected fault caused, in milliseconds.
     pub longest_without_service_ms: f64,
     /// A description of each problem that occurred during the chaos test.
     pub troubles: Vec<String>,
@@ -173,7 +176,7 @@ pub struct Report {
     pub not_done: Vec<String>,
     /// The record of every injected fault.
     pub episodes: Vec<FaultRecord>,
-    /// The machine that ran the test.
+    /// The CPU, kernel and load of the machine that ran the test.
     pub machine: Machine,
     /// Each guarantee, with the measured result and whether it held.
     pub promises: Vec<Check>,
@@ -200,7 +203,8 @@ impl Report {
         }
     }
 
-    /// Adds the results from the captures of one round, which started at `begin`.
+    /// Adds the findings from the packet captures of one chaos test round, which started at
+    /// `begin`.
     pub fn add_captures(
         &mut self,
         begin: Timestamp,
@@ -224,7 +228,8 @@ impl Report {
         self.replays_accepted += deliveries.repeated;
     }
 
-    /// Computes the summary statistics and checks the guarantees.
+    /// Computes the chaos test's summary statistics and checks whether the cluster kept its
+    /// guarantees.
     pub fn evaluate(&mut self) {
         let mut outages: BTreeMap<String, Vec<f64>> = BTreeMap::new();
         for record in &self.episodes {
@@ -344,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn harmless_resets_and_exempt_outages_are_reported_but_violate_no_guarantee() {
+    fn chaos_report_passes_despite_harmless_tcp_resets_and_exempt_outages() {
         let mut report = calm();
         report.tcp_resets_by_kind.by_target_after_close = 80;
         report.episodes = vec![episode(5_000.0, 0.0, None), episode(1_100.0, 200.0, Some(1_000))];
@@ -354,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn each_chaos_failure_violates_only_its_own_guarantee() {
+    fn chaos_report_marks_only_the_matching_guarantee_as_violated() {
         type Spoil = fn(&mut Report);
         let flaws: [(Spoil, &str); 8] = [
             (|r| r.tcp_resets_by_kind.while_open = 1, "no TCP reset of an open flow"),
@@ -379,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_counted_by_category() {
+    fn chaos_report_counts_injected_faults_by_category() {
         let mut report = Report::default();
         Fault::all().into_iter().for_each(|fault| report.count(fault));
         let counts = [report.kills, report.zombies, report.partitions, report.handovers];

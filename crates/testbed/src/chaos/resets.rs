@@ -120,20 +120,20 @@ mod tests {
     }
 
     #[test]
-    fn resets_after_both_fins_are_harmless_and_counted_by_sender() {
+    fn chaos_checker_counts_tcp_resets_after_both_fins_as_harmless_by_sender() {
         let late = [(TARGET, 7, RST), (TARGET, 7, RST), (TARGET, 7, SYN | ACK), (CLIENT, 7, RST)];
         assert_eq!(sorted(&CLOSED, &late), [0, 2, 1]);
     }
 
     #[test]
-    fn reset_before_both_fins_counts_as_a_reset_of_an_open_flow() {
+    fn chaos_checker_counts_a_tcp_reset_before_both_fins_as_breaking_an_open_flow() {
         for stage in 0..CLOSED.len() {
             assert_eq!(sorted(&CLOSED[..stage], &[(TARGET, 7, RST | ACK)]), [1, 0, 0]);
         }
     }
 
     #[test]
-    fn reset_of_an_open_flow_is_counted_after_another_flow_has_closed() {
+    fn chaos_checker_counts_a_tcp_reset_of_an_open_flow_after_another_flow_closed() {
         assert_eq!(sorted(&CLOSED, &[(TARGET, 8, RST)]), [1, 0, 0]);
         assert_eq!(sorted(&CLOSED, &[(CLIENT, 7, SYN), (TARGET, 7, RST)]), [1, 0, 0]);
     }

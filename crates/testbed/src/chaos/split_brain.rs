@@ -27,18 +27,19 @@ use std::collections::BTreeMap;
 
 /// The maximum number of frames in one worker burst, summed over the outside and inside ports.
 const BURST_FRAMES: usize = 2 * 64;
-/// The maximum time that sending one burst takes.
+/// The maximum time that a data plane worker takes to send one burst of packets, in milliseconds.
 const BURST_MS: f64 = 2.0;
 
 /// The owner changes and any split brain that were found in the packet captures.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Owners {
-    /// The number of owner changes.
+    /// The number of times that the owner (active node) changed, according to the packet captures.
     pub changes: u64,
     /// The time during which two members acted as the owner, excluding the late remainder of an
     /// interrupted burst.
     pub owners_at_once_ms: f64,
-    /// Late frames that were the remainder of an interrupted burst.
+    /// The number of frames that a previous owner (active node) sent late, to finish an interrupted
+    /// burst.
     pub residual_frames: u64,
     /// The longest time after a new owner's announcement at which the previous owner still sent the
     /// rest of an interrupted burst.
@@ -86,7 +87,8 @@ impl OwnerFrames {
         self.frames.push(OwnerFrame { at, member, announces });
     }
 
-    /// Checks every ownership period for frames from other members.
+    /// Detects split brain by checking each period in which one member owned the cluster VIP for
+    /// frames from other members.
     pub fn owners(&mut self) -> Owners {
         self.frames.sort();
         let mut found = Owners::default();
@@ -113,11 +115,13 @@ impl OwnerFrames {
     }
 }
 
-/// The period from one member's announcement until another member's announcement.
+/// The period in which one member owns the cluster VIP: from its announcement until another
+/// member's announcement.
 struct Ownership {
     member: u8,
     begin: Timestamp,
-    /// The times of other members' frames during the period.
+    /// The times at which other members sent frames on behalf of the cluster while one member owned
+    /// the cluster VIP.
     late: BTreeMap<u8, Vec<Timestamp>>,
 }
 
@@ -179,33 +183,33 @@ mod tests {
     }
 
     #[test]
-    fn consecutive_owners_are_not_split_brain() {
+    fn split_brain_checker_accepts_consecutive_active_nodes() {
         let owners = analyse_frames(&[(0..100, 1), (150..152, 2), (200..300, 1)], &[]);
         assert_eq!((owners.changes, owners.owners_at_once_ms, owners.residual_frames), (2, 0.0, 0));
     }
 
     #[test]
-    fn overlapping_owners_are_split_brain() {
+    fn split_brain_checker_flags_overlapping_active_nodes() {
         let owners = analyse_frames(&[(0..100, 1), (50..200, 2)], &[]);
         assert_eq!((owners.owners_at_once_ms, owners.residual_frames), (49.0, 0));
     }
 
     #[test]
-    fn previous_owner_that_keeps_sending_is_split_brain() {
+    fn split_brain_checker_flags_a_previous_active_node_that_keeps_sending() {
         let zombie: Vec<_> = (500..540).map(|ms| (ms, 1)).collect();
         let owners = analyse_frames(&[(0..100, 1), (150..1000, 2)], &zombie);
         assert_eq!(owners.owners_at_once_ms, 389.0);
     }
 
     #[test]
-    fn one_late_packet_burst_from_the_previous_owner_is_not_split_brain() {
+    fn split_brain_checker_accepts_one_late_burst_from_the_previous_active_node() {
         let owners = analyse_frames(&[(0..100, 1), (150..1000, 2)], &[(500, 1); 10]);
         assert_eq!((owners.owners_at_once_ms, owners.residual_frames), (0.0, 10));
         assert_eq!(owners.residual_latest_ms, 350.0);
     }
 
     #[test]
-    fn two_late_packet_bursts_from_the_previous_owner_are_split_brain() {
+    fn split_brain_checker_flags_two_late_bursts_from_the_previous_active_node() {
         let owners = analyse_frames(&[(0..100, 1), (150..1000, 2)], &[(300, 1), (600, 1)]);
         assert_eq!(owners.owners_at_once_ms, 450.0);
     }

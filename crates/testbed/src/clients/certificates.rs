@@ -33,7 +33,8 @@ pub(super) struct Certificates {
 }
 
 impl Certificates {
-    /// Creates all certificates, for clients at the locations in `outside`.
+    /// Creates the CAs and certificates of the interoperability tests, for VPN clients at the
+    /// locations in `outside`.
     pub(super) fn create(dir: PathBuf, outside: &[Location]) -> Result<Self, TestbedError> {
         let others = dir.join("others");
         fs::create_dir_all(&others).map_err(|e| TestbedError::file("create", &others, e))?;

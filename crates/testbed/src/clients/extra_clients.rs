@@ -79,9 +79,9 @@ pub(crate) struct ExtraClients {
 /// The download and the TCP resets that one of the demo's additional clients recorded.
 #[derive(Debug)]
 pub(crate) struct Observations {
-    /// The client's display name.
+    /// The name under which the demo shows an additional VPN client.
     pub(crate) display_name: &'static str,
-    /// The client's download.
+    /// The record of the HTTP download of one of the demo's additional VPN clients.
     pub(crate) download: DownloadLog,
     /// TCP resets on the client's tunnel device.
     pub(crate) tcp_resets: u64,
@@ -125,7 +125,7 @@ impl ExtraClients {
         Ok(())
     }
 
-    /// Returns the clients' display names.
+    /// Returns the names under which the demo shows its additional VPN clients.
     pub(crate) fn display_names(&self) -> impl Iterator<Item = &'static str> {
         self.all.iter().map(|it| it.display_name)
     }
@@ -144,7 +144,8 @@ impl ExtraClients {
         self.all.iter().all(|it| it.download.as_ref().is_none_or(Download::is_done))
     }
 
-    /// Stops the clients and adds the captures of their links to `wires`.
+    /// Stops the demo's additional VPN clients and adds the packet captures of their links to
+    /// `wires`.
     pub(crate) fn finish(
         self,
         wires: &mut FinishedCaptures,

@@ -26,10 +26,10 @@ pub(super) struct Host {
     pub(super) location: Location,
     pub(super) guest: Guest,
     pub(super) dir: PathBuf,
-    /// The current client's authentication method.
+    /// The authentication method of the VPN client that is currently configured on the test host.
     pub(super) auth_method: Cell<AuthMethod>,
     software: &'static dyn Software,
-    /// The length of the software's log when the current client was configured.
+    /// The length in bytes that the VPN software's log had when the current client was configured.
     log_bytes: Cell<usize>,
 }
 
@@ -90,7 +90,7 @@ impl SaSet {
 }
 
 impl Host {
-    /// Boots a host for `software`, without configuring a client.
+    /// Boots a test host for the VPN client program `software`, without configuring a connection.
     pub(super) fn boot(
         testbed: &Testbed,
         name: &str,
@@ -108,7 +108,7 @@ impl Host {
         Ok(Self { location, guest, dir, auth_method, software, log_bytes })
     }
 
-    /// Configures the host as the client in `profile`.
+    /// Configures the test host to act as the VPN client that `profile` describes.
     pub(super) fn configure(
         &self,
         profile: &Profile,
@@ -246,7 +246,7 @@ mod tests {
 ";
 
     #[test]
-    fn rekeyed_sas_are_distinguished_from_the_previous_sas() {
+    fn interop_harness_distinguishes_rekeyed_sas_from_the_previous_sas() {
         let before = SaSet::from_swanctl(BEFORE);
         assert_eq!((before.ike.len(), before.child.len()), (1, 2));
         let child =
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn most_specific_error_is_extracted_from_a_client_log() {
+    fn interop_harness_extracts_the_most_specific_error_from_a_client_log() {
         let log = "10:00:00.1 09[ENC] parsed IKE_AUTH response 1 [ N(NO_PROP) ]\n\
                    10:00:00.2 09[IKE] received NO_PROPOSAL_CHOSEN notify error\n\
                    10:00:00.3 09[IKE] establishing connection 'home' failed\n";

@@ -10,9 +10,9 @@ use super::software::{CharonCmd, Libreswan, NetworkManager, OpenIked, Software, 
 /// A client's authentication method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AuthMethod {
-    /// Both sides use a pre-shared key.
+    /// The VPN client and the gateway both authenticate with a pre-shared key.
     Psk,
-    /// Both sides use certificates.
+    /// The VPN client and the gateway both authenticate with certificates.
     Certificate,
     /// The client uses a username and password with EAP-MSCHAPv2; the gateway uses a certificate.
     Password,
@@ -32,13 +32,13 @@ impl AuthMethod {
 /// The type of IKE identity that a client sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Identity {
-    /// The client's own IP address, even behind a NAT.
+    /// The client sends its own IP address as its IKE identity, even behind a NAT.
     Address,
     /// The client sends a domain name as its IKE identity.
     Name,
     /// The client sends an e-mail address as its IKE identity.
     Email,
-    /// The subject of the client's certificate.
+    /// The client sends the subject of its certificate as its IKE identity.
     Subject,
 }
 
@@ -47,22 +47,25 @@ pub enum Identity {
 pub enum Gateway {
     /// The client expects the gateway's identity to be a name, which the client requests in IDr.
     Asked,
-    /// The address that the client connected to. The client sends no IDr.
+    /// The client expects the gateway's identity to be the address that the client connected to,
+    /// and sends no IDr.
     Addressed,
 }
 
 /// The addresses and traffic selectors that a client requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Inner {
-    /// An IPv4 and an IPv6 address from the gateway, with all traffic routed through the tunnel.
+    /// The client requests an IPv4 and an IPv6 address from the gateway, and routes all traffic
+    /// through the tunnel.
     Lease,
-    /// Traffic between the client's network and the service address.
+    /// The client requests traffic selectors for its own network and the service address.
     Network,
-    /// Wildcard selectors, as in a route-based VPN.
+    /// The client requests wildcard traffic selectors, as in a route-based VPN.
     Any,
 }
 
-/// The description of a VPN client.
+/// The identities, proposals and other settings with which the interoperability tests run or
+/// emulate a VPN client.
 #[derive(Debug)]
 pub struct Profile {
     /// The VPN client's short name, which is used in the names of interoperability test cases.
@@ -74,7 +77,7 @@ pub struct Profile {
     /// Known or unverified differences between the emulation and the real client. Empty if the real
     /// client runs.
     pub emulation_notes: &'static str,
-    /// The source of the information in this profile.
+    /// The source from which the settings of the tested VPN client were taken.
     pub source: &'static str,
     /// The supported authentication methods, each with the identity type that the client sends.
     pub auth_methods: &'static [(AuthMethod, Identity)],
@@ -86,9 +89,9 @@ pub struct Profile {
     pub ike: &'static [&'static str],
     /// The ESP proposals, with DH groups for rekeys. If empty, strongSwan's defaults apply.
     pub esp: &'static [&'static str],
-    /// Additional connection settings, one per line.
+    /// Additional swanctl.conf settings for the client's connection, one per line.
     pub connection: &'static str,
-    /// Additional Child SA settings, one per line.
+    /// Additional swanctl.conf settings for the client's Child SA, one per line.
     pub child: &'static str,
     /// Additional settings for strongSwan's charon daemon, one per line.
     pub daemon: &'static str,
@@ -432,7 +435,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_client_profile_has_a_unique_name_a_source_and_an_auth_method() {
+    fn every_interop_client_profile_has_a_unique_name_a_source_and_an_auth_method() {
         let names: BTreeSet<&str> = PROFILES.iter().map(|profile| profile.name).collect();
         assert_eq!(names.len(), PROFILES.len());
         for profile in PROFILES {

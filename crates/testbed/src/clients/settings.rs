@@ -41,7 +41,7 @@ const PROPOSALS: &str = r#"ike_proposals = [
 esp_proposals = ["aes256gcm16-aes128gcm16", "aes256-aes128-sha256", "aes256-sha512", "aes256-sha1", "aes128-sha1"]
 "#;
 
-/// Adds the service address to all targets.
+/// Adds the service IP address to the host of every target (backend server).
 pub(super) fn serve(testbed: &Testbed) -> Result<(), TestbedError> {
     let add = format!("addr add {SERVICE}/32 dev lo\n");
     testbed.topology.targets.iter().try_for_each(|target| target.ip_batch(&add))
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn client_configuration_uses_the_identity_and_proposals_of_its_profile() {
+    fn interop_client_configuration_uses_the_identity_and_proposals_of_its_profile() {
         let outside = Ipv4Addr::new(198, 51, 100, 77);
         let office = config_for("srx", AuthMethod::Psk, Location::Outside(outside));
         assert!(office.contains(&format!("id = {outside}\n")) && !office.contains("example"));

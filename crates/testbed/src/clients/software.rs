@@ -4,8 +4,8 @@
 //! ```text
 //!   swanctl          all emulated clients, and strongSwan itself   one shared host
 //!   charon-cmd       strongSwan without a daemon          ---.
-//!   NetworkManager   with strongSwan's plugin                |  a dedicated host for each row, with
-//!   libreswan                                                |  packages that are not installed here
+//!   NetworkManager   with strongSwan's plugin                |  a dedicated host for each row,
+//!   libreswan                                                |  with packages not installed here
 //!   OpenIKED                                              ---'
 //! ```
 
@@ -33,14 +33,14 @@ use std::time::Duration;
 /// The text that charon logs when it receives a DNS server.
 const DNS_SERVER_LOGGED: &str = "installing DNS server";
 
-/// A VPN client program.
+/// A VPN client program that the interoperability tests can configure, connect and rekey.
 pub(super) trait Software: Debug + Sync {
     /// Returns the program's path within its unpacked package, or `None` if it is installed. These
     /// packages are not installed because two of them conflict, and one would take over this
     /// machine's network.
     fn packaged_program(&self) -> Option<&'static str>;
 
-    /// Boots a host for the client.
+    /// Boots a test host on which the VPN client program can run.
     fn boot(
         &self,
         testbed: &Testbed,
@@ -63,7 +63,7 @@ pub(super) trait Software: Debug + Sync {
     /// Connects and waits until the tunnel is established.
     fn connect(&self, host: &Host) -> Result<(), TestbedError>;
 
-    /// Closes the tunnel.
+    /// Makes the VPN client close its tunnel.
     fn disconnect(&self, host: &Host) -> Result<(), TestbedError>;
 
     /// Returns the SAs that the client reports.

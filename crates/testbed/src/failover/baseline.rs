@@ -16,7 +16,8 @@ const RECOVERED_ANSWERS: u64 = 100;
 /// includes the start of the outage.
 const BEFORE_MS: u64 = 50;
 
-/// A baseline system whose failover can be measured repeatedly.
+/// A system, such as keepalived or strongSwan, whose failover time is measured repeatedly for
+/// comparison with Holdfast.
 pub(crate) trait BaselineSystem {
     /// Kills the active node, waits for recovery and restores redundancy.
     fn measure(&mut self) -> Result<Measurement, TestbedError>;

@@ -13,9 +13,9 @@ const ROW: f64 = 54.0;
 const DOT: f64 = 3.0;
 const PHASES_ROW: f64 = 34.0;
 const PHASES_BAR: f64 = 18.0;
-/// The approximate width of a character in the small font.
+/// The approximate width of a character in the chart's small font, in SVG units.
 const CHARACTER: f64 = 6.2;
-/// The lower end of the axis, in milliseconds.
+/// The lower end of the failover chart's logarithmic time axis, in milliseconds.
 const FROM_MS: f64 = 1.0;
 
 /// The style sheet of the benchmarks' charts, for light and dark pages.
@@ -29,7 +29,7 @@ text{fill:currentColor}.quiet{opacity:.65}.title{font-size:17px;font-weight:600}
 @media(prefers-color-scheme:dark){svg{background:#12181f;color:#dbe4ee}}
 </style>";
 
-/// Draws the results as SVG.
+/// Draws the failover benchmark's results as an SVG chart.
 pub fn svg(results: &Results) -> String {
     let with_parts: Vec<&Series> =
         results.series.iter().filter(|series| !series.parts.is_empty()).collect();
@@ -62,7 +62,7 @@ pub fn svg(results: &Results) -> String {
     out
 }
 
-/// A logarithmic axis of milliseconds.
+/// The failover chart's logarithmic time axis, in milliseconds.
 struct Axis {
     to_ms: f64,
 }
@@ -182,7 +182,8 @@ fn span(ms: f64) -> String {
     if ms < 999.5 { format!("{ms:.0} ms") } else { format!("{:.2} s", ms / 1000.0) }
 }
 
-/// Draws one bar per series with the median of each phase, on a separate linear axis.
+/// Draws the median duration of each failover phase as one bar per benchmark case, on a separate
+/// linear axis.
 fn draw_phases(out: &mut String, series: &[&Series], top: f64) {
     let total = |series: &Series| series.parts.iter().map(|phase| phase.time.p50_ms).sum::<f64>();
     let longest = series.iter().map(|s| total(s)).fold(1.0, f64::max);

@@ -45,12 +45,14 @@ struct InjectedFailure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Kill,
-    /// A kill with a guardian (crash monitor) running for every member.
+    /// The failure in which the owner (active node) is killed while every member runs a guardian
+    /// (crash monitor).
     GuardedKill,
     Handover,
 }
 
-/// The cluster, its client, the prober, the captures, and the idle peers that only hold SAs.
+/// The failover benchmark's Holdfast setup: the cluster, its client, the prober, the packet
+/// captures, and the idle peers that only hold SAs.
 #[derive(Debug)]
 pub(crate) struct Holdfast {
     // Drop order matters: processes must stop before their namespaces are removed.

@@ -17,7 +17,8 @@ use time::format_description::well_known::Rfc3339;
 /// The consecutive phases of one failover, which add up to the time until the first ESP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Default)]
 pub struct Phases {
-    /// The time from the kill until the new owner starts an election.
+    /// The duration of the failover phase from killing the owner (active node) until its successor
+    /// starts a Raft election.
     pub detect_ms: f64,
     /// The duration of the failover phase that lasts until a majority has elected the new owner.
     pub agree_ms: f64,
@@ -31,7 +32,7 @@ pub struct Phases {
 }
 
 impl Phases {
-    /// Returns the name and duration of each phase, in order.
+    /// Returns the name and duration of each phase of the failover, in order.
     pub fn named(&self) -> [(&'static str, f64); 5] {
         [
             ("detect", self.detect_ms),
@@ -46,7 +47,7 @@ impl Phases {
 /// A failover-related event from a member's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Event {
-    /// The time of the event.
+    /// The timestamp of a failover-related line in a member's log.
     pub at: Timestamp,
     /// The kind of failover-related event that the member logged.
     pub kind: EventKind,
@@ -55,15 +56,15 @@ pub struct Event {
 /// The kinds of logged events that delimit the phases of a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventKind {
-    /// The member knows of no leader in its term.
+    /// The member logged that it knows of no Raft leader in its term.
     NoLeader,
-    /// The given member is the Raft leader.
+    /// The member logged that the given member is the Raft leader.
     Leader(u8),
-    /// The member became the owner.
+    /// The member logged that it became the owner (active node).
     OwnershipTaken,
 }
 
-/// Extracts the events from a member's log.
+/// Extracts the Raft leader and ownership changes from a member's log output.
 pub fn events(log: &str) -> Vec<Event> {
     log.lines().filter_map(parse_line).collect()
 }
@@ -138,7 +139,7 @@ mod tests {
 not a line of a log";
 
     #[test]
-    fn log_timestamps_are_parsed_as_nanoseconds_since_the_epoch() {
+    fn failover_benchmark_parses_log_timestamps_as_unix_nanoseconds() {
         assert_eq!(parse_time("1970-01-01T00:00:00.5Z"), Some(Timestamp(500_000_000)));
         // 2024-02-29 and 2026-11-25, from `date -u +%s`.
         assert_eq!(
@@ -151,7 +152,7 @@ not a line of a log";
     }
 
     #[test]
-    fn failover_is_split_into_phases_that_add_up() {
+    fn benchmark_splits_a_failover_into_phases_that_add_up() {
         let log = events(LOG);
         assert_eq!(log.len(), 4);
         let at = |ms: u64| Timestamp(log[0].at.0 - 40_000_000).plus_ms(ms);

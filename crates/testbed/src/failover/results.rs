@@ -21,7 +21,7 @@ pub enum System {
     /// The benchmark case in which Holdfast runs with its fast `brisk` timing and its owner (active
     /// node) is killed.
     HoldfastBrisk,
-    /// Holdfast with a planned switchover.
+    /// The benchmark case in which Holdfast performs a planned switchover.
     HoldfastHandover,
     /// The benchmark case in which the host of keepalived's VRRP master is powered off.
     Keepalived,
@@ -33,7 +33,7 @@ pub enum System {
 }
 
 impl System {
-    /// Returns the system's name in CSV and JSON.
+    /// Returns the name of the benchmarked system in the CSV and JSON results.
     pub fn key(&self) -> &'static str {
         match self {
             Self::HoldfastKill => "holdfast_kill",
@@ -46,7 +46,7 @@ impl System {
         }
     }
 
-    /// Returns the system's display name.
+    /// Returns the name under which the failover benchmark shows the measured system to readers.
     pub fn title(&self) -> &'static str {
         match self {
             Self::HoldfastKill => "Holdfast, kill -9 of the owner",
@@ -73,7 +73,7 @@ impl System {
     }
 }
 
-/// One failure and its outage.
+/// The outage and packet loss that the failover benchmark measured for one injected failure.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Default)]
 pub struct Measurement {
     /// The time at which the failure was injected.
@@ -95,7 +95,7 @@ pub struct Measurement {
 /// The result of one failure in the failover benchmark.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Row {
-    /// The system under test.
+    /// The system (Holdfast, keepalived or strongSwan) whose failover was measured.
     pub system: System,
     /// The number of Child SA pairs; 0 for a system without IPsec.
     pub sas: u32,
@@ -109,45 +109,46 @@ pub struct Row {
 /// The summary of all failover measurements of one system with one number of SAs.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Series {
-    /// The system under test.
+    /// The system (Holdfast, keepalived or strongSwan) whose failovers were measured.
     pub system: System,
-    /// The number of Child SA pairs.
+    /// The number of Child SA pairs that the system had when its failovers were measured.
     pub sas: u32,
-    /// The outage statistics.
+    /// The minimum, percentiles and maximum of the measured failover outages.
     pub outage: Summary,
-    /// The total number of lost probes.
+    /// The number of UDP echo probes that were lost in all measured failovers together.
     pub probes_lost: u64,
-    /// The number of rounds that lost no probe.
+    /// The number of measured failovers in which no UDP echo probe was lost.
     pub without_loss: usize,
-    /// The number of rounds in which service did not recover.
+    /// The number of measured failovers after which service did not recover.
     pub not_recovered: usize,
     /// Statistics for each phase of the failover, where known.
     pub parts: Vec<PhaseSummary>,
 }
 
-/// Statistics for one phase over many failovers.
+/// Statistics for the duration of one failover phase, such as failure detection, over many
+/// failovers.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct PhaseSummary {
-    /// The name of the phase.
+    /// The name of the failover phase, such as failure detection.
     pub name: &'static str,
-    /// The duration of the phase.
+    /// The minimum, percentiles and maximum of the failover phase's duration.
     pub time: Summary,
 }
 
-/// The results of a benchmark run.
+/// The results of one run of the failover benchmark.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Results {
     /// Timing profile of Holdfast's members.
     pub profile: String,
-    /// The time of the run, in seconds since the Unix epoch.
+    /// The time at which the failover benchmark ran, in seconds since the Unix epoch.
     pub unix_s: u64,
-    /// The machine that ran the benchmark.
+    /// The CPU, kernel and load of the machine that ran the benchmark.
     pub machine: Machine,
     /// The longest gap between probe replies without any failure.
     pub quiet_gap_ms: f64,
-    /// One summary per system and SA count.
+    /// The failover statistics for each benchmarked system and number of SAs.
     pub series: Vec<Series>,
-    /// The measurements that were skipped, with reasons.
+    /// The cases that the failover benchmark skipped, each with the reason.
     pub skipped: Vec<String>,
     /// The measurement of every injected failure.
     pub rows: Vec<Row>,
@@ -191,7 +192,7 @@ impl Results {
         })
     }
 
-    /// Formats the summaries as a table for the terminal.
+    /// Formats the failover statistics of each system as a table for the terminal.
     pub fn table(&self) -> String {
         let mut out = format!(
             "{:<40} {:>7} {:>4}  {:>8} {:>8} {:>8} {:>8}   lost probes\n",
@@ -231,7 +232,7 @@ impl Results {
         out
     }
 
-    /// Formats all rows as CSV.
+    /// Formats the failover measurements as CSV, with one line per injected failure.
     pub fn csv(&self) -> String {
         let names = Phases::default().named().map(|(name, _)| name.replace(' ', "_") + "_ms");
         let mut out = format!(

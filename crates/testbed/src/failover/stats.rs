@@ -5,17 +5,17 @@ use serde::Serialize;
 /// Summary statistics of a set of durations.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Default)]
 pub struct Summary {
-    /// The number of measurements.
+    /// The number of measured durations that the statistics cover.
     pub count: usize,
-    /// The shortest duration, in milliseconds.
+    /// The shortest of the measured durations, in milliseconds.
     pub min_ms: f64,
-    /// The median duration, in milliseconds.
+    /// The median of the measured durations, in milliseconds.
     pub p50_ms: f64,
     /// The 90th percentile of the durations, in milliseconds.
     pub p90_ms: f64,
     /// The 99th percentile, which is the maximum if there are fewer than 100 measurements.
     pub p99_ms: f64,
-    /// The longest duration, in milliseconds.
+    /// The longest of the measured durations, in milliseconds.
     pub max_ms: f64,
 }
 
@@ -48,14 +48,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_values_that_were_measured() {
+    fn failover_benchmark_percentiles_are_values_that_were_measured() {
         let summary = Summary::of((1..=200).rev().map(f64::from)).expect("values");
         assert_eq!((summary.count, summary.min_ms, summary.max_ms), (200, 1.0, 200.0));
         assert_eq!((summary.p50_ms, summary.p90_ms, summary.p99_ms), (100.0, 180.0, 198.0));
     }
 
     #[test]
-    fn p99_of_few_values_is_the_maximum() {
+    fn failover_benchmark_p99_of_few_values_is_the_maximum() {
         let summary = Summary::of([3.0, 1.0, 2.0]).expect("values");
         assert_eq!((summary.p50_ms, summary.p99_ms, summary.max_ms), (2.0, 3.0, 3.0));
         assert_eq!(Summary::of([]), None);

@@ -18,9 +18,9 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The service behind both gateways.
+/// The IP address of the service behind both strongSwan gateways in the failover benchmark.
 const SERVICE: Ipv4Addr = Ipv4Addr::new(10, 79, 2, 1);
-/// The duration of traffic before each failure.
+/// The time for which traffic runs through the strongSwan gateways before each injected failure.
 const TRAFFIC: Duration = Duration::from_secs(3);
 /// The maximum wait for a gateway's `ha` role. The first node waits for a peer before it serves.
 const ROLE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -28,16 +28,18 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of probe replies that shows a working tunnel.
 const WORKING_ANSWERS: u64 = 100;
 
-/// The failover method of a pair of gateways.
+/// The method by which a pair of strongSwan gateways fails over: DPD or the `ha` plugin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FailoverMethod {
-    /// The client detects the failure and negotiates a new tunnel.
+    /// The client detects the gateway's failure with DPD and negotiates a new tunnel.
     DeadPeerDetection,
-    /// The gateways share SAs; heartbeat 100 ms, timeout 300 ms.
+    /// The strongSwan gateways share SAs through the `ha` plugin, with a 100 ms heartbeat and a 300
+    /// ms timeout.
     HaPlugin,
 }
 
-/// Two gateways, a client, and a prober that uses the client's tunnel.
+/// The failover benchmark's strongSwan setup: two gateways, a client, and a prober that uses the
+/// client's tunnel.
 #[derive(Debug)]
 pub(crate) struct Gateways {
     method: FailoverMethod,
@@ -53,7 +55,8 @@ pub(crate) struct Gateways {
 }
 
 impl Gateways {
-    /// Builds the network. Gateways and client start with the first measurement.
+    /// Builds the test network for the two strongSwan gateways. The gateways and the client start
+    /// with the first measurement.
     pub(crate) fn build(method: FailoverMethod, dir: &Path) -> Result<Self, TestbedError> {
         let lab = Lab::build()?;
         let echo = |side| {

@@ -19,7 +19,8 @@ use std::time::Duration;
 /// The smallest advertisement interval that keepalived accepts.
 const ADVERT_S: &str = "0.01";
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The pause before each kill, and after the killed router is restarted.
+/// The pause before the active keepalived router is killed, and after the killed router is
+/// restarted.
 const PAUSE: Duration = Duration::from_millis(700);
 
 /// Two keepalived routers and a prober for their shared address.

@@ -5,7 +5,7 @@ use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::process::run_with_input;
 
-/// The point at which a host counts packets.
+/// The point at which a host counts the load test's packets: on arrival or on departure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CountPoint {
     /// Packets are counted when they arrive at the host. They are then dropped, so that the host
@@ -55,7 +55,7 @@ mod tests {
     use super::packets;
 
     #[test]
-    fn packet_count_is_parsed_from_nft_output() {
+    fn load_test_parses_the_packet_count_from_nft_output() {
         let output = "table ip load {\n\tcounter arrived {\n\t\tpackets 17 bytes 1564\n\t}\n}\n";
         assert_eq!(packets(output), Some(17));
         assert_eq!(packets("Error: No such file or directory"), None);

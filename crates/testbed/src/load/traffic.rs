@@ -2,7 +2,7 @@
 //! routes the packets.
 //!
 //! ```text
-//!   file -> dpdk-testpmd -> generator ==== feed -> routed by the kernel, as any host's packets -> tunnel
+//!   file -> dpdk-testpmd -> generator ==== feed -> routed normally by the kernel -> tunnel
 //!                           (paced)        `------------- one namespace ------------'
 //! ```
 //!

@@ -6,12 +6,13 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-/// The monitor's command prompt.
+/// The command prompt of the QEMU monitor.
 const PROMPT: &[u8] = b"(qemu) ";
-/// The read timeout. The monitor responds immediately unless the VM is stuck.
+/// The timeout for reading from the QEMU monitor, which responds immediately unless the VM is
+/// stuck.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sends a command to the monitor socket at `path` and returns its output.
+/// Sends a command to the QEMU monitor socket at `path` and returns its output.
 pub(super) fn send_command(path: &Path, command: &str) -> Result<String, TestbedError> {
     let fault = |e| TestbedError::file("ask", path, e);
     let mut monitor = UnixStream::connect(path).map_err(fault)?;

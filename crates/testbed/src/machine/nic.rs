@@ -5,7 +5,7 @@
 
 use crate::topology::machine_mac;
 
-/// A NIC model.
+/// A NIC model that QEMU emulates for the hardware tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NicModel {
     /// The paravirtual NIC of KVM.
@@ -21,7 +21,7 @@ pub enum NicModel {
 }
 
 impl NicModel {
-    /// All NIC models.
+    /// All NIC models that the hardware tests emulate in QEMU.
     pub const ALL: [Self; 5] = [Self::Virtio, Self::E1000e, Self::Vmxnet3, Self::Igb, Self::Igbvf];
 
     /// Returns the name of the model's Linux driver.
@@ -52,7 +52,7 @@ impl NicModel {
     }
 }
 
-/// The network that a NIC is connected to.
+/// The testbed network that an emulated NIC is connected to: outside or inside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     /// The outside network, which leads to the IPsec peers.
@@ -71,7 +71,7 @@ impl Side {
     }
 }
 
-/// A NIC and its PCI location.
+/// An emulated NIC and its PCI location in the virtual machine.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Slot {
     pub(crate) model: NicModel,
@@ -88,7 +88,7 @@ pub(crate) fn tap_name(nic: NicModel, side: Side) -> String {
     format!("{}-{}", nic.name(), side.name())
 }
 
-/// Assigns slots to a pair of each model, the outside NIC first.
+/// Assigns PCI slots in the virtual machine to two NICs of each model, the outside NIC first.
 pub(crate) fn slots(nics: &[NicModel]) -> Vec<[Slot; 2]> {
     let buses = (1..).step_by(2);
     let pair = |(&nic, bus)| {

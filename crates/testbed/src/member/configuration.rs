@@ -17,9 +17,9 @@ pub(super) struct Host<'a> {
     pub(super) data: &'a Path,
     pub(super) socket: &'a Path,
     pub(super) certificates: &'a Path,
-    /// The outside and inside devices.
+    /// The names of a member's outside and inside network devices in its configuration.
     pub(super) devices: [&'a str; 2],
-    /// The MTU to configure on both devices.
+    /// The MTU to configure on a member's outside and inside ports.
     pub(super) mtu: Option<u16>,
 }
 

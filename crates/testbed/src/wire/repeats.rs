@@ -21,7 +21,8 @@ use std::collections::hash_map::{DefaultHasher, Entry};
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
 
-/// The maximum number of repeats of each kind that are reported in detail. All repeats are counted.
+/// The maximum number of repeated ESP packets of each kind (identical frame or not) that are
+/// reported in detail. All repeats are counted.
 const DETAILS_MAX: usize = 32;
 /// The distance from a repeated sequence number within which to look for missing numbers: twice a
 /// port's ring size.
@@ -34,7 +35,7 @@ const MISSING_MAX: usize = 8;
 struct Observation {
     at: Timestamp,
     sender: Sender,
-    /// A hash of the captured bytes.
+    /// A hash of the captured bytes of an ESP frame, used to recognize an identical frame.
     digest: u64,
 }
 
@@ -42,16 +43,17 @@ struct Observation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Repeat {
     esp: Esp,
-    /// Whether the sequence number was seen before.
+    /// Whether the ESP packet's sequence number was already captured with the same SPI.
     number: bool,
-    /// Whether the IV was seen before.
+    /// Whether the ESP packet's IV was already captured with the same SPI.
     iv: bool,
     first: Observation,
     again: Observation,
 }
 
 impl Repeat {
-    /// Returns whether both observations have the same sender and the same bytes.
+    /// Returns whether the repeated ESP packet has the same sender and the same bytes as its first
+    /// occurrence.
     fn is_same_frame(&self) -> bool {
         self.first.sender == self.again.sender && self.first.digest == self.again.digest
     }
@@ -66,11 +68,12 @@ pub struct RepeatDetails {
     pub sequence: u32,
     /// Explicit IV, hexadecimal.
     pub iv: String,
-    /// Whether the sequence number was seen before.
+    /// Whether the ESP packet's sequence number was already captured with the same SPI.
     pub number_repeated: bool,
-    /// Whether the IV was seen before.
+    /// Whether the ESP packet's IV was already captured with the same SPI.
     pub iv_repeated: bool,
-    /// Whether the captured bytes and the sender were the same both times.
+    /// Whether the repeated ESP packet has the same sender and the same bytes as its first
+    /// occurrence.
     pub same_frame: bool,
     /// The time at which the repeated ESP sequence number or IV first occurred, from the start of
     /// the observation.
@@ -127,7 +130,7 @@ pub struct Repeats {
     pub duplicate_numbers: u64,
     /// IVs reused for different bytes or by a different sender.
     pub duplicate_ivs: u64,
-    /// Identical frames captured again from the same sender.
+    /// The number of ESP frames that were captured a second time with the same bytes and sender.
     pub repeated_frames: u64,
 }
 
@@ -232,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn identical_esp_frame_from_the_same_sender_is_not_a_duplicate() {
+    fn capture_analysis_does_not_count_an_identical_esp_frame_as_nonce_reuse() {
         let mut repeats = Repeats::default();
         repeats.record(at(1), FIRST, esp(5, 5), b"bytes");
         repeats.record(at(2), FIRST, esp(5, 5), b"bytes");
@@ -240,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn sequence_number_with_other_bytes_or_another_sender_is_a_duplicate() {
+    fn capture_analysis_flags_an_esp_sequence_number_with_other_bytes_or_sender() {
         for (sender, bytes) in [(FIRST, b"other"), (SECOND, b"bytes")] {
             let mut repeats = Repeats::default();
             repeats.record(at(1), FIRST, esp(5, 5), b"bytes");
@@ -250,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn iv_reused_with_another_sequence_number_counts_only_as_a_duplicate_iv() {
+    fn capture_analysis_counts_iv_reuse_separately_from_sequence_number_reuse() {
         let mut repeats = Repeats::default();
         repeats.record(at(1), FIRST, esp(5, 5), b"bytes");
         repeats.record(at(2), FIRST, esp(6, 5), b"bytes and more");
@@ -258,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_is_reported_with_times_senders_and_missing_sequence_numbers() {
+    fn capture_analysis_reports_duplicate_esp_with_times_senders_and_missing_numbers() {
         let mut repeats = Repeats::default();
         for number in (1..=600).filter(|number| ![88, 90, 603].contains(number)) {
             repeats.record(at(number), FIRST, esp(number as u32, number), &number.to_be_bytes());
@@ -279,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_duplicate_is_reported_first_regardless_of_file_order() {
+    fn capture_analysis_names_the_first_sender_of_duplicate_esp_in_any_file_order() {
         let mut repeats = Repeats::default();
         repeats.record(at(9), SECOND, esp(5, 5), b"bytes");
         repeats.record(at(2), FIRST, esp(5, 5), b"other");
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn many_identical_esp_frames_do_not_hide_a_duplicate_sequence_number() {
+    fn capture_analysis_reports_a_reused_sequence_number_among_many_identical_frames() {
         let mut repeats = Repeats::default();
         for _ in 0..1_000 {
             repeats.record(at(1), FIRST, esp(5, 5), b"bytes");

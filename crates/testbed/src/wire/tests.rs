@@ -47,7 +47,7 @@ const FIRST: Sender = Sender::Member(1);
 const SECOND: Sender = Sender::Member(2);
 
 #[test]
-fn duplicate_sequence_number_is_detected_across_members_but_not_across_spis() {
+fn capture_analysis_detects_sequence_number_reuse_across_nodes_but_not_across_spis() {
     let wire = wire(&[
         (1, FIRST, esp_frame(7, 1, 1)),
         (2, FIRST, esp_frame(8, 1, 1)),
@@ -57,13 +57,13 @@ fn duplicate_sequence_number_is_detected_across_members_but_not_across_spis() {
 }
 
 #[test]
-fn duplicate_iv_is_detected_even_with_a_new_sequence_number() {
+fn capture_analysis_detects_iv_reuse_even_with_a_new_sequence_number() {
     let wire = wire(&[(1, FIRST, esp_frame(7, 1, 9)), (2, SECOND, esp_frame(7, 2, 9))]);
     assert_eq!((wire.repeats.duplicate_numbers, wire.repeats.duplicate_ivs), (0, 1));
 }
 
 #[test]
-fn ike_sent_outside_a_members_ownership_is_detected() {
+fn capture_analysis_detects_ike_sent_by_a_node_that_is_not_active() {
     let wire = wire(&[
         (1, SECOND, ike_frame(Ike::INFORMATIONAL, false, 0)),
         (10, FIRST, announcement(1)),
@@ -79,7 +79,7 @@ fn ike_sent_outside_a_members_ownership_is_detected() {
 }
 
 #[test]
-fn esp_from_a_previous_owner_is_detected() {
+fn capture_analysis_detects_esp_from_a_previous_active_node() {
     let wire = wire(&[
         (10, FIRST, announcement(1)),
         (11, FIRST, esp_frame(7, 1, 1)),
@@ -92,7 +92,7 @@ fn esp_from_a_previous_owner_is_detected() {
 }
 
 #[test]
-fn frames_forwarded_between_members_are_not_attributed_to_the_forwarder() {
+fn capture_analysis_does_not_attribute_forwarded_frames_to_the_forwarding_node() {
     let nic = machine_mac(3, 1);
     let nic = nic.split(':').map(|byte| u8::from_str_radix(byte, 16).unwrap());
     for mac in [member_outside_mac(2).to_vec(), nic.collect()] {
@@ -108,7 +108,7 @@ fn frames_forwarded_between_members_are_not_attributed_to_the_forwarder() {
 }
 
 #[test]
-fn ike_negotiations_in_a_time_window_are_counted_without_retransmissions() {
+fn capture_analysis_counts_ike_negotiations_in_a_window_without_retransmissions() {
     let wire = wire(&[
         (5, Sender::Client, ike_frame(Ike::SA_INIT, false, 0)),
         (15, Sender::Client, ike_frame(Ike::SA_INIT, false, 0)),
@@ -122,7 +122,7 @@ fn ike_negotiations_in_a_time_window_are_counted_without_retransmissions() {
 }
 
 #[test]
-fn rekey_count_includes_only_requests_from_the_given_member() {
+fn capture_analysis_counts_only_the_rekey_requests_of_the_given_node() {
     let wire = wire(&[
         (10, SECOND, ike_frame(Ike::CREATE_CHILD_SA, false, 0)),
         (12, SECOND, ike_frame(Ike::CREATE_CHILD_SA, false, 0)),
@@ -135,7 +135,7 @@ fn rekey_count_includes_only_requests_from_the_given_member() {
 }
 
 #[test]
-fn inner_addresses_and_plain_service_traffic_count_as_cleartext_leaks() {
+fn capture_analysis_counts_inner_addresses_and_plain_service_traffic_as_leaks() {
     let tcp = [0u8; 20];
     let wire = wire(&[
         (1, Sender::Client, frame(CLIENT_INNER, COMMON, 6, &tcp)),
@@ -148,7 +148,7 @@ fn inner_addresses_and_plain_service_traffic_count_as_cleartext_leaks() {
 }
 
 #[test]
-fn target_traffic_on_the_outside_network_is_detected_by_port_and_address() {
+fn capture_analysis_detects_backend_traffic_on_the_outside_network() {
     let wire = wire(&[
         (1, Sender::Target(1), frame(COMMON, CLIENT_OUTER, 6, &[0; 20])),
         (2, FIRST, frame(target_address(2), CLIENT_OUTER, 1, &[8, 0])),
@@ -159,7 +159,7 @@ fn target_traffic_on_the_outside_network_is_detected_by_port_and_address() {
 }
 
 #[test]
-fn replies_that_bypass_the_members_are_detected() {
+fn capture_analysis_detects_backend_replies_that_bypass_the_cluster() {
     let mut inside = InsideAnalysis::default();
     let mut answer = frame(COMMON, CLIENT_INNER, 6, &[0; 20]);
     inside.record(Sender::Target(1), &answer, 3);
@@ -182,7 +182,7 @@ fn write_pcap(path: &Path, link: DataLink, packets: &[(u64, Vec<u8>)]) -> Captur
 }
 
 #[test]
-fn captures_of_several_ports_are_merged_in_time_order() {
+fn capture_analysis_merges_the_files_of_several_ports_in_time_order() {
     let dir = tempfile::tempdir().expect("a directory");
     let tap = |sender, name: &str, packets: &[(u64, Vec<u8>)]| Tap {
         sender,
@@ -198,7 +198,7 @@ fn captures_of_several_ports_are_merged_in_time_order() {
 }
 
 #[test]
-fn tcp_resets_are_counted_on_the_tunnel_device() {
+fn capture_analysis_counts_tcp_resets_on_the_tunnel_device() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut segment = [0u8; 20];
     let plain = ipv4(COMMON, CLIENT_INNER, 6, &segment);
@@ -209,7 +209,7 @@ fn tcp_resets_are_counted_on_the_tunnel_device() {
 }
 
 #[test]
-fn truncated_capture_file_is_an_error() {
+fn capture_analysis_fails_on_a_truncated_pcap_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("cut.pcap");
     let file = write_pcap(&path, DataLink::ETHERNET, &[(1, announcement(1))]);

@@ -9,10 +9,10 @@ use crate::support::setup::{Direction, GATEWAY, INSIDE};
 use std::fmt::Write;
 use std::path::Path;
 
-/// The next hop for the service address.
+/// The next hop to which VPP routes packets for the service address.
 const TARGET: &str = "203.0.113.1";
 
-/// Returns the names of the ingress and egress interfaces.
+/// Returns the names of VPP's ingress and egress interfaces in the benchmark.
 pub(super) const fn interfaces(direction: Direction) -> (&'static str, &'static str) {
     match direction {
         Direction::Encrypt => ("pg0", "pg1"),

@@ -17,7 +17,8 @@ fn changes() -> u32 {
     if std::env::var_os("HOLDFAST_LONG").is_some() { 1_000 } else { 200 }
 }
 
-/// The number of other connections that are changed repeatedly.
+/// The number of connections, other than the downloading client's, whose configuration the test
+/// changes repeatedly.
 const OTHERS: u32 = 100;
 /// The member that cannot use a target (backend server) with GUE delivery, because it does not
 /// listen for agents.

@@ -67,7 +67,7 @@ fn claim_09_traffic_is_standard_ipsec_with_unmodified_peers() {
     assert_wire_invariants(&outside);
 }
 
-/// Restarts the second client with other settings.
+/// Restarts the second strongSwan client with different connection settings.
 fn reconfigure(setup: &mut TestSetup, connection: &Connection) {
     let dir = setup.testbed.dir("client2");
     let peer = setup.peers.first_mut().expect("a second client");

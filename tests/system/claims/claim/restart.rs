@@ -91,7 +91,7 @@ fn claim_01_new_owner_reestablishes_tunnels_from_the_replicated_records() {
 
 /// Sets up the negative control for claim 1 (a), which shows that a tunnel without a replicated
 /// record is not restored. A host with the identity and key of client 3 connects with
-/// INITIAL_CONTACT and then disconnects. This removes the old record, and client 3 is told that its
+/// INITIAL_CONTACT and then disconnects. This removes the old record, and client 3 learns that its
 /// IKE SA is gone.
 fn the_record_of_client_3_is_removed(setup: &mut TestSetup, owner: u8) {
     let host =

@@ -17,7 +17,7 @@ const CONNECTION: &str = "cmd";
 /// The timeout for each step of a test with a VPN client, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The `charon-cmd` client.
+/// The adapter that runs strongSwan's `charon-cmd` as the VPN client in interoperability tests.
 #[derive(Debug)]
 pub(in crate::clients) struct CharonCmd;
 

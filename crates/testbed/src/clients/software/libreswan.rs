@@ -8,7 +8,7 @@ use crate::error::TestbedError;
 use crate::guest::Location;
 use crate::topology::COMMON;
 
-/// The libreswan client.
+/// The adapter that runs libreswan as the VPN client in interoperability tests.
 #[derive(Debug)]
 pub(in crate::clients) struct Libreswan;
 
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn libreswan_sas_are_parsed_from_state_numbers_and_spis() {
+    fn interop_harness_parses_sas_from_libreswan_state_numbers_and_spis() {
         let states = r#"000 #5: "home":500 STATE_V2_ESTABLISHED_CHILD_SA (established Child SA); REKEY in 28529s; IKE SA #6; idle;
 000 #5: "home" esp.3647986f@198.51.100.100 esp.b07b06bf@198.51.100.79 tun.0@198.51.100.100 Traffic: ESPin=0B
 000 #6: "home":500 STATE_V2_ESTABLISHED_IKE_SA (established IKE SA); REKEY in 28529s; newest; idle;

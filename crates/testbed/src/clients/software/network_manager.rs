@@ -98,7 +98,7 @@ fn add_credentials(
     host.guest.run(&format!("nmcli connection modify {connection} {choice}\n")).map(drop)
 }
 
-/// The NetworkManager client.
+/// The adapter that runs NetworkManager as the VPN client in interoperability tests.
 #[derive(Debug)]
 pub(in crate::clients) struct NetworkManager;
 

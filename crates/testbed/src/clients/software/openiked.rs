@@ -19,7 +19,7 @@ const CHILD_LIFETIME_BYTES: u64 = 400 << 10;
 /// The connect timeout. OpenIKED initiates its first connection a few seconds after it starts.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The OpenIKED client.
+/// The adapter that runs OpenIKED as the VPN client in interoperability tests.
 #[derive(Debug)]
 pub(in crate::clients) struct OpenIked;
 
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn openiked_parser_ignores_replaced_sas() {
+    fn interop_harness_ignores_replaced_sas_in_openiked_output() {
         let list = "iked_sas: 0x5 rspi 0x23 ispi 0x88 198.51.100.79:500->198.51.100.100:500<IPV4/198.51.100.100>[] CLOSING i
 iked_sas: 0x6 rspi 0x8e ispi 0xb2 198.51.100.79:500->198.51.100.100:500<IPV4/198.51.100.100>[] ESTABLISHED r nexti
   sa_childsas: 0x7 ESP 0x508dd924 in 198.51.100.100:500 -> 198.51.100.79:500 (LA)

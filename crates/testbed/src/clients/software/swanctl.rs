@@ -10,7 +10,8 @@ use crate::testbed::Testbed;
 use crate::topology::COMMON;
 use std::path::Path;
 
-/// The strongSwan client.
+/// The adapter that runs strongSwan, through `swanctl`, as the VPN client in interoperability
+/// tests.
 #[derive(Debug)]
 pub(in crate::clients) struct Swanctl;
 
