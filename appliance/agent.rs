@@ -60,7 +60,7 @@ const EVENTS_MAX: usize = 64;
 const REPORT_INTERVAL_MS: u64 = 1_000;
 const EVENT_LOOP_FAILED: &str = "cannot set up the event loop";
 
-/// The reason why the agent failed to start or had to stop.
+/// The reason why the backend server's agent failed to start or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum TargetError {
     /// The agent's TLS certificates cannot be used.
@@ -69,9 +69,9 @@ pub enum TargetError {
     /// An operating system call failed.
     #[error("{what}: {source}")]
     Io {
-        /// The description of the operation that failed.
+        /// A description of the operating system call that failed, for the error message.
         what: String,
-        /// The I/O error.
+        /// The I/O error that the failed operating system call returned.
         source: io::Error,
     },
 }
@@ -93,7 +93,7 @@ pub fn run(config: &AgentConfig) -> Result<(), TargetError> {
     outcome.map_err(io("cannot wait for network events"))
 }
 
-/// Undoes the changes to the host that a crashed agent left behind.
+/// Undoes the changes to a backend server's network configuration that a crashed agent left behind.
 pub fn restore(config: &AgentConfig) {
     Host::new(config).restore();
 }
@@ -227,7 +227,7 @@ impl<'a> Agent<'a> {
         }
     }
 
-    /// Reloads the certificates from their files.
+    /// Reloads the backend agent's TLS certificates from their files.
     fn reload_certificates(&mut self) {
         let config = self.config;
         match Credentials::load(&config.ca, &config.certificate, &config.key) {

@@ -5,18 +5,18 @@
 //! where the simulator can run them.
 //!
 //! ```text
-//!                      +------------------- controller thread -------------------+
-//!   members --mTLS---> | transport --MemberMessage-->              --SendMember---> | --> members
-//!   operator --unix--> | server    --Operator----->                --Operator---> | --> operator
-//!   timerfd ---------> |           --timeout------>  M e m b e r   --Lease------> | --> LeaseCell
-//!   storage --wake---> |           --Persisted---->                --Persist----> | --> storage thread (fdatasync)
-//!   targets --mTLS---> | notice    --Target------->                --NotifyTarget> | --> targets
-//!   RADIUS --UDP-----> | radius    --ServerAnswered-->             --AskServer--> | --> RADIUS servers
-//!   pubkey --wake----> |           --JobDone------>                --RunJob-----> | --> public-key and TLS threads
-//!   workers --wake---> | rings     --Worker------->                --Worker-----> | --> rings --> workers
-//!                      +-----------------------------------------------------------+
-//!   all threads --> locks (a mapped file) --> `holdfast guardian` --mTLS--> members, when the daemon is dead
-//!   workers --> statistics segment (a mapped file) --> `holdfast drop-reasons`
+//!                    +----------------- controller thread ------------------+
+//! members --mTLS---> | transport --MemberMessage-->        --SendMember---> | --> members
+//! operator --unix--> | server    --Operator------->        --Operator-----> | --> operator
+//! timerfd ---------> |           --timeout--------> Member --Lease--------> | --> LeaseCell
+//! storage --wake---> |           --Persisted------>        --Persist------> | --> storage thread
+//! targets --mTLS---> | agents    --Target--------->        --NotifyTarget-> | --> targets
+//! RADIUS --UDP-----> | radius    --ServerAnswered->        --AskServer----> | --> RADIUS servers
+//! pubkey --wake----> |           --JobDone-------->        --RunJob-------> | --> pubkey, TLS
+//! workers --wake---> | rings     --Worker--------->        --Worker-------> | --> worker rings
+//!                    +------------------------------------------------------+
+//! all threads --> locks (a mapped file) --> `holdfast guardian` --mTLS--> members, after a crash
+//! workers --> statistics segment (a mapped file) --> `holdfast drop-reasons`
 //! ```
 //!
 //! Guarantees:

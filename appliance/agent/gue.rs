@@ -24,7 +24,8 @@ const DATAGRAMS_PER_TURN: usize = 512;
 /// The maximum size of a UDP datagram.
 const DATAGRAM_BYTES_MAX: usize = 65_535;
 
-/// The size of the socket's receive buffer, on the order of 100 ms of traffic at 1 Gbit/s.
+/// The size of the receive buffer of the UDP socket for GUE packets, on the order of 100 ms of
+/// traffic at 1 Gbit/s.
 const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
 /// The ownership epoch (the term of one active node) whose GUE packets are accepted, and the key
@@ -33,7 +34,8 @@ const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 struct AcceptedEpoch {
     epoch: u64,
     key: MarkKey,
-    /// The service addresses that the owner announced, in addition to those in this host's file.
+    /// The service IP addresses that the active node announced, in addition to those in this
+    /// backend server's configuration file.
     services: Vec<IpAddr>,
 }
 
@@ -43,7 +45,8 @@ pub(super) struct GueReceiver {
     socket: UdpSocket,
     tun: File,
     accepted: Option<AcceptedEpoch>,
-    /// The service addresses in this host's configuration.
+    /// The service IP addresses in this backend server's configuration, for which GUE packets are
+    /// accepted.
     service: Vec<IpAddr>,
     /// Whether the member on this host is the owner (active node). If so, any GUE packet comes from
     /// another sender and is refused.
@@ -59,12 +62,12 @@ pub(super) struct GueCounters {
     pub(super) accepted: u64,
     /// The number of received GUE packets that were dropped, by reason.
     pub(super) refused: BTreeMap<&'static str, u64>,
-    /// Authentic packets that the TUN device did not accept.
+    /// The number of authentic GUE packets whose inner packet the TUN device did not accept.
     pub(super) undelivered: u64,
 }
 
 impl GueCounters {
-    /// Returns the number of refused packets for all reasons together.
+    /// Returns the number of refused GUE packets for all reasons together.
     pub(super) fn refused_total(&self) -> u64 {
         self.refused.values().sum()
     }
@@ -77,7 +80,7 @@ impl GueCounters {
 
 /// The reason for refusing a GUE packet while the member on this host is the owner (active node).
 const LOCAL: &str = "local";
-/// The reason for refusing a GUE packet before any owner is known.
+/// The reason for refusing a GUE packet before any owner (active node) is known.
 const NO_OWNER: &str = "no_owner";
 
 impl GueReceiver {
@@ -123,7 +126,7 @@ impl GueReceiver {
         });
     }
 
-    /// Processes a batch of received datagrams. Returns `true` if more may be waiting.
+    /// Processes a batch of received GUE datagrams. Returns `true` if more may be waiting.
     pub(super) fn receive(&mut self) -> bool {
         for _ in 0..DATAGRAMS_PER_TURN {
             match self.socket.recv_from(&mut self.buffer) {
@@ -154,7 +157,8 @@ impl GueReceiver {
     }
 }
 
-/// Returns the inner packet if it is authentic and is addressed to a service address.
+/// Returns the inner packet of a GUE datagram if it is authentic and is addressed to a service
+/// address.
 fn open<'a>(
     payload: &'a [u8],
     accepted: &AcceptedEpoch,

@@ -7,17 +7,17 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The timeout for a service to accept a connection.
+/// The timeout for a local service to accept the TCP connection of a health check.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The results of the latest health checks of the services on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Health {
-    /// Services that did not accept a connection.
+    /// The addresses of the local services that did not accept a health check's TCP connection.
     pub(super) failed: Vec<SocketAddr>,
     /// The one-minute load average, as a percentage of the number of CPUs.
     pub(super) load_percent: u32,
-    /// The number of TCP sockets in use.
+    /// The number of TCP sockets in use on the backend server.
     pub(super) connections: u64,
     /// The number of packets that the nftables filter dropped because they arrived without GUE.
     pub(super) clear_dropped: u64,
@@ -34,8 +34,8 @@ impl Health {
     }
 }
 
-/// Runs the checks periodically on their own thread, so that a hanging connection cannot delay an
-/// owner announcement. `found` is called after each round.
+/// Runs the health checks of the local services periodically on their own thread, so that a hanging
+/// connection cannot delay an owner announcement. `found` is called after each round.
 pub(super) fn watch(
     checks: &HealthChecks,
     clear_dropped: impl Fn() -> Option<u64> + Send + 'static,
@@ -96,7 +96,7 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn load_and_socket_counts_are_parsed_from_proc() {
+    fn agent_parses_the_load_average_and_tcp_socket_count_from_proc() {
         assert_eq!(load_percent("1.50 0.97 0.93 2/345 12345\n", 2), Some(75));
         assert_eq!(load_percent("", 2), None);
         let sockstat =

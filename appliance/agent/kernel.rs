@@ -22,11 +22,11 @@ const RTF_REJECT: u32 = 0x200;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Route {
     pub(super) device: String,
-    /// The destination prefix.
+    /// The destination prefix of a kernel route.
     pub(super) destination: Network,
 }
 
-/// Returns all IPv4 and IPv6 routes.
+/// Returns all IPv4 and IPv6 routes in the kernel's routing table.
 pub(super) fn routes() -> io::Result<Vec<Route>> {
     let mut routes = parse_routes(&fs::read_to_string(ROUTES)?);
     match fs::read_to_string(ROUTES_V6) {
@@ -137,7 +137,7 @@ fd000000000000000000000000000100 00000400 00000001 00000000 00000003   inside
     }
 
     #[test]
-    fn a_neighbour_is_pinned_only_if_permanent_with_the_right_mac_and_device() {
+    fn arp_table_lookup_matches_only_a_permanent_entry_with_the_right_mac_and_device() {
         let mac = |last| MacAddr([2, 0, 0, 0, 2, last]);
         let inside = Ipv4Addr::new(192, 0, 2, 100);
         let pinned = |address, mac, device| has_pinned(NEIGHBOUR_TABLE, address, mac, device);

@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 /// because a returning member may be the next owner, whose announcement is urgent.
 const RECONNECT_DELAY_MS: (u64, u64) = (50, 1_000);
 
-/// The timeout for connecting and completing the TLS handshake.
+/// The timeout for the backend agent to connect to a cluster member and complete the TLS handshake.
 const CONNECT_TIMEOUT_MS: u64 = 3_000;
 
 /// The limits of the send queue for one cluster member, which holds a few reports and replies.
@@ -67,8 +67,8 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// Prepares connections to `members` as the target `name`. Each member uses one poll token,
-    /// starting at `first_token`.
+    /// Prepares connections to `members` as the backend server `name`. Each member uses one poll
+    /// token, starting at `first_token`.
     pub(crate) fn new(
         name: &str,
         members: &[(u64, SocketAddr)],
@@ -93,8 +93,8 @@ impl Links {
         }
     }
 
-    /// Switches to new credentials. Each established connection is replaced by a new one before it
-    /// is closed.
+    /// Switches to new TLS credentials. Each established connection to a cluster member is replaced
+    /// by a new one before it is closed.
     pub(crate) fn set_credentials(&mut self, now: Nanos, credentials: Credentials) {
         self.credentials = credentials;
         for at in 0..self.links.len() {
@@ -137,7 +137,7 @@ impl Links {
         }
     }
 
-    /// Handles a readiness event for one connection.
+    /// Handles a readiness event for the agent's connection to one cluster member.
     pub(crate) fn handle_event(&mut self, now: Nanos, token: Token) {
         let at = token.0.saturating_sub(self.first_token);
         if let Err(end) = self.progress(at) {
@@ -155,7 +155,8 @@ impl Links {
         due.min()
     }
 
-    /// Starts the connection attempts that are due, and aborts the attempts that have timed out.
+    /// Starts the attempts to connect to cluster members that are due, and aborts the attempts that
+    /// have timed out.
     pub(crate) fn handle_timeout(&mut self, now: Nanos) {
         for at in 0..self.links.len() {
             let Some(link) = self.links.get(at) else { continue };

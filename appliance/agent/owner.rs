@@ -15,13 +15,15 @@ pub struct Notice {
     pub owner: Owner,
     /// The common address (cluster VIP) that the owner (active node) holds.
     pub common: Ipv4Addr,
-    /// All service addresses. The list is empty if the cluster member runs an earlier release.
+    /// All service IP addresses that the active node announces to a backend server. The list is
+    /// empty if the cluster member runs an earlier release.
     pub services: Vec<IpAddr>,
     /// The cluster's address on the inside network, which is the backend's next hop for replies.
     pub inside: Ipv4Addr,
     /// The MAC address at which the active node receives the backend's replies.
     pub inside_mac: MacAddr,
-    /// The key that authenticates GUE packets in this epoch.
+    /// The key that authenticates GUE packets in this ownership epoch (the term of one active
+    /// node).
     pub key: Option<MarkKey>,
 }
 
@@ -63,14 +65,16 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 /// The agent's decision about a member's announcement that it is the owner (active node).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// The owner announcement is new: apply it, then acknowledge it.
+    /// The announcement of an active node is new: apply it, then acknowledge it.
     New,
-    /// The owner announcement is a repeat: acknowledge it again, because the first acknowledgement
-    /// may have been lost.
+    /// The announcement of an active node is a repeat: acknowledge it again, because the first
+    /// acknowledgement may have been lost.
     Known,
-    /// The owner announcement is outdated: reject it, and send the latest epoch to the sender.
+    /// The announcement of an active node is outdated: reject it, and send the latest epoch to the
+    /// sender.
     Stale {
-        /// The highest ownership epoch that this agent has accepted.
+        /// The highest ownership epoch (the term of one active node) that this backend agent has
+        /// accepted.
         known: Epoch,
     },
 }
@@ -104,12 +108,13 @@ impl OwnerTracker {
         Verdict::New
     }
 
-    /// Counts an acknowledgement that the agent sent for an owner announcement.
+    /// Counts an acknowledgement that the backend agent sent for an announcement of the active
+    /// node.
     pub const fn acknowledged(&mut self) {
         self.acknowledged = self.acknowledged.saturating_add(1);
     }
 
-    /// Returns the latest owner announcement that the agent has accepted.
+    /// Returns the latest announcement of an active node that the backend agent has accepted.
     #[must_use]
     pub const fn latest(&self) -> Option<&Notice> {
         self.latest.as_ref()
@@ -122,7 +127,8 @@ impl OwnerTracker {
         self.since_unix_ms
     }
 
-    /// Returns the number of acknowledgements sent and of stale announcements rejected.
+    /// Returns how many announcements of an active node the backend agent has acknowledged, and how
+    /// many it has rejected as stale.
     #[must_use]
     pub const fn counts(&self) -> (u64, u64) {
         (self.acknowledged, self.refused_stale)
@@ -183,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_announcements_and_those_for_another_member_are_rejected() {
+    fn agent_rejects_active_node_announcements_that_are_malformed_or_name_another_member() {
         let message = |member, version_major, mac: &[u8], key: &[u8]| ToTarget {
             version_major,
             member,

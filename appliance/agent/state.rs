@@ -17,14 +17,15 @@ use std::path::Path;
 /// The age at which a state file is assumed to belong to an agent that is no longer running.
 const STALE_MS: u64 = 5_000;
 
-/// The status that a running agent publishes. It never contains a secret.
+/// The status that a running backend agent publishes in its JSON state file. It never contains a
+/// secret.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateFile {
     /// The backend server's name.
     pub name: String,
-    /// The agent's process ID.
+    /// The process ID of the backend agent that wrote the state file.
     pub process: u32,
-    /// The time at which the file was written, in Unix milliseconds.
+    /// The time at which the backend agent's state file was written, in Unix milliseconds.
     pub updated_unix_ms: u64,
     /// The owner (active node) of the common address, once it is known.
     pub owner: Option<OwnerState>,
@@ -44,9 +45,9 @@ pub struct StateFile {
     pub healthy: bool,
     /// The addresses of the services that failed their health check.
     pub failed_checks: Vec<String>,
-    /// The load average, as a percentage of the number of CPUs.
+    /// The backend server's load average, as a percentage of the number of CPUs.
     pub load_percent: u32,
-    /// The number of TCP sockets in use.
+    /// The number of TCP sockets in use on the backend server.
     pub connections: u64,
     /// The GUE packet counters, if GUE is required.
     pub marks: Option<GueState>,
@@ -55,9 +56,9 @@ pub struct StateFile {
 /// The cluster's owner (active node), as last announced to this target (backend server).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnerState {
-    /// The owner's member ID.
+    /// The member ID of the owner (active node).
     pub member: u64,
-    /// The owner's boot counter.
+    /// The boot counter of the owner (active node), which increases each time its daemon starts.
     pub incarnation: u64,
     /// The ownership epoch, a number that increases with every change of owner.
     pub epoch: u64,
@@ -75,13 +76,13 @@ pub struct OwnerState {
 pub struct GueState {
     /// The number of GUE packets whose inner packet was delivered to the host.
     pub accepted: u64,
-    /// GUE packets that were refused.
+    /// The total number of GUE packets that the backend agent refused.
     pub refused_total: u64,
-    /// GUE packets that were refused, by reason.
+    /// The number of GUE packets that the backend agent refused, by reason.
     pub refused: BTreeMap<String, u64>,
     /// The number of authentic GUE packets whose inner packet the kernel did not accept.
     pub undelivered: u64,
-    /// Packets that were dropped because they arrived without GUE.
+    /// The number of packets that the nftables filter dropped because they arrived without GUE.
     pub clear_dropped: u64,
 }
 
@@ -108,7 +109,7 @@ impl StateFile {
         });
     }
 
-    /// Replaces the file at `path` atomically.
+    /// Writes the backend agent's state file at `path`, replacing the old file atomically.
     pub(super) fn write(&self, path: &Path) -> io::Result<()> {
         let new = path.with_extension("new");
         let text = serde_json::to_vec_pretty(self).map_err(io::Error::other)?;
@@ -125,7 +126,7 @@ impl StateFile {
         serde_json::from_slice(&read_plain(path, STATE_BYTES_MAX)?).map_err(io::Error::other)
     }
 
-    /// Returns whether the file is so old that its agent has most likely stopped.
+    /// Returns whether the state file is so old that its agent has most likely stopped.
     #[must_use]
     pub fn is_stale(&self) -> bool {
         clock::unix_ms().saturating_sub(self.updated_unix_ms) > STALE_MS
@@ -221,7 +222,7 @@ gue.accepted, gue.refused_total, gue.undelivered, gue.clear_dropped
     }
 }
 
-/// Creates the directory of the state file.
+/// Creates the directory of the backend agent's state file.
 pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(dir) => fs::DirBuilder::new().recursive(true).mode(0o755).create(dir),
@@ -234,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_file_round_trips_and_an_old_one_is_reported_as_stale() {
+    fn agent_state_file_round_trips_and_an_old_one_is_reported_as_stale() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
         let mut state = StateFile { name: "web1".into(), ..StateFile::default() };

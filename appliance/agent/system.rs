@@ -25,16 +25,17 @@ const PRIORITY: &str = "raw";
 /// source.
 const RP_FILTER_LOOSE: &str = "2";
 
-/// The agent's changes to the host's network configuration.
+/// The backend agent's changes to the host's network configuration.
 #[derive(Debug)]
 pub(super) struct Host<'a> {
     config: &'a AgentConfig,
-    /// The routes that the agent added, and removes at exit.
+    /// The kernel routes that the backend agent added, and removes at exit.
     own_routes: Vec<Network>,
-    /// The device on which the neighbour entry for the inside address was last pinned.
+    /// The network device that last got a permanent neighbour entry for the cluster's inside IP
+    /// address.
     pinned: Option<String>,
-    /// The service addresses that the owner announced and that are not in the agent's
-    /// configuration.
+    /// The service IP addresses that the owner (active node) announced and that are not in the
+    /// agent's configuration.
     announced_services: Vec<IpAddr>,
 }
 
@@ -142,7 +143,8 @@ impl<'a> Host<'a> {
         fs::write(format!("/proc/sys/net/ipv4/conf/{device}/rp_filter"), RP_FILTER_LOOSE)
     }
 
-    /// Sends replies to the announced owner from now on, regardless of ARP.
+    /// Directs the backend server's reply packets to the newly announced active node, regardless of
+    /// ARP.
     pub(super) fn follow(&mut self, notice: &Notice) -> io::Result<()> {
         let device = self.device_towards(notice).to_owned();
         self.pin(notice, &device)?;
@@ -175,7 +177,8 @@ impl<'a> Host<'a> {
         self.install_filter()
     }
 
-    /// Returns the IPv4 and IPv6 inside addresses, which are the next hops for replies.
+    /// Returns the cluster's IPv4 and IPv6 addresses on the inside network, which are the backend
+    /// server's next hops for replies.
     fn inside(&self) -> impl Iterator<Item = IpAddr> {
         let network = &self.config.network;
         [Some(IpAddr::from(network.inside)), network.inside_v6.map(IpAddr::from)]

@@ -14,7 +14,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-/// The exit code of `status` when there are problems.
+/// The exit code of `holdfast-target status` when there are problems.
 const DEGRADED: u8 = 3;
 
 fn main() -> ExitCode {
@@ -53,7 +53,7 @@ fn with(file: &Path, then: impl FnOnce(&AgentConfig) -> ExitCode) -> ExitCode {
     }
 }
 
-/// Updates the certificate files. The running agent reloads them on SIGHUP.
+/// Updates the backend agent's certificate files. The running agent reloads them on SIGHUP.
 fn renew(arguments: &TargetRenewArguments, config: &AgentConfig) -> ExitCode {
     let files = CredentialFiles {
         ca: config.ca.clone(),
@@ -77,7 +77,8 @@ fn renew(arguments: &TargetRenewArguments, config: &AgentConfig) -> ExitCode {
     }
 }
 
-/// Reports faults, warnings and what could not be checked on this machine. A fault is a failure.
+/// Checks the backend agent's configuration file, and reports its errors, its warnings and what
+/// could not be checked on this machine. Any error makes the command fail.
 fn check(file: &Path) -> ExitCode {
     let Checked { findings, unchecked, .. } = match preflight::check_agent(file) {
         Ok(checked) => checked,

@@ -5,7 +5,7 @@ use serde::Serialize;
 use std::fmt;
 use std::io::ErrorKind;
 
-/// Exit codes. Scripts rely on them; they never change their meaning.
+/// The exit codes of the `holdfast` command. Scripts rely on them; they never change their meaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
@@ -19,7 +19,7 @@ pub enum Exit {
     Degraded = 3,
     /// The command must be run on the owner (active node).
     NotOwner = 4,
-    /// A comparison found differences.
+    /// The exit code of a command that compared two configurations and found differences.
     Different = 5,
 }
 
@@ -39,21 +39,22 @@ impl Exit {
 /// The result of a `holdfast` command: the output to print, or the error to report.
 pub(super) type Outcome = Result<Answer, Fault>;
 
-/// The output of a command.
+/// The output of a successful `holdfast` command, as text and as JSON, with its exit code.
 #[derive(Debug)]
 pub(super) struct Answer {
-    /// The human-readable output.
+    /// The human-readable text that a CLI command prints to standard output.
     pub(super) text: String,
-    /// The output for `--json`.
+    /// The JSON text that a CLI command prints with `--json`.
     pub(super) json: String,
-    /// Remarks that are printed to standard error.
+    /// A CLI command's remarks, which are printed to standard error.
     pub(super) notes: Vec<String>,
-    /// The exit code.
+    /// The exit code with which the CLI process ends after it prints the command's output.
     pub(super) exit: Exit,
 }
 
 impl Answer {
-    /// Creates a successful answer that prints `text`, or `value` with `--json`.
+    /// Creates the result of a successful CLI command, which prints `text`, or `value` with
+    /// `--json`.
     pub(super) fn new(text: String, value: &impl Serialize) -> Result<Self, Fault> {
         let json = serde_json::to_string_pretty(value).map_err(|error| {
             Fault::failure(format_args!("cannot format the result as JSON: {error}"), "")
@@ -73,13 +74,13 @@ impl Answer {
         if is_healthy { self } else { self.with_exit(Exit::Degraded) }
     }
 
-    /// Sets the exit code.
+    /// Sets the exit code of a CLI command's result.
     pub(super) fn with_exit(self, exit: Exit) -> Self {
         Self { exit, ..self }
     }
 }
 
-/// Converts an error into output that can be displayed like any other answer.
+/// Converts a CLI error into output that can be displayed like the result of a successful command.
 impl From<Fault> for Answer {
     fn from(fault: Fault) -> Self {
         let (text, json) = (fault.to_string(), fault.json());
@@ -90,9 +91,9 @@ impl From<Fault> for Answer {
 /// The error of a failed command.
 #[derive(Debug)]
 pub(super) struct Fault {
-    /// The exit code.
+    /// The exit code with which the CLI process ends after a failed command.
     pub(super) exit: Exit,
-    /// The error message. It is one line, unless it lists several problems.
+    /// The error message of a failed CLI command. It is one line, unless it lists several problems.
     pub(super) message: String,
     /// The suggested fix that is printed below the error message. It may be empty.
     pub(super) next_action: String,
@@ -109,7 +110,7 @@ impl Fault {
         Self { exit: Exit::Usage, ..Self::failure(message, next_action) }
     }
 
-    /// Formats the error for `--json`.
+    /// Formats a CLI command's error as JSON, for `--json`.
     pub(super) fn json(&self) -> String {
         let (message, next_action) = (&self.message, &self.next_action);
         let error = serde_json::json!({
@@ -129,7 +130,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Converts the error of an unreadable or invalid configuration file.
+/// Converts the error of an unreadable or invalid configuration file to a CLI error.
 pub(super) fn config_error(error: &ConfigError) -> Fault {
     let next_action = match error {
         ConfigError::Unreadable { source, .. } if source.kind() == ErrorKind::FileTooLarge => {

@@ -32,8 +32,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// The names of the entries beside the cluster members' directories, which cannot be used as member
-/// names.
+/// The names of the other files and directories that `holdfast cluster new` creates beside the
+/// members' directories. They cannot be used as member names.
 pub const RESERVED: [&str; 3] = ["authority", "peers", "targets.sh"];
 
 /// The length of a generated pre-shared key. With 32 unambiguous characters that is 260 bits, more
@@ -49,31 +49,35 @@ pub struct Plan {
     pub name: String,
     /// The cluster members, in the order of their IDs.
     pub members: Vec<Member>,
-    /// The cluster-wide configuration.
+    /// The configuration that all members of the new cluster share, either generated or restored.
     pub shared: Shared,
 }
 
 /// The source of a new cluster's cluster-wide configuration.
 #[derive(Debug)]
 pub enum Shared {
-    /// A first installation, for which the configuration of peers and targets is generated too.
+    /// The cluster is a first installation, so the configuration of peers and targets is generated
+    /// too.
     First(Service),
-    /// The settings of a lost cluster, whose peers and targets are already configured.
+    /// The exported settings of a lost cluster that is being rebuilt, whose IPsec peers and backend
+    /// servers are already configured.
     Former(SettingMap),
 }
 
-/// The addresses, targets and connections of a first installation.
+/// The IP addresses, backend servers and IKE connections of a cluster that is installed for the
+/// first time.
 #[derive(Debug)]
 pub struct Service {
     /// The common address (cluster VIP) that peers connect to.
     pub common: InterfaceAddress,
     /// The next hop to peers outside the common address's subnet.
     pub gateway: Option<Ipv4Addr>,
-    /// The inside address, which is the targets' next hop to the peers' inner addresses.
+    /// The cluster's IP address on the inside network, which is the backend servers' next hop to
+    /// the peers' inner addresses.
     pub inside: InterfaceAddress,
-    /// The targets (backends).
+    /// The targets (backend servers) to configure in the new cluster.
     pub targets: Vec<Target>,
-    /// The IKE connections.
+    /// The IKE connections to configure in the new cluster.
     pub connections: Vec<Connection>,
 }
 
@@ -82,7 +86,7 @@ pub struct Service {
 pub struct Member {
     /// The cluster member ID, starting at 1.
     pub id: u64,
-    /// The name of the cluster member's directory.
+    /// The cluster member's name, which is also the name of the directory generated for it.
     pub name: String,
     /// The address on which the cluster member listens for the other members.
     pub address: SocketAddr,
@@ -93,7 +97,7 @@ pub struct Member {
 /// An IPv4 address with its subnet.
 #[derive(Debug, Clone, Copy)]
 pub struct InterfaceAddress {
-    /// The host address.
+    /// The interface's own IPv4 address, without the prefix length.
     pub address: Ipv4Addr,
     /// The directly connected subnet.
     pub network: Prefix,
@@ -111,9 +115,9 @@ pub struct Target {
 /// An IKE connection of the new cluster.
 #[derive(Debug)]
 pub struct Connection {
-    /// The connection's name.
+    /// The name of an IKE connection in the new cluster's configuration.
     pub name: String,
-    /// The peer's inner addresses.
+    /// The IP prefixes that the IPsec peer uses inside the tunnel.
     pub inner: Vec<Prefix>,
     /// The pre-shared key: one line of printable ASCII.
     pub key: Zeroizing<String>,
@@ -122,10 +126,11 @@ pub struct Connection {
 /// An error in creating a cluster's files.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// A file or certificate could not be created. The operator or the system is at fault.
+    /// A file or certificate for the new cluster could not be created. The operator or the system
+    /// is at fault.
     #[error(transparent)]
     File(#[from] PkiError),
-    /// The resulting configuration is invalid. The operator is at fault.
+    /// The configuration generated for the new cluster is invalid. The operator is at fault.
     #[error("{0}")]
     Unsound(String),
 }
@@ -164,7 +169,7 @@ pub fn write(plan: &Plan, folder: &Path) -> Result<Vec<String>, BootstrapError> 
     Ok(warnings)
 }
 
-/// Writes the files for peers and targets.
+/// Writes the configuration files that a new cluster's IPsec peers and backend servers need.
 fn write_peer_and_target_files(
     cluster: &str,
     service: &Service,
@@ -180,8 +185,8 @@ fn write_peer_and_target_files(
     Ok(write_private(&draft.join("targets.sh"), targets.as_bytes())?)
 }
 
-/// Fills the directory of `member`. A copy of its certificate stays in the CA's directory, to
-/// record that the ID is taken.
+/// Writes the configuration and certificates of a new cluster's `member` to its directory. A copy
+/// of its certificate stays in the CA's directory, to record that the ID is taken.
 fn write_member_files(
     plan: &Plan,
     member: &Member,
@@ -206,7 +211,8 @@ fn write_member_files(
     Ok(())
 }
 
-/// Loads every cluster member's file as the daemon will, and returns the warnings.
+/// Loads every cluster member's generated configuration file as the daemon will, and returns the
+/// warnings.
 fn validate_member_files(plan: &Plan, draft: &Path) -> Result<Vec<String>, BootstrapError> {
     let mut warnings = Vec::new();
     let describe = |problem: &Problem| {
@@ -234,8 +240,8 @@ fn validate_member_files(plan: &Plan, draft: &Path) -> Result<Vec<String>, Boots
     Ok(warnings)
 }
 
-/// The temporary directory in which the files are assembled. It is removed on drop, unless it has
-/// been renamed.
+/// The temporary directory in which a new cluster's files are assembled. It is removed on drop,
+/// unless it has been renamed.
 struct Draft {
     path: PathBuf,
 }

@@ -237,7 +237,8 @@ enum Command {
 }
 
 impl Arguments {
-    /// Runs the command. Only long-running commands write directly to `screen`.
+    /// Runs the `holdfast` subcommand that was given on the command line. Only long-running
+    /// commands write directly to `screen`.
     pub(super) fn run(self, screen: &mut Screen<'_>, run_service: RunService) -> Outcome {
         let socket = &self.socket;
         let width = screen.width;

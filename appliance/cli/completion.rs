@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_completions_refer_to_existing_arguments() {
+    fn shell_completion_of_names_refers_only_to_existing_cli_arguments() {
         let command = Arguments::command();
         for (path, argument, _) in NAMES {
             let find = |at: &Command, name: &&str| at.find_subcommand(name).cloned();

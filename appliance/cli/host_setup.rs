@@ -33,25 +33,25 @@ const PAGE_COUNT: &str = "hugepages-2048kB/nr_hugepages";
 /// The size in MiB of the hugepages that are reserved for DPDK.
 const PAGE_MB: u32 = 2;
 
-/// An error that prevents a machine from being prepared.
+/// An error that prevents a machine from being prepared for DPDK by `holdfast host prepare`.
 #[derive(Debug, Error)]
 pub enum HostError {
     /// A configured NIC does not exist.
     #[error("there is no PCI device {address}; {others}")]
     NoSuchCard {
-        /// The configured PCI address.
+        /// The configured PCI address at which no NIC was found.
         address: String,
         /// A description of the NICs that do exist.
         others: String,
     },
-    /// The machine itself uses the NIC.
+    /// The NIC cannot be bound to DPDK, because the host uses it for its own traffic.
     #[error(
         "the NIC {address} ({interface}) carries this machine's own traffic, so DPDK cannot use it"
     )]
     InUse {
-        /// The NIC's PCI address.
+        /// The PCI address of the NIC that the host uses for its own traffic.
         address: String,
-        /// The interface or network file through which the NIC is used.
+        /// The kernel interface or systemd-networkd file through which the host uses the NIC.
         interface: String,
     },
     /// The NIC's IOMMU group contains a device that cannot be bound to vfio.
@@ -60,7 +60,7 @@ pub enum HostError {
          the kernel driver {driver}"
     )]
     Shared {
-        /// The NIC's PCI address.
+        /// The PCI address of the NIC whose IOMMU group cannot be bound to vfio.
         address: String,
         /// The PCI address of the device that shares the NIC's IOMMU group.
         neighbour: String,
@@ -72,7 +72,7 @@ pub enum HostError {
     Refused {
         /// The host preparation step that failed, as a shell command.
         step: String,
-        /// The underlying error.
+        /// The I/O error with which a host preparation step failed.
         source: io::Error,
     },
 }
@@ -80,20 +80,22 @@ pub enum HostError {
 /// One change that prepares the host for DPDK, such as loading a kernel module.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Loads a kernel module.
+    /// A host preparation step that loads a kernel module.
     Load(&'static str),
-    /// Writes to a file in sysfs or procfs.
+    /// A host preparation step that writes to a file in sysfs or procfs.
     Write {
-        /// The path, relative to the machine's root.
+        /// The path of the sysfs or procfs file to write, relative to the machine's root directory.
         file: PathBuf,
         /// The text to write to the sysfs or procfs file.
         text: String,
     },
-    /// Creates a configuration file for a service, which lasts until the next reboot.
+    /// A host preparation step that creates a configuration file for a system service. The file
+    /// lasts until the next reboot.
     Configure {
-        /// The path, relative to the machine's root.
+        /// The path of the service configuration file to create, relative to the machine's root
+        /// directory.
         file: PathBuf,
-        /// The lines of the file.
+        /// The lines to write to a system service's configuration file.
         lines: Vec<String>,
     },
 }
@@ -134,7 +136,7 @@ impl Step {
     }
 }
 
-/// Formats the step as a shell command.
+/// Formats a host preparation step as a shell command.
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -160,7 +162,8 @@ pub fn plan(config: &Config, root: &Path) -> Result<Vec<Step>, HostError> {
     Ok(steps)
 }
 
-/// Describes what the configured NICs need and no step can provide, such as firmware.
+/// Describes what the configured NICs need and no host preparation step can provide, such as
+/// firmware.
 #[must_use]
 pub fn missing_firmware(config: &Config, root: &Path) -> Vec<String> {
     let cards = config.traffic.iter().flat_map(nics_of);
@@ -175,7 +178,8 @@ pub fn missing_firmware(config: &Config, root: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Returns the PCI addresses of the NICs behind both ports. A shared port is counted once.
+/// Returns the PCI addresses of the NICs behind the outside and inside ports. A shared port is
+/// counted once.
 fn nics_of(traffic: &Traffic) -> impl Iterator<Item = String> {
     let outside = nics::addresses_of(&traffic.outside.device);
     let is_shared = traffic.outside.shares_device_with(&traffic.inside);
@@ -188,7 +192,8 @@ fn reservations(traffic: &Traffic, root: &Path) -> Vec<(Option<u16>, u32)> {
     Demand::of(traffic).map_or_else(Vec::new, |demand| demand.reservations(root))
 }
 
-/// Returns the steps that add the missing hugepages to those that are reserved already.
+/// Returns the host preparation steps that add the missing hugepages to those that are reserved
+/// already.
 fn hugepage_steps(traffic: &Traffic, root: &Path) -> Vec<Step> {
     let step = |(node, wanted_mb): (Option<u16>, u32)| {
         let missing_mb = wanted_mb.saturating_sub(topology::free_mb(root, node));
@@ -199,8 +204,8 @@ fn hugepage_steps(traffic: &Traffic, root: &Path) -> Vec<Step> {
     reservations(traffic, root).into_iter().filter_map(step).collect()
 }
 
-/// Describes the hugepages that are still missing after the steps were taken. The kernel reserves
-/// only as many pages as it finds in one piece, and does not report an error.
+/// Describes the hugepages that are still missing after the host preparation steps were taken. The
+/// kernel reserves only as many pages as it finds in one piece, and does not report an error.
 #[must_use]
 pub fn missing_hugepages(config: &Config, root: &Path) -> Vec<String> {
     let note = |(node, wanted_mb): (Option<u16>, u32)| {

@@ -20,7 +20,7 @@ use std::time::Duration;
 /// The escape sequence that moves the cursor home and clears the screen.
 const CLEAR: &str = "\u{1b}[H\u{1b}[J";
 
-/// Column names as the tables print them, each with its field name in JSON.
+/// The aliases for list columns: names as the tables print them, each with its field name in JSON.
 const COLUMN_ALIASES: [(&str, &str); 4] = [
     ("bytes_in", "octets_in"),
     ("bytes_out", "octets_out"),
@@ -73,12 +73,12 @@ impl Condition {
     }
 }
 
-/// The messages that result from filtering a list.
+/// The messages for the operator that result from filtering the rows of a list command.
 #[derive(Debug, Default)]
 pub(super) struct FilterResult {
     /// The text to show instead of the list if the filter matched no row.
     pub(super) no_match: Option<String>,
-    /// Remarks for standard error.
+    /// Remarks about a list command's filter, which are printed to standard error.
     notes: Vec<String>,
 }
 
@@ -109,7 +109,7 @@ impl ListOptions {
         self.limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))
     }
 
-    /// Filters, sorts and limits the flows.
+    /// Filters, sorts and limits the rows of `holdfast flow list`.
     pub(super) fn pick_flows(&self, list: &mut FlowList) -> FilterResult {
         let known = list.flows_total.filter(|_| self.is_plain());
         let (fitting, mut picked) = self.choose(&mut list.flows, "flow");
@@ -172,7 +172,8 @@ impl ListOptions {
         picked
     }
 
-    /// Filters, sorts and limits the records. The limit applies to each kind of record.
+    /// Filters, sorts and limits the replicated records in `holdfast store list`. The limit applies
+    /// to each kind of record.
     pub(super) fn pick_records(&self, list: &mut StoreList) -> FilterResult {
         // Each Child SA has a second record, for its relation to the IKE SA.
         let mut total = list.ike_sas.saturating_add(list.child_sas.saturating_mul(2));
@@ -230,7 +231,7 @@ impl ListOptions {
     }
 }
 
-/// The output streams of commands that print more than once.
+/// The output streams of CLI commands that print more than once.
 pub(super) struct Screen<'a> {
     pub(super) out: &'a mut dyn Write,
     pub(super) stderr: &'a mut dyn Write,
@@ -326,7 +327,8 @@ fn has<T: Serialize>(rows: &[T], column: &str) -> bool {
     rows.iter().any(|row| value_of(&row_of(row), column).is_some())
 }
 
-/// Returns the column names of the first row. Other rows may have more columns.
+/// Returns the column names of the first row of a list command's output. Other rows may have more
+/// columns.
 fn columns<T: Serialize>(rows: &[T]) -> Vec<String> {
     let Some(Value::Object(row)) = rows.first().map(row_of) else { return Vec::new() };
     let names = row.into_iter().flat_map(|(name, value)| match value {
@@ -344,7 +346,7 @@ fn column_name(text: &str) -> String {
     alias.map_or(name, |(_, field)| (*field).to_owned())
 }
 
-/// Returns a row's value in `column`, which may be a field of a nested object.
+/// Returns a list row's value in `column`, which may be a field of a nested object.
 fn value_of<'r>(row: &'r Value, column: &str) -> Option<&'r Value> {
     let mut groups = row.as_object()?.values().filter(|value| value.is_object());
     row.get(column).or_else(|| groups.find_map(|group| group.get(column)))
@@ -381,7 +383,7 @@ fn is_like(text: &str, pattern: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// The sort key of a row.
+/// The value by which `--sort` orders one row of a list command's output.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
     Nothing,
@@ -475,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn watch_survives_daemon_errors_and_ends_when_the_output_closes() {
+    fn cli_watch_option_survives_daemon_errors_and_ends_when_the_output_closes() {
         let mut out = Reader { frames: 3, read: Vec::new() };
         let mut stderr = Vec::new();
         let mut screen = Screen {

@@ -3,8 +3,8 @@
 
 use holdfast_api::{EventsRequest, RequestKind, ResponseKind};
 
-/// The maximum number of pages in one list. It far exceeds what a cluster member's tables can fill,
-/// and only stops an endless response.
+/// The maximum number of pages that the CLI fetches for one paginated list. It far exceeds what a
+/// cluster member's tables can fill, and only stops an endless response.
 pub(super) const PAGES_MAX: usize = 1 << 16;
 
 /// Returns the request for the next page, if `answer` is a list that has more pages.

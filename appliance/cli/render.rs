@@ -21,13 +21,14 @@ use std::path::PathBuf;
 /// width.
 pub(super) const TERMINAL_COLUMNS: usize = 80;
 
-/// The maximum width of text output.
+/// The maximum width of the CLI's text output: that of a terminal, or unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Width {
     /// A terminal with this many columns. Tables show only their main columns, and long values are
     /// truncated.
     Terminal(usize),
-    /// No limit. All columns are shown in full, so that `grep` works on a pipe or a file.
+    /// The output width is unlimited. All columns are shown in full, so that `grep` works on a pipe
+    /// or a file.
     Any,
 }
 
@@ -41,7 +42,7 @@ impl Width {
         Self::Terminal(if columns == 0 { TERMINAL_COLUMNS } else { columns })
     }
 
-    /// Returns the number of columns left after an indent of `indent` columns.
+    /// Returns the number of terminal columns left after an indent of `indent` columns.
     pub(super) fn room(self, indent: usize) -> usize {
         match self {
             Self::Terminal(columns) => columns.saturating_sub(indent),
@@ -80,7 +81,7 @@ pub(super) fn role_name(role: i32) -> &'static str {
     Role::try_from(role).map_or("unknown", Role::name)
 }
 
-/// Formats the number of rows shown, with the total if it is larger.
+/// Formats the number of rows that a list command shows, with the total if it is larger.
 pub(super) fn row_count(here: usize, total: u64, what: &str) -> String {
     if total > here as u64 {
         format!("{here} of {} shown", counted(total, what))

@@ -13,14 +13,14 @@ use std::time::Duration;
 
 pub(super) const STATUS: RequestKind = RequestKind::Status(StatusRequest {});
 
-/// The timeout for queries. A daemon normally responds within milliseconds, so a slower daemon is
-/// stuck.
+/// The timeout for the CLI's read-only queries. A daemon normally responds within milliseconds, so
+/// a slower daemon is stuck.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for requests that change state. They wait for a quorum, and a switchover also waits
 /// for an election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sends a command whose response is [`Done`](holdfast_api::Done), and shows the result.
+/// Sends the daemon a command whose response is [`Done`](holdfast_api::Done), and shows the result.
 pub(super) fn command(socket: &Path, kind: RequestKind) -> Outcome {
     let ResponseKind::Done(done) = call(socket, kind)? else { return Err(unexpected_response()) };
     Answer::new(format!("{} (operation {})", render::escape(&done.text), done.operation), &done)
@@ -49,12 +49,13 @@ pub(super) struct DaemonClient<'a> {
 }
 
 impl<'a> DaemonClient<'a> {
-    /// Connects with the short timeout for queries.
+    /// Connects to the daemon's control socket with the short timeout for queries.
     pub(super) fn connect(socket: &'a Path) -> Result<Self, Fault> {
         Self::with_timeout(socket, QUERY_TIMEOUT)
     }
 
-    /// Connects with the long timeout for requests that need a quorum.
+    /// Connects to the daemon's control socket with the long timeout for requests that need a
+    /// quorum.
     pub(super) fn connect_for_change(socket: &'a Path) -> Result<Self, Fault> {
         Self::with_timeout(socket, CHANGE_TIMEOUT)
     }
@@ -64,7 +65,7 @@ impl<'a> DaemonClient<'a> {
         Ok(Self { client: client.map_err(|error| unreachable(error, socket))?, socket })
     }
 
-    /// Sends a request and waits for the response. A refusal is returned as an error.
+    /// Sends a request to the daemon and waits for the response. A refusal is returned as an error.
     pub(super) fn ask(&mut self, kind: RequestKind) -> Result<ResponseKind, Fault> {
         match self.client.call(kind).map_err(|error| unreachable(error, self.socket))? {
             ResponseKind::Failure(failure) => Err(refused(failure)),
@@ -73,7 +74,7 @@ impl<'a> DaemonClient<'a> {
     }
 }
 
-/// Sends a request and returns the complete response, fetching all pages of a list.
+/// Sends a request to the daemon and returns the complete response, fetching all pages of a list.
 pub(super) fn call(socket: &Path, kind: RequestKind) -> Result<ResponseKind, Fault> {
     let is_change = kind.access_level() == AccessLevel::Change;
     let timeout = if is_change { CHANGE_TIMEOUT } else { QUERY_TIMEOUT };

@@ -50,8 +50,8 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
     seconds.ok_or_else(|| "expected a duration from 1s to 24h, such as 90s, 5m or 1h".to_owned())
 }
 
-/// Returns the current options of an entry, or a table with only the name if the entry does not
-/// exist.
+/// Returns the current options of a named configuration entry, such as a connection, or a TOML
+/// table with only the name if the entry does not exist.
 pub(super) fn entry_or_new(socket: &Path, list: &str, name: &str) -> Result<Table, Fault> {
     let named = Table::from_iter([("name".to_owned(), Value::from(name))]);
     Ok(entry_of(&fetch(socket, false)?, list, name).unwrap_or(named))
@@ -89,7 +89,8 @@ pub(super) fn set_others(list: &str, entry: &mut Table, others: &[String]) -> Re
         .map_err(|message| Fault::usage(message, "give each option only once with --set"))
 }
 
-/// Adds or replaces one named entry, such as a connection or a target (backend server).
+/// Adds or replaces one named entry of the cluster-wide configuration, such as a connection or a
+/// target (backend server).
 pub(super) fn put(
     socket: &Path,
     list: &str,
@@ -130,13 +131,14 @@ pub(super) fn single_setting(name: String, text: Option<String>) -> ChangeSettin
     ChangeSettings { settings, ..ChangeSettings::default() }
 }
 
-/// Returns an entry's options, with digests in place of its keys. Fails if the entry does not
-/// exist.
+/// Returns the options of a named configuration entry, with digests in place of its secrets. Fails
+/// if the entry does not exist.
 pub(super) fn entry_of(settings: &Settings, list: &str, name: &str) -> Result<Table, Fault> {
     toml::from_str(text_of(settings, list, name)?).map_err(|_| unexpected_response())
 }
 
-/// Returns an entry's TOML text. Fails if the entry does not exist.
+/// Returns the TOML text of a named configuration entry, such as a connection. Fails if the entry
+/// does not exist.
 pub(super) fn text_of<'s>(
     settings: &'s Settings,
     list: &str,
@@ -342,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn set_option_parses_values_as_toml_and_rejects_secrets() {
+    fn cli_set_option_parses_values_as_toml_and_rejects_secrets() {
         let mut entry = Table::new();
         let others = ["esn=never", "liveness_s=0", "per_worker=true", "local_ts=[\"10.0.0.1\"]"];
         set_others("connection", &mut entry, &others.map(str::to_owned)).unwrap();

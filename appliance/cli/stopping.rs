@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_with_a_disk_or_replication_fault_does_not_count_for_the_majority() {
+    fn upgrade_quorum_check_does_not_count_a_voter_with_a_disk_or_replication_fault() {
         // Member 1 is the member that reports the status.
         for (index, fault) in [(0, Disk), (2, Disk), (2, Commits), (2, Lease)] {
             let edit = |cluster: &mut ClusterStatus| {
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_or_witness_whose_log_lags_does_not_count_for_the_majority() {
+    fn upgrade_quorum_check_does_not_count_a_voter_or_witness_whose_log_lags() {
         let behind_by = |entries: u64| {
             obstacle_after(2, |cluster| {
                 cluster.members[2].matched_index = Some(cluster.commit_index - entries);
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_counts_for_the_majority_but_cannot_serve() {
+    fn upgrade_quorum_check_counts_a_witness_as_a_voter_but_not_as_able_to_serve() {
         assert_eq!(obstacle_after(2, |cluster| make_witness(&mut cluster.members[2])), None);
         let frozen = obstacle_after(2, |cluster| {
             make_witness(&mut cluster.members[2]);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn stop_check_ignores_raft_learners_and_refuses_during_a_membership_change() {
+    fn upgrade_quorum_check_ignores_raft_learners_and_refuses_during_a_membership_change() {
         let learner = obstacle_after(2, |cluster| cluster.members[2].standing = "learner".into());
         assert!(learner.unwrap().contains("2 of 2 voters"));
         let joint = obstacle_after(2, |cluster| cluster.members[2].standing = "leaving".into());

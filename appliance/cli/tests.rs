@@ -38,7 +38,7 @@ pub(super) fn run<W: Into<OsString> + Clone>(
     run_within(Width::Terminal(TERMINAL_COLUMNS), words, out, stderr, services::run)
 }
 
-/// The output and exit code of a command.
+/// The output and exit code of a CLI command that a test has run.
 struct Ran {
     exit: Exit,
     out: String,
@@ -195,7 +195,7 @@ Drops           none
 }
 
 #[test]
-fn status_always_fits_one_screen() {
+fn cli_status_output_always_fits_one_screen() {
     for sas in [0, 3, 5_000] {
         for status in [
             Status { ike_sas: sas, child_sas: samples::child_sas(sas), ..samples::status() },
@@ -327,7 +327,7 @@ fn piped_output_has_all_columns_and_is_not_truncated() {
 }
 
 #[test]
-fn store_list_shows_the_epoch_and_readiness_of_each_record() {
+fn cli_store_list_shows_the_epoch_and_readiness_of_each_replicated_sa() {
     let store = || ResponseKind::StoreList(Box::new(samples::store()));
     let ran = against(store(), &["store", "list", "--address", "198.51.100.100"]).0;
     assert_eq!(ran.exit, Exit::Degraded, "a record failed");
@@ -407,7 +407,7 @@ web4  192.0.2.4       1  down      clear     -          -                0
 }
 
 #[test]
-fn an_empty_list_is_a_sentence_in_text_and_an_array_in_json() {
+fn cli_prints_an_empty_list_as_a_sentence_in_text_and_an_array_in_json() {
     let empty = || ResponseKind::SaList(SaList::default());
     assert_eq!(against(empty(), &["sa", "list"]).0.out, "No security associations.\n");
     let json = against(empty(), &["sa", "list", "--json"]).0.json();
@@ -425,7 +425,7 @@ fn drop_reasons_are_sorted_by_count_and_zeros_need_the_all_flag() {
 }
 
 #[test]
-fn json_is_accepted_before_and_after_the_command_with_stable_names() {
+fn cli_json_flag_works_before_and_after_the_command_and_gives_stable_field_names() {
     let status = Status { child_sas: vec![samples::child_sa(1)], ..samples::status() };
     let before = status_of(&status, &["--json", "status"]);
     let after = status_of(&status, &["status", "--json"]);
@@ -513,7 +513,7 @@ fn json_is_accepted_before_and_after_the_command_with_stable_names() {
 }
 
 #[test]
-fn lists_in_json_have_stable_names() {
+fn cli_list_commands_have_stable_json_field_names() {
     let of = |answer, words: &[&str]| against(answer, words).0.json();
     let flows = of(ResponseKind::FlowList(samples::flows()), &["flow", "list", "--json"]);
     assert_eq!(keys(&flows), ["flows", "silent_workers", "truncated"]);
@@ -621,7 +621,7 @@ fn exit_codes_are_the_documented_numbers() {
 }
 
 #[test]
-fn a_cluster_that_lacks_a_member_is_degraded() {
+fn cli_exits_as_degraded_if_the_cluster_lacks_a_member() {
     let mut cluster = samples::cluster();
     cluster.members[2].role = Role::Unreachable.into();
     let ran = against(ResponseKind::ClusterStatus(Box::new(cluster)), &["cluster", "status"]).0;
@@ -630,7 +630,7 @@ fn a_cluster_that_lacks_a_member_is_degraded() {
 }
 
 #[test]
-fn a_missing_or_dead_daemon_is_reported_with_a_fix() {
+fn cli_reports_a_missing_or_dead_daemon_with_a_fix() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("socket");
     let ask = |path: &Path| holdfast(&["--socket", path.to_str().unwrap(), "status", "--json"]);
@@ -647,7 +647,7 @@ fn a_missing_or_dead_daemon_is_reported_with_a_fix() {
 }
 
 #[test]
-fn an_unexpected_response_type_is_an_error() {
+fn cli_fails_on_an_unexpected_response_type_from_the_daemon() {
     let done = ResponseKind::DropReasons(samples::drops());
     let ran = against(done, &["status"]).0;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Failure, ""));

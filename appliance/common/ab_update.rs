@@ -50,7 +50,8 @@ const PARTITIONS: &str = "/dev/disk/by-partlabel";
 /// The reason why an upgrade or a rollback of the appliance's system image failed.
 #[derive(Debug, Error)]
 pub(crate) enum SystemError {
-    /// The machine was not booted from an appliance disk.
+    /// The machine was not booted from a Holdfast appliance disk, so it has no system image to
+    /// upgrade or roll back.
     #[error("this machine does not run the Holdfast appliance image")]
     NoAppliance,
     /// The boot loader has no entry for the running appliance system.
@@ -86,10 +87,10 @@ pub(crate) enum SystemError {
     /// The second system partition is in the partition table, but the kernel has not detected it.
     #[error("the partition for upgrades was created, but the kernel has not detected it yet")]
     PartitionNotDetected,
-    /// An external program failed.
+    /// An external program that an appliance upgrade needs, such as sfdisk, failed.
     #[error("{name} failed: {detail}")]
     Program { name: String, detail: String },
-    /// A file cannot be read or written.
+    /// A file that an appliance upgrade or rollback needs cannot be read or written.
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
 }
@@ -131,7 +132,8 @@ impl SystemError {
     }
 }
 
-/// Checks that an installation would not overwrite the only system that has passed its trial boot.
+/// Checks that installing a new system image would not overwrite the only system that has passed
+/// its trial boot.
 pub(crate) fn may_install(boot: &Boot) -> Result<(), SystemError> {
     if boot.is_on_trial()? { Err(SystemError::OnTrial) } else { Ok(()) }
 }
@@ -239,7 +241,7 @@ fn system_bytes(path: &Path) -> Result<u64, SystemError> {
         .ok_or_else(|| SystemError::invalid_image(path, "no squashfs file system was found"))
 }
 
-/// A system image that is mounted read-only, and is unmounted on drop.
+/// An appliance system image that is mounted read-only, and is unmounted on drop.
 #[derive(Debug)]
 struct Mounted(PathBuf);
 

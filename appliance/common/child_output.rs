@@ -5,7 +5,8 @@ use std::io::{self, Read};
 use std::process::{Child, Output};
 use std::thread;
 
-/// The size limit for each of stdout and stderr: twice the largest response of the control API.
+/// The size limit for each of a child process's stdout and stderr: twice the largest response of
+/// the control API.
 const OUTPUT_BYTES_MAX: u64 = 2 * holdfast_api::FRAME_BYTES_MAX as u64;
 
 /// Waits for a program like [`Child::wait_with_output`]. An output that exceeds the limit is

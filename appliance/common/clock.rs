@@ -78,7 +78,7 @@ impl UnixTimeConverter {
         }
     }
 
-    /// Returns `moment` in Unix milliseconds.
+    /// Converts a time of the boot-time clock to Unix milliseconds.
     #[must_use]
     pub const fn unix_ms(&self, moment: Nanos) -> u64 {
         let after_ms = moment.ms_since(self.anchor);

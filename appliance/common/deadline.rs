@@ -17,7 +17,8 @@ pub(crate) struct DeadlineStream<'a> {
 }
 
 impl<'a> DeadlineStream<'a> {
-    /// Allows `total` from now on for everything, and `idle_timeout` for each read or write.
+    /// Wraps a stream with a time limit of `total` from now on for all I/O, and `idle_timeout` for
+    /// each read or write.
     pub(crate) fn new(stream: &'a TcpStream, total: Duration, idle_timeout: Duration) -> Self {
         Self { stream, deadline: Instant::now() + total, idle_timeout }
     }

@@ -20,7 +20,7 @@ use tracing_subscriber::layer::Context;
 
 use crate::common::clock;
 
-/// The number of events that can be queued until the controller drains the queue, which it does
+/// The number of log events that can be queued until the controller drains the queue, which it does
 /// several times a second.
 const QUEUE_LEN: usize = 2_048;
 /// The number of slots in the event queue that stay free, because a push to a full queue may spin.
@@ -67,7 +67,7 @@ const fn level_name(level: Level) -> &'static str {
     }
 }
 
-/// A visitor that collects the fields of one log line.
+/// A `tracing` visitor that collects the fields of one log line.
 #[derive(Debug, Default)]
 struct FieldVisitor {
     name: Option<String>,
@@ -95,7 +95,8 @@ impl Visit for FieldVisitor {
     }
 }
 
-/// The most recent events, numbered from the start of the daemon.
+/// The in-memory log of the most recent events for `holdfast events`, numbered from the start of
+/// the daemon.
 #[derive(Debug)]
 pub struct EventHistory {
     recorder: Recorder,
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn oldest_events_are_evicted_and_paging_returns_the_rest_in_order() {
+    fn event_log_evicts_its_oldest_events_and_paging_returns_the_rest_in_order() {
         let history = happened(HISTORY_LEN as u64 + 3);
         let mut after = 0;
         let mut numbers = Vec::new();

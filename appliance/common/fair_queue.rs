@@ -64,7 +64,7 @@ pub(crate) struct FairQueue<S> {
 }
 
 impl<S: PartialEq> FairQueue<S> {
-    /// Creates a queue that gets `percent` of the controller's time.
+    /// Creates a queue of ready sockets that gets `percent` of the controller's time.
     pub(crate) const fn new(percent: u64) -> Self {
         Self { percent, paid_at: Nanos::ZERO, sources: VecDeque::new(), queued: BTreeSet::new() }
     }
@@ -115,7 +115,7 @@ impl<S: PartialEq> FairQueue<S> {
         Some(token)
     }
 
-    /// Deducts the work done between two times from the queue's share of CPU time.
+    /// Deducts the work done between two times from the socket queue's share of CPU time.
     pub(crate) fn charge(&mut self, started_at: Nanos, ended: Nanos) {
         let cost_ns = ended.since(started_at).max(STEP_COST_MIN_NS);
         let paid_at =
@@ -131,7 +131,7 @@ mod tests {
     const START: Nanos = Nanos::from_secs(100);
 
     #[test]
-    fn fair_queue_gives_a_source_no_more_turns_for_more_sockets() {
+    fn fair_socket_queue_serves_clients_equally_regardless_of_their_socket_count() {
         let mut queue = FairQueue::new(10);
         for (source, token) in [('a', 1), ('a', 2), ('a', 2), ('a', 3), ('b', 4), ('c', 5)] {
             queue.push(source, Token(token));

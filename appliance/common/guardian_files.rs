@@ -21,7 +21,8 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// A daemon process to watch, and the members to notify if it dies. Fields may only be added.
+/// The daemon process that the crash monitor watches, and the members to notify if it dies. Fields
+/// may only be added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WatchInfo {
     /// The ID of the cluster member whose daemon the crash monitor watches.
@@ -42,14 +43,14 @@ pub(crate) struct WatchInfo {
     pub(crate) kernel_log_from: Option<u64>,
 }
 
-/// The paths of a member's TLS credentials, all in PEM format.
+/// The paths of the member's TLS credentials that the crash monitor uses, all in PEM format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CredentialPaths {
-    /// The cluster's CA certificate.
+    /// The path of the cluster's CA certificate file.
     pub ca: PathBuf,
-    /// The member's certificate.
+    /// The path of the file with the member's TLS certificate.
     pub certificate: PathBuf,
-    /// The member's private key.
+    /// The path of the file with the member's TLS private key.
     pub key: PathBuf,
 }
 
@@ -160,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn guardian_file_is_written_once_all_threads_hold_locks_and_on_each_change() {
+    fn crash_monitor_info_file_is_written_once_all_threads_hold_locks_and_on_each_change() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("m.socket");
         let others = |ids: &[u64]| {

@@ -39,7 +39,8 @@ const FILE_BYTES: usize = HEADER_BYTES + LOCK_BYTES * LOCKS_MAX as usize;
 const _: () = assert!(size_of::<libc::pthread_mutex_t>() <= LOCK_BYTES);
 const _: () = assert!(align_of::<libc::pthread_mutex_t>() <= LOCK_BYTES);
 
-/// The mapped lock file, in either the daemon or the guardian (crash monitor).
+/// The memory-mapped file of crash detection locks, in either the daemon or the guardian (crash
+/// monitor).
 #[derive(Debug)]
 struct MappedLockFile(MmapRaw);
 
@@ -194,7 +195,7 @@ mod tests {
 
     const PROCESS: u64 = 77;
 
-    /// Starts threads that each hold a lock until their sender is dropped.
+    /// Starts threads that each hold a crash detection lock until their sender is dropped.
     fn holders(
         locks: &'static LifeLocks,
         count: u32,
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn crash_is_proved_only_after_the_last_lock_holder_has_exited() {
+    fn crash_monitor_detects_a_crash_only_after_the_last_lock_holding_thread_has_exited() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("m.life");
         let locks = LifeLocks::create(&path, PROCESS).unwrap();
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_file_of_another_process_or_with_a_bad_size_is_rejected() {
+    fn crash_monitor_rejects_a_lock_file_of_another_process_or_with_a_bad_size() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("m.life");
         let _first = LifeLocks::create(&path, PROCESS).unwrap();

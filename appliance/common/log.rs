@@ -47,7 +47,7 @@ const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(50);
 /// the outage.
 const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
-/// The log of the process. Dropping it waits briefly for queued lines to be written.
+/// The handle to the process's logging. Dropping it waits briefly for queued lines to be written.
 #[derive(Debug)]
 #[must_use = "the last lines leave when it is dropped"]
 pub struct Log {
@@ -112,7 +112,7 @@ impl Log {
         Self { queue, control }
     }
 
-    /// Queues an unformatted line after all log lines so far.
+    /// Queues an unformatted line for the log output after all log lines so far.
     pub fn write_raw_line(&self, line: &str) {
         self.queue.push(&Level::ERROR, format!("{line}\n").as_bytes());
     }
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn the_journal_gets_each_line_with_its_priority() {
+    fn log_lines_for_the_systemd_journal_have_a_priority_prefix() {
         let ((_, opened), (written, lines)) = (channel(), channel());
         let queue = LineQueue::new(Gate { opened, written }, true, |_| {});
         let subscriber = tracing_subscriber::fmt()

@@ -118,9 +118,9 @@ pub struct TapAddress {
     pub mac: MacAddr,
     /// The IPv4 address of the TAP interface.
     pub address: Ipv4Addr,
-    /// The prefix length of the attached subnet.
+    /// The prefix length of the TAP interface's subnet.
     pub prefix_len: u8,
-    /// The MTU in bytes, or `None` for the system's default.
+    /// The TAP interface's MTU in bytes, or `None` for the system's default.
     pub mtu: Option<u16>,
 }
 

@@ -37,20 +37,20 @@ use std::path::{Path, PathBuf};
 /// An error in creating or loading cluster certificates, caused by the operator or the system.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
-    /// A file cannot be read or written.
+    /// A certificate or key file cannot be read or written.
     #[error("{path}: {source}")]
     File {
-        /// The path of the file that caused the error.
+        /// The path of the certificate or key file that cannot be read or written.
         path: PathBuf,
-        /// The underlying I/O error.
+        /// The I/O error from reading or writing a certificate or key file.
         source: io::Error,
     },
-    /// A file does not have the expected content.
+    /// A certificate or key file does not have the expected content.
     #[error("{path}: {what}")]
     Content {
-        /// The path of the file that caused the error.
+        /// The path of the certificate or key file whose content is invalid.
         path: PathBuf,
-        /// A description of what is wrong with the file.
+        /// A description of what is wrong with a certificate or key file's content.
         what: String,
     },
     /// A certificate could not be generated.
@@ -188,7 +188,7 @@ fn long_lived_params(common_name: &str) -> CertificateParams {
     parameters
 }
 
-/// Writes a new file that only its owner may read. The file is removed if the write fails.
+/// Writes a new file that only its Unix owner may read. The file is removed if the write fails.
 pub(crate) fn write_private(path: &Path, content: &[u8]) -> Result<(), PkiError> {
     write_new(path, content, 0o600)
 }
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn init_creates_private_loadable_certificates_that_name_their_member() {
+    fn cluster_pki_init_creates_private_loadable_certificates_that_name_their_member() {
         let dir = tempfile::tempdir().unwrap();
         let files = init(dir.path(), "home", &[1, 2, 3]).unwrap();
         assert_eq!(files.len(), 8);
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn init_does_not_overwrite_existing_certificates() {
+    fn cluster_pki_init_does_not_overwrite_existing_certificates() {
         let dir = tempfile::tempdir().unwrap();
         init(dir.path(), "home", &[1]).unwrap();
         assert!(matches!(init(dir.path(), "home", &[1]), Err(PkiError::File { .. })));
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_seed_is_equal_across_members_and_differs_by_purpose_and_cluster() {
+    fn hash_seed_derived_from_the_ca_is_equal_across_members_and_differs_by_purpose_and_cluster() {
         let (here, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         init(here.path(), "home", &[1, 2]).unwrap();
         init(elsewhere.path(), "home", &[1]).unwrap();
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_files_are_read_with_a_byte_order_mark_indented_or_as_der() {
+    fn cluster_certificate_files_load_with_a_byte_order_mark_indented_or_as_der() {
         let dir = tempfile::tempdir().unwrap();
         init(dir.path(), "test", &[1]).unwrap();
         let paths = ["ca.pem", "member-1.pem", "member-1.key"].map(|name| dir.path().join(name));

@@ -7,7 +7,7 @@ use holdfast_dpdk_types::PortStatistics;
 /// [`WorkerSet::port_losses`](crate::daemon::worker::WorkerSet::port_losses).
 const PORTS: [&str; 3] = ["outside", "inside", "local"];
 
-/// A kind of frame loss.
+/// One kind of frame loss at a NIC port, with the name and description of its counter.
 struct Loss {
     name: &'static str,
     description: &'static str,
@@ -43,8 +43,8 @@ const LOSSES: [Loss; 5] = [
     },
 ];
 
-/// The name and description of the last counter, which counts outgoing frames that never reached a
-/// worker.
+/// The name and description of the loss counter for the controller's outgoing frames that never
+/// reached a worker.
 const UNSENT: (&str, &str) = (
     "control_tx_full",
     "An outgoing IKE, ARP, ND or kernel interface frame was dropped because the queue to the workers was full.",
@@ -53,13 +53,14 @@ const UNSENT: (&str, &str) = (
 /// The number of loss counters of all ports together.
 pub const PORT_LOSSES_LEN: usize = PORTS.len() * LOSSES.len() + 1;
 
-/// Returns the name, such as `outside_rx_missed`, and a description of each loss counter.
+/// Returns the name, such as `outside_rx_missed`, and a description of each counter of frames lost
+/// at the NIC ports.
 pub fn port_loss_names() -> impl Iterator<Item = (String, &'static str)> {
     let of_port = |port| LOSSES.iter().map(move |l| (format!("{port}_{}", l.name), l.description));
     PORTS.into_iter().flat_map(of_port).chain([(UNSENT.0.to_owned(), UNSENT.1)])
 }
 
-/// Returns the loss counters, from each port's statistics and the number of frames that the
+/// Returns the frame loss counters, from each port's statistics and the number of frames that the
 /// controller has dropped.
 pub(crate) fn port_losses(
     ports: &[PortStatistics; PORTS.len()],

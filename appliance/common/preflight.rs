@@ -32,7 +32,7 @@ pub struct Checked<T> {
     pub config: T,
     /// All errors and warnings about the configuration file, in file order.
     pub findings: Vec<Warning>,
-    /// One sentence for each thing that could not be checked on this machine.
+    /// One sentence for each part of the configuration that could not be checked on this machine.
     pub unchecked: Vec<String>,
 }
 
@@ -116,8 +116,8 @@ impl<'t> Preflight<'t> {
         self.problems.fault(value.map_or(0, |value| value.span().start), what, remedy);
     }
 
-    /// Records that this machine lacks something, which is a fault only on the machine that the
-    /// file is for.
+    /// Records that this machine lacks a resource that an option names. That is an error only on
+    /// the machine that the configuration file is meant for.
     fn lacks(&mut self, place: Place, what: &str, remedy: &str) {
         let [section, option] = place;
         if self.is_home {

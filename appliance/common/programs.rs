@@ -69,12 +69,12 @@ pub struct TargetArguments {
     /// Run the agent in the foreground with this configuration file (TOML).
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// What to do instead.
+    /// The subcommand to run instead of the agent.
     #[command(subcommand)]
     pub command: Option<TargetCommand>,
 }
 
-/// What `holdfast-target` does besides running.
+/// The subcommands of `holdfast-target`, which run instead of the backend agent.
 #[derive(Debug, Subcommand)]
 pub enum TargetCommand {
     /// Check the agent's configuration file and report each problem with its line number.
@@ -105,7 +105,7 @@ pub enum TargetCommand {
     },
 }
 
-/// Which certificate is taken over.
+/// The arguments of `holdfast-target renew`, which installs a new certificate.
 #[derive(Debug, Args)]
 pub struct TargetRenewArguments {
     /// The directory with the new ca.pem, target-NAME.pem and target-NAME.key. The previous CA
@@ -120,7 +120,7 @@ pub struct TargetRenewArguments {
     pub config: PathBuf,
 }
 
-/// Whose status, and in which form.
+/// The arguments of `holdfast-target status`, which select the state file and the output format.
 #[derive(Debug, Args)]
 pub struct TargetStatusArguments {
     /// The agent's state file (`target.state` in its configuration).

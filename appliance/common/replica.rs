@@ -3,7 +3,7 @@
 use crate::config::{Config, Role};
 use holdfast_cluster::{Incarnation, MemberId};
 
-/// Converts the operator's configuration to the replica's configuration.
+/// Converts the operator's configuration to the configuration of this member's Raft replica.
 #[must_use]
 pub(crate) fn replica_config(config: &Config, incarnation: u64) -> holdfast_replica::Config {
     let peers = &config.cluster.members;

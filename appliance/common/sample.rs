@@ -10,38 +10,39 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The timeout for requests to the daemon.
+/// The timeout for the requests that collect the daemon's status and counters for monitoring.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for the status behind a probe result, which a load balancer should get before its
-/// own timeout.
+/// The timeout for the status request behind an HTTP health probe, whose result a load balancer
+/// should get before its own timeout.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of Child SAs above which per-connection counters are omitted, because listing the SAs
 /// would take longer than a scrape may.
 pub(crate) const CHILD_SAS_MAX: u64 = 20_000;
-/// The number of ownership events kept: several for each failover that the status page shows.
+/// The number of events about changes of the active node that are kept: several for each failover
+/// that the status page shows.
 const EVENTS_KEPT: usize = 64;
 /// The maximum number of pages read from the SA list, which is more than [`CHILD_SAS_MAX`] SAs
 /// need.
 const PAGES_MAX: usize = 1_000;
 
-/// The state of a member at one point in time.
+/// A snapshot of a cluster member's status and counters, taken for monitoring.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sample {
     pub(crate) status: Status,
-    /// All drop reasons, including reasons with a count of zero.
+    /// The packet counts of all drop reasons, including reasons with a count of zero.
     pub(crate) drops: Vec<DropReason>,
-    /// The worker counters from the statistics segment. Empty if the segment cannot be read.
+    /// The worker counters from the daemon's statistics file. Empty if the file cannot be read.
     pub(crate) counters: Vec<Counter>,
-    /// The reason why the statistics segment could not be read.
+    /// The reason why the daemon's memory-mapped statistics file could not be read.
     pub(crate) counters_problem: Option<String>,
     /// Every connection that is configured or has SAs, by name. Empty if there are more than
     /// [`CHILD_SAS_MAX`] Child SAs.
     pub(crate) connections: BTreeMap<String, Connection>,
-    /// The recent events about ownership changes.
+    /// The recent events about changes of the owner (active node), such as failovers.
     pub(crate) events: Vec<Event>,
 }
 
-/// The number of peers and the traffic counters of one connection.
+/// The number of peers and the traffic counters of one IKE connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Connection {
     pub(crate) peers: u64,
@@ -67,7 +68,7 @@ impl Connection {
 }
 
 impl Sample {
-    /// Asks a member for its status and nothing else.
+    /// Fetches a monitoring sample that holds only the member's status, without counters.
     pub(crate) fn of_status(socket: &Path) -> Result<Self, ClientError> {
         let status = status(&mut Client::connect(socket, PROBE_TIMEOUT)?)?;
         Ok(Self { status, ..Self::default() })
@@ -100,7 +101,7 @@ pub(crate) struct Sampler {
     configured: Option<BTreeSet<String>>,
     /// The start time of the daemon from which `configured` was read.
     started_unix_ms: u64,
-    /// The last [`EVENTS_KEPT`] events about ownership changes.
+    /// The last [`EVENTS_KEPT`] events about changes of the owner (active node).
     events: Vec<Event>,
 }
 
@@ -194,7 +195,7 @@ fn status(client: &mut Client) -> Result<Status, ClientError> {
     }
 }
 
-/// Returns the names of the configured connections.
+/// Returns the names of the configured IKE connections.
 fn configured(client: &mut Client) -> Result<BTreeSet<String>, ClientError> {
     let request = RequestKind::Settings(SettingsRequest { with_keys: false });
     let ResponseKind::Settings(settings) = client.call(request)? else {

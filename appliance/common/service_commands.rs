@@ -20,12 +20,13 @@ pub enum ServiceCommand {
     Guardian(GuardianArguments),
 }
 
-/// The reason why a service could not start, or has stopped.
+/// The reason why a helper service, such as the metrics exporter or the crash monitor, could not
+/// start, or has stopped.
 #[derive(Debug)]
 pub struct ServiceError {
-    /// The error message.
+    /// The message that says why a helper service, such as the metrics exporter, has failed.
     pub message: String,
-    /// The fix to suggest to the operator.
+    /// The fix to suggest to the operator when a helper service has failed.
     pub next_action: &'static str,
 }
 

@@ -1,8 +1,8 @@
 //! Gives system groups access to the control sockets.
 //!
 //! ```text
-//!   as root, before the daemon:  prepare --> FOLDER/group-998/   (its files belong to the group)
-//!   the daemon:                  bind_for --> FOLDER/group-998/new --renamed--> FOLDER/holdfast.sock
+//!   as root, first:  prepare --> FOLDER/group-998/   (its files belong to the group)
+//!   the daemon:      bind_for --> FOLDER/group-998/new --renamed--> FOLDER/holdfast.sock
 //! ```
 //!
 //! The packaged daemon may not change the group of its files. It therefore creates each socket in a
@@ -81,12 +81,13 @@ pub fn prepare(member: &Member) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates a directory that only its owner can access, unless it exists.
+/// Creates a directory that only its Unix owner can access, unless it exists.
 pub(crate) fn create_private_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
-/// Returns the path of the setgid directory for `group`.
+/// Returns the path of the setgid directory in which a control socket is created to inherit the
+/// Unix group `group`.
 fn group_dir(dir: &Path, group: u32) -> PathBuf {
     dir.join(format!("group-{group}"))
 }
@@ -164,8 +165,8 @@ pub(crate) fn group_id(group: &str, known: &str) -> Option<u32> {
     named.or_else(|| group.parse().ok())
 }
 
-/// Allows `group` to enter the socket's directory. Fails if a closed directory contains unrelated
-/// files.
+/// Allows the Unix group `group` to enter the control socket's directory. Fails if a closed
+/// directory contains unrelated files.
 pub(crate) fn allow_group_in_dir(dir: &Path, socket: &Path, group: u32) -> io::Result<()> {
     let found = fs::metadata(dir)?;
     let passes = found.mode() & 0o001 != 0 || (found.gid() == group && found.mode() & 0o010 != 0);

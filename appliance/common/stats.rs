@@ -55,12 +55,13 @@ const HEADER_WORDS: usize = 8;
 
 /// The maximum number of worker threads in the statistics file: more than any machine has queues.
 const WORKERS_MAX: usize = 1_024;
-/// The maximum number of counters per worker, which leaves ample room for growth.
+/// The maximum number of counters per worker in the statistics file, which leaves ample room for
+/// growth.
 const COUNTERS_MAX: usize = 4_096;
 /// The maximum size in bytes of the table of counter names in the statistics file.
 const NAMES_BYTES_MAX: usize = 1 << 20;
 
-/// Returns the path of the statistics segment of the daemon with this control socket.
+/// Returns the path of the memory-mapped statistics file of the daemon with this control socket.
 #[must_use]
 pub fn path_beside(socket: &Path) -> PathBuf {
     sibling_path(socket, "stats")

@@ -70,12 +70,12 @@ const CACHE_TAG: (&str, &str) = (
 /// An error that makes the data directory unusable. The operator or the disk is at fault.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// An I/O operation failed.
+    /// An I/O operation in the member's data directory failed.
     #[error("{path}: {source}")]
     Io {
-        /// The path of the file that caused the error.
+        /// The path of the file in the data directory on which an I/O operation failed.
         path: PathBuf,
-        /// The underlying I/O error.
+        /// The I/O error from accessing a file in the data directory.
         source: io::Error,
     },
     /// Another daemon has locked the data directory.
@@ -91,19 +91,19 @@ pub enum StoreError {
     Foreign {
         /// The data directory, which holds the member's replicated log.
         folder: String,
-        /// The member that owns the directory.
+        /// The cluster member to which the data directory belongs.
         found: String,
-        /// The member that tried to use the directory.
+        /// The cluster member that tried to use another member's data directory.
         wanted: String,
     },
-    /// A required file is missing or corrupt.
+    /// A required file in the data directory is missing or corrupt.
     #[error("{path}: {what}; {remedy}")]
     Unusable {
-        /// The path of the file that caused the error.
+        /// The path of the missing or corrupt file in the data directory.
         path: PathBuf,
-        /// A description of what is wrong with the file.
+        /// A description of what is wrong with a file in the data directory.
         what: &'static str,
-        /// The fix to suggest to the operator.
+        /// The fix to suggest to the operator for a missing or corrupt file in the data directory.
         remedy: &'static str,
     },
     /// The surviving member cannot be made the only member (a forced quorum) with its replicated
@@ -114,7 +114,7 @@ pub enum StoreError {
     Force {
         /// The data directory, which holds the member's replicated log.
         folder: PathBuf,
-        /// The underlying error.
+        /// The Raft replica's error that prevented the forced quorum.
         source: ReplicaError,
     },
     /// The replicated log in the data directory is corrupt or cannot be used.
@@ -124,7 +124,7 @@ pub enum StoreError {
     Log {
         /// The data directory, which holds the member's replicated log.
         folder: PathBuf,
-        /// The underlying error, with the file and offset.
+        /// The write-ahead log's error, with the file and offset.
         source: WalError,
     },
 }
@@ -145,14 +145,14 @@ impl StoreError {
     }
 }
 
-/// An opened data directory.
+/// A member's opened data directory, with the Raft state that was recovered from it.
 #[derive(Debug)]
 pub struct Store {
-    /// The boot counter of this process.
+    /// The boot counter of this daemon process, which increases with every start.
     pub incarnation: u64,
     /// The Raft state that was recovered from the write-ahead log.
     pub recovered: Recovered,
-    /// The incomplete last write that was dropped from the log, if any.
+    /// The incomplete last write that was dropped from the write-ahead log, if any.
     pub torn_tail: Option<TornTail>,
     writer: WalWriter,
     files: Files,
@@ -202,11 +202,11 @@ pub struct CheckReport {
     pub incarnation: u64,
     /// The number of files of the write-ahead log.
     pub files: usize,
-    /// The log index of the newest snapshot, or 0 if there is none.
+    /// The Raft log index of the newest snapshot, or 0 if there is none.
     pub snapshot_index: u64,
     /// The number of Raft log entries after the newest snapshot.
     pub entries: usize,
-    /// The last write to the log, if it is incomplete. The next start drops that write.
+    /// The last write to the write-ahead log, if it is incomplete. The next start drops that write.
     pub torn_tail: Option<TornTail>,
 }
 
@@ -237,7 +237,7 @@ pub fn check(dir: &Path) -> Result<CheckReport, StoreError> {
 /// The result of making a surviving member the only member of its cluster with [`force_quorum`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct ForcedQuorum {
-    /// The log index from which the surviving member is the only member.
+    /// The Raft log index from which the surviving member is the only member.
     pub index: u64,
     /// The number of times that a quorum has been forced, including this time.
     pub generation: u64,
@@ -303,7 +303,8 @@ fn lock(dir: &Path) -> Result<File, StoreError> {
     }
 }
 
-/// Removes temporary files left by a crash. They were never in use, and may contain keys.
+/// Removes temporary files that a crash left in the data directory. They were never in use, and may
+/// contain keys.
 fn remove_unfinished(dir: &Path) -> Result<(), StoreError> {
     for entry in fs::read_dir(dir).map_err(StoreError::io(dir))? {
         let path = entry.map_err(StoreError::io(dir))?.path();
@@ -317,8 +318,8 @@ fn remove_unfinished(dir: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Refuses another member's directory, claims an unclaimed directory for `member`, and writes the
-/// cache tag.
+/// Refuses another member's data directory, claims an unclaimed directory for `member`, and writes
+/// the cache tag.
 fn claim_directory(dir: &Path, member: &str) -> Result<(), StoreError> {
     match read_optional(dir, MEMBER)? {
         Some(found) if found.trim_end() == member => {}
@@ -329,7 +330,7 @@ fn claim_directory(dir: &Path, member: &str) -> Result<(), StoreError> {
     if dir.join(tag).exists() { Ok(()) } else { write_durably(dir, tag, text.as_bytes()) }
 }
 
-/// Refuses a directory that belongs to another member ID. The cluster is not compared here.
+/// Refuses a data directory that belongs to another member ID. The cluster is not compared here.
 pub(crate) fn expect_member(dir: &Path, id: u64) -> Result<(), StoreError> {
     let wanted = format!("member {id}");
     match read_optional(dir, MEMBER)? {
@@ -349,7 +350,7 @@ fn read_optional(dir: &Path, name: &str) -> Result<Option<String>, StoreError> {
     }
 }
 
-/// Returns the sorted names of the log's files.
+/// Returns the sorted names of the write-ahead log's files in the data directory.
 fn log_files(dir: &Path) -> Result<Vec<String>, StoreError> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir).map_err(StoreError::io(dir))? {

@@ -58,7 +58,7 @@ const LANES: [Lane; 3] = [Lane::Heartbeat, Lane::Append, Lane::Snapshot];
 /// after these.
 const OUTGOING_TOKENS: usize = 128;
 
-/// The limits for incoming connections, which are only read from.
+/// The limits for incoming connections from other cluster members, which are only read from.
 const INCOMING_LIMITS: IncomingLimits = IncomingLimits {
     // Three lanes and the guardians of seven members, twice.
     unidentified: 56,
@@ -70,8 +70,8 @@ const INCOMING_LIMITS: IncomingLimits = IncomingLimits {
 /// The initial and the maximum delay before reconnecting to a member.
 const RECONNECT_DELAY_MS: (u64, u64) = (5, 200);
 
-/// The delay before reconnecting after a refusal. It is longer because certificates do not change
-/// quickly.
+/// The delay before reconnecting to a member after the TLS connection was refused. It is longer
+/// because certificates do not change quickly.
 const REFUSED_RECONNECT_DELAY_MS: u64 = 1_000;
 
 /// The TCP connect timeout. It is shorter than the kernel's first SYN retransmission (1 s), because
@@ -103,7 +103,7 @@ pub enum TransportEvent {
     Died {
         /// The member, as authenticated by the guardian's certificate.
         member: u64,
-        /// The random number that identifies the process.
+        /// The random number that identifies the daemon process that has died.
         process: u64,
     },
     /// All connections (lanes) to a member are established.
@@ -119,7 +119,7 @@ pub enum TransportEvent {
     },
 }
 
-/// Connections to and from all other members.
+/// The mutual TLS connections to and from all other cluster members.
 #[derive(Debug)]
 pub struct Transport {
     own: u64,
@@ -132,23 +132,26 @@ pub struct Transport {
     outgoing: BTreeMap<Token, Outgoing>,
     /// The connections with unsent data that no poll event will signal.
     unsent: BTreeSet<Token>,
-    /// Connections to read from, by member and lane.
+    /// The incoming connections from other members, by member and class of messages (lane).
     incoming: IncomingConnections<(u64, Purpose)>,
     events: VecDeque<TransportEvent>,
-    /// The number of messages dropped because their connection was down or its queue was full.
+    /// The number of messages to other members that were dropped because their connection was down
+    /// or its queue was full.
     dropped_messages: u64,
 }
 
-/// An outgoing connection, which is only written to.
+/// An outgoing TLS connection to another cluster member, which is only written to.
 #[derive(Debug)]
 struct Outgoing {
     member: u64,
     lane: Lane,
     state: OutgoingState,
     backoff_ms: u64,
-    /// The number of snapshots that are queued and neither sent nor lost yet.
+    /// The number of Raft snapshots that are queued on a connection to a member and neither sent
+    /// nor lost yet.
     snapshots: u64,
-    /// The connection that this connection replaces once it is established.
+    /// The poll token of the older connection to the same member, which this connection replaces
+    /// once it is established.
     replaces: Option<Token>,
 }
 
@@ -275,7 +278,7 @@ impl Transport {
         (self.members, self.retired) = (members, retired);
     }
 
-    /// Returns the first unused token for an outgoing connection.
+    /// Returns the first unused poll token for an outgoing connection to a member.
     fn free_token(&self) -> Option<Token> {
         let tokens = (1..OUTGOING_TOKENS).map(|at| Token(self.first_token.saturating_add(at)));
         tokens.into_iter().find(|token| !self.outgoing.contains_key(token))
@@ -304,7 +307,7 @@ impl Transport {
         own.into_iter().chain(others).collect()
     }
 
-    /// Returns the numbers of refused connections, by reason.
+    /// Returns the numbers of refused TLS connections between members, by reason.
     #[must_use]
     pub fn refusals(&self) -> &RefusalCounters {
         self.incoming.refusals()
@@ -345,7 +348,7 @@ impl Transport {
         }
     }
 
-    /// Returns the current connection of `lane` to a member.
+    /// Returns the current connection to a member for one class of messages (`lane`).
     fn current_connection(&mut self, to: u64, lane: Lane) -> Option<(Token, &mut Outgoing)> {
         let serves = |d: &Outgoing| d.member == to && d.lane == lane && d.is_current();
         let found = self.outgoing.iter_mut().find(|(_, outgoing)| serves(outgoing));
@@ -369,7 +372,8 @@ impl Transport {
         }
     }
 
-    /// Returns the next received message or connection change, if there is one.
+    /// Returns the next received message from another member or change of a connection's state, if
+    /// there is one.
     pub fn poll_event(&mut self) -> Option<TransportEvent> {
         self.events.pop_front()
     }
@@ -423,7 +427,8 @@ impl Transport {
         outgoing.chain(self.incoming.poll_timeout()).min()
     }
 
-    /// Starts the connection attempts that are due, and closes connections that have timed out.
+    /// Starts the attempts to connect to other members that are due, and closes connections that
+    /// have timed out.
     pub fn handle_timeout(&mut self, now: Nanos) {
         let due: Vec<Token> = self.outgoing.keys().copied().collect();
         for token in due {
@@ -477,7 +482,7 @@ impl Transport {
         }
     }
 
-    /// Advances an outgoing connection after a poll event.
+    /// Advances the setup or the writes of an outgoing connection to a member after a poll event.
     fn advance_outgoing(&mut self, now: Nanos, token: Token) {
         let Some(outgoing) = self.outgoing.get_mut(&token) else { return };
         if let OutgoingState::Replaced { channel, .. } = &mut outgoing.state {

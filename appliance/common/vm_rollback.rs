@@ -25,7 +25,8 @@ const RECORD_LEN_MAX: usize = 8_192;
 /// The lowest priority value of kernel log records written by user space.
 const USER_SPACE_PRIORITY_MIN: u32 = 8;
 
-/// A flag that is set if the machine was rolled back or cloned since the daemon started.
+/// A flag that is set if the virtual machine was rolled back to a snapshot or cloned since the
+/// daemon started.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RollbackDetector(Arc<AtomicBool>);
 
@@ -61,7 +62,7 @@ const RECORDS_MAX: usize = 1 << 21;
 #[derive(Debug)]
 pub(crate) struct KernelLog {
     file: File,
-    /// The sequence number of the next record. Earlier records are ignored.
+    /// The sequence number of the next kernel log record to read. Earlier records are ignored.
     next: u64,
 }
 
@@ -76,7 +77,7 @@ impl KernelLog {
         Ok(Self { file, next: first.unwrap_or(0) })
     }
 
-    /// Returns the sequence number that the kernel will give its next record.
+    /// Returns the sequence number that the kernel will give its next log record.
     pub(crate) fn end() -> io::Result<u64> {
         let mut log = Self::open(Some(0))?;
         log.reports_rollback()?;
@@ -145,8 +146,8 @@ fn wait_for_rollback(mut log: impl Read) -> io::Result<()> {
     }
 }
 
-/// Returns whether a record is the kernel's reseed message. The format is
-/// `PRIORITY,NUMBER,MICROSECONDS,FLAGS;TEXT`.
+/// Returns whether a kernel log record is the RNG reseed message that follows a VM rollback or
+/// clone. The format is `PRIORITY,NUMBER,MICROSECONDS,FLAGS;TEXT`.
 fn is_rollback_record(record: &[u8]) -> bool {
     let mut parts = record.splitn(2, |byte| *byte == b';');
     let (head, text) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
@@ -163,7 +164,7 @@ mod tests {
     const ROLLBACK_RECORD: &str =
         "5,812,93417000,-;random: crng reseeded due to virtual machine fork\n";
 
-    /// A reader that returns one record per read, as the kernel does.
+    /// A mock of `/dev/kmsg` that returns one log record per read, as the kernel does.
     struct Records(Vec<io::Result<&'static str>>);
 
     impl Read for Records {

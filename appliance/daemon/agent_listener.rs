@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-/// The limits for connections from target agents.
+/// The limits on the number, timeouts and buffers of incoming connections from backend agents.
 const INCOMING_LIMITS: IncomingLimits = IncomingLimits {
     // Enough for all targets of a large cluster to connect at once.
     unidentified: 300,
@@ -51,7 +51,7 @@ pub struct AgentListener {
     targets: BTreeMap<String, u64>,
     incoming: IncomingConnections<TargetId>,
     events: VecDeque<(TargetId, TargetEvent)>,
-    /// The ready connections of authenticated targets, by address.
+    /// The queue of ready sockets of authenticated backend agents, by address.
     target_queue: FairQueue<Option<IpAddr>>,
     /// The readable connections that have not identified themselves yet, and the TLS handshake
     /// thread's wake-ups, which have no address.
@@ -98,13 +98,13 @@ impl AgentListener {
         })
     }
 
-    /// Replaces the configured targets. A removed target that is connected stays connected until it
-    /// disconnects.
+    /// Replaces the configured targets (backend servers) whose agents may connect. A removed target
+    /// that is connected stays connected until it disconnects.
     pub fn set_targets(&mut self, targets: BTreeMap<String, u64>) {
         self.targets = targets;
     }
 
-    /// Uses `credentials` for all new connections.
+    /// Uses these TLS `credentials` for all new connections from backend agents.
     pub fn set_credentials(&mut self, credentials: Credentials) {
         self.incoming.handshakes.set_tls_config(credentials.server());
     }
@@ -123,19 +123,19 @@ impl AgentListener {
         })
     }
 
-    /// Returns the numbers of refused connections, by reason.
+    /// Returns the numbers of refused connections from backend agents, by reason.
     #[must_use]
     pub fn refusals(&self) -> &RefusalCounters {
         self.incoming.refusals()
     }
 
-    /// Returns the next event from a target, if there is one.
+    /// Returns the next event from a backend server's agent, if there is one.
     pub fn poll_event(&mut self) -> Option<(TargetId, TargetEvent)> {
         self.events.pop_front()
     }
 
-    /// Sends an owner announcement to a target, if it is connected. The member repeats lost
-    /// announcements.
+    /// Sends an announcement of the active node to a backend agent, if it is connected. The member
+    /// repeats lost announcements.
     pub fn send(&mut self, target: TargetId, notice: &OwnerAnnouncement) {
         let Some((token, connection)) = self.incoming.find_mut(target) else { return };
         connection.channel.enqueue(notice_message(notice).encode_to_vec());
@@ -164,7 +164,8 @@ impl AgentListener {
         self.work_due().is_some_and(|due| due <= clock::now())
     }
 
-    /// Serves the sockets that are ready, within the time budget of one event loop iteration.
+    /// Serves the backend agents' sockets that are ready, within the time budget of one event loop
+    /// iteration.
     pub fn handle_unread(&mut self) {
         let (mut turn, mut now) = (Turn::default(), clock::now());
         while turn.allows_step(now) {
@@ -191,7 +192,7 @@ impl AgentListener {
         self.incoming.poll_timeout().into_iter().chain(self.work_due()).min()
     }
 
-    /// Closes connections that have not sent their `Hello` in time.
+    /// Closes the connections of backend agents that have not sent their `Hello` in time.
     pub fn handle_timeout(&mut self, now: Nanos) {
         self.incoming.handle_timeout(now);
     }

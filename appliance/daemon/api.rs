@@ -50,16 +50,17 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// The number of listening sockets: one for full access and one for read-only access.
+/// The number of listening control sockets: one for full access and one for read-only access.
 const SOCKETS: usize = 2;
 
-/// The maximum number of clients of each socket: enough for operators and a monitoring system.
+/// The maximum number of clients of each control socket: enough for operators and a monitoring
+/// system.
 const CLIENTS_MAX: usize = 32;
 
-/// The share of the controller's time for clients that may make changes.
+/// The share of the controller's time for control socket clients that may make changes.
 const FULL_PERCENT: u64 = 20;
 
-/// The share of the controller's time for read-only clients.
+/// The share of the controller's time for read-only clients of the control socket.
 const READING_PERCENT: u64 = 10;
 
 /// The maximum number of control socket connections that are accepted before other sockets are
@@ -69,7 +70,7 @@ const ACCEPTS_PER_STEP: usize = 8;
 /// The pause after `accept` has failed, for example for lack of file descriptors.
 const ACCEPT_RETRY_MS: u64 = 100;
 
-/// The time after which a client that neither sends nor reads is disconnected.
+/// The time after which a control socket client that neither sends nor reads is disconnected.
 const IDLE_TIMEOUT_MS: u64 = 60_000;
 
 /// The server of the daemon's Unix control sockets, with its connected clients.
@@ -77,7 +78,7 @@ const IDLE_TIMEOUT_MS: u64 = 60_000;
 pub struct Server {
     path: PathBuf,
     listener: UnixListener,
-    /// The read-only socket, once a group has been given access to it.
+    /// The read-only control socket, once a Unix group has been given access to it.
     readers: Option<UnixListener>,
     registry: Registry,
     first_token: usize,
@@ -164,7 +165,8 @@ impl Server {
         Ok(())
     }
 
-    /// The number of poll tokens that the server uses: two for the sockets and one for each client.
+    /// The number of poll tokens that the control socket server uses: two for the sockets and one
+    /// for each client.
     pub const TOKENS: usize = SOCKETS + SOCKETS * CLIENTS_MAX;
 
     /// Queues a socket that the poll has reported as ready. [`Server::poll_request`] does the work.
@@ -206,29 +208,29 @@ impl Server {
         }
     }
 
-    /// Returns the number of the client that waits for the response to `request`.
+    /// Returns the ID of the control socket client that waits for the response to `request`.
     #[must_use]
     pub fn client_of_request(&self, request: u64) -> Option<u64> {
         let client = self.clients.values().find(|client| client.open_request() == Some(request));
         client.map(|client| client.number)
     }
 
-    /// Returns the rights of the client that waits for the answer to a request, or `None` if that
-    /// client was closed.
+    /// Returns the access level of the control socket client that waits for the answer to a
+    /// request, or `None` if that client was closed.
     #[must_use]
     pub fn access_of_request(&self, request: u64) -> Option<Access> {
         let client = self.clients.values().find(|client| client.open_request() == Some(request));
         client.map(|client| client.access)
     }
 
-    /// Returns whether a client is still connected.
+    /// Returns whether a control socket client is still connected.
     #[must_use]
     pub fn is_connected(&self, client: u64) -> bool {
         self.clients.values().any(|known| known.number == client)
     }
 
-    /// Answers a request, unless its client has gone. `now` is the time at which the controller
-    /// began to build the answer.
+    /// Answers a control socket request, unless its client has gone. `now` is the time at which the
+    /// controller began to build the answer.
     pub fn answer(&mut self, now: Nanos, request: u64, kind: ResponseKind) {
         let client = self.clients.iter().find(|(_, it)| it.open_request() == Some(request));
         let Some((&token, &Connection { access, .. })) = client else { return };
@@ -250,7 +252,8 @@ impl Server {
         silent.chain(work.into_iter().flatten()).min()
     }
 
-    /// Closes the clients that have been silent for too long, and retries a failed `accept`.
+    /// Closes the control socket clients that have been silent for too long, and retries a failed
+    /// `accept`.
     pub fn handle_timeout(&mut self, now: Nanos) {
         // The rest of the controller's turn is no client's work, even if it stopped taking requests
         // early.

@@ -97,7 +97,7 @@ const EVENTS_MAX: usize = 256;
 /// loop. Each takes about 100 µs.
 const PUBLIC_KEY_RESULTS_MAX: usize = 8;
 
-/// The interval of periodic tasks, such as copying the statistics.
+/// The interval of the controller's periodic tasks, such as copying the statistics.
 const HOUSEKEEPING_MS: u64 = 100;
 
 /// The duration of an event loop iteration, in heartbeat ticks, above which the iteration is
@@ -133,7 +133,7 @@ pub struct Parts {
     pub config: Config,
     /// The poll instance with which the sockets are registered.
     pub event_loop: EventLoop,
-    /// The member's state machine.
+    /// The cluster member's sans-I/O state machine, which the controller drives.
     pub member: Member,
     /// The connections to the other members.
     pub transport: RedundantTransport,
@@ -143,9 +143,9 @@ pub struct Parts {
     pub radius: RadiusSockets,
     /// The threads for key exchanges, certificates and EAP-TLS.
     pub public_key: PublicKeyThreads,
-    /// The control socket.
+    /// The server of the Unix control sockets, through which the CLI reaches the daemon.
     pub server: Server,
-    /// The storage thread.
+    /// The handle to the thread that writes the replicated log to disk.
     pub storage: StorageThread,
     /// The packet-processing worker threads.
     pub workers: WorkerSet,
@@ -161,14 +161,14 @@ pub struct Parts {
     pub lease: LeaseCell,
     /// The statistics file to which the workers' counters are copied.
     pub statistics: crate::common::stats::Writer,
-    /// The reader of the cluster-wide configuration and the member's file.
+    /// The reader of the cluster-wide configuration and the member's configuration file.
     pub settings: SettingsReader,
     /// A number derived from this cluster's CA certificates, used to refuse certificates of another
     /// cluster.
     pub settings_seed: u64,
     /// The state shared with the guardian (crash monitor), or `None` if it could not be set up.
     pub guardian: Option<GuardianHandle>,
-    /// The log of the process.
+    /// The handle for changing the daemon's log level and for collecting its logged events.
     pub log: Control,
 }
 
@@ -411,7 +411,8 @@ impl Controller {
         self.parts.member.handle(now, Input::Operator { id: SHUTDOWN_REQUEST, request });
     }
 
-    /// Passes all pending input to the member.
+    /// Passes all pending input from the daemon's sockets and threads to the member's state
+    /// machine.
     fn handle_inputs(&mut self) -> Result<(), ControllerError> {
         self.handle_storage_reports()?;
         self.handle_member_messages()?;
@@ -680,7 +681,8 @@ impl Controller {
         self.execute_outputs()
     }
 
-    /// Carries out all pending outputs of the member.
+    /// Carries out all pending outputs of the member's state machine, such as messages to send and
+    /// log writes.
     fn execute_outputs(&mut self) -> Result<(), ControllerError> {
         self.commits.end(clock::now(), self.parts.member.state().applied());
         while let Some(output) = self.parts.member.poll_output() {
@@ -827,7 +829,7 @@ impl Controller {
         self.exit_at = Some(clock::now().plus_ms(forwarding_ms));
     }
 
-    /// Sums up the workers' counters.
+    /// Adds up the packet counters of all worker threads.
     fn sum_counters(&mut self) {
         self.counters.fill(0);
         for counters in self.parts.workers.counters() {

@@ -49,19 +49,20 @@ const STATUS_LEN: usize = 12;
 /// The maximum number of bytes that are read to find the final status behind interim responses.
 const RESPONSE_BYTES_MAX: u64 = 64 * 1_024;
 
-/// A target, and whether its health check passes.
+/// The ID of a backend server whose health has changed, and whether its health check now passes.
 type HealthChange = (TargetId, bool);
 
 /// A callback that wakes the thread that calls [`Checker::poll`].
 type Wake = Arc<dyn Fn() + Send + Sync>;
 
-/// A function that starts a thread. Tests replace it.
+/// A function that starts a health check thread. Tests replace it.
 type Spawn = fn(Box<dyn FnOnce() + Send>) -> io::Result<()>;
 
 /// The runner of health checks, with one thread per target.
 pub struct Checker {
     own: Option<Ipv4Addr>,
-    /// The targets that have a check. A thread ends when its token is dropped.
+    /// The backend servers that have a health check. A check's thread ends when its token is
+    /// dropped.
     checks: BTreeMap<TargetId, (TargetConfig, Arc<()>)>,
     /// The reason for each target's health check that cannot be run at present.
     faults: BTreeMap<TargetId, String>,
@@ -90,7 +91,7 @@ enum CheckReport {
 enum Failure {
     /// This member could not run the health check, so the result says nothing about the target.
     Local(io::Error),
-    /// The target did not answer, or answered wrongly.
+    /// The backend server did not answer the health check, or answered wrongly.
     Target(io::Error),
 }
 
@@ -110,8 +111,8 @@ impl fmt::Debug for Checker {
 }
 
 impl Checker {
-    /// Creates a checker that connects from this member's inside address, if a kernel interface has
-    /// that address. `wake` is called whenever there is something to poll.
+    /// Creates a health checker that connects from this member's inside address, if a kernel
+    /// interface has that address. `wake` is called whenever there is something to poll.
     pub fn new(traffic: Option<&Traffic>, wake: Wake) -> Self {
         let inside = traffic.map(|traffic| &traffic.inside);
         let own = inside.and_then(|inside| inside.address.filter(|_| inside.kernel.is_some()));
@@ -130,7 +131,7 @@ impl Checker {
         new
     }
 
-    /// Replaces the set of targets to check.
+    /// Replaces the set of backend servers on which health checks are run.
     pub fn set_targets(&mut self, targets: &[TargetConfig]) {
         self.checks.retain(|_, (known, _)| targets.contains(known));
         self.faults.retain(|id, _| self.checks.contains_key(id));
@@ -223,8 +224,8 @@ impl Checker {
     }
 }
 
-/// A thread's link to the [`Checker`]. Dropping it reports the thread's end, also after a panic or
-/// a failed start.
+/// A health check thread's link to the [`Checker`]. Dropping it reports the thread's end, also
+/// after a panic or a failed start.
 struct Reporter {
     id: TargetId,
     token: Weak<()>,
@@ -490,7 +491,8 @@ mod tests {
         );
     }
 
-    /// Answers one connection with `answer`, and returns the listening port.
+    /// Starts a mock backend server that answers one connection with `answer`, and returns the
+    /// listening port.
     fn serve(answer: &'static str) -> u16 {
         let listener = TcpListener::bind((HERE, 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -527,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn tls_check_passes_only_if_the_certificate_matches_the_name() {
+    fn tls_health_check_passes_only_if_the_certificate_matches_the_name() {
         for version in rustls::ALL_VERSIONS {
             for (name, is_healthy) in [
                 ("www.example.org", true),
@@ -543,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn http_check_passes_only_on_a_final_2xx_or_3xx_status() {
+    fn http_health_check_passes_only_on_a_final_2xx_or_3xx_status() {
         for (answer, is_healthy) in [
             ("HTTP/1.1 200 OK\r\n\r\n", true),
             ("HTTP/1.0 302 Found\r\n\r\n", true),
@@ -615,8 +617,8 @@ mod tests {
         }
     }
 
-    /// Returns a checker with this source address, and a function that waits until its threads
-    /// report a result.
+    /// Returns a health checker with this source address, and a function that waits until its
+    /// threads report a result.
     fn checker(own: Option<Ipv4Addr>) -> (Checker, impl Fn()) {
         let (wake, woken) = channel();
         let mut checker = Checker::new(None, Arc::new(move || wake.send(()).unwrap_or(())));
@@ -634,7 +636,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_source_address_is_a_local_fault_until_the_check_is_removed() {
+    fn health_check_without_its_source_address_is_a_local_fault_until_it_is_removed() {
         let absent = Ipv4Addr::new(192, 0, 2, 77);
         for (own, reason) in [(Some(absent), "bind to 192.0.2.77"), (None, "inside.address")] {
             let (mut checker, wait) = checker(own);

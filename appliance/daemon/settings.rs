@@ -39,16 +39,16 @@ pub use translator::{Job, SecretRedactor, Translated};
 /// of a configuration change, and as many again for real changes and file reads.
 const TASKS_MAX: usize = 2 * holdfast_member::limits::PLANS_MAX;
 
-/// The maximum number of problems listed in one error message.
+/// The maximum number of configuration problems listed in one error message.
 const PROBLEMS_SHOWN: usize = 5;
 
-/// Edited settings, each with its name and new text. `None` removes the setting.
+/// Edited configuration settings, each with its name and new text. `None` removes the setting.
 pub type Edits = Vec<(String, Option<SecretBytes>)>;
 
 /// A set of names of cluster-wide configuration settings.
 pub type Names = BTreeSet<String>;
 
-/// A task for the settings thread.
+/// A task for the thread that parses and validates the configuration.
 #[derive(Debug)]
 pub enum Task {
     /// Parse and validate a set of cluster-wide configuration settings.
@@ -64,19 +64,21 @@ pub enum Task {
 /// them.
 #[derive(Debug, Clone)]
 pub enum Removals {
-    /// Every setting that the file lacks may be removed, because an operator has asked for a
-    /// reload.
+    /// Every setting that the configuration file lacks may be removed, because an operator has
+    /// asked for a reload.
     All,
-    /// Only these settings may be removed. An earlier reload found them missing from the file.
+    /// Only these settings may be removed. An earlier reload found them missing from the
+    /// configuration file.
     Only(Names),
 }
 
-/// A result from the settings thread.
+/// A result from the thread that parses and validates the configuration.
 #[derive(Debug)]
 pub enum TaskResult {
-    /// The parsed settings, or the reason why this member cannot use them.
+    /// The parsed cluster-wide configuration, or the reason why this member cannot use it.
     Read(ReadingPurpose, Result<Box<SharedConfig>, String>),
-    /// The edits in the file, or the reason why the file cannot be used.
+    /// The edits found in the member's configuration file, or the reason why the file cannot be
+    /// used.
     File(Result<Findings, String>),
     /// The problems found in the active configuration, for `status`.
     Faults(Vec<Problem>),
@@ -85,7 +87,7 @@ pub enum TaskResult {
 /// The edits that were found in a member's valid configuration file.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// The edits of shared sections that are to be applied.
+    /// The edits of the configuration file's cluster-wide sections that are to be applied.
     pub edits: Edits,
     /// The settings among `edits` that are removed or lose options.
     pub removals: Names,
@@ -99,8 +101,8 @@ pub struct Findings {
 #[derive(Debug, Default)]
 pub struct Version {
     settings: SettingMap,
-    /// The settings that the file lacks, wholly or in part, and whose removal waits for an
-    /// operator.
+    /// The settings that the configuration file lacks, wholly or in part, and whose removal waits
+    /// for an operator.
     pub held: Names,
 }
 
@@ -109,13 +111,14 @@ pub struct Version {
 pub struct SettingsReader {
     tasks: Sender<Task>,
     results: Receiver<TaskResult>,
-    /// The error results of tasks that did not fit into the queue.
+    /// The error results of configuration tasks that did not fit into the parser thread's queue.
     overruns: VecDeque<TaskResult>,
-    /// The thread that handles operators' messages about the shared configuration.
+    /// The thread that hides secrets in the configuration that operators see, and restores the
+    /// secrets in their changes.
     pub translator: SecretRedactor,
 }
 
-/// The initial state of the settings thread.
+/// The initial state of the thread that parses and validates the configuration.
 #[derive(Debug)]
 pub struct StartupState {
     /// The path of the member's configuration file.
@@ -178,7 +181,7 @@ impl SettingsReader {
         Ok(Self { tasks, results, overruns: VecDeque::new(), translator })
     }
 
-    /// Queues a task for the settings thread. Never blocks.
+    /// Queues a task for the thread that parses and validates the configuration. Never blocks.
     pub fn submit(&mut self, task: Task) {
         let Err(TrySendError::Full(task)) = self.tasks.try_send(task) else { return };
         let why = "too many configuration changes are waiting; try again in a moment".to_owned();
@@ -190,7 +193,8 @@ impl SettingsReader {
         });
     }
 
-    /// Returns the thread's next result, if there is one.
+    /// Returns the next result of the thread that parses and validates the configuration, if there
+    /// is one.
     pub fn poll_report(&mut self) -> Option<TaskResult> {
         self.overruns.pop_front().or_else(|| self.results.try_recv().ok())
     }

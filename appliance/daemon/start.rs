@@ -40,10 +40,10 @@ pub enum DaemonError {
     /// The member's configuration file could not be read again during startup.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The data directory cannot be used.
+    /// The daemon cannot start because its data directory cannot be used.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The certificates cannot be used.
+    /// The daemon cannot start because its cluster TLS certificates cannot be used.
     #[error(transparent)]
     Pki(#[from] PkiError),
     /// DPDK, its ports or its threads did not start.
@@ -55,12 +55,12 @@ pub enum DaemonError {
     /// A socket, thread or other system resource could not be created.
     #[error("{what}: {source}")]
     Io {
-        /// A description of the operation that failed.
+        /// A description of the step of the daemon's startup that failed, such as opening a socket.
         what: String,
-        /// The underlying I/O error.
+        /// The I/O error from creating a socket, thread or other resource at startup.
         source: io::Error,
     },
-    /// The controller failed after startup.
+    /// The daemon's controller thread failed after startup.
     #[error(transparent)]
     Controller(#[from] ControllerError),
 }

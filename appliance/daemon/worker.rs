@@ -70,11 +70,12 @@ pub struct WorkerOptions {
     pub outside: config::Port,
     /// The configuration of the inside port, which leads to the targets (backend servers).
     pub inside: config::Port,
-    /// The link to the target on this host, if there is one.
+    /// The configuration of the link to a backend server that runs on this same host, if there is
+    /// one.
     pub local: Option<config::Local>,
     /// The local UDP port for UDP-encapsulated ESP (NAT-T).
     pub nat_traversal_port: u16,
-    /// The addresses that the ports must receive frames for.
+    /// The cluster's virtual addresses, which the NIC ports must receive frames for.
     pub moving: MovingAddresses,
     /// The DPDK options and the workers' idle policy.
     pub dpdk: config::Dpdk,
@@ -114,7 +115,7 @@ pub enum WorkerError {
     LocalInterface {
         /// The name of the kernel interface whose MAC address cannot be read.
         interface: String,
-        /// The underlying error.
+        /// The I/O error from reading a kernel interface's MAC address.
         source: io::Error,
     },
     /// The packet pool does not fit into the configured memory.
@@ -128,10 +129,10 @@ pub enum WorkerError {
         /// The number of the CPU that is not available.
         cpu: usize,
     },
-    /// A thread cannot be started.
+    /// A data plane thread, such as a packet-processing worker, cannot be started.
     #[error("cannot start a worker thread: {0}")]
     Thread(io::Error),
-    /// A worker thread ended before it polled.
+    /// A worker thread ended during startup, before it first polled its ports.
     #[error("worker thread {worker} exited during startup")]
     Died {
         /// The number of the worker thread that ended.
@@ -245,7 +246,7 @@ const fn idle_policy(idle: config::Idle) -> IdlePolicy {
 }
 
 impl WorkerSet {
-    /// Returns the number of workers. They are numbered from 0.
+    /// Returns the number of packet-processing worker threads. They are numbered from 0.
     pub fn count(&self) -> u32 {
         u32::try_from(self.workers.len()).unwrap_or(u32::MAX)
     }
@@ -261,7 +262,7 @@ impl WorkerSet {
         PortMacs { outside: self.macs[0], inside: self.macs[1] }
     }
 
-    /// Wakes all workers, so that they notice a new lease immediately.
+    /// Wakes all worker threads, so that they notice a new ownership lease immediately.
     pub fn wake(&self) {
         self.threads.iter().for_each(WorkerThread::wake);
     }
@@ -286,7 +287,8 @@ impl WorkerSet {
         self.workers.get(worker as usize).map_or(0, |controls| controls.rings.commands.len())
     }
 
-    /// Takes a worker's oldest event, excluding the frames that it passes to the controller.
+    /// Takes the oldest event that a worker thread has sent to the controller, excluding the frames
+    /// that it passes to the controller.
     pub fn receive(&self, worker: u32) -> Option<WorkerEvent> {
         self.workers.get(worker as usize)?.rings.events.pop_event()
     }
@@ -310,7 +312,7 @@ impl WorkerSet {
         self.workers.get(worker as usize)?.rings.events.pop_punt(class)
     }
 
-    /// Returns the counters of each worker, in worker order.
+    /// Returns the packet counters of each worker thread, in worker order.
     pub fn counters(&self) -> impl Iterator<Item = &Arc<Counters>> {
         self.workers.iter().map(|controls| &controls.rings.counters)
     }
@@ -380,12 +382,12 @@ impl WorkerSet {
         }
     }
 
-    /// Returns a bit mask of the member links that are up, if the side's port is a bond.
+    /// Returns a bit mask of the member links that are up, if the outside or inside port is a bond.
     pub fn bond_links_up(&self, side: Side) -> u32 {
         self.port_monitor.as_ref().map_or(0, |it| it.last().bond_links[self.port_of(side)])
     }
 
-    /// Returns the index of a side's port among the monitored ports.
+    /// Returns the index of the outside or inside port among the monitored ports.
     const fn port_of(&self, side: Side) -> usize {
         match side {
             Side::Outside => 0,
@@ -393,7 +395,7 @@ impl WorkerSet {
         }
     }
 
-    /// Returns whether the link of a side's port is up.
+    /// Returns whether the link of the outside or inside port is up.
     pub fn link_up(&self, side: Side) -> bool {
         self.port_monitor.as_ref().is_some_and(|monitor| monitor.last().up[self.port_of(side)])
     }
@@ -404,8 +406,8 @@ impl WorkerSet {
         self.port_monitor.as_ref().is_some_and(|monitor| monitor.last().any_lost)
     }
 
-    /// Returns the counters of a side's port, which are up to 100 ms old. They are zero if the
-    /// device is gone.
+    /// Returns the NIC counters of the outside or inside port, which are up to 100 ms old. They are
+    /// zero if the device is gone.
     pub fn port_statistics(&self, side: Side) -> PortStatistics {
         self.port_monitor.as_ref().map(|it| it.last().statistics[side.index()]).unwrap_or_default()
     }

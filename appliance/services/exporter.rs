@@ -5,8 +5,8 @@
 //! decisions and only reports what the member provides.
 //!
 //! ```text
-//!   member's socket, statistics segment -Sampler--> Sample --+--> /metrics              OpenMetrics
-//!                                                            +--> /owner /ready /live   200 or 503
+//!   member's socket, statistics segment -Sampler--> Sample --+--> /metrics             OpenMetrics
+//!                                                            +--> /owner /ready /live  200 or 503
 //!                                   every ten seconds --> History --> /data.json, the page at /
 //! ```
 //!
@@ -41,8 +41,8 @@ use std::time::{Duration, Instant};
 
 /// The time for which the exporter caches the daemon's status and counters.
 const SAMPLE_TTL: Duration = Duration::from_secs(1);
-/// The time for which a probe result is cached. This limits the work that clients without a token
-/// cause in the daemon.
+/// The time for which the result of an HTTP health probe is cached. This limits the work that
+/// clients without a token cause in the daemon.
 const PROBE_TTL: Duration = Duration::from_millis(200);
 /// The interval between two points of the status page's graphs.
 const HISTORY_INTERVAL: Duration = Duration::from_secs(10);
@@ -61,8 +61,8 @@ struct State {
     source: Sampler,
     last: Cache,
     history: History,
-    /// The last logged error in reading the daemon's statistics file, kept until the error ends so
-    /// that it is logged only once.
+    /// The exporter's last logged error in reading the daemon's statistics file, kept until the
+    /// error ends so that it is logged only once.
     logged: Option<String>,
 }
 

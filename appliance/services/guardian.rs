@@ -61,10 +61,10 @@ pub(crate) struct ProcessWatch {
     /// An eventfd that becomes readable when the daemon's crash is to be reported to the other
     /// nodes.
     signal: OwnedFd,
-    /// The cluster members to notify of a crash, with their addresses.
+    /// The cluster members to notify of a daemon crash, with their addresses.
     recipients: Mutex<BTreeSet<Recipient>>,
-    /// Whether watching has ended: the process has been dead for a while, or its death cannot be
-    /// proved.
+    /// Whether the crash monitor has stopped watching a daemon process: the process has been dead
+    /// for a while, or its death cannot be proved.
     finished: AtomicBool,
     clones: Mutex<CloneCheck>,
 }
@@ -85,7 +85,8 @@ impl ProcessWatch {
         !self.finished.load(Ordering::Relaxed) && recipients.contains(&recipient)
     }
 
-    /// Waits for the process to die, and signals the threads that notify the cluster members.
+    /// Waits for the daemon process to die, and signals the threads that notify the cluster
+    /// members.
     fn wait_for_exit(&self, watched: WatchedLocks) {
         let _ordinary = crate::common::os::set_realtime_priority(REAL_TIME_PRIORITY);
         // The order matters: a clone that is made after the check has a daemon that is dead in both
@@ -102,7 +103,8 @@ impl ProcessWatch {
         self.finished.store(true, Ordering::Relaxed);
     }
 
-    /// Replaces the cluster members to notify, and returns the entries that are new.
+    /// Replaces the cluster members to notify of a daemon crash, and returns the entries that are
+    /// new.
     fn set_recipients(&self, recipients: BTreeSet<Recipient>) -> Vec<Recipient> {
         let mut known = self.recipients.lock().unwrap_or_else(PoisonError::into_inner);
         let new = recipients.difference(&known).copied().collect();
@@ -130,8 +132,8 @@ pub fn run(socket: &Path, policy: WithoutCloneDetection) -> io::Result<()> {
     }
 }
 
-/// Starts watching the process in `info` if it is new, and updates the connections to the cluster
-/// members listed there.
+/// Starts watching the daemon process in `info` if it is new, and updates the connections to the
+/// cluster members listed there.
 fn update_watch(
     info: &WatchInfo,
     socket: &Path,
@@ -186,7 +188,7 @@ fn update_watch(
     Ok(())
 }
 
-/// Reports the guardian's state to the daemon for as long as that process is watched.
+/// Reports the crash monitor's state to the daemon for as long as that process is watched.
 fn report(socket: &Path, watch: &Weak<ProcessWatch>) {
     while let Some(watch) = watch.upgrade().filter(|watch| !watch.finished.load(Ordering::Relaxed))
     {

@@ -74,7 +74,8 @@ fn notices(own: SocketAddr, settings: &SettingMap) -> String {
     text
 }
 
-/// Appends a setting and its comment, aligned as in the example configuration.
+/// Appends an option and its comment to a generated configuration file, aligned as in the example
+/// configuration.
 fn explained(text: &mut String, setting: &str, comment: &str) {
     let _ = writeln!(text, "{setting:<42} # {comment}");
 }

@@ -31,8 +31,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The pause between two requests for packets. It is skipped if the daemon has more packets
-/// waiting.
+/// The pause between two requests to the daemon for captured packets. It is skipped if the daemon
+/// has more packets waiting.
 const PAUSE: Duration = Duration::from_millis(20);
 
 const HELP: &str = concat!(
@@ -104,16 +104,16 @@ impl CaptureArguments {
     }
 }
 
-/// The reason why a capture ended.
+/// The reason why a packet capture ended.
 #[derive(Debug)]
 enum End {
     /// The capture reached its packet count or time limit, or a signal arrived.
     Wanted,
-    /// The reader closed the pipe.
+    /// The packet capture ended because the program that reads its output closed the pipe.
     Closed,
-    /// Writing the output failed.
+    /// The packet capture ended because its output could not be written.
     Unwritable(io::Error),
-    /// A request to the daemon failed.
+    /// The packet capture ended because a request to the daemon failed.
     Broken(Fault),
 }
 
@@ -162,12 +162,12 @@ struct Recording<'a> {
     started_unix_ns: u64,
     ended_unix_ns: u64,
     interfaces: Vec<CaptureInterface>,
-    /// The number of packets written for each interface.
+    /// The number of captured packets written to the pcapng output for each interface.
     written: Vec<u64>,
-    /// The number of packets left until `--count` is reached.
+    /// The number of packets left to capture until `--count` is reached.
     left: u64,
     owner: bool,
-    /// A comment to attach to the next packet.
+    /// A pcapng comment to attach to the next captured packet.
     remark: Option<&'static str>,
 }
 
@@ -191,8 +191,8 @@ impl<'a> Recording<'a> {
         }
     }
 
-    /// Fetches and writes pages until `ended` returns true, the count is reached or an error
-    /// occurs.
+    /// Fetches batches of captured packets from the daemon and writes them until `ended` returns
+    /// true, the count is reached or an error occurs.
     fn follow(
         &mut self,
         member: &mut DaemonClient<'_>,
@@ -257,7 +257,8 @@ impl<'a> Recording<'a> {
         let _closed = writeln!(stderr, "holdfast: {remark}; the capture continues");
     }
 
-    /// Writes the statistics blocks and returns the summary.
+    /// Writes the pcapng statistics blocks at the end of a packet capture, and returns the summary
+    /// for the operator.
     fn finish(mut self, end: End, place: &str) -> Outcome {
         for ((at, interface), written) in (0..).zip(&self.interfaces).zip(&self.written) {
             self.blocks.statistics(Statistics {

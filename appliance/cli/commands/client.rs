@@ -56,7 +56,7 @@ pub(super) struct ProfileArguments {
     with_key: bool,
 }
 
-/// Writes a profile to standard output or to a file.
+/// Generates a VPN client's configuration profile, and writes it to standard output or to a file.
 pub(super) fn run(socket: &Path, command: ClientCommand) -> Outcome {
     let ClientCommand::Profile(arguments) = command;
     let ProfileArguments { name, client, user, server, config, output, with_key } = arguments;
@@ -121,8 +121,8 @@ fn refused(unusable: Unusable) -> Fault {
     Fault::failure(escape(&unusable.what), escape(&unusable.remedy))
 }
 
-/// Writes the profile and, if needed, the CA certificates next to it. On failure, neither file is
-/// kept.
+/// Writes a VPN client's configuration profile and, if needed, the CA certificates next to it. On
+/// failure, neither file is kept.
 fn write(output: &Path, profile: &Profile, is_secret: bool) -> Result<Vec<PathBuf>, Fault> {
     let fault = |error| {
         Fault::failure(error, "choose another --output; existing files are never overwritten")

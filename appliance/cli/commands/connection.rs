@@ -189,8 +189,8 @@ fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     Ok(picked.complete(answer))
 }
 
-/// Returns a connection's state, including the progress of initiation or the next retry if it is
-/// down.
+/// Returns an IKE connection's state, including the progress of initiation or the next retry if it
+/// is down.
 fn state(row: &ConnectionRow) -> String {
     let now = unix_ms();
     match () {

@@ -17,12 +17,12 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::process::Command;
 
-/// The size limit of a typed line, which is also that of a terminal.
+/// The size limit of a line typed at the appliance's console, which is also that of a terminal.
 const LINE_BYTES_MAX: u64 = 4_096;
-/// The network file that `set` writes. Its name sorts first, so it takes precedence over the other
-/// network files.
+/// The systemd-networkd file that the console's `set` command writes. Its name sorts first, so it
+/// takes precedence over the other network files.
 const FILE: &str = "/etc/holdfast/00-console.network";
-/// The refresh interval of the screen.
+/// The refresh interval of the status screen on the appliance's console.
 const REFRESH: Timespec = Timespec { tv_sec: 10, tv_nsec: 0 };
 const STATUS_LINES: usize = 5;
 /// The escape sequence that moves the cursor home and clears the screen.
@@ -34,7 +34,7 @@ To change the management address, type one of these commands:
   undo                                      return to the files in /etc/holdfast
 ";
 
-/// A command typed at the console.
+/// A command typed at the appliance's console.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ConsoleCommand {
     Set { network: String, interface: Option<String> },
@@ -90,7 +90,7 @@ impl ConsoleCommand {
     }
 }
 
-/// Runs the console until its input is closed.
+/// Runs the appliance's status and network setup console until its input is closed.
 pub(super) fn run(socket: &Path, screen: &mut Screen<'_>) -> Outcome {
     let (mut shown, mut note) = (None, String::new());
     loop {
@@ -124,7 +124,8 @@ fn without_digits(text: &str) -> String {
     text.chars().filter(|c| !c.is_ascii_digit()).collect()
 }
 
-/// Returns the first lines of `holdfast status`. The rest requires a login.
+/// Returns the first lines of `holdfast status` for the appliance's console. The rest requires a
+/// login.
 fn member(socket: &Path) -> String {
     match request::call(socket, request::STATUS) {
         Ok(ResponseKind::Status(status)) => {
@@ -236,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn interface_name_is_optional_with_a_single_nic() {
+    fn console_network_setup_needs_no_interface_name_with_a_single_nic() {
         let folder = tempfile::tempdir().unwrap();
         let add = |name: &str| fs::create_dir_all(folder.path().join(name)).unwrap();
         add("lo");

@@ -12,7 +12,8 @@ use serde_json::json;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// The source of the counters, and whether those that are zero are shown.
+/// The command-line options that select where packet counters are read from, and whether counters
+/// that are zero are shown.
 #[derive(Debug, Args)]
 pub(super) struct CounterArguments {
     /// Include counters that are zero.
@@ -139,7 +140,7 @@ fn drop_table(list: &DropReasons, width: Width) -> String {
     counts(&rows, width)
 }
 
-/// Renders counters, each given as its value, name and description.
+/// Renders a table of packet counters, each given as its value, name and description.
 fn counts(rows: &[(u64, &str, &str)], width: Width) -> String {
     let name_columns = rows.iter().map(|(_, name, _)| columns(name)).max().unwrap_or(0);
     let count_columns = rows.iter().map(|(count, ..)| count.to_string().len()).max().unwrap_or(0);

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-/// The polling interval of `--follow`.
+/// The interval at which `holdfast events --follow` polls the daemon for new events.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
@@ -50,7 +50,7 @@ pub(super) fn set_level(socket: &Path, arguments: LevelArguments) -> Outcome {
     request::command(socket, RequestKind::SetLogLevel(level))
 }
 
-/// Prints past events and, with `--follow`, new events as they occur.
+/// Prints the daemon's logged events and, with `--follow`, new events as they occur.
 pub(super) fn run(socket: &Path, options: &EventsArguments, screen: &mut Screen<'_>) -> Outcome {
     let since_unix_ms = options.since.map_or(0, |seconds| {
         crate::common::clock::unix_ms().saturating_sub(u64::from(seconds).saturating_mul(1_000))
@@ -75,7 +75,7 @@ pub(super) fn run(socket: &Path, options: &EventsArguments, screen: &mut Screen<
     }
 }
 
-/// Formats an event as one line of JSON.
+/// Formats an event from the daemon's event log as one line of JSON.
 pub(super) fn object(event: &Event) -> String {
     serde_json::to_string(event).unwrap_or_default()
 }
@@ -85,7 +85,8 @@ fn line(event: &Event) -> String {
     format!("{moment}  {:5}  {:20}  {}\n", event.level, event.event, escape(&event.message))
 }
 
-/// A reader that returns each event once and in order, even across restarts of the daemon.
+/// A reader that returns each event of the daemon's event log once and in order, even across
+/// restarts of the daemon.
 pub(super) struct Follower<'a> {
     socket: &'a Path,
     member: Option<DaemonClient<'a>>,
@@ -102,7 +103,8 @@ impl<'a> Follower<'a> {
         Ok(Self { socket, member, cursor, page: Vec::new().into_iter() })
     }
 
-    /// Returns the next event, or `None` if no new event has occurred yet.
+    /// Returns the next event from the daemon's event log, or `None` if no new event has occurred
+    /// yet.
     pub(super) fn next(&mut self) -> Result<Option<Event>, Fault> {
         if self.page.as_slice().is_empty() {
             self.page = match self.fetch()? {

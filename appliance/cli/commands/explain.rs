@@ -17,7 +17,8 @@ const PROTOCOLS: [(&str, u8); 7] =
     [("icmp", 1), ("tcp", 6), ("udp", 17), ("gre", 47), ("esp", 50), ("ah", 51), ("sctp", 132)];
 const TCP: u8 = 6;
 
-/// Words that may appear between the endpoints of a flow and are ignored.
+/// Words that may appear between the endpoints of a flow on the `holdfast explain` command line and
+/// are ignored.
 const FILLERS: [&str; 7] = ["->", "<->", "<>", ">", "to", "from", "and"];
 
 #[derive(Debug, Args)]
@@ -32,7 +33,8 @@ pub(super) struct ExplainArguments {
 }
 
 impl ExplainArguments {
-    /// Parses the flow and builds the request for the owner (active node).
+    /// Parses the flow given to `holdfast explain`, and builds the request for the owner (active
+    /// node).
     fn request(&self) -> Result<RequestKind, Fault> {
         let flow =
             Flow::parse(&self.words.join(" ")).map_err(|message| Fault::usage(message, FORM))?;
@@ -48,7 +50,8 @@ impl ExplainArguments {
     }
 }
 
-/// Explains a flow. The exit code says whether its packets arrive in both directions.
+/// Runs `holdfast explain`, which shows how the gateway would process a flow's packets. The exit
+/// code says whether its packets arrive in both directions.
 pub(super) fn run(socket: &Path, arguments: &ExplainArguments, width: Width) -> Outcome {
     let ResponseKind::Explain(flow) = call(socket, arguments.request()?)? else {
         return Err(unexpected_response());
@@ -207,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn flow_is_parsed_in_all_common_notations() {
+    fn explain_command_parses_a_flow_in_all_common_notations() {
         let flow = Flow {
             protocol: 6,
             one: end_of("10.77.0.5:40000"),
@@ -229,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_flow_gives_a_specific_error() {
+    fn explain_command_gives_a_specific_error_for_an_invalid_flow() {
         for (text, complaint) in [
             ("tpc 10.77.0.5", "\"tpc\" is neither a protocol nor an address; did you mean tcp?"),
             ("tcp", "the flow needs at least one IP address"),

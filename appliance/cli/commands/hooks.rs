@@ -2,7 +2,7 @@
 //! move an address in a cloud.
 //!
 //! ```text
-//!   daemon --events, role--> `watch` (a thread) --> `runner` --> one `queue` per program --> child processes
+//!   daemon --events, role--> `watch` thread --> `runner` --> a `queue` per hook --> processes
 //!          <--failing hooks--
 //! ```
 //!

@@ -22,7 +22,7 @@ pub(super) enum LeaseCommand {
     List(ListOptions),
 }
 
-/// A leased address and the peer that holds it.
+/// An IP address leased from a remote access pool, and the peer that holds it.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 struct LeaseRow {
     address: String,
@@ -40,8 +40,8 @@ pub(super) fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     Ok(picked.complete(answer))
 }
 
-/// Returns one row per address. While an IKE SA is being replaced, both the old and the new SA hold
-/// the address.
+/// Returns one table row per leased pool address. While an IKE SA is being replaced, both the old
+/// and the new SA hold the address.
 fn rows(sas: &SaList) -> Vec<LeaseRow> {
     let leased = sas.ike_sas.iter().flat_map(|sa| {
         sa.lease.iter().map(move |address| {
@@ -77,7 +77,7 @@ mod tests {
     use holdfast_api::IkeSa;
 
     #[test]
-    fn leases_are_deduplicated_and_sorted_numerically() {
+    fn lease_list_shows_each_pool_address_once_in_numeric_order() {
         let with = |address: &str| IkeSa { lease: vec![address.to_owned()], ..IkeSa::default() };
         let ike_sas = ["10.9.0.10", "10.9.0.2", "10.9.0.10"].map(with).to_vec();
         let list = SaList { ike_sas, ..SaList::default() };

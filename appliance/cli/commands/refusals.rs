@@ -20,7 +20,7 @@ pub(super) fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     Ok(picked.complete(Answer::new(refusals(&list, width), &list)?))
 }
 
-/// Renders each refused peer with what it offered and what was expected, the most recent first.
+/// Renders each refused IKE peer with what it offered and what was expected, the most recent first.
 fn refusals(list: &Refusals, width: Width) -> String {
     if list.refusals.is_empty() {
         return "No peer was refused.".to_owned();

@@ -27,8 +27,8 @@ pub(super) struct ReportArguments {
     also: Vec<PathBuf>,
 }
 
-/// Queries the cluster members and writes the report. A failed query is recorded with its error in
-/// place of the response.
+/// Queries the cluster members and writes a diagnostic report. A failed query is recorded with its
+/// error in place of the response.
 pub(super) fn write(socket: &Path, arguments: &ReportArguments) -> Outcome {
     // Fail early if the local daemon is not running, because there is nothing to report.
     drop(DaemonClient::connect(socket)?);
@@ -73,8 +73,8 @@ pub(super) fn write(socket: &Path, arguments: &ReportArguments) -> Outcome {
     Ok(answer)
 }
 
-/// Runs all queries against the daemon on `socket`. Returns its cluster status, if available, and
-/// all responses as JSON.
+/// Runs all queries of a diagnostic report against the daemon on `socket`. Returns its cluster
+/// status, if available, and all responses as JSON.
 fn ask_all(socket: &Path) -> (Option<ClusterStatus>, Value) {
     let questions = [
         ("status", STATUS),
@@ -105,7 +105,8 @@ fn ask_all(socket: &Path) -> (Option<ClusterStatus>, Value) {
     (cluster, Value::Object(parts))
 }
 
-/// Returns the ID of each other cluster member, with the SSH command that fetches its report.
+/// Returns the ID of each other cluster member, with the SSH command that fetches its diagnostic
+/// report.
 fn others(cluster: &ClusterStatus) -> impl Iterator<Item = (u64, String)> {
     cluster.members.iter().filter(|it| !it.this).map(|it| {
         let host = it.address.rsplit_once(':').map_or(it.address.as_str(), |(host, _)| host);

@@ -15,7 +15,8 @@ use holdfast_api::{ClusterStatus, Health, Named, Ownership, Role, Status};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The maximum number of output lines. A terminal has 24 lines, and the prompt needs one.
+/// The maximum number of lines that `holdfast status` prints. A terminal has 24 lines, and the
+/// prompt needs one.
 pub(in crate::cli) const LINES_MAX: usize = 23;
 
 const LABEL_COLUMNS: usize = 16;
@@ -27,8 +28,8 @@ const OWNER_LINES: usize = 2;
 const THIS_LINES: usize = 1;
 const CLUSTER_LINES: usize = 1;
 const MEMBER_LINES: usize = 3;
-/// The lines of the Upgrade field, which are taken from `MEMBER_LINES` while an upgrade waits to be
-/// finalized.
+/// The number of lines for the Upgrade field of `holdfast status`, which are taken from
+/// `MEMBER_LINES` while an upgrade waits to be finalized.
 const UPGRADE_LINES: usize = 2;
 const LOG_LINES: usize = 1;
 const SA_LINES: usize = 3;
@@ -108,7 +109,8 @@ impl StatusScreen {
         self.lines.push(truncate(&title, self.columns));
     }
 
-    /// Adds a labelled value, wrapped to at most `lines_max` lines.
+    /// Adds a labelled value to the output of `holdfast status`, wrapped to at most `lines_max`
+    /// lines.
     fn field(&mut self, label: &str, value: &str, lines_max: usize) {
         let mut label = label;
         for line in wrap(value, self.columns.saturating_sub(LABEL_COLUMNS), lines_max) {

@@ -124,7 +124,7 @@ fn restart() -> Result<(), Fault> {
     Err(Fault::failure("cannot schedule the reboot", "run `systemctl reboot`"))
 }
 
-/// Returns the socket on which the daemon listens: the given socket, or the socket that the
+/// Returns the control socket on which the daemon listens: the given socket, or the socket that the
 /// configuration file names.
 fn running_socket(socket: &Path, file: &Path) -> Option<PathBuf> {
     let configured = Config::load_own(file).map(|config| config.member.socket);
@@ -150,8 +150,8 @@ fn this_member_may_stop(status: &Status) -> Result<(), Fault> {
     may_stop(&json!(status), id)
 }
 
-/// Checks that an upgrade may begin, and returns whether the member has to hand over first: writing
-/// a disk leaves an owner (active node) less time for packets.
+/// Checks that an appliance upgrade may begin, and returns whether a switchover must come first:
+/// writing a disk leaves an owner (active node) less time for packets.
 fn may_restart(status: &Status) -> Result<bool, Fault> {
     if !serves(status) {
         let what = "this member is not ready to take over, so an upgrade would fail its trial boot and be rolled back";
@@ -176,8 +176,8 @@ fn may_still_stop(socket: &Path) -> Result<(), Fault> {
     ask().map_err(|fault| Fault::failure(fault.message, next_action))
 }
 
-/// Checks that a rollback may restart the machine. A cluster member that reaches no other member is
-/// not part of any majority.
+/// Checks that a rollback of the system image may restart the machine. A cluster member that
+/// reaches no other member is not part of any majority.
 fn may_roll_back(status: &Status) -> Result<(), Fault> {
     let is_isolated = status.cluster.as_ref().is_some_and(|cluster| {
         cluster.leader.is_none() && cluster.members.iter().all(|it| it.this || !it.connected)
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn system_status_shows_each_state_of_an_upgrade() {
+    fn system_status_command_shows_each_state_of_an_appliance_upgrade() {
         let old = entry("holdfast.conf", "holdfast-system", 1);
         let states = |file: &str, runs_new: bool| {
             let new = entry(file, "holdfast-system-b", 2);
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rollback_finds_a_custom_socket_although_a_key_file_was_deleted() {
+    fn system_rollback_finds_a_custom_control_socket_although_a_key_file_was_deleted() {
         let folder = tempfile::tempdir().unwrap();
         let [file, given, custom] =
             ["holdfast.toml", "given.sock", "custom.sock"].map(|name| folder.path().join(name));

@@ -169,7 +169,7 @@ fn issue_certificate(arguments: &CertificateArguments) -> Outcome {
     Answer::new(text, &json!({ "target": name, "files": files }))
 }
 
-/// Renders the table of targets and their states.
+/// Renders the table of targets (backend servers) and their states.
 fn target_list(list: &TargetList, width: Width) -> String {
     if list.targets.is_empty() {
         return "No targets are configured. Add one with `holdfast target add`.".to_owned();

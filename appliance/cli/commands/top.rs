@@ -12,9 +12,11 @@ use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
 
-/// The maximum number of rows in the connection and drop tables. The busiest rows come first.
+/// The maximum number of rows in the connection and drop tables of `holdfast top`. The busiest rows
+/// come first.
 const ROWS_MAX: usize = 8;
-/// The maximum number of problems shown. `holdfast status --json` lists all of them.
+/// The maximum number of cluster problems that `holdfast top` shows. `holdfast status --json` lists
+/// all of them.
 const PROBLEMS_MAX: usize = 3;
 
 #[derive(Debug, Args)]
@@ -28,7 +30,8 @@ pub(super) struct TopArguments {
     once: bool,
 }
 
-/// Refreshes the view until interrupted, or prints it once with `--once`.
+/// Refreshes the live traffic view of `holdfast top` until interrupted, or prints it once with
+/// `--once`.
 pub(super) fn run(socket: &Path, arguments: &TopArguments, screen: &mut Screen<'_>) -> Outcome {
     let width = screen.width;
     let pause = Duration::from_secs(arguments.every);
@@ -73,7 +76,7 @@ fn short(value: f64) -> String {
     }
 }
 
-/// The traffic rates of one connection.
+/// The traffic rates of one IKE connection, as `holdfast top` shows them.
 #[derive(Serialize)]
 struct ConnectionRate<'a> {
     connection: &'a str,
@@ -117,8 +120,8 @@ fn health(sample: &Sample) -> &'static str {
     Health::try_from(sample.status.health).map_or("unknown", Health::name)
 }
 
-/// Renders the header with the health, the owner (active node), the SA counts and the first
-/// problems.
+/// Renders the header of `holdfast top` with the health, the owner (active node), the SA counts and
+/// the first problems.
 fn head(sample: &Sample) -> String {
     let status = &sample.status;
     let owner = sample.cluster().and_then(|cluster| cluster.owner.as_ref());
@@ -154,7 +157,7 @@ fn members(sample: &Sample, width: Width) -> String {
         .render()
 }
 
-/// Returns the rates of all connections, the busiest first.
+/// Returns the traffic rates of all IKE connections, the busiest first.
 fn connection_rates<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<ConnectionRate<'a>> {
     let of = |(name, it): (&'a String, &Connection)| {
         // A new connection has no previous sample, so its rate is zero.

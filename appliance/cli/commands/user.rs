@@ -50,7 +50,8 @@ pub(super) enum UserCommand {
     },
 }
 
-/// The option that keeps a user's devices connected.
+/// The command-line option that keeps a VPN user's devices connected when the user is changed or
+/// removed.
 #[derive(Debug, Args)]
 pub(super) struct Devices {
     /// Keep the user's devices connected until they next log in, or until you run
@@ -60,7 +61,7 @@ pub(super) struct Devices {
 }
 
 impl Devices {
-    /// Replaces the user's entry, or removes the user if `entry` is `None`.
+    /// Replaces a VPN user's entry in the configuration, or removes the user if `entry` is `None`.
     fn change(
         &self,
         socket: &Path,
@@ -127,8 +128,8 @@ fn names(settings: &Settings) -> impl Iterator<Item = &str> {
     settings.settings.iter().filter_map(|it| it.name.strip_prefix("user."))
 }
 
-/// Returns the configured spelling of the user that `name` means. As in a login, an exact spelling
-/// wins.
+/// Returns the configured spelling of the VPN user that `name` means. As in a login, an exact
+/// spelling wins.
 fn spelling<'a>(names: impl Iterator<Item = &'a str>, name: &str) -> Option<String> {
     let normal = normal_name(name);
     let similar = names.filter(|known| normal_name(known) == normal);
@@ -157,7 +158,7 @@ fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     Ok(picked.complete(answer))
 }
 
-/// Renders the table of users.
+/// Renders the table of remote access VPN users for `holdfast user list`.
 fn table(rows: &[UserRow], width: Width) -> String {
     if rows.is_empty() {
         return "No user is configured.".to_owned();

@@ -13,7 +13,7 @@ use crate::config::{Config, Dpdk, Traffic};
 use std::fs;
 use std::path::Path;
 
-/// A certificate that expires within this many days is reported.
+/// The number of days before a certificate's expiry from which `holdfast doctor` warns about it.
 const EXPIRY_WARNING_DAYS: i64 = 30;
 /// The share of each period that real-time threads need, in percent. Under a flood the controller
 /// keeps below it.
@@ -30,16 +30,16 @@ const CLOCK_SERVICE: &str = "etc/systemd/system/sysinit.target.wants/systemd-tim
 /// The severity of the result of a `holdfast doctor` check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// The check passed.
+    /// The `holdfast doctor` check of the host passed.
     Well,
-    /// The cluster member can run, but a change would improve it.
+    /// The host check found that the cluster member can run, but that a change would improve it.
     Advice,
-    /// The cluster member cannot work.
+    /// The host check found a fault that prevents the cluster member from working.
     Fault,
 }
 
 impl Verdict {
-    /// Returns the name used in `--json` output.
+    /// Returns the name of a host check's severity in `--json` output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -53,13 +53,13 @@ impl Verdict {
 /// The result of one `holdfast doctor` check of the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// The name of the check.
+    /// The name of the `holdfast doctor` check that produced this result.
     pub check: &'static str,
     /// Whether the host check passed, suggests an improvement, or found a fault.
     pub verdict: Verdict,
     /// A description of what the host check found.
     pub what: String,
-    /// The fix, or an empty string if the check passed.
+    /// The fix that `holdfast doctor` suggests, or an empty string if the check passed.
     pub remedy: String,
 }
 
@@ -76,8 +76,8 @@ pub(in crate::cli) fn finding(
     Finding { check, verdict, what: what.into(), remedy: remedy.into() }
 }
 
-/// Runs all checks on the machine whose root directory is `root`, for the cluster member configured
-/// in `file`.
+/// Runs all `holdfast doctor` checks on the machine whose root directory is `root`, for the cluster
+/// member configured in `file`.
 #[must_use]
 pub fn examine(file: &Path, config: &Config, root: &Path, now_unix_ms: u64) -> Vec<Finding> {
     let prepare = format!("holdfast host prepare --config {}", file.display());

@@ -18,7 +18,8 @@ const CONFIGURATION: &str = "etc/holdfast";
 /// The maximum number of directory levels between a NIC and its interfaces in sysfs.
 const DEPTH_MAX: usize = 3;
 
-/// Describes how the machine uses a NIC, or returns `None` if it does not use the NIC.
+/// Describes how the host uses a NIC for its own traffic, or returns `None` if it does not use the
+/// NIC.
 pub(super) fn interface_in_use(root: &Path, address: &str) -> Option<String> {
     let nic = root.join(DEVICES).join(address);
     let mut interfaces = Vec::new();
@@ -53,14 +54,15 @@ pub(super) fn find_interfaces(folder: &Path, depth: usize, into: &mut Vec<PathBu
     }
 }
 
-/// An interface stacked on another interface.
+/// A network interface, such as a VLAN or a bridge, that is stacked on another interface.
 struct Upper {
     name: String,
     /// Whether this interface is a bond or a bridge that has the interface below it as a port.
     is_master: bool,
 }
 
-/// Returns all interfaces stacked on an interface, directly or indirectly.
+/// Returns all network interfaces, such as VLANs and bonds, that are stacked on an interface,
+/// directly or indirectly.
 fn stack(root: &Path, interface: &Path) -> Vec<Upper> {
     let mut stack: Vec<Upper> = Vec::new();
     let mut folders = vec![interface.to_owned()];
@@ -137,8 +139,8 @@ impl Names {
         }
     }
 
-    /// Returns whether the `[Match]` section names this NIC specifically. A section without a name,
-    /// MAC address or path does not count.
+    /// Returns whether the `[Match]` section of a systemd-networkd file names this NIC
+    /// specifically. A section without a name, MAC address or path does not count.
     fn are_matched_by(&self, file: &str) -> bool {
         let of_key = |key: &str| match key {
             "Name" => Some(&self.interfaces),
@@ -166,7 +168,7 @@ fn is_unmanaged(file: &str) -> bool {
     settings(file, "Link").any(|(key, value)| key == "Unmanaged" && yes.contains(&value))
 }
 
-/// Returns the keys and values of a section.
+/// Returns the keys and values of one section of a systemd-networkd file.
 fn settings<'a>(file: &'a str, section: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
     let mut is_inside = false;
     file.lines().filter_map(move |line| {

@@ -12,7 +12,7 @@ pub(super) const DEVICES: &str = "sys/bus/pci/devices";
 const NETWORK_CLASS: &str = "0x02";
 /// The PCI class of bridges, which do not matter when a NIC is rebound.
 const BRIDGE_CLASS: &str = "0x06";
-/// The drivers that expose a device to user space.
+/// The kernel drivers that expose a PCI device to user space for DPDK.
 const FOR_DPDK: [&str; 3] = ["vfio-pci", "uio_pci_generic", "igb_uio"];
 /// The bifurcated kernel drivers, which stay bound while DPDK uses the NIC.
 const SHARED: [&str; 2] = ["mlx4_core", "mlx5_core"];
@@ -24,7 +24,7 @@ const NETWORKD_FOLDERS: [&str; 2] = ["run/systemd/network", "etc/systemd/network
 /// that mode.
 const WITHOUT_IOMMU: &str = "sys/module/vfio/parameters/enable_unsafe_noiommu_mode";
 
-/// Returns the PCI addresses of the NICs behind a configured device.
+/// Returns the PCI addresses of the NICs behind a configured DPDK device, which may be a bond.
 pub(super) fn addresses_of(device: &str) -> Vec<String> {
     device.parse().map_or_else(|_| Vec::new(), |device: Device| device.nics().collect())
 }

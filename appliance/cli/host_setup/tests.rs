@@ -66,7 +66,7 @@ fn config(dpdk: &str) -> Config {
 }
 
 #[test]
-fn a_read_only_sysfs_is_tolerated_only_for_hugepages() {
+fn host_prepare_tolerates_a_read_only_sysfs_only_for_hugepages() {
     let read_only = io::Error::from(io::ErrorKind::ReadOnlyFilesystem);
     assert!(Step::write(PAGES, 256).is_read_only_hugepages(&read_only));
     assert!(
@@ -76,7 +76,7 @@ fn a_read_only_sysfs_is_tolerated_only_for_hugepages() {
 }
 
 #[test]
-fn prepare_binds_nics_to_dpdk_and_reserves_hugepages() {
+fn host_prepare_binds_nics_to_dpdk_and_reserves_hugepages() {
     let steps = Machine::new().plan("").unwrap();
     assert_eq!(steps[0], format!("echo 256 > /{PAGES}"));
     assert_eq!(
@@ -101,7 +101,7 @@ fn host_prepare_changes_nothing_on_an_already_prepared_machine() {
 }
 
 #[test]
-fn hugepages_are_added_to_those_already_in_use() {
+fn host_prepare_adds_hugepages_to_those_already_in_use() {
     let machine = Machine::new();
     machine.put(PAGES, "100\n");
     machine.put("sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages", "56\n");
@@ -116,7 +116,7 @@ fn uio_pci_generic_is_used_without_an_iommu() {
 }
 
 #[test]
-fn prepare_refuses_a_nic_that_has_a_route() {
+fn host_prepare_refuses_a_nic_that_has_a_route() {
     let machine = Machine::new();
     machine.put("proc/net/route", "Iface\tDestination\nens1f1\t00000000\n");
     let error = machine.plan("").unwrap_err();
@@ -134,7 +134,7 @@ fn refusal(machine: &Machine) -> String {
 }
 
 #[test]
-fn prepare_refuses_a_virtio_nic_that_has_a_route() {
+fn host_prepare_refuses_a_virtio_nic_that_has_a_route() {
     let machine = Machine::new();
     let card = machine.0.path().join(card(INSIDE));
     fs::create_dir_all(card.join("virtio2")).unwrap();
@@ -144,7 +144,7 @@ fn prepare_refuses_a_virtio_nic_that_has_a_route() {
 }
 
 #[test]
-fn prepare_refuses_a_nic_under_a_routed_vlan_or_in_a_bridge() {
+fn host_prepare_refuses_a_nic_under_a_routed_vlan_or_in_a_bridge() {
     let machine = Machine::new();
     let root = machine.0.path();
     let port = root.join(card(INSIDE)).join("net/ens1f1");
@@ -161,7 +161,7 @@ fn prepare_refuses_a_nic_under_a_routed_vlan_or_in_a_bridge() {
 }
 
 #[test]
-fn prepare_refuses_a_nic_that_has_only_an_ipv6_route() {
+fn host_prepare_refuses_a_nic_that_has_only_an_ipv6_route() {
     const NONE: &str = "00000000000000000000000000000000";
     let machine = Machine::new();
     let route = |to: &str, flags: &str| {
@@ -175,7 +175,7 @@ fn prepare_refuses_a_nic_that_has_only_an_ipv6_route() {
 }
 
 #[test]
-fn prepare_refuses_an_mlx5_nic_if_it_or_its_virtual_function_has_a_route() {
+fn host_prepare_refuses_an_mlx5_nic_if_it_or_its_virtual_function_has_a_route() {
     let machine = Machine::new();
     machine.drive(INSIDE, "mlx5_core");
     machine.put("proc/net/route", "Iface\tDestination\nens1f1\t00000000\n");
@@ -189,7 +189,7 @@ fn prepare_refuses_an_mlx5_nic_if_it_or_its_virtual_function_has_a_route() {
 }
 
 #[test]
-fn prepare_refuses_the_configured_management_nic_before_it_has_routes() {
+fn host_prepare_refuses_the_configured_management_nic_before_it_has_routes() {
     let machine = Machine::new();
     machine.put("proc/net/route", "Iface\tDestination\n");
     machine.put(&format!("{}/net/ens1f1/address", card(INSIDE)), "02:68:66:00:01:03\n");
@@ -241,7 +241,7 @@ fn nics_of_an_iommu_group_are_bound_together_or_not_at_all() {
 }
 
 #[test]
-fn prepare_disables_kernel_networking_on_an_mlx5_nic() {
+fn host_prepare_disables_kernel_networking_on_an_mlx5_nic() {
     let machine = Machine::new();
     machine.drive(INSIDE, "mlx5_core");
     machine.drive(OUTSIDE, "vfio-pci");

@@ -27,7 +27,7 @@ pub(super) struct Tuning<'a> {
     /// The NICs' NUMA nodes, with the node of the packet buffers first.
     nodes: Vec<u16>,
     root: &'a Path,
-    /// The configuration file.
+    /// The path of the node's configuration file, which the suggested fixes name.
     file: &'a Path,
 }
 
@@ -43,8 +43,8 @@ impl<'a> Tuning<'a> {
         Some(Self { traffic, demand, nics, nodes, root, file })
     }
 
-    /// Checks that the hugepages are there. Those of a running daemon count, because its next start
-    /// gets them again.
+    /// Checks that the host has the hugepages that DPDK needs. Those of a running daemon count,
+    /// because its next start gets them again.
     pub(super) fn hugepages(&self, prepare: &str) -> Finding {
         const CHECK: &str = "memory";
         let usable_mb = |node| {
@@ -72,7 +72,8 @@ impl<'a> Tuning<'a> {
         finding(CHECK, if is_fault { Verdict::Fault } else { Verdict::Advice }, what, prepare)
     }
 
-    /// Returns the advice on everything that limits the throughput, apart from missing hugepages.
+    /// Returns the advice of `holdfast doctor` on everything that limits the throughput, apart from
+    /// missing hugepages.
     pub(super) fn advice(&self) -> Vec<Finding> {
         // A shortage of hugepages is a finding of its own, so these checks assume that the machine
         // is prepared.

@@ -9,18 +9,18 @@ const GAP: usize = 2;
 /// The minimum width of a truncated column, which is the length of a Child SA's SPI.
 const SHRINK_MIN: usize = 8;
 
-/// A column's title, alignment and truncation rule.
+/// A text table column's title, alignment and truncation rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli) enum Column {
-    /// Left-aligned text that may be truncated.
+    /// A table column of left-aligned text that may be truncated.
     Text(&'static str),
-    /// Left-aligned text that is never truncated.
+    /// A table column of left-aligned text that is never truncated.
     Key(&'static str),
-    /// A right-aligned number that is never truncated.
+    /// A table column of right-aligned numbers that is never truncated.
     Number(&'static str),
-    /// Left-aligned text that is shown only with [`Width::Any`].
+    /// A table column of left-aligned text that is shown only with [`Width::Any`].
     WideText(&'static str),
-    /// A right-aligned number that is shown only with [`Width::Any`].
+    /// A table column of right-aligned numbers that is shown only with [`Width::Any`].
     WideNumber(&'static str),
 }
 
@@ -53,7 +53,7 @@ impl Column {
 #[derive(Debug)]
 pub(in crate::cli) struct Table<'a, T> {
     rows: &'a [T],
-    /// The visible columns, each with its title followed by one cell per row.
+    /// The table's visible columns, each with its title followed by one cell per row.
     columns: Vec<(Column, Vec<String>)>,
     width: Width,
 }
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn long_values_are_truncated_only_on_a_terminal() {
+    fn cli_table_truncates_long_values_only_on_a_terminal() {
         let name = "n".repeat(200);
         for columns in [60, TERMINAL_COLUMNS, 120] {
             let table = table(Width::Terminal(columns), &name);

@@ -11,7 +11,7 @@ const MS_PER_D: u64 = 24 * MS_PER_H;
 /// 2020-01-01 in Unix milliseconds. A wall clock that shows an earlier time has never been set.
 const CLOCK_SET_MS: u64 = 1_577_836_800_000;
 
-/// Formats a duration in its two largest units.
+/// Formats a duration in its two largest units, such as hours and minutes.
 pub(in crate::cli) fn duration(ms: u64) -> String {
     let pair = |large: u64, large_name: &str, small: u64, small_name: &str| {
         format!("{} {large_name} {} {small_name}", ms / large, ms % large / small)
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_never_set_shows_no_date() {
+    fn timestamp_formatting_gives_no_date_if_the_clock_was_never_set() {
         assert_eq!(rfc3339(0), None);
         assert_eq!(rfc3339(CLOCK_SET_MS - 1), None);
     }

@@ -28,7 +28,7 @@ fn mode(file: &Path) -> u32 {
 }
 
 #[test]
-fn profile_is_built_from_a_config_file_and_keys_go_only_to_private_files() {
+fn vpn_client_profile_is_built_from_a_config_file_and_keys_go_only_to_private_files() {
     let folder = tempfile::tempdir().unwrap();
     let place = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let config = place("holdfast.toml");
@@ -77,7 +77,7 @@ fn profile_is_built_from_a_config_file_and_keys_go_only_to_private_files() {
 }
 
 #[test]
-fn profile_does_not_request_keys_from_the_daemon_by_default() {
+fn client_profile_command_does_not_request_keys_from_the_daemon_by_default() {
     let document = Document::parse(&configuration(), Path::new("/")).unwrap();
     // Replace keys with digests, as the daemon does.
     let digested = |line: &str| {
@@ -102,7 +102,7 @@ fn profile_does_not_request_keys_from_the_daemon_by_default() {
 }
 
 #[test]
-fn profile_warns_about_a_connection_that_no_peer_can_match() {
+fn client_profile_command_warns_about_a_connection_that_no_peer_can_match() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("holdfast.toml");
     let guests = "[[connection]]\nname = \"guests\"\nauth = \"eap\"\npool = \"people\"\n";

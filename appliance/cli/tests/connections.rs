@@ -7,7 +7,7 @@ use crate::common::clock::unix_ms;
 use holdfast_api::{Dial, Dials, StartConnection};
 
 #[test]
-fn connection_start_sends_the_name_and_prints_the_state() {
+fn cli_connection_start_sends_the_name_to_the_daemon_and_prints_the_tunnel_state() {
     let dial = Dial {
         connection: "site".to_owned(),
         start: "never".to_owned(),

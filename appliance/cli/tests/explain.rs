@@ -42,7 +42,7 @@ fn explain(explanation: Explanation, words: &[&str]) -> (Ran, Option<RequestKind
 }
 
 #[test]
-fn explain_prints_both_directions_of_a_delivered_flow() {
+fn explain_command_prints_both_directions_of_a_delivered_flow() {
     let words = ["explain", "tcp", "10.77.0.5:40000", "198.51.100.100:443", "--length", "1400"];
     let (ran, asked) = explain(explanation(), &words);
     assert_eq!(

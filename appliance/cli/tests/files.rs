@@ -87,7 +87,7 @@ fn force_quorum_reads_the_log_although_a_key_file_was_deleted() {
 }
 
 #[test]
-fn counters_are_read_although_a_key_file_was_deleted() {
+fn cli_reads_packet_counters_although_a_configured_key_file_was_deleted() {
     let folder = tempfile::tempdir().unwrap();
     let file = configuration_with_deleted_key(folder.path());
     let _segment = Writer::create(&path_beside(&folder.path().join("member.sock")), 1).unwrap();
@@ -173,7 +173,7 @@ fn syntax_errors_never_print_the_pre_shared_key() {
 }
 
 #[test]
-fn drop_reasons_falls_back_to_the_statistics_file() {
+fn drop_reasons_command_reads_the_statistics_file_if_the_daemon_does_not_answer() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("member.sock");
     let reason = DropReason::ALL[3];
@@ -292,7 +292,7 @@ fn cluster_init_rejects_invalid_members_before_writing_anything() {
 }
 
 #[test]
-fn store_check_handles_a_missing_or_empty_data_directory() {
+fn store_check_command_handles_a_missing_or_empty_data_directory() {
     let folder = tempfile::tempdir().unwrap();
     let missing = folder.path().join("nothing");
     let ran = holdfast(&["store", "check", missing.to_str().unwrap()]);

@@ -27,7 +27,7 @@ fn sa_list_pages_are_merged_in_text_and_json() {
 }
 
 #[test]
-fn store_records_are_grouped_by_ike_sa_across_pages() {
+fn cli_store_list_groups_replicated_records_by_ike_sa_across_pages() {
     let record = |kind: RecordKind, ike_spi, inbound_spi| StoreRecord {
         kind: kind.into(),
         ike_spi,
@@ -55,7 +55,7 @@ fn store_records_are_grouped_by_ike_sa_across_pages() {
 }
 
 #[test]
-fn a_list_is_not_printed_if_a_later_page_fails() {
+fn cli_prints_no_partial_list_if_fetching_a_later_page_fails() {
     let first =
         FlowList { next: Some(FlowListRequest::default()), truncated: true, ..samples::flows() };
     let refusal = Failure { kind: FailureKind::NotOwner.into(), ..Failure::default() };

@@ -61,7 +61,7 @@ fn reload_and_rollback_warn_only_when_they_install_an_older_crl() {
 }
 
 #[test]
-fn a_reload_says_so_if_it_cannot_fetch_the_previous_crls() {
+fn config_reload_warns_if_it_cannot_fetch_the_previous_crls() {
     let done = ResponseKind::Done(Done { operation: 3, text: "revision 3".into() });
     let ran = against_each(vec![done; 3], &["config", "reload"]);
     assert_eq!(ran.exit, Exit::Ok);

@@ -85,7 +85,8 @@ pub(super) fn refusals() -> Refusals {
     Refusals { refusals: vec![refused] }
 }
 
-/// Returns the records of a failed IKE SA and its two Child SAs during an unfinished failover.
+/// Returns a sample list of the replicated records of a failed IKE SA and its two Child SAs during
+/// an unfinished failover.
 pub(super) fn store() -> StoreList {
     let record = |kind: RecordKind, inbound_spi, epoch, readiness: RecordReadiness| StoreRecord {
         kind: kind.into(),
@@ -258,7 +259,7 @@ pub(in crate::cli) fn cluster() -> ClusterStatus {
     }
 }
 
-/// Returns the status of a healthy cluster.
+/// Returns a sample status response of a healthy cluster.
 pub(in crate::cli) fn status() -> Status {
     Status {
         version: "0.1.0 (1a2b3c4d5e6f)".into(),
@@ -289,7 +290,8 @@ pub(in crate::cli) fn status() -> Status {
     }
 }
 
-/// Returns a status in which everything is wrong and every number and name has its maximum length.
+/// Returns a sample status response in which everything is wrong and every number and name has its
+/// maximum length.
 pub(super) fn worst_status(sas: u32) -> Status {
     let problem = |number: u32| Problem {
         what: format!("problem {number}: {}", "something long and winding is broken ".repeat(9)),

@@ -63,7 +63,7 @@ fn sa_list_filters_by_spi_peer_connection_or_column_and_keeps_related_sas() {
 }
 
 #[test]
-fn peer_filter_works_on_a_standby_through_child_sa_addresses() {
+fn sa_list_peer_filter_works_on_a_standby_through_child_sa_addresses() {
     let mut list = three_peers();
     for sa in &mut list.ike_sas {
         (sa.initiator_spi, sa.peer, sa.identity) = (0, String::new(), String::new());
@@ -75,7 +75,7 @@ fn peer_filter_works_on_a_standby_through_child_sa_addresses() {
 }
 
 #[test]
-fn a_limited_list_shows_the_total_count() {
+fn cli_list_truncated_by_the_limit_option_shows_the_total_count() {
     // The daemon applies the limit if there is no filter and no sorting.
     let cut = || {
         let list = SaList { ike_sas_total: 5_000, child_sas_total: 9_000, ..samples::sa_list(2) };
@@ -112,7 +112,7 @@ fn a_limited_list_shows_the_total_count() {
 }
 
 #[test]
-fn where_accepts_the_names_and_values_of_both_the_table_and_the_json() {
+fn cli_where_filter_accepts_the_names_and_values_of_both_the_table_and_the_json() {
     for condition in ["delivery=gue", "delivery=marked", "flows=3", "connections=3"] {
         let words = ["target", "list", "--json", "--where", condition];
         let json = against(ResponseKind::TargetList(samples::targets(4)), &words).0.json();
@@ -122,7 +122,7 @@ fn where_accepts_the_names_and_values_of_both_the_table_and_the_json() {
 }
 
 #[test]
-fn filters_report_no_match_and_unknown_columns() {
+fn cli_list_filters_report_no_match_and_unknown_columns() {
     let targets = || ResponseKind::TargetList(samples::targets(4));
     let ran = against(targets(), &["target", "list", "--where", "name=web7"]).0;
     assert_eq!(

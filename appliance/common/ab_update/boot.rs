@@ -42,7 +42,7 @@ impl Boot {
         Self { dir: dir.to_owned(), running }
     }
 
-    /// Returns all Holdfast boot entries.
+    /// Returns all of Holdfast's systemd-boot entries.
     pub(crate) fn entries(&self) -> Result<Vec<Entry>, SystemError> {
         let dir = self.dir.join(ENTRIES);
         let failed = |source| SystemError::file(&dir, source);

@@ -11,7 +11,7 @@ pub(crate) const TRAILER_BYTES_MAX: u64 = 256;
 const KIND: [&str; 2] = ["holdfast-system", "1"];
 /// The magic number of a squashfs.
 const MAGIC: &[u8] = b"hsqs";
-/// The offset of the superblock field that holds the file system's length in bytes.
+/// The offset of the squashfs superblock field that holds the file system's length in bytes.
 const LENGTH_OFFSET: usize = 40;
 /// The size of the squashfs superblock.
 pub(crate) const SUPERBLOCK_BYTES: usize = 96;
@@ -28,7 +28,7 @@ pub(crate) struct Trailer {
 }
 
 impl Trailer {
-    /// Parses the trailer from `tail`, the end of a file of `total` bytes.
+    /// Parses a system image's trailer line from `tail`, the end of a file of `total` bytes.
     pub(crate) fn parse(tail: &[u8], total: u64) -> Result<Self, &'static str> {
         const FOREIGN: &str = "the file is not a Holdfast system image, or is truncated";
         let text = tail.strip_suffix(b"\n").ok_or(FOREIGN)?;

@@ -28,7 +28,8 @@ impl Disk<'_> {
         run_with_input(command.args(arguments).arg(self.path), input)
     }
 
-    /// Plans the split of the system partition, whose file system takes `system_bytes`.
+    /// Plans the split of the appliance's system partition into two A/B partitions. Its file system
+    /// takes `system_bytes`.
     pub(super) fn plan(&self, system_bytes: u64) -> Result<PartitionSplit, SystemError> {
         let dump = self.sfdisk(&["--dump"], b"")?;
         if dump.contains(&format!("name=\"{}\"", Slot::Second.label())) {

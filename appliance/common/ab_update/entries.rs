@@ -10,7 +10,7 @@
 /// One of the two system partitions (A/B slots).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Slot {
-    /// The original system partition, which every appliance has.
+    /// The first (A) system partition, which every appliance has.
     First,
     /// The second (B) system partition of the appliance, which A/B upgrades use.
     Second,
@@ -27,7 +27,8 @@ impl Slot {
         }
     }
 
-    /// Returns the name of the slot's boot entry and of the directory with its kernel.
+    /// Returns the name of an A/B system partition's boot entry and of the directory with its
+    /// kernel.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::First => "holdfast",
@@ -51,7 +52,7 @@ impl Slot {
 
 const ROOT: &str = "root=PARTLABEL=";
 
-/// The boot entry of one installed system.
+/// The systemd-boot entry of one system image that is installed on the appliance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) slot: Slot,
@@ -63,7 +64,7 @@ pub(crate) struct Entry {
     pub(crate) version: u64,
     /// The Holdfast release that a boot entry starts.
     pub(crate) release: String,
-    /// The kernel's command line.
+    /// The kernel command line in a systemd-boot entry.
     pub(crate) options: String,
 }
 
@@ -108,14 +109,14 @@ impl Entry {
         )
     }
 
-    /// Returns whether the entry has no boot attempts left: it was booted without being kept, or
-    /// was rolled back.
+    /// Returns whether a systemd-boot entry has no boot attempts left: it was booted without being
+    /// kept, or was rolled back.
     pub(crate) fn has_no_tries_left(&self) -> bool {
         matches!(self.tries, Some((0, _)))
     }
 
-    /// Returns the entry for a new system in the other slot, with one boot attempt. `self` is the
-    /// running system.
+    /// Returns the boot entry for a new system in the other A/B partition, with one boot attempt.
+    /// `self` is the running system.
     pub(crate) fn successor(&self, release: &str, all: &[Self]) -> Self {
         let (from, to) = (self.slot, self.slot.other());
         let root = |slot: Slot| format!("{ROOT}{}", slot.label());

@@ -141,7 +141,7 @@ fn the_partition_is_not_split_if_the_system_fills_more_than_half() {
 }
 
 #[test]
-fn the_image_trailer_identifies_the_release_and_detects_truncation() {
+fn system_image_trailer_identifies_the_release_and_detects_truncation() {
     let squashfs = [b"hsqs".as_slice(), &[7; 36], &96_u64.to_le_bytes(), &[0; 48]].concat();
     assert_eq!(squashfs_length(&squashfs), Some(96));
     assert_eq!(squashfs_length(&squashfs[1..]), None);
@@ -188,7 +188,7 @@ fn machine() -> (tempfile::TempDir, Boot) {
 }
 
 #[test]
-fn rollback_requires_a_system_that_passed_its_trial() {
+fn appliance_rollback_requires_a_system_image_that_passed_its_trial_boot() {
     let (dir, boot) = machine();
     assert!(matches!(roll_back(&boot, None), Err(SystemError::NoOtherSystem)));
     let new = boot.current().unwrap().successor("0.2.0", &boot.entries().unwrap());
@@ -216,7 +216,7 @@ fn machine_on_trial() -> (tempfile::TempDir, Boot, Boot) {
 }
 
 #[test]
-fn an_upgrade_does_not_overwrite_the_only_good_system() {
+fn appliance_upgrade_does_not_overwrite_the_only_known_good_system_image() {
     let (dir, _, boot) = machine_on_trial();
     let upgrade = || install(&boot, &dir.path().join("missing"), 14, &mut |_| {});
     assert!(matches!(upgrade(), Err(SystemError::OnTrial)));
@@ -227,7 +227,7 @@ fn an_upgrade_does_not_overwrite_the_only_good_system() {
 }
 
 #[test]
-fn a_rollback_below_the_cluster_level_is_refused() {
+fn appliance_rollback_to_a_release_below_the_cluster_feature_level_is_refused() {
     let (_folder, before, boot) = machine_on_trial();
     boot.set_tries(None).unwrap();
     let refusal = roll_back(&boot, Some(14));

@@ -18,7 +18,8 @@ pub(crate) enum Verdict {
     RollBack,
 }
 
-/// The trial of a system that has booted for the first time.
+/// The trial boot of a newly installed system image, which decides whether the image is kept or
+/// rolled back.
 #[derive(Debug)]
 pub(crate) struct Trial {
     limit: Duration,
@@ -26,14 +27,14 @@ pub(crate) struct Trial {
 }
 
 impl Trial {
-    /// Starts the trial of a newly booted system, in which the member must become ready within
-    /// `limit`.
+    /// Starts the trial boot of a newly installed system image, in which the member must become
+    /// ready within `limit`.
     pub(crate) const fn new(limit: Duration) -> Self {
         Self { limit, ready_since: None }
     }
 
-    /// Records whether the member is ready at the time `at` since the trial began, and returns the
-    /// verdict.
+    /// Records whether the member is ready at the time `at` since the trial boot began, and returns
+    /// whether to keep the new system image, roll back or wait.
     pub(crate) fn observe(&mut self, at: Duration, is_ready: bool) -> Verdict {
         self.ready_since = if is_ready { self.ready_since.or(Some(at)) } else { None };
         match self.ready_since {

@@ -13,7 +13,7 @@ pub(crate) const VERSION_MAJOR: u32 = 1;
 /// The maximum length in bytes of a message between a member and a target agent.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 4_096;
 
-/// An owner announcement, which tells a target which member owns the common address.
+/// An owner announcement, which notifies a backend server of the member that holds the cluster VIP.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
 pub(crate) struct ToTarget {
@@ -35,8 +35,8 @@ pub(crate) struct ToTarget {
     /// encapsulation.
     #[prost(bytes = "vec", tag = "8")]
     pub(crate) key: Vec<u8>,
-    /// The service addresses, 4 bytes for IPv4 or 16 for IPv6. Members of earlier releases send
-    /// none.
+    /// The service IP addresses that the active node announces to a backend server, 4 bytes for
+    /// IPv4 or 16 for IPv6. Members of earlier releases send none.
     #[prost(bytes = "vec", repeated, tag = "9")]
     pub(crate) services: Vec<Vec<u8>>,
 }
@@ -53,7 +53,7 @@ impl std::fmt::Debug for ToTarget {
     }
 }
 
-/// Converts an owner announcement to its wire message.
+/// Converts an announcement of the active node to the wire message for a backend agent.
 pub(crate) fn notice_message(notice: &OwnerAnnouncement) -> ToTarget {
     ToTarget {
         version_major: VERSION_MAJOR,
@@ -75,7 +75,7 @@ fn address_bytes(address: &IpAddr) -> Vec<u8> {
     }
 }
 
-/// A message from a target agent to a member.
+/// A message from the agent on a backend server to a cluster member.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct FromTarget {
     #[prost(oneof = "FromTargetBody", tags = "1, 2, 3, 4")]
@@ -106,15 +106,15 @@ pub(crate) enum FromTargetBody {
 pub(crate) struct Hello {
     #[prost(uint32, tag = "1")]
     pub(crate) version_major: u32,
-    /// The target's configured name, which must match its certificate.
+    /// The backend server's configured name, which must match its certificate.
     #[prost(string, tag = "2")]
     pub(crate) name: String,
-    /// The ID of the member that the target intends to reach.
+    /// The ID of the cluster member that the backend agent intends to reach.
     #[prost(uint64, tag = "3")]
     pub(crate) member: u64,
 }
 
-/// The rejection of an owner announcement whose epoch is outdated.
+/// A backend agent's rejection of an announcement of an active node whose epoch is outdated.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct StaleNotice {
     #[prost(uint64, tag = "1")]
@@ -123,7 +123,7 @@ pub(crate) struct StaleNotice {
     pub(crate) known_epoch: u64,
 }
 
-/// A target's health, load and counters.
+/// A backend agent's periodic report of its server's health, load and counters.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Report {
     #[prost(bool, tag = "1")]

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// The headings of the page, each with the names and descriptions of its events.
+/// The headings of the events reference page, each with the names and descriptions of its events.
 const SECTIONS: &[(&str, &[(&str, &str)])] = &[
     (
         "Ownership, failover and switchover",
@@ -308,7 +308,7 @@ fn arguments(text: &str) -> Vec<&str> {
     found
 }
 
-/// Adds the events of one source file, apart from those in its unit tests.
+/// Collects the `tracing` events that one source file emits, apart from those in its unit tests.
 fn scan(source: &str, events: &mut BTreeMap<String, Emitted>) {
     let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let mut calls = 0;

@@ -93,7 +93,8 @@ struct OwnCertificate {
     key: Arc<CertifiedKey>,
 }
 
-/// Our certificates with their keys, newest first; at least one.
+/// This member's or backend agent's own TLS certificates with their private keys, newest first; at
+/// least one.
 #[derive(Debug)]
 struct OwnCertificates(Vec<OwnCertificate>);
 
@@ -264,7 +265,7 @@ pub fn days_left(certificate: &CertificateDer<'_>, now_unix_ms: u64) -> Option<i
     Some(parsed.validity().not_after.timestamp().saturating_sub(now_s).div_euclid(DAY_S))
 }
 
-/// The certificates, keys and trusted CAs of a member or a target.
+/// The certificates, keys and trusted CAs of a cluster member or a backend agent, for mutual TLS.
 #[derive(Debug, Clone)]
 pub struct Credentials {
     cas: CaSet,

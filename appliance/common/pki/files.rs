@@ -9,7 +9,7 @@ use holdfast_pki::{ItemKind, plain_pem};
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// Returns the certificates or the keys of a file as plain PEM.
+/// Returns the certificates or the private keys in a credential file as plain PEM.
 pub(crate) fn read(path: &Path, wanted: ItemKind) -> Result<Zeroizing<String>, PkiError> {
     let max_bytes = if wanted == ItemKind::Keys { SECRET_BYTES_MAX } else { CERTIFICATE_BYTES_MAX };
     let bytes = files::read(path, max_bytes);

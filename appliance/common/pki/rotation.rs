@@ -26,11 +26,11 @@ const CERTIFICATE: &str = "CERTIFICATE";
 /// The paths of the TLS credentials of a member or a target.
 #[derive(Debug, Clone)]
 pub struct CredentialFiles {
-    /// The file with the CA certificates.
+    /// The path of the file with the cluster's CA certificates.
     pub ca: PathBuf,
-    /// The file with the member's or target's own certificate.
+    /// The path of the file with the member's or target's own certificate.
     pub certificate: PathBuf,
-    /// The file with the certificate's private key.
+    /// The path of the file with the certificate's private key.
     pub key: PathBuf,
 }
 
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn ca_rotation_takes_two_steps_and_keeps_the_cluster_seed() {
+    fn ca_rotation_takes_two_steps_and_keeps_the_clusters_hash_seed() {
         let (old, new, third) =
             (TempDir::new().unwrap(), TempDir::new().unwrap(), TempDir::new().unwrap());
         init(old.path(), "home", &[1]).unwrap();
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn rotation_with_a_mismatched_or_missing_key_changes_no_file() {
+    fn certificate_rotation_with_a_mismatched_or_missing_key_changes_no_file() {
         let (old, new) = (TempDir::new().unwrap(), TempDir::new().unwrap());
         init(old.path(), "home", &[1]).unwrap();
         init(new.path(), "home", &[1, 2]).unwrap();

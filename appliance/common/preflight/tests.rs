@@ -72,7 +72,7 @@ fn config_check_reports_file_and_memory_problems_that_a_start_would_hit() {
 }
 
 #[test]
-fn resources_that_may_exist_on_another_machine_are_reported_as_not_checked() {
+fn config_check_reports_resources_that_may_exist_on_another_machine_as_not_checked() {
     let folder = machine();
     fs::create_dir(folder.path().join("taken")).unwrap();
     fs::write(folder.path().join("taken/member"), "member 2 of cluster 0\n").unwrap();

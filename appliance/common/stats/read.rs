@@ -10,15 +10,15 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// An error in reading a statistics segment.
+/// An error in reading the daemon's memory-mapped statistics file.
 #[derive(Debug, thiserror::Error)]
 pub enum StatsError {
     /// The statistics file cannot be opened or mapped.
     #[error("cannot read the statistics file {path}: {source}")]
     Unreadable {
-        /// The path of the file that caused the error.
+        /// The path of the statistics file that cannot be opened or mapped.
         path: PathBuf,
-        /// The underlying I/O error.
+        /// The I/O error from opening or mapping the statistics file.
         source: io::Error,
     },
     /// The file is not a Holdfast statistics file.
@@ -30,7 +30,7 @@ pub enum StatsError {
          use `holdfast` from the same release as holdfastd"
     )]
     Version {
-        /// The path of the file that caused the error.
+        /// The path of the statistics file whose layout version is unsupported.
         path: PathBuf,
         /// The layout version that was found in the statistics file.
         found: u64,
@@ -38,9 +38,9 @@ pub enum StatsError {
     /// The statistics file's header, counter names and length are inconsistent.
     #[error("the statistics file {path} is damaged: {what}")]
     Damaged {
-        /// The path of the file that caused the error.
+        /// The path of the corrupt statistics file.
         path: PathBuf,
-        /// A description of the inconsistency.
+        /// A description of the inconsistency in a corrupt statistics file.
         what: &'static str,
     },
 }
@@ -50,18 +50,19 @@ pub enum StatsError {
 pub enum Kind {
     /// A general counter, such as received packets.
     Metric,
-    /// Packets dropped for one reason.
+    /// A counter of the packets that were dropped for one reason.
     Drop,
-    /// A kind of counter from a newer daemon.
+    /// A kind of counter that a newer daemon wrote to the statistics file and that this release
+    /// does not know.
     Other,
 }
 
-/// One counter, summed over the workers.
+/// One packet-processing counter from the statistics file, summed over the worker threads.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Counter {
     /// Whether the counter is a general metric or counts dropped packets.
     pub kind: Kind,
-    /// The counter's name.
+    /// The name of a counter in the statistics file.
     pub name: String,
     /// A one-sentence description of the counter, which may be empty.
     pub description: String,
@@ -69,7 +70,7 @@ pub struct Counter {
     pub value: u64,
 }
 
-/// A snapshot of a statistics segment.
+/// A snapshot of the counters in the daemon's memory-mapped statistics file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Segment {
     /// The number of packet-processing worker threads.
@@ -78,7 +79,7 @@ pub struct Segment {
     pub updated_unix_ms: u64,
     /// The time at which the daemon created the statistics file, in Unix milliseconds.
     pub created_unix_ms: u64,
-    /// The daemon's process id.
+    /// The process ID of the daemon that wrote the statistics file.
     pub process: u64,
     /// Every counter, in the order in which the daemon wrote them to the statistics file.
     pub counters: Vec<Counter>,
@@ -99,7 +100,7 @@ impl Segment {
         parse(&load_words(&file).map_err(unreadable)?, path)
     }
 
-    /// Returns the drop counters in their API form.
+    /// Returns the statistics file's packet drop counters as control API messages.
     #[must_use]
     pub fn drop_reasons(&self) -> api::DropReasons {
         let drops = self.counters.iter().filter(|counter| counter.kind == Kind::Drop);

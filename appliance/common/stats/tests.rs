@@ -39,7 +39,7 @@ fn statistics_file_is_named_after_the_control_socket() {
 }
 
 #[test]
-fn worker_counters_are_summed_when_read() {
+fn statistics_file_reader_sums_the_counters_of_all_workers() {
     let (_folder, path) = segment_file();
     let writer = Writer::create(&path, 2).unwrap();
     let (first, last) = (DropReason::ALL[0], *DropReason::ALL.last().unwrap());

@@ -75,7 +75,8 @@ impl Writer {
         }
     }
 
-    /// Stores `values` starting at the counter index `at`, and updates the timestamp.
+    /// Writes `values` to the statistics file, starting at the counter index `at`, and updates the
+    /// timestamp.
     fn store(&self, at: usize, values: &[u64]) {
         let words = self.mapping.counters();
         let places = words.get(self.first_value.saturating_add(at)..).unwrap_or_default();

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// The suffix of a file that is still being written.
 pub(super) const TEMPORARY_SUFFIX: &str = ".new";
 
-/// The data directory and the segment that is being appended to.
+/// The data directory and the write-ahead log segment that is being appended to.
 #[derive(Debug)]
 pub(super) struct Files {
     data_dir: DataDir,
@@ -35,12 +35,12 @@ struct OpenSegment {
     sync_pending: bool,
 }
 
-/// The free space on a disk, and the space that a snapshot needs.
+/// The free space on the data directory's disk, and the space that a Raft snapshot needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct DiskSpace {
-    /// The free space in bytes.
+    /// The free space on the data directory's disk, in bytes.
     pub(super) free_bytes: u64,
-    /// The size of the largest existing snapshot in bytes.
+    /// The size of the largest existing Raft snapshot file in bytes.
     pub(super) snapshot_bytes: u64,
 }
 
@@ -50,13 +50,14 @@ impl Files {
         Ok(Self { data_dir, current: None })
     }
 
-    /// Returns a handle to the directory for another thread.
+    /// Returns a handle to the data directory for another thread.
     pub(super) fn data_dir(&self) -> io::Result<DataDir> {
         let directory = self.data_dir.directory.try_clone()?;
         Ok(DataDir { path: self.data_dir.path.clone(), directory })
     }
 
-    /// Returns the free space and the snapshot size.
+    /// Returns the free space on the data directory's disk and the size of the largest Raft
+    /// snapshot.
     pub(super) fn disk_space(&self) -> io::Result<DiskSpace> {
         let disk = fstatvfs(&self.data_dir.directory)?;
         let is_snapshot =
@@ -101,7 +102,8 @@ impl Files {
         }
     }
 
-    /// Returns the segment to append to, which must be the most recently created segment.
+    /// Returns the write-ahead log segment to append to, which must be the most recently created
+    /// segment.
     fn segment(&mut self, name: &str) -> io::Result<&mut OpenSegment> {
         self.current.as_mut().filter(|current| current.name == name).ok_or_else(|| {
             io::Error::other(format!(
@@ -161,7 +163,7 @@ fn reserve(file: &File, bytes: usize) -> io::Result<()> {
     }
 }
 
-/// The size in bytes of one piece of a throttled write.
+/// The size in bytes of one piece of a throttled snapshot write.
 const THROTTLE_CHUNK_BYTES: usize = 256 << 10;
 
 /// Writes and syncs in pieces, and pauses after each piece for as long as it took.

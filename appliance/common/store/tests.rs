@@ -60,7 +60,7 @@ fn last_segment(dir: &Path) -> PathBuf {
 }
 
 #[test]
-fn persisted_entries_are_recovered_after_a_restart_with_a_new_incarnation() {
+fn wal_entries_are_recovered_after_a_restart_with_a_higher_boot_counter() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(store(dir.path(), vec![batch(1, "one"), batch(2, "two")]), 1);
 
@@ -111,7 +111,7 @@ fn data_directory_is_locked_against_a_second_daemon() {
 }
 
 #[test]
-fn torn_last_write_of_the_log_is_dropped_and_reported() {
+fn torn_last_write_of_the_wal_is_dropped_and_reported() {
     let dir = tempfile::tempdir().unwrap();
     three_entries(dir.path());
     let segment = last_segment(dir.path());
@@ -131,7 +131,7 @@ fn torn_last_write_of_the_log_is_dropped_and_reported() {
 }
 
 #[test]
-fn a_corrupt_log_is_refused_with_file_and_offset_and_left_alone() {
+fn a_corrupt_wal_is_refused_with_file_and_offset_and_left_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     three_entries(dir.path());
     let segment = last_segment(dir.path());
@@ -150,7 +150,7 @@ fn a_corrupt_log_is_refused_with_file_and_offset_and_left_alone() {
 }
 
 #[test]
-fn log_without_its_key_file_or_boot_counter_file_is_refused() {
+fn wal_without_its_key_file_or_boot_counter_file_is_refused() {
     for (file, expected) in [
         (SEAL_KEY, "key that decrypts the replicated log is missing"),
         (INCARNATION, "although the directory contains a replicated log"),
@@ -165,7 +165,7 @@ fn log_without_its_key_file_or_boot_counter_file_is_refused() {
 }
 
 #[test]
-fn a_log_encrypted_with_another_key_is_refused() {
+fn a_wal_encrypted_with_another_key_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     three_entries(dir.path());
     fs::write(dir.path().join(SEAL_KEY), [7; 32]).unwrap();
@@ -177,7 +177,7 @@ fn a_log_encrypted_with_another_key_is_refused() {
 }
 
 #[test]
-fn log_entries_are_encrypted_on_disk() {
+fn raft_log_entries_are_encrypted_on_disk() {
     let dir = tempfile::tempdir().unwrap();
     store(dir.path(), vec![batch(1, "a key of a security association")]);
     for name in log_files(dir.path()).unwrap() {
@@ -187,7 +187,7 @@ fn log_entries_are_encrypted_on_disk() {
 }
 
 #[test]
-fn checking_a_valid_data_directory_reports_its_incarnation_and_entries() {
+fn checking_a_valid_data_directory_reports_its_boot_counter_and_raft_log_entries() {
     let dir = tempfile::tempdir().unwrap();
     three_entries(dir.path());
     let checked = check(dir.path()).unwrap();
@@ -346,7 +346,7 @@ fn three_entries_and_a_checkpoint() -> Vec<WriteBatch> {
 }
 
 #[test]
-fn entries_written_during_snapshot_encoding_are_kept_in_the_checkpoint() {
+fn wal_entries_written_during_snapshot_encoding_are_kept_in_the_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let mut batches = three_entries_and_a_checkpoint();
     // Append two more entries, and then overwrite them with another.

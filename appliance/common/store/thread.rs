@@ -44,7 +44,7 @@ const GROUP_BATCHES_MAX: usize = 256;
 /// in each iteration of its event loop.
 const WAITING_REPORTS_MAX: usize = 1_024;
 
-/// The delay before retrying when the queue of reports is full.
+/// The delay before retrying when the storage thread's queue of reports to the controller is full.
 const REPORT_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// The storage thread's real-time priority: below the controller, and above normal threads.
@@ -56,11 +56,12 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of snapshots that should fit into the free space. A new snapshot is written before
 /// the old one is deleted, and the log grows meanwhile.
 const SPACE_FOR_SNAPSHOTS: u64 = 3;
-/// The minimum size assumed for a snapshot, in bytes. While snapshots are small, the log needs more
-/// space than they do.
+/// The minimum size assumed for a Raft snapshot when free disk space is checked, in bytes. While
+/// snapshots are small, the log needs more space than they do.
 const SNAPSHOT_BYTES_MIN: u64 = 4 << 20;
 
-/// A report from the storage thread.
+/// A message from the storage thread to the controller about finished log writes or the state of
+/// the disk.
 #[derive(Debug)]
 pub enum StorageReport {
     /// Whether the disk has enough free space, or a description of the shortage.
@@ -120,17 +121,18 @@ impl DiskMetrics {
 pub struct StorageThread {
     batches: Option<Sender<WriteBatch>>,
     encode: Sender<Task>,
-    /// The reports from the storage thread. They pass through a ring buffer, because a channel's
-    /// receiver spins for a sender that it preempted in the middle of sending.
+    /// The storage thread's reports on finished writes and disk faults. They pass through a ring
+    /// buffer, because a channel's receiver spins for a sender that it preempted in the middle of
+    /// sending.
     reports: RingReceiver<StorageReport>,
     overrun: Cell<Overrun>,
-    /// The disk metrics.
+    /// The write and free space metrics of the disk that holds the replicated log.
     pub metrics: Arc<DiskMetrics>,
     handle: Option<JoinHandle<()>>,
 }
 
-/// Whether the queue of batches has overflowed, and whether that was reported. No batch is written
-/// after a dropped batch.
+/// Whether the storage thread's queue of log write batches has overflowed, and whether that was
+/// reported. No batch is written after a dropped batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Overrun {
     No,
@@ -193,7 +195,8 @@ impl StorageThread {
         let _sent = self.encode.send(Task::Discard(discarded));
     }
 
-    /// Returns the storage thread's next report, if there is one.
+    /// Returns the storage thread's next report on finished log writes or the state of the disk, if
+    /// there is one.
     pub fn poll_report(&self) -> Option<StorageReport> {
         match self.overrun.get() {
             Overrun::No => self.reports.pop(),
@@ -223,18 +226,18 @@ impl Drop for StorageThread {
     }
 }
 
-/// A task for the snapshot thread.
+/// A task for the background thread that writes Raft snapshots and frees large values.
 enum Task {
-    /// Encode and write a snapshot file.
+    /// Encode and write a Raft snapshot file.
     Store(SnapshotTask),
     /// Free a large value on the snapshot thread, so that the controller thread does not spend time
     /// on it.
     Discard(Discarded),
 }
 
-/// The result of writing a snapshot.
+/// The result of writing a Raft snapshot to disk.
 struct Encoded {
-    /// The log index of the snapshot.
+    /// The Raft log index of the snapshot that was being written.
     index: u64,
     /// The snapshot's log index if the snapshot was stored, or else the error.
     outcome: io::Result<u64>,
@@ -269,7 +272,7 @@ fn encoder_ended() -> io::Error {
     io::Error::other("the thread that writes snapshots has exited unexpectedly")
 }
 
-/// Stores the snapshot of a task and returns its log index.
+/// Writes a Raft snapshot to disk and returns its log index.
 pub(super) fn store_snapshot(dir: &DataDir, task: &SnapshotTask) -> io::Result<u64> {
     if let FileOp::Replace { name, bytes } = task.seal().map_err(io::Error::other)? {
         tracing::debug!(name, bytes = bytes.len(), "snapshot encoded");
@@ -279,7 +282,8 @@ pub(super) fn store_snapshot(dir: &DataDir, task: &SnapshotTask) -> io::Result<u
 }
 
 impl DiskSpace {
-    /// Checks whether there is enough free space, and describes any shortage.
+    /// Checks whether there is enough free disk space for the Raft log and its snapshots, and
+    /// describes any shortage.
     fn check(&self) -> Result<(), String> {
         let needed =
             self.snapshot_bytes.max(SNAPSHOT_BYTES_MIN).saturating_mul(SPACE_FOR_SNAPSHOTS);
@@ -312,11 +316,11 @@ struct Storage<W> {
     /// The last batch that exists only in `checkpoint`, if its snapshot came from the leader. The
     /// log on disk ends before that snapshot.
     waiting: Option<u64>,
-    /// The reason why the checkpoint's snapshot was postponed.
+    /// The reason why writing a local Raft snapshot to disk was postponed.
     postponed: Option<String>,
-    /// Whether the postponed snapshot is being retried.
+    /// Whether a postponed write of a Raft snapshot is being retried.
     is_retrying: bool,
-    /// The last reported state of the disk space.
+    /// The result of the free disk space check that was last reported to the controller.
     disk_space: Result<(), String>,
     metrics: Arc<DiskMetrics>,
     /// The number of log writes at the last periodic check of the disk, which shows whether the
@@ -465,7 +469,8 @@ impl<W: Fn()> Storage<W> {
         Ok(())
     }
 
-    /// Reports the state of the disk space if it has changed.
+    /// Reports to the controller that the disk has run short of free space or has recovered, if
+    /// that has changed.
     fn report_disk_space(&mut self) {
         let found = self.files.disk_space();
         if let Ok(space) = &found {
@@ -500,7 +505,8 @@ impl<W: Fn()> Storage<W> {
         Ok(())
     }
 
-    /// Waits for a pending checkpoint on shutdown.
+    /// Waits on shutdown until a Raft snapshot that is being written, and its log checkpoint, are
+    /// stored.
     fn finish(&mut self) -> io::Result<()> {
         while self.checkpoint.is_some() && (self.postponed.is_none() || self.is_retrying) {
             let encoded = self.channels.encoded.recv().map_err(|_| encoder_ended())?;

@@ -42,7 +42,7 @@ pub(crate) enum Drained {
     Partly,
 }
 
-/// The limits of a channel's send queue. A full queue drops its oldest message, because Raft
+/// The limits of a TLS connection's send queue. A full queue drops its oldest message, because Raft
 /// retransmits and newer messages are more useful.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QueueLimits {
@@ -56,7 +56,7 @@ pub(crate) struct Channel {
     stream: TcpStream,
     tls: Connection,
     assembler: Assembler,
-    /// The messages to send. The first may be partly sent.
+    /// The messages that wait to be sent on a TLS connection. The first may be partly sent.
     queue: VecDeque<MessageBytes>,
     queued_bytes: usize,
     /// The encoder that splits the first queued message into frames, with its progress.
@@ -90,7 +90,7 @@ impl Channel {
         &mut self.stream
     }
 
-    /// Sets the maximum length of received messages.
+    /// Sets the maximum length of the messages that a TLS connection accepts from its peer.
     pub(crate) const fn set_message_limit(&mut self, message_bytes_max: usize) {
         self.assembler.set_message_limit(message_bytes_max);
     }
@@ -104,7 +104,8 @@ impl Channel {
         self.tls.peer_certificates().and_then(<[_]>::first)
     }
 
-    /// Returns the number of messages dropped from the full queue since the last call.
+    /// Returns the number of messages dropped from a TLS connection's full send queue since the
+    /// last call.
     pub(crate) const fn take_dropped(&mut self) -> u64 {
         std::mem::replace(&mut self.dropped, 0)
     }
@@ -132,7 +133,7 @@ impl Channel {
         }
     }
 
-    /// Returns whether the send queue is empty.
+    /// Returns whether a TLS connection's send queue is empty.
     pub(crate) fn is_idle(&self) -> bool {
         self.queue.is_empty()
     }
@@ -143,7 +144,8 @@ impl Channel {
         full && self.queue.len() > 1 + usize::from(self.frames.has_started())
     }
 
-    /// Writes until the socket would block, the queue is empty, or the write budget is used up.
+    /// Writes a TLS connection's queued messages until the socket would block, the queue is empty,
+    /// or the write budget is used up.
     pub(crate) fn flush(&mut self) -> Result<Drained, CloseReason> {
         let mut budget = WRITE_BUDGET_BYTES;
         while budget > 0 {
@@ -162,7 +164,8 @@ impl Channel {
         Ok(Drained::Partly)
     }
 
-    /// Writes until the socket would block or the queue is empty. Use this only for small messages.
+    /// Writes a TLS connection's queued messages until the socket would block or the queue is
+    /// empty. Use this only for small messages.
     pub(crate) fn flush_all(&mut self) -> Result<(), CloseReason> {
         while self.flush()? == Drained::Partly {}
         Ok(())
@@ -186,8 +189,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Reads available data for [`Channel::next_message`]. Messages that arrived before an error
-    /// remain available.
+    /// Reads the available data from a TLS connection for [`Channel::next_message`]. Messages that
+    /// arrived before an error remain available.
     pub(crate) fn read(&mut self) -> Result<Drained, CloseReason> {
         self.read_some(READ_BUDGET_BYTES)
     }
@@ -228,8 +231,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Returns the next complete message. Messages are parsed one at a time, because the first
-    /// determines the length limit of the others.
+    /// Returns the next complete message received on a TLS connection. Messages are parsed one at a
+    /// time, because the first determines the length limit of the others.
     pub(crate) fn next_message(&mut self) -> Result<Option<Vec<u8>>, CloseReason> {
         self.assembler
             .next_message()

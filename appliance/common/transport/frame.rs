@@ -9,10 +9,11 @@
 
 use holdfast_replica::MessageBytes;
 
-/// The maximum payload of one frame. A longer message is split into several frames.
+/// The maximum payload of one length-prefixed frame on a cluster TLS connection. A longer message
+/// is split into several frames.
 const FRAME_BYTES_MAX: usize = 1024 * 1024;
 
-/// The length of a frame header.
+/// The length in bytes of the header before each message frame on a cluster TLS connection.
 const HEADER_BYTES: usize = 4;
 
 const MORE: u32 = 1 << 31;
@@ -24,7 +25,7 @@ pub(super) struct TooLong;
 /// An encoder that splits a message into frames, and builds only one frame at a time.
 #[derive(Debug, Default)]
 pub(super) struct FrameEncoder {
-    /// The current frame, with its header.
+    /// The frame of an outgoing message that is being sent, with its header.
     frame: Vec<u8>,
     consumed: usize,
     /// The number of message bytes framed so far, including the current frame.
@@ -77,7 +78,7 @@ impl FrameEncoder {
     }
 }
 
-/// A decoder that reassembles messages from frames.
+/// A decoder that reassembles messages from the length-prefixed frames of a TLS stream.
 #[derive(Debug)]
 pub(super) struct Assembler {
     received: Vec<u8>,
@@ -91,7 +92,7 @@ impl Assembler {
         Self { received: Vec::new(), message: Vec::new(), message_bytes_max }
     }
 
-    /// Sets the maximum message length.
+    /// Sets the maximum length of a message that is reassembled from frames.
     pub(super) const fn set_message_limit(&mut self, message_bytes_max: usize) {
         self.message_bytes_max = message_bytes_max;
     }
@@ -100,7 +101,7 @@ impl Assembler {
         self.received.extend_from_slice(bytes);
     }
 
-    /// Returns the next complete message, if there is one.
+    /// Returns the next message that has been completely reassembled from frames, if there is one.
     pub(super) fn next_message(&mut self) -> Result<Option<Vec<u8>>, TooLong> {
         loop {
             let Some((header, rest)) = self.received.split_first_chunk::<HEADER_BYTES>() else {

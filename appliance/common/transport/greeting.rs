@@ -3,7 +3,8 @@
 use holdfast_replica::Lane;
 
 const MAGIC: [u8; 4] = *b"HFT1";
-/// The length of a greeting: magic, sender, receiver and purpose.
+/// The length of the greeting that opens a connection between members: magic, sender, receiver and
+/// purpose.
 pub(super) const GREETING_BYTES: usize = 21;
 
 /// The kind of traffic that a TLS connection between members carries.

@@ -35,7 +35,8 @@ const LISTENER: Token = Token(0);
 /// may be replaced once.
 const MEMBER_HANDSHAKES: usize = 8;
 
-/// The share of the thread's time for handshakes from addresses that are not members'.
+/// The share of the handshake thread's time for TLS handshakes from addresses that are not
+/// members'.
 const OTHERS_PERCENT: u64 = 50;
 
 /// The listen backlog: the number of connections that the kernel keeps until they are accepted.
@@ -64,7 +65,8 @@ pub(super) struct Incoming {
 struct Shared {
     listener: TcpListener,
     refusals: RefusalCounters,
-    /// Connections whose handshake is complete, at most [`IncomingLimits::unidentified`].
+    /// Incoming connections whose TLS handshake is complete, at most
+    /// [`IncomingLimits::unidentified`].
     authenticated: ArrayQueue<Incoming>,
     /// An eventfd in the controller's poll. That poll is edge-triggered, so the counter need not be
     /// read.
@@ -108,7 +110,7 @@ impl Handshakes {
         &self.0.refusals
     }
 
-    /// Uses `tls` for the connections that are accepted from now on.
+    /// Uses the TLS server configuration `tls` for the connections that are accepted from now on.
     pub(crate) fn set_tls_config(&self, tls: Arc<ServerConfig>) {
         self.0.tls.force_push(tls);
     }
@@ -118,7 +120,8 @@ impl Handshakes {
         self.0.members.force_push(members);
     }
 
-    /// Returns the next authenticated connection. Its channel may already hold messages.
+    /// Returns the next incoming connection whose TLS handshake is complete. Its channel may
+    /// already hold messages.
     pub(super) fn pop(&self) -> Option<Incoming> {
         self.0.authenticated.pop()
     }

@@ -36,7 +36,7 @@ pub(crate) struct IncomingLimits {
 pub(crate) struct IncomingConnection<W> {
     pub(crate) channel: Box<Channel>,
     pub(crate) from: SocketAddr,
-    /// The client's identity, once it has sent its first message.
+    /// The identity of the connected member or backend agent, once it has sent its first message.
     pub(crate) identity: Option<W>,
     deadline: Nanos,
 }
@@ -44,7 +44,7 @@ pub(crate) struct IncomingConnection<W> {
 /// A listening socket and its incoming connections.
 #[derive(Debug)]
 pub(crate) struct IncomingConnections<W> {
-    /// The kind of client, for log messages.
+    /// The kind of client that a TLS listener serves, such as a member, for log messages.
     kind: &'static str,
     limits: IncomingLimits,
     registry: Registry,
@@ -86,7 +86,7 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         })
     }
 
-    /// Returns the refused connections by reason.
+    /// Returns the counters of the connections that a TLS listener has refused, by reason.
     pub(crate) fn refusals(&self) -> &RefusalCounters {
         self.handshakes.refusals()
     }
@@ -132,13 +132,13 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         self.connections.get_mut(&token)
     }
 
-    /// Returns each identified client with its certificate.
+    /// Returns each identified client of a TLS listener with its certificate.
     pub(crate) fn certificates(&self) -> impl Iterator<Item = (W, &CertificateDer<'static>)> {
         let known = self.connections.values();
         known.filter_map(|it| Some((it.identity?, it.channel.certificate()?)))
     }
 
-    /// Returns the connection of `identity`, if there is one.
+    /// Returns the incoming TLS connection of the client `identity`, if there is one.
     pub(crate) fn find_mut(&mut self, identity: W) -> Option<(Token, &mut IncomingConnection<W>)> {
         let found = self.connections.iter_mut().find(|(_, it)| it.identity == Some(identity));
         found.map(|(token, connection)| (*token, connection))
@@ -153,13 +153,14 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         Ok(if written == Drained::Partly { written } else { read })
     }
 
-    /// Returns the next complete message of a connection.
+    /// Returns the next complete message received on an incoming TLS connection.
     pub(crate) fn next_message(&mut self, token: Token) -> Result<Option<Vec<u8>>, CloseReason> {
         let Some(connection) = self.connections.get_mut(&token) else { return Ok(None) };
         connection.channel.next_message()
     }
 
-    /// Identifies a connection as `identity`, and closes any earlier connection of `identity`.
+    /// Records that an incoming TLS connection belongs to the client `identity`, and closes any
+    /// earlier connection of `identity`.
     pub(crate) fn identify(&mut self, token: Token, identity: W) {
         self.retain(|known| known != identity);
         if let Some(connection) = self.connections.get_mut(&token) {
@@ -167,7 +168,7 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         }
     }
 
-    /// Closes the identified connections for which `keep` returns false.
+    /// Closes the incoming connections of identified clients for which `keep` returns false.
     pub(crate) fn retain(&mut self, keep: impl Fn(W) -> bool) {
         let unread = &mut self.unread;
         self.connections.retain(|token, connection| {
@@ -179,12 +180,13 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         });
     }
 
-    /// Returns the earliest deadline of an unidentified connection.
+    /// Returns the earliest time by which an incoming connection's client must send its first,
+    /// identifying message.
     pub(crate) fn poll_timeout(&self) -> Option<Nanos> {
         self.unidentified().map(|(_, connection)| connection.deadline).min()
     }
 
-    /// Closes the connections that have not identified themselves in time.
+    /// Closes the incoming TLS connections whose clients have not identified themselves in time.
     pub(crate) fn handle_timeout(&mut self, now: Nanos) {
         let late = self.unidentified().filter(|(_, connection)| connection.deadline <= now);
         for token in late.map(|(token, _)| *token).collect::<Vec<_>>() {
@@ -192,7 +194,8 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         }
     }
 
-    /// Closes a connection, counts a refusal, and returns the client's identity if it is known.
+    /// Closes an incoming TLS connection, counts it if it was refused, and returns the client's
+    /// identity if it is known.
     pub(crate) fn end(&mut self, token: Token, end: &CloseReason) -> Option<W> {
         self.unread.remove(&token);
         let IncomingConnection { from, identity, .. } = self.connections.remove(&token)?;

@@ -42,10 +42,10 @@ pub struct RedundantTransport {
 #[derive(Debug)]
 struct SecondLink {
     transport: Transport,
-    /// The configured second addresses, including those of members that are not currently in the
-    /// cluster.
+    /// The members' configured addresses on the second cluster network, including those of members
+    /// that are not currently in the cluster.
     addresses: BTreeMap<u64, SocketAddr>,
-    /// The members that were last logged as connected on this link.
+    /// The members that were last logged as connected on the second, redundant cluster network.
     connected: BTreeSet<u64>,
 }
 
@@ -105,7 +105,7 @@ let registry = registry.try_clone().ok()?;
         self.first.set_members(members, retired);
     }
 
-    /// Returns the members that are connected on any link.
+    /// Returns the members that are connected on any of the redundant cluster networks.
     pub fn connected_members(&self) -> BTreeSet<u64> {
         self.all().flat_map(Transport::connected_members).collect()
     }
@@ -115,7 +115,8 @@ let registry = registry.try_clone().ok()?;
         self.all().flat_map(Transport::guardians).collect()
     }
 
-    /// Returns the failed links, numbered from 1, to each member that has two links.
+    /// Returns the failed cluster networks (links), numbered from 1, to each member that has two
+    /// links.
     #[must_use]
     pub fn failed_links(&self) -> BTreeMap<u64, Vec<u32>> {
         let mut missing: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
@@ -139,7 +140,8 @@ let registry = registry.try_clone().ok()?;
         days
     }
 
-    /// Returns the numbers of refused connections by reason, separately for each link.
+    /// Returns the numbers of refused TLS connections by reason, separately for each cluster
+    /// network (link).
     pub fn refusals(&self) -> impl Iterator<Item = (super::Refusal, u64)> {
         self.all().flat_map(|link| link.refusals().iter())
     }
@@ -160,7 +162,8 @@ let registry = registry.try_clone().ok()?;
         self.all().flat_map(Transport::members_with_previous_ca).collect()
     }
 
-    /// Sends a message on both links. A snapshot is sent only on the first link that is up.
+    /// Sends a message to a member on both redundant networks (links). A Raft snapshot is sent only
+    /// on the first link that is up.
     pub fn send(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
         let Some(SecondLink { transport: second, .. }) = &mut self.second else {
             return self.first.send(now, to, lane, bytes);
@@ -201,7 +204,8 @@ let registry = registry.try_clone().ok()?;
         self.log_link_changes();
     }
 
-    /// Logs state changes of the second link, whose failure would otherwise go unnoticed.
+    /// Logs state changes of the second, redundant network between members, whose failure would
+    /// otherwise go unnoticed.
     fn log_link_changes(&mut self) {
         let Some(SecondLink { transport, connected, .. }) = &mut self.second else {
             return;
@@ -241,7 +245,8 @@ let registry = registry.try_clone().ok()?;
         self.all().filter_map(Transport::poll_timeout).min()
     }
 
-    /// Starts the connection attempts that are due, and closes connections that have timed out.
+    /// Starts the attempts to connect to other members that are due, and closes connections that
+    /// have timed out.
     pub fn handle_timeout(&mut self, now: Nanos) {
         self.all_mut().for_each(|link| link.handle_timeout(now));
     }

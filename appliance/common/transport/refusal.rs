@@ -25,7 +25,8 @@ holdfast_packet::counter_enum! {
 }
 
 impl Refusal {
-    /// Returns the suggested fix, or an empty string if the description is enough.
+    /// Returns the suggested fix for a refused cluster connection, or an empty string if the
+    /// description is enough.
     #[must_use]
     pub const fn next_action(self) -> &'static str {
         match self {
@@ -37,7 +38,7 @@ impl Refusal {
         }
     }
 
-    /// Maps a TLS error to a refusal reason.
+    /// Maps a TLS error to the reason for refusing a cluster connection.
     pub(super) fn of(error: &rustls::Error) -> Self {
         use rustls::{AlertDescription as Alert, CertificateError as Fault, Error};
         match error {

@@ -16,8 +16,8 @@ use rustls::pki_types::CertificateDer;
 use std::collections::BTreeSet;
 
 impl Transport {
-    /// Uses `credentials` from now on. Each outgoing connection stays in use until its replacement
-    /// is established.
+    /// Uses these TLS `credentials` for the connections between members from now on. Each outgoing
+    /// connection stays in use until its replacement is established.
     pub fn set_credentials(&mut self, credentials: Credentials) {
         self.incoming.handshakes.set_tls_config(credentials.server());
         self.credentials = credentials;
@@ -51,7 +51,8 @@ impl Transport {
         }
     }
 
-    /// Retires a connection whose replacement is established. Its unsent messages are lost.
+    /// Retires a connection to a member whose replacement is established. Its unsent messages are
+    /// lost.
     pub(super) fn end_replaced(&mut self, now: Nanos, previous: Token) {
         self.unsent.remove(&previous);
         let Some(outgoing) = self.outgoing.get_mut(&previous) else { return };

@@ -9,7 +9,7 @@ const FIRST_TOKEN: usize = 100;
 /// A timeout that only a failing test reaches, even on a busy machine.
 const TIMEOUT_MS: u64 = 20_000;
 
-/// One member's transport with a poll of its own.
+/// A test fixture with one cluster member's TLS transport and its own poll instance.
 struct Member {
     poll: Poll,
     transport: Transport,
@@ -76,7 +76,7 @@ pub(super) fn create_ca(members: &[u64]) -> tempfile::TempDir {
     dir
 }
 
-/// Creates two members that have each other's address.
+/// Creates the TLS transports of two test members that have each other's address.
 fn pair(dir: &Path) -> (Member, Member) {
     let (a, b) = (free_address(), free_address());
     (Member::new(1, a, &[(2, b)], dir), Member::new(2, b, &[(1, a)], dir))
@@ -192,7 +192,7 @@ fn a_member_with_a_foreign_certificate_is_refused_and_counted_on_both_sides() {
 }
 
 #[test]
-fn a_member_that_claims_to_be_another_is_refused() {
+fn cluster_transport_refuses_a_member_that_claims_to_be_another() {
     let dir = create_ca(&[1, 2, 3]);
     let (a, b) = (free_address(), free_address());
     let mut one = Member::new(1, a, &[(2, b), (3, free_address())], dir.path());
@@ -253,7 +253,7 @@ fn heartbeat_is_duplicated_on_the_raft_append_connection_unless_that_is_busy() {
 }
 
 #[test]
-fn only_an_immediately_following_duplicate_message_is_dropped() {
+fn cluster_transport_drops_a_duplicate_message_only_directly_after_the_original() {
     let dir = create_ca(&[1, 2]);
     let (mut a, _) = pair(dir.path());
     let message = |(from, text): (u64, &str)| TransportEvent::Message { from, bytes: text.into() };
@@ -264,7 +264,7 @@ fn only_an_immediately_following_duplicate_message_is_dropped() {
 }
 
 #[test]
-fn full_send_queue_drops_its_oldest_messages() {
+fn full_send_queue_of_a_member_connection_drops_its_oldest_messages() {
     let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
@@ -286,7 +286,7 @@ fn full_send_queue_drops_its_oldest_messages() {
 }
 
 #[test]
-fn an_added_member_is_connected_and_a_removed_member_is_refused_as_retired() {
+fn cluster_transport_connects_to_an_added_member_and_refuses_a_removed_member() {
     let dir = create_ca(&[1, 2, 3]);
     let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);

@@ -26,7 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const LINKS_FIRST: usize = 16;
 const LISTENER_FIRST: usize = 1 << 20;
 
-/// A testbed with member 1 and an agent that claims to be the target.
+/// A test fixture with the agent listener of member 1 and an agent that claims to be its backend
+/// server.
 struct Fixture {
     poll: Poll,
     listener: AgentListener,
@@ -35,7 +36,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates a testbed whose agent uses the certificate and key files named `stem`.
+    /// Creates a test fixture whose backend agent uses the certificate and key files named `stem`.
     fn new(stem: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         pki::init(dir.path(), "test", &[1]).unwrap();
@@ -94,7 +95,7 @@ fn notice() -> OwnerAnnouncement {
 }
 
 #[test]
-fn owner_announcement_reaches_the_target_and_its_replies_reach_the_member() {
+fn active_node_announcement_reaches_the_backend_agent_and_its_replies_reach_the_member() {
     let mut bench = Fixture::new("target-web 1");
     bench.run_until("joined", |bench| bench.events.contains(&(TARGET, TargetEvent::Joined)));
     bench.listener.send(TARGET, &notice());
@@ -153,7 +154,7 @@ impl Fixture {
 }
 
 #[test]
-fn unauthenticated_connections_do_not_wake_the_controller() {
+fn unauthenticated_connections_to_the_agent_listener_do_not_wake_the_controller_thread() {
     let mut bench = Fixture::new("target-web 1");
     for _ in 0..100 {
         let mut client = bench.connect_from_other_address();

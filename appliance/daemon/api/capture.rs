@@ -10,10 +10,10 @@ const SNAP_LEN_MAX: usize = 9_216;
 /// The default snap length, which fits a standard Ethernet frame with encapsulation and VLAN tags.
 const SNAP_LEN: usize = 1_600;
 
-/// The parameters of a requested capture.
+/// The filter and snap length of a packet capture that an operator has requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CaptureParams {
-    /// The filter that selects the packets.
+    /// The filter that selects the packets to capture.
     pub filter: CaptureFilter,
     /// The maximum number of bytes copied from each packet.
     pub snap_len: usize,

@@ -12,8 +12,8 @@ const READ_BYTES_MAX: usize = 16 * 1024;
 /// The maximum number of bytes that are written to a control socket client at a time.
 const WRITE_BYTES_MAX: usize = 256 * 1024;
 
-/// The longest request that is decoded for a read-only client. Only changes, which it may not make,
-/// are longer.
+/// The longest request that is decoded for a read-only control socket client. Only changes, which
+/// it may not make, are longer.
 pub(super) const READER_REQUEST_BYTES_MAX: usize = 16 * 1024;
 
 /// A client that is connected to the daemon's control socket.
@@ -21,7 +21,7 @@ pub(super) const READER_REQUEST_BYTES_MAX: usize = 16 * 1024;
 pub(super) struct Connection {
     pub(super) number: u64,
     pub(super) access: Access,
-    /// The user id of the process that connected.
+    /// The Unix user ID of the process that connected to the control socket.
     pub(super) user: u32,
     pub(super) stream: UnixStream,
     pub(super) state: State,
@@ -29,11 +29,12 @@ pub(super) struct Connection {
     reader: FrameReader,
 }
 
-/// The stage of a client's current request. The socket is read in the first stage only.
+/// The stage of a control socket client's current request. The socket is read in the first stage
+/// only.
 #[derive(Debug)]
 pub(super) enum State {
     Receiving,
-    /// The client waits while the controller handles its request with this ID.
+    /// The control socket client waits while the controller handles its request with this ID.
     Asking(u64),
     Sending {
         frame: Vec<u8>,
@@ -44,13 +45,14 @@ pub(super) enum State {
 /// The result of one read from or write to a control socket client.
 #[derive(Debug)]
 pub(super) enum Progress {
-    /// The client's socket would block.
+    /// A read from or write to the control socket client would block.
     Blocked,
-    /// The client's socket can be read or written again at once.
+    /// The control socket client's connection can be read or written again at once.
     More,
     /// A complete request has arrived from the control socket client.
     Request(Vec<u8>),
-    /// A read-only client has begun a request beyond its limit, which is being discarded.
+    /// A read-only control socket client has begun a request that exceeds its size limit, which is
+    /// being discarded.
     TooLong,
 }
 
@@ -66,7 +68,8 @@ impl Connection {
         Self { number, access, user, stream, state, last_active: now, reader }
     }
 
-    /// Returns the id of the request that the controller has not answered yet.
+    /// Returns the ID of a control socket client's request that the controller has not answered
+    /// yet.
     pub(super) const fn open_request(&self) -> Option<u64> {
         if let State::Asking(id) = self.state { Some(id) } else { None }
     }

@@ -27,7 +27,7 @@ impl Reserve {
         reserve
     }
 
-    /// Accepts a connection, with a descriptor from the reserve if no other is free.
+    /// Accepts a control socket connection, with a reserved file descriptor if no other is free.
     pub(super) fn accept(
         &mut self,
         listener: &UnixListener,
@@ -49,7 +49,8 @@ impl Reserve {
         outcome.map(|(stream, _)| stream)
     }
 
-    /// Closes a client's socket, and keeps its descriptor if the reserve lacks one.
+    /// Closes a control client's socket, and keeps its file descriptor if the emergency reserve is
+    /// not full.
     pub(super) fn recycle(&mut self, stream: UnixStream) {
         let mut descriptor = OwnedFd::from(stream);
         // Replacing the socket with a placeholder leaves no moment in which another thread could

@@ -40,13 +40,14 @@ pub struct DigestKeys {
 }
 
 impl DigestKeys {
-    /// Returns the line that is shown in place of a line with a key in the setting `name`.
+    /// Returns the digest line that operators see in place of a configuration line with a secret in
+    /// the setting `name`.
     fn hide(&self, name: &str, line: &str) -> String {
         hidden_by(self.cluster.as_ref().unwrap_or(&self.own), name, line)
     }
 
-    /// Returns the lines with keys in `settings`, by every line that may have been shown in their
-    /// place.
+    /// Returns a map from every digest line that may have been shown to an operator to the
+    /// configuration line with the real secret in `settings`.
     fn lines<'a>(&self, settings: &'a SettingMap) -> BTreeMap<String, &'a str> {
         let mut lines = BTreeMap::new();
         for (name, setting) in settings {
@@ -116,12 +117,13 @@ fn key_line(line: &str) -> Option<(&str, &str)> {
     KEYS.iter().any(|(key, _)| line.starts_with(key)).then_some((prefix, line))
 }
 
-/// Returns whether a line contains a digest in place of a key.
+/// Returns whether a configuration line contains a digest in place of a secret.
 fn is_hidden(line: &str) -> bool {
     KEYS.iter().any(|(_, digest)| split_prefix(line).1.starts_with(digest))
 }
 
-/// Returns the digest line that replaces a key line without a `former_` prefix.
+/// Returns the digest line that replaces a configuration line with a secret and without a `former_`
+/// prefix.
 fn hidden(line: &str, secret: &[u8], covered: &[&[u8]]) -> String {
     let known = KEYS.iter().find(|(key, _)| line.starts_with(key));
     let shown = known.map_or("", |(_, shown)| shown);
@@ -153,7 +155,7 @@ fn with_keys(text: &str, keys: &BTreeMap<String, &str>) -> Option<SecretBytes> {
     Some(SecretBytes::new(bytes))
 }
 
-/// Returns `text` with each key replaced by its digest.
+/// Returns the configuration `text` with each secret replaced by its digest.
 fn without_keys(name: &str, text: &str, digests: &DigestKeys) -> String {
     let mut shown = String::with_capacity(text.len().saturating_add(1));
     for line in text.lines() {
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_shown_as_digests_unless_requested() {
+    fn secrets_in_the_shown_configuration_are_replaced_by_digests_unless_requested() {
         assert_eq!(shown(true, 1), ROAD);
         let hidden = shown(false, 1);
         assert!(!hidden.contains("hush") && !hidden.contains("6162"), "{hidden}");
@@ -269,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_private_key_is_shown_as_a_digest_and_restored() {
+    fn configured_private_key_is_shown_as_a_digest_and_restored_when_submitted() {
         let text = "certificate = \"-----BEGIN\"\nkey = \"hush\"\nname = \"gateway\"\n";
         let shown = without_keys("entry", text, &digests(1));
         assert!(shown.contains("\nkey_digest = \"") && !shown.contains("hush"), "{shown}");
@@ -279,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_password_is_shown_as_a_digest_and_restored() {
+    fn configured_user_password_is_shown_as_a_digest_and_restored_when_submitted() {
         let text = "name = \"alice\"\npassword = \"hush\"\n";
         let shown = without_keys("entry", text, &digests(1));
         assert!(shown.contains("\npassword_digest = \"") && !shown.contains("hush"), "{shown}");
@@ -289,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_submitted_digest_restores_its_key_as_the_current_or_previous_psk() {
+    fn psk_digest_in_a_submitted_configuration_restores_the_current_or_previous_psk() {
         let in_force = reply().of_file;
         let keys = digests(1).lines(&in_force);
         let shown = shown(false, 1);

@@ -26,7 +26,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// month to replace it.
 const EXPIRY_WARNING_DAYS: i64 = 30;
 
-/// The daemon's state that responses include but the member's state machine does not know.
+/// The daemon's state that control API responses include but the member's state machine does not
+/// know.
 #[derive(Debug)]
 pub struct Context<'a> {
     /// The member's parsed configuration.
@@ -52,8 +53,8 @@ pub struct Context<'a> {
     pub guardians: BTreeSet<u64>,
     /// The problems of this member's guardian; `None` when no guardian reports.
     pub own_guardian: Option<&'a [Problem]>,
-    /// The problems with the operator's hook scripts, which run when the owner (active member)
-    /// changes.
+    /// The reported failures of the operator's hook scripts, which run when the owner (active
+    /// member) changes.
     pub failing_hooks: &'a [Problem],
     /// The sum of the workers' counters, in the layout of [`CountersView`].
     pub counters: &'a [u64],
@@ -66,11 +67,11 @@ pub struct Context<'a> {
     pub commits: (u64, u64),
     /// The workers, which provide the ports' loss counters.
     pub workers: &'a WorkerSet,
-    /// The IKE message counters.
+    /// The IKE counters, such as established SAs, rekeys and refused messages.
     pub ike: &'a IkeCounters,
 }
 
-/// Builds the response to a request that was refused or has failed.
+/// Builds the control API response to a request that was refused or has failed.
 #[must_use]
 pub fn refusal(kind: api::FailureKind, message: &str, next_action: &str) -> ResponseKind {
     ResponseKind::Failure(api::Failure::new(kind, message, next_action))
@@ -243,8 +244,8 @@ fn add_unconnected(reply: &mut StatusReply, context: &Context<'_>) {
     }
 }
 
-/// Returns the drop reasons with a nonzero count. Losses at the ports come first, so that other
-/// drops cannot hide a lack of workers or memory.
+/// Returns the packet drop reasons with a nonzero count. Losses at the ports come first, so that
+/// other drops cannot hide a lack of workers or memory.
 fn drops(context: &Context<'_>) -> Vec<api::DropReason> {
     [most_frequent(context.port_losses()), most_frequent(context.worker_drops())].concat()
 }
@@ -378,7 +379,7 @@ fn unverified(fitness: &Fitness) -> Vec<String> {
     sides.filter_map(name).collect()
 }
 
-/// Converts the state of a connection that the cluster can initiate to its API form.
+/// Converts the state of an IKE connection that the cluster can initiate to its API form.
 fn dial(dial: DialReply, context: &Context<'_>) -> api::Dial {
     let (state, since, next) = match dial.state {
         DialState::Up { since } => ("up", Some(since), None),

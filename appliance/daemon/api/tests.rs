@@ -46,7 +46,8 @@ impl Daemon {
         }
     }
 
-    /// Answers every request with `answer` while `client` runs in a thread of its own.
+    /// Answers every control socket request with `answer` while `client` runs in a thread of its
+    /// own.
     fn serve<T: Send + 'static>(
         &mut self,
         client: impl FnOnce(PathBuf) -> T + Send + 'static,
@@ -73,7 +74,7 @@ fn echo(request: RequestKind) -> ResponseKind {
 }
 
 #[test]
-fn consecutive_requests_with_large_responses_are_answered_in_order() {
+fn control_socket_answers_consecutive_requests_with_large_responses_in_order() {
     let mut daemon = Daemon::new();
     let operations = daemon.serve(
         |path| {
@@ -90,7 +91,7 @@ fn consecutive_requests_with_large_responses_are_answered_in_order() {
 }
 
 #[test]
-fn a_malformed_frame_closes_only_the_senders_connection() {
+fn malformed_control_socket_frame_closes_only_the_senders_connection() {
     let mut daemon = Daemon::new();
     let outcome = daemon.serve(
         |path| {
@@ -147,7 +148,7 @@ fn control_socket_has_mode_0600_and_is_removed_on_exit() {
 }
 
 #[test]
-fn a_group_gets_socket_access_only_if_the_directory_has_no_foreign_files() {
+fn unix_group_gets_control_socket_access_only_if_the_directory_has_no_unrelated_files() {
     let mut daemon = Daemon::new();
     let (path, mode) = (daemon.path(), |path: &Path| fs::metadata(path).unwrap().mode() & 0o777);
     let folder = path.parent().unwrap();
@@ -239,7 +240,7 @@ fn idle_control_socket_client_is_disconnected_after_the_timeout() {
 }
 
 #[test]
-fn a_group_that_only_the_name_service_knows_is_found() {
+fn control_socket_group_missing_from_etc_group_is_found_through_the_name_service() {
     let getent = |script: &str| {
         let mut command = Command::new("sh");
         command.args(["-c", script, "getent"]);
@@ -292,7 +293,8 @@ fn is_closed(stream: &mut BlockingStream) -> bool {
 }
 
 impl Daemon {
-    /// Creates a daemon with both sockets that measures its work in virtual time.
+    /// Creates a test server with the full-access and read-only control sockets, which measures its
+    /// work in virtual time.
     fn in_virtual_time() -> Self {
         let mut daemon = Self::new();
         let group = fs::metadata(daemon.path()).unwrap().gid();

@@ -33,10 +33,11 @@ use std::sync::Arc;
 /// The maximum number of concurrent EAP-TLS handshakes, of which one source address may use half.
 /// Each handshake takes some tens of kilobytes.
 const HANDSHAKES_MAX: usize = 1_000;
-/// The number of logins that may wait to start a handshake: more than IKE has half-open SAs.
+/// The number of EAP-TLS logins that may wait to start a handshake: more than IKE has half-open
+/// SAs.
 const WAITING_MAX: usize = 2_048;
-/// The idle timeout of a handshake in milliseconds, which equals the time that IKE waits for the
-/// peer.
+/// The idle timeout of an EAP-TLS handshake in milliseconds, which equals the time that IKE waits
+/// for the peer.
 const IDLE_TIMEOUT_MS: u64 = 30_000;
 /// The length of the exported key material in bytes. Its first `MSK_LEN` bytes are the MSK (RFC
 /// 5216 section 2.3).
@@ -49,15 +50,15 @@ const SUCCESS_INDICATION: &[u8] = &[0];
 #[derive(Debug)]
 pub struct TlsServer {
     config: Option<(Arc<Trust>, Arc<ServerConfig>)>,
-    /// The values of `local_id`, by which our certificate is chosen.
+    /// The gateway's IKE identities (`local_id`), by which its EAP-TLS certificate is chosen.
     identities: Vec<Identity>,
     handshakes: BTreeMap<IkeSpi, Handshake>,
     /// The source addresses of the handshakes in progress, including handshakes whose first request
     /// is in `runnable`.
     sources: FairTable<IkeSpi>,
-    /// The first requests of new handshakes, which wait for room in `sources`.
+    /// The first requests of new EAP-TLS handshakes, which wait for room in `sources`.
     waiting: FairQueue<IkeSpi, PendingRequest>,
-    /// The admitted requests that wait only to be processed. Each request has an entry in
+    /// The admitted EAP-TLS requests that wait only to be processed. Each request has an entry in
     /// `sources`, which bounds the queue.
     runnable: FairQueue<IkeSpi, PendingRequest>,
     answers: VecDeque<(IkeSpi, Answer)>,
@@ -70,13 +71,13 @@ pub struct TlsServer {
 struct PendingRequest {
     peer: SocketAddr,
     request: Question,
-    /// The time at which IKE stops waiting for the answer.
+    /// The time at which IKE stops waiting for the answer to an EAP-TLS request.
     deadline: Nanos,
 }
 
 impl TlsServer {
-    /// Creates a server that trusts the CAs of these connections and presents the certificate that
-    /// best matches the gateway's identities.
+    /// Creates an EAP-TLS server that trusts the CAs of these connections and presents the
+    /// certificate that best matches the gateway's identities.
     #[must_use]
     pub fn new(
         connections: &[Connection],
@@ -139,7 +140,7 @@ impl TlsServer {
         }
     }
 
-    /// Drops the handshakes whose peers have been silent for too long.
+    /// Drops the EAP-TLS handshakes whose peers have been silent for too long.
     pub fn expire(&mut self, now: Nanos) {
         self.now = now;
         let expired = self.handshakes.iter().filter(|(_, handshake)| handshake.deadline <= now);
@@ -207,12 +208,12 @@ impl TlsServer {
     }
 }
 
-/// The TLS handshake with one peer.
+/// The state of the TLS handshake in one peer's EAP-TLS login.
 #[derive(Debug)]
 struct Handshake {
     tls: ServerConnection,
     fragments: TlsFragments,
-    /// The reason for which the login is refused once the peer has received our alert.
+    /// The reason for which an EAP-TLS login is refused once the peer has received our TLS alert.
     fault: Option<CertificateFault>,
     has_committed: bool,
     deadline: Nanos,
@@ -284,7 +285,7 @@ impl Handshake {
         Ok(())
     }
 
-    /// Completes the login after the peer's final, empty response.
+    /// Completes an EAP-TLS login after the peer's final, empty response.
     fn end(&self, request: &Question, trust: &Trust) -> Result<Answer, CertificateFault> {
         if let Some(fault) = self.fault {
             return Err(fault);
@@ -315,7 +316,7 @@ impl Handshake {
     }
 }
 
-/// Converts a TLS error to the fault that is reported to the operator.
+/// Converts a TLS error to the reason for a failed EAP-TLS login that is reported to the operator.
 fn fault_of(error: &Error) -> CertificateFault {
     use CertificateFault as Fault;
     match error {

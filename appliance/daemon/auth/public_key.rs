@@ -2,8 +2,10 @@
 //! lease.
 //!
 //! ```text
-//!   Output::RunJob ------> holdfast-pubkey  (key exchanges, certificate paths, signatures) --> Input::JobDone
-//!   Output::AskServer ---> holdfast-tls     (the handshakes of EAP-TLS) ---------------------> Input::ServerAnswered
+//!   Output::RunJob ------> holdfast-pubkey --> Input::JobDone
+//!                          (key exchanges, certificate paths, signatures)
+//!   Output::AskServer ---> holdfast-tls -----> Input::ServerAnswered
+//!                          (EAP-TLS handshakes)
 //! ```
 //!
 //! Contract: no method waits. IKE hands out only a few jobs at a time and [`TlsServer`] has its own
@@ -30,7 +32,7 @@ const UNREAD_MAX: usize = 4_096;
 /// The interval at which the TLS thread looks for expired handshakes while it has any.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A message for the TLS thread.
+/// A message from the controller to the thread that runs EAP-TLS handshakes.
 #[derive(Debug)]
 enum TlsMessage {
     Request(IkeSpi, SocketAddr, Box<Question>),
@@ -42,8 +44,8 @@ enum TlsMessage {
 pub struct PublicKeyThreads {
     jobs: Sender<Job>,
     tls: Sender<TlsMessage>,
-    /// The results of both threads. There is at most one result for each job or TLS request that
-    /// was sent.
+    /// The results of the IKE public-key thread and the EAP-TLS thread. There is at most one result
+    /// for each job or TLS request that was sent.
     results: (Sender<Input>, Receiver<Input>),
 }
 
@@ -72,13 +74,13 @@ impl PublicKeyThreads {
         Ok(Self { jobs, tls, results })
     }
 
-    /// Queues an IKE job for the public-key thread.
+    /// Queues an IKE job, such as a key exchange or a signature, for the public-key thread.
     pub fn run(&self, job: Job) {
         // A send fails only after the thread has panicked, which ends the process.
         let _sent = self.jobs.send(job);
     }
 
-    /// Queues the next step of a peer's TLS handshake.
+    /// Queues the next step of a peer's EAP-TLS handshake.
     pub fn submit_tls(&self, ike: IkeSpi, peer: SocketAddr, request: Box<Question>) {
         if self.tls.len() >= UNREAD_MAX
             || self.tls.send(TlsMessage::Request(ike, peer, request)).is_err()
@@ -87,7 +89,8 @@ impl PublicKeyThreads {
         }
     }
 
-    /// Makes TLS use the CAs of these connections, and these certificates, for all later requests.
+    /// Makes EAP-TLS use the CAs of these connections, and these certificates, for all later
+    /// requests.
     pub fn configure_tls(&self, connections: &[Connection], credentials: &[Arc<Credential>]) {
         let for_tls = connections.iter().filter(|it| TlsServer::serves(it)).cloned().collect();
         let _sent = self.tls.send(TlsMessage::Configure(for_tls, credentials.to_vec()));

@@ -26,7 +26,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// The maximum length of a RADIUS packet in bytes (RFC 2865 section 3).
 const PACKET_BYTES_MAX: usize = 4_096;
-/// The maximum number of datagrams read from one socket per iteration of the event loop.
+/// The maximum number of datagrams read from one RADIUS socket per iteration of the event loop.
 const DATAGRAMS_PER_TURN: usize = 64;
 
 /// The limit on outstanding Access-Requests, of which one source gets half. It is more than IKE has
@@ -40,35 +40,36 @@ const WAITING_MAX: usize = 2_048;
 /// milliseconds.
 const WAITING_MS: u64 = 30_000;
 
-/// The maximum number of accounting messages sent at a time.
+/// The maximum number of RADIUS accounting messages sent at a time.
 const ACCOUNTING_PER_TURN: usize = 64;
 
-/// The number of a client socket, and whether the socket is for IPv6 servers.
+/// The number of a RADIUS client socket, and whether the socket is for IPv6 servers.
 type SocketKey = (u8, bool);
 
 /// The RADIUS client with its sockets and queues.
 #[derive(Debug)]
 pub struct RadiusSockets {
     client: Client,
-    /// The name by which this gateway identifies itself to the servers.
+    /// The name by which this gateway identifies itself to the RADIUS servers.
     name: String,
     servers: Vec<Server>,
-    /// The sockets, which are opened on first use because most members never send a request.
+    /// The RADIUS client's UDP sockets, which are opened on first use because most members never
+    /// send a request.
     sockets: BTreeMap<SocketKey, UdpSocket>,
     registry: Registry,
     first_token: usize,
     unanswerable: VecDeque<u64>,
     /// The source addresses of the logins behind the outstanding Access-Requests.
     outstanding: FairTable<IkeSpi>,
-    /// Requests that wait for room in `outstanding`, each with its deadline.
+    /// RADIUS Access-Requests that wait for room in `outstanding`, each with its deadline.
     waiting: FairQueue<IkeSpi, (Nanos, SocketAddr, Question)>,
     accounting: AccountingQueue,
     unread: bool,
 }
 
 impl RadiusSockets {
-    /// Creates a client that identifies itself to `servers` as `name`. It uses all poll tokens from
-    /// `first_token` on.
+    /// Creates a RADIUS client that identifies itself to `servers` as `name`. It uses all poll
+    /// tokens from `first_token` on.
     #[must_use]
     pub fn new(name: String, servers: Vec<Server>, registry: Registry, first_token: usize) -> Self {
         Self {
@@ -147,7 +148,7 @@ impl RadiusSockets {
         self.send();
     }
 
-    /// Queues an accounting message, unless no server is configured for accounting.
+    /// Queues a RADIUS accounting message, unless no server is configured for accounting.
     pub fn account(&mut self, now: Nanos, accounting: Accounting) {
         if self.servers.iter().any(|server| server.accounting.is_some()) {
             self.accounting.push(now, accounting);
@@ -155,7 +156,7 @@ impl RadiusSockets {
         }
     }
 
-    /// Sends the accounting messages that are due.
+    /// Sends the RADIUS accounting messages that are due.
     fn send_due_accounting(&mut self, now: Nanos) {
         for _ in 0..ACCOUNTING_PER_TURN {
             let Some((ticket, accounting)) = self.accounting.next_due(now) else { break };
@@ -166,7 +167,7 @@ impl RadiusSockets {
         self.send();
     }
 
-    /// Reads datagrams from the socket that belongs to `token`.
+    /// Reads RADIUS responses from the UDP socket that belongs to `token`.
     pub fn handle_event(&mut self, token: Token) {
         let place = token.0.saturating_sub(self.first_token);
         let key = (u8::try_from(place / 2).unwrap_or(u8::MAX), place % 2 == 1);
@@ -179,7 +180,7 @@ impl RadiusSockets {
         self.unread
     }
 
-    /// Continues reading from sockets that reached the limit of datagrams per iteration.
+    /// Continues reading from the RADIUS sockets that reached the limit of datagrams per iteration.
     pub fn handle_unread(&mut self) {
         self.unread = false;
         for key in self.sockets.keys().copied().collect::<Vec<_>>() {

@@ -27,15 +27,16 @@ const IKE_CONGESTED: usize = 1_024;
 /// The worker that transmits the frames that the host's kernel sends through the TAP interfaces.
 const KERNEL_SENDER: u32 = 0;
 
-/// A pending command for the workers.
+/// A command that the controller has queued for the packet-processing worker threads.
 #[derive(Debug)]
 pub(super) enum PendingCommand {
-    /// A command for one worker's ring.
+    /// A command for one worker thread's command ring, with that worker's index.
     Command(u32, WorkerCommand),
-    /// New tables for all workers. The tables refer to SAs, which must have been sent first.
+    /// New forwarding tables for all workers. The tables refer to SAs, which must have been sent
+    /// first.
     Tables(Arc<Tables>),
-    /// The expiry time of a new lease, for all workers. State from an earlier ownership must have
-    /// been removed from the workers first.
+    /// The expiry time of a new ownership lease, for all workers. State from an earlier ownership
+    /// must have been removed from the workers first.
     Lease(Nanos),
 }
 
@@ -45,9 +46,10 @@ pub(super) struct Backlog {
     commands: VecDeque<PendingCommand>,
     /// The number of frames to transmit among the queued commands, by kind of frame.
     queued_frames: [usize; 3],
-    /// For each worker, the frames that no longer wait for an earlier command.
+    /// For each worker, the outgoing control frames that no longer wait for an earlier command.
     frames: BTreeMap<u32, FrameQueues>,
-    /// The number of frames that were dropped since the start because too many waited for a worker.
+    /// The number of outgoing control frames that were dropped since the start because too many
+    /// waited for a worker.
     pub(super) dropped_frames: u64,
 }
 
@@ -67,7 +69,8 @@ impl Backlog {
         self.commands.push_back(pending);
     }
 
-    /// Queues a frame from a kernel port. Such a frame depends on no command.
+    /// Queues a frame that the host's kernel sent through a TAP interface. Such a frame depends on
+    /// no command.
     pub(super) fn push_from_kernel(&mut self, side: Side, frame: Box<[u8]>) {
         let frames = self.frames.entry(KERNEL_SENDER).or_default();
         let has_dropped = frames.push(Lane::Kernel, WorkerCommand::Transmit { side, frame });
@@ -92,8 +95,8 @@ impl Backlog {
         self.commands.retain(|command| !matches!(command, PendingCommand::Lease(_)));
     }
 
-    /// Passes commands to the workers until one is rejected. `untaken` returns the number of
-    /// commands in a worker's ring.
+    /// Passes queued commands to the worker threads until one is rejected. `untaken` returns the
+    /// number of commands in a worker's ring.
     pub(super) fn flush(
         &mut self,
         untaken: impl Fn(u32) -> usize,
@@ -132,7 +135,7 @@ impl Backlog {
         released + self.queued_frames[Lane::Ike as usize] >= IKE_CONGESTED
     }
 
-    /// Returns whether more than [`WAITING_MAX`] commands are waiting.
+    /// Returns whether more than [`WAITING_MAX`] commands are waiting for the worker threads.
     pub(super) fn has_overflowed(&self) -> bool {
         self.commands.len() - self.queued_frames.iter().sum::<usize>() > WAITING_MAX
     }

@@ -12,7 +12,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// The total size of all workers' capture buffers, in bytes. It takes a millisecond to allocate,
 /// and holds 100 ms of small packets at 100,000 packets per second.
 const WAITING_BYTES_MAX: usize = 4 << 20;
-/// The maximum number of unread packets per worker.
+/// The maximum number of captured packets that have not been read yet, per worker.
 const WAITING_PACKETS_MAX: usize = 4_096;
 /// The size of one batch (page) of captured packets in bytes. Building a batch takes the controller
 /// about 0.1 ms.
@@ -21,7 +21,8 @@ const PAGE_BYTES: usize = 128 << 10;
 /// A running packet capture.
 #[derive(Debug)]
 pub(super) struct Capture {
-    /// The client that started the capture. The capture ends when this client disconnects.
+    /// The control socket client that started the packet capture. The capture ends when this client
+    /// disconnects.
     client: u64,
     /// The readers of the captured packets, one per worker.
     readers: Vec<CaptureReader>,
@@ -32,7 +33,7 @@ pub(super) struct Capture {
 }
 
 impl Controller {
-    /// Starts a capture in all workers and returns its first page.
+    /// Starts a packet capture in all worker threads and returns its first batch of packets.
     pub(super) fn start_capture(&mut self, request: u64, params: CaptureParams) -> ResponseKind {
         self.end_capture_without_reader();
         let workers = self.parts.workers.count();
@@ -97,7 +98,7 @@ impl Controller {
         })
     }
 
-    /// Ends the capture if its client has disconnected.
+    /// Ends the packet capture if its control socket client has disconnected.
     pub(super) fn end_capture_without_reader(&mut self) {
         let server = &self.parts.server;
         if self.capture.take_if(|capture| !server.is_connected(capture.client)).is_none() {
@@ -111,8 +112,8 @@ impl Controller {
 }
 
 impl Capture {
-    /// Returns one page of packets sorted by time, and whether more are waiting. Each worker gets
-    /// an equal share of the page.
+    /// Returns one batch (page) of captured packets sorted by time, and whether more are waiting.
+    /// Each worker gets an equal share of the page.
     fn page(&self) -> (Vec<CapturedPacket>, bool) {
         let share = PAGE_BYTES / self.readers.len().max(1);
         let (mut packets, mut more) = (Vec::new(), false);

@@ -11,7 +11,7 @@ use std::thread::Builder;
 /// The maximum number of concurrent certificate reloads: enough for a few operators and a signal.
 const RELOADS_MAX: usize = 8;
 
-/// The ID of the request that started a reload, if any, and the result of the reload.
+/// The ID of the request that started a certificate reload, if any, and the result of the reload.
 type ReloadResult = (Option<u64>, Result<Credentials, PkiError>);
 
 /// The state of certificate reloads, which run in separate threads so that a slow disk cannot block

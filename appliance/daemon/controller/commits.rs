@@ -3,8 +3,8 @@
 use holdfast_packet::Nanos;
 use std::collections::VecDeque;
 
-/// The maximum number of uncommitted entries that are timed. Further entries, as when there is no
-/// quorum, are not measured.
+/// The maximum number of uncommitted Raft log entries whose commit latency is measured. Further
+/// entries, as when there is no quorum, are not measured.
 const PENDING_MAX: usize = 4_096;
 
 /// A timer for each log entry, from its arrival at this member until it is committed and applied
@@ -17,7 +17,8 @@ pub(super) struct CommitLatency {
 }
 
 impl CommitLatency {
-    /// Starts timing the entry at `index`, which replaces any entries at or after that index.
+    /// Starts timing the commit of the Raft log entry at `index`, which replaces any entries at or
+    /// after that index.
     pub(super) fn begin(&mut self, now: Nanos, index: u64) {
         while self.pending.back().is_some_and(|(other, _)| *other >= index) {
             self.pending.pop_back();
@@ -27,7 +28,7 @@ impl CommitLatency {
         }
     }
 
-    /// Stops timing the entries up to and including `applied`.
+    /// Stops timing the commit of the Raft log entries up to and including `applied`.
     pub(super) fn end(&mut self, now: Nanos, applied: u64) {
         while let Some((_, started)) = self.pending.pop_front_if(|(index, _)| *index <= applied) {
             self.count = self.count.saturating_add(1);
@@ -35,7 +36,8 @@ impl CommitLatency {
         }
     }
 
-    /// Returns the number of measured entries and their total latency in microseconds.
+    /// Returns the number of measured Raft log entries and their total commit latency in
+    /// microseconds.
     pub(super) const fn totals(&self) -> (u64, u64) {
         (self.count, self.total_ns / 1_000)
     }

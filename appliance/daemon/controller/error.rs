@@ -2,7 +2,7 @@
 
 use std::io;
 
-/// An error that ended the controller.
+/// A fatal error that ended the daemon's controller thread.
 #[derive(Debug, thiserror::Error)]
 pub enum ControllerError {
     /// A system call that the event loop depends on has failed.
@@ -26,7 +26,7 @@ pub enum ControllerError {
          to fetch the current state from the other members"
     )]
     VmRolledBack,
-    /// A worker no longer takes its commands.
+    /// A worker thread has stopped taking commands from its ring, so the daemon must exit.
     #[error(
         "a worker thread no longer processes commands and its queue has overflowed; holdfastd must restart"
     )]

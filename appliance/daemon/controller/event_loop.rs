@@ -17,7 +17,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// The poll instance and its waker, which are created before the controller.
+/// The controller thread's poll instance and its waker, which are created before the controller.
 #[derive(Debug)]
 pub struct EventLoop {
     pub(super) poll: Poll,

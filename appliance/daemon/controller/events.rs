@@ -11,8 +11,8 @@ use holdfast_member::MemberEvent;
 use holdfast_packet::Nanos;
 use std::mem::{Discriminant, discriminant};
 
-/// The maximum number of lines per event kind in [`PERIOD_MS`]. The journal accepts 10000 lines per
-/// service in 30 seconds.
+/// The maximum number of log lines per event kind in [`PERIOD_MS`]. The journal accepts 10000 lines
+/// per service in 30 seconds.
 const LINES_PER_KIND_MAX: u32 = 20;
 /// The length of one period of the rate limit for event log lines.
 const PERIOD_MS: u64 = 1_000;
@@ -43,7 +43,7 @@ impl EventLog {
         log
     }
 
-    /// Logs an event, or only counts it if its kind has reached the rate limit.
+    /// Logs a cluster member's event, or only counts it if its kind has reached the rate limit.
     pub(super) fn write(&mut self, now: Nanos, mut event: MemberEvent) {
         self.targets.fill_in(&mut event);
         self.handle_timeout(now);
@@ -52,7 +52,8 @@ impl EventLog {
         }
     }
 
-    /// Logs a summary of the omitted events once the period has ended.
+    /// Logs a summary of the events that the rate limit omitted, once the rate-limiting period has
+    /// ended.
     pub(super) fn handle_timeout(&mut self, now: Nanos) {
         if now < self.period_ends {
             return;
@@ -286,7 +287,8 @@ mod tests {
     use holdfast_packet::MacAddr;
     use tracing_subscriber::layer::SubscriberExt;
 
-    /// Returns a name such as the member gives to a target that is not in its configuration.
+    /// Returns the placeholder name that an event has for a backend server that is not in the
+    /// member's configuration.
     fn unknown() -> String {
         "(unknown)".to_owned()
     }
@@ -305,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn events_name_a_target_even_after_it_was_removed_from_the_configuration() {
+    fn logged_events_name_a_backend_server_even_after_its_removal_from_the_configuration() {
         let (target, epoch) = (TargetId(target_id("web1")), Epoch(7));
         let events = vec![
             MemberEvent::TargetUp { target, name: unknown(), mac: MacAddr([2, 0, 0, 0, 0, 1]) },
@@ -330,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_of_omitted_events_names_the_target() {
+    fn log_summary_of_rate_limited_events_names_the_backend_server() {
         let mut log = EventLog::default();
         log.targets.set(["web1"]);
         let down = MemberEvent::TargetDown { target: TargetId(target_id("web1")), name: unknown() };

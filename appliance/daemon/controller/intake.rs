@@ -28,7 +28,8 @@ const TURN_US: u64 = 1_000;
 /// The part of an iteration's time budget that worker events may use. The rest keeps ARP and IKE
 /// going while the workers request many sequence numbers.
 const EVENTS_US: u64 = 750;
-/// The number of events that are taken from one worker before the next worker is served.
+/// The number of events that the controller takes from one worker thread before the next worker is
+/// served.
 const EVENTS_PER_VISIT: usize = 8;
 /// The interval at which the controller polls for worker events instead of being woken, as long as
 /// events arrive less than two intervals apart.
@@ -71,7 +72,8 @@ trait Work {
     /// Returns the CPU time of the controller thread.
     fn cpu_time(&self) -> Nanos;
     fn workers(&self) -> u32;
-    /// Handles one event of a worker, and returns whether there was one.
+    /// Handles one event that a worker thread has sent to the controller, and returns whether there
+    /// was one.
     fn event(&mut self, worker: u32) -> Result<bool, Self::Error>;
     /// Lets the next worker event wake the controller, and returns whether an event is already
     /// waiting.
@@ -91,11 +93,12 @@ trait Work {
 /// workers pass up.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Intake {
-    /// The worker whose events are served next.
+    /// The index of the worker thread whose events the controller handles next.
     next_worker: u32,
     /// The end of the last event loop iteration that found worker events.
     last_event_at: Option<Nanos>,
-    /// The time of the next poll for events, while events do not wake the controller.
+    /// The time of the controller's next poll for worker events, while events do not wake the
+    /// controller.
     poll_at: Option<Nanos>,
     queues: [Queue; QUEUES],
     allowance: Allowance,

@@ -26,10 +26,11 @@ use std::os::fd::AsRawFd;
 /// The maximum number of frames that are read from one TAP interface at a time, between two checks
 /// of the controller's time budget.
 const FRAMES_PER_CALL: usize = 16;
-/// The size of the read buffer, which is large enough for jumbo frames.
+/// The size of the buffer for reading a frame from a TAP interface, which is large enough for jumbo
+/// frames.
 const FRAME_MAX: usize = 9_728;
 
-/// The optional kernel interfaces of the outside and inside ports.
+/// The optional kernel (TAP) interfaces of the outside and inside ports.
 #[derive(Debug, Default)]
 pub struct KernelPorts {
     ports: [Option<KernelPort>; 2],
@@ -40,9 +41,10 @@ struct KernelPort {
     file: File,
     own: Ipv4Addr,
     mac: MacAddr,
-    /// Whether there may be unread frames that no poll event will signal.
+    /// Whether a TAP interface may have unread frames that no poll event will signal.
     has_more: bool,
-    /// The keeper of the kernel routes for the addresses that move with the ownership.
+    /// The handle that maintains the kernel routes for the virtual IP addresses that move to the
+    /// active node.
     route: RouteKeeper,
 }
 
@@ -112,7 +114,7 @@ impl KernelPorts {
         is_alone
     }
 
-    /// Records that the interface with the index `place` is readable.
+    /// Records that the TAP interface with the index `place` is readable.
     pub fn handle_event(&mut self, place: usize) {
         if let Some(Some(port)) = self.ports.get_mut(place) {
             port.has_more = true;
@@ -124,7 +126,8 @@ impl KernelPorts {
         self.ports.iter().flatten().any(|port| port.has_more)
     }
 
-    /// Reads a limited number of frames that the kernel has sent, for a worker to transmit.
+    /// Reads a limited number of frames that the kernel has sent through the TAP interfaces, for a
+    /// worker to transmit.
     pub fn frames(&mut self) -> Vec<(Side, Box<[u8]>)> {
         let mut frames = Vec::new();
         for (side, port) in Side::ALL.into_iter().zip(&mut self.ports) {

@@ -20,17 +20,17 @@ use holdfast_packet::Nanos;
 /// control server numbers its requests from 1.
 pub(super) const FILE_EDITS_REQUEST: u64 = u64::MAX;
 
-/// The initial delay before edits that the cluster could not accept are submitted again. It doubles
-/// with each retry.
+/// The initial delay before configuration file edits that the cluster could not accept are
+/// submitted again. It doubles with each retry.
 const RETRY_DELAY_MS: u64 = 2_000;
 /// The maximum delay before refused edits of the configuration file are submitted again.
 const RETRY_DELAY_MS_MAX: u64 = 600_000;
 
-/// The time limit for the result of a reload: longer than a change takes, and shorter than the
-/// CLI's timeout.
+/// The time limit for the result of a configuration reload: longer than a change takes, and shorter
+/// than the CLI's timeout.
 const RELOAD_TIMEOUT_MS: u64 = 20_000;
 
-/// The number of faults of the configuration that `status` lists.
+/// The maximum number of configuration problems that `holdfast status` lists.
 const FAULTS_SHOWN: usize = 5;
 
 /// The reason for reading the member's configuration file. Each variant includes the work of the
@@ -51,13 +51,13 @@ enum Purpose {
 enum Stage {
     #[default]
     Idle,
-    /// The settings thread is reading the file.
+    /// The settings thread is reading the member's configuration file.
     Reading(Purpose),
     /// The edits in this version of the configuration file have been submitted to the cluster.
     Submitted(Version),
 }
 
-/// An operator who waits for the result of a reload.
+/// A control socket request that waits for the result of a configuration reload.
 #[derive(Debug)]
 struct Waiter {
     request_id: u64,
@@ -73,15 +73,15 @@ pub(super) struct FileEdits {
     /// The reason for the next read of the configuration file, which starts once the current read
     /// has been handled.
     next: Option<Purpose>,
-    /// The time at which refused edits are submitted again.
+    /// The time at which refused edits of the configuration file are submitted again.
     retry_at: Option<Nanos>,
     /// The most recent delay before refused edits of the configuration file are submitted again.
     retry_delay_ms: u64,
-    /// The settings that the last reload found removed from the file, until the cluster has applied
-    /// their removal. `None` if no reload is unfinished.
+    /// The settings that the last reload found removed from the configuration file, until the
+    /// cluster has applied their removal. `None` if no reload is unfinished.
     reloaded: Option<Names>,
-    /// The operators who wait for the result of a reload, at most one per client of the control
-    /// socket. Each operator waits for at most [`RELOAD_TIMEOUT_MS`].
+    /// The operators who wait for the result of a configuration reload, at most one per client of
+    /// the control socket. Each operator waits for at most [`RELOAD_TIMEOUT_MS`].
     waiters: Vec<Waiter>,
     /// The reason why the member's configuration file, or its edits, were refused.
     refusal: Option<Problem>,
@@ -117,8 +117,8 @@ impl FileEdits {
 }
 
 impl Controller {
-    /// Rereads the member's file, for the operator's request `request_id` or, if that is `None`,
-    /// for SIGHUP.
+    /// Rereads the member's configuration file, for the operator's request `request_id` or, if that
+    /// is `None`, for SIGHUP.
     pub(super) fn reload_file(&mut self, request_id: Option<u64>) {
         let deadline = clock::now().plus_ms(RELOAD_TIMEOUT_MS);
         let waiter = request_id.map(|request_id| Waiter { request_id, deadline, is_served: false });
@@ -127,7 +127,8 @@ impl Controller {
         self.read_file(Some(Purpose::Reload));
     }
 
-    /// Applies what was edited in the member's file, except removals that no reload has asked for.
+    /// Applies what was edited in the member's configuration file, except removals that no reload
+    /// has asked for.
     pub(super) fn apply_file_edits(&mut self) {
         self.file_edits.retry_at = None;
         self.read_file(Some(Purpose::Submit));
@@ -173,7 +174,7 @@ impl Controller {
         self.parts.settings.submit(Task::FindFileEdits(removals));
     }
 
-    /// Handles the result of the settings thread's read of the file.
+    /// Handles the result of the settings thread's read of the member's configuration file.
     pub(super) fn handle_findings(
         &mut self,
         findings: Result<Findings, String>,
@@ -301,7 +302,7 @@ impl Controller {
         }
     }
 
-    /// Returns the problems with this member's file and certificates, for `status`.
+    /// Returns the problems with this member's configuration file and certificates, for `status`.
     pub(super) fn file_problems(&self) -> impl Iterator<Item = Problem> {
         let FileEdits { refusal, held, at_next_start, faults, .. } = &self.file_edits;
         let is_shared = self.parts.member.state().settings().generation() > 0;

@@ -60,7 +60,7 @@ impl Controller {
         }
     }
 
-    /// Changes the log level temporarily.
+    /// Changes the daemon's log level for a limited time, at an operator's request.
     pub(super) fn set_log_level(&mut self, params: &SetLogLevel) -> ResponseKind {
         if let Err(error) = self.parts.log.set_filter(Some(&params.filter)) {
             let next_action = "specify one of these log levels: error, warn, info, debug or trace";

@@ -38,7 +38,8 @@ struct Load {
 }
 
 impl Load {
-    /// Returns whether the port has received more than the workers could take since the last call.
+    /// Returns whether a NIC port has received more frames than the workers could take since the
+    /// last call.
     fn is_overloaded(&mut self, now: Nanos, frames: u64, busy_polls: u64, lost: u64) -> bool {
         let frames = frames.wrapping_sub(std::mem::replace(&mut self.frames, frames));
         let polls = busy_polls.wrapping_sub(std::mem::replace(&mut self.busy_polls, busy_polls));
@@ -53,8 +54,9 @@ impl Load {
 }
 
 impl Controller {
-    /// Reports overloads and changed resources to the member. The workers' counters must have been
-    /// summed up just before.
+    /// Reports port overloads and changes in local health, such as a dead NIC queue or a stalled
+    /// disk, to the member's state machine. The workers' counters must have been summed up just
+    /// before.
     pub(super) fn check_resources(&mut self, now: Nanos) -> Result<(), ControllerError> {
         let received = [Metric::OutsideRxPackets, Metric::InsideRxPackets];
         for (side, metric) in Side::ALL.into_iter().zip(received) {
@@ -88,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_overloaded_only_while_frames_keep_arriving() {
+    fn nic_port_is_reported_as_overloaded_only_while_frames_keep_arriving() {
         let (mut load, at) = (Load::default(), Nanos::from_ms);
         assert!(!load.is_overloaded(at(100), 10_000, 5_000, 0), "busy, and keeping up");
         assert!(load.is_overloaded(at(200), 20_000, 5_200, 0), "full bursts");

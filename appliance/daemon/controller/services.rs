@@ -32,7 +32,8 @@ impl ServiceReports {
         ResponseKind::Done(Done::default())
     }
 
-    /// Returns the problems of a service, or `None` if it has not reported recently.
+    /// Returns the problems of a helper service (the hook runner or the crash monitor), or `None`
+    /// if it has not reported recently.
     pub(super) fn problems(&self, now: Nanos, service: Service) -> Option<&[Problem]> {
         let (expires, problems) = self.0.get(&service)?;
         (now < *expires).then_some(problems)

@@ -9,8 +9,8 @@ use holdfast_member::{Input, OperatorRequest, ReadingPurpose, SettingsReply};
 use std::sync::Arc;
 
 impl Controller {
-    /// Takes one result of the threads that read settings. A result may be large, so each iteration
-    /// of the event loop takes only one.
+    /// Takes one result of the threads that parse and redact the configuration. A result may be
+    /// large, so each iteration of the event loop takes only one.
     pub(super) fn handle_settings_result(&mut self) -> Result<(), ControllerError> {
         if let Some(result) = self.parts.settings.poll_report() {
             self.has_pending_work = true;
@@ -64,7 +64,8 @@ impl Controller {
         self.translate(id, Job::Change(change, settings));
     }
 
-    /// Passes the member's answer about the shared configuration on to the operator.
+    /// Passes the cluster-wide configuration that the member's state machine has returned on to the
+    /// operator who asked for it.
     pub(super) fn show_settings(
         &mut self,
         id: u64,

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// removal.
 const REMOVED_MAX: usize = 1_024;
 
-/// The names of the configured targets and of recently removed targets.
+/// The names of the configured targets (backend servers) and of recently removed targets.
 #[derive(Debug, Default)]
 pub(super) struct TargetNames {
     /// The revision of the configuration that `configured` is from; 0 for the member's file.
@@ -21,7 +21,7 @@ pub(super) struct TargetNames {
 }
 
 impl TargetNames {
-    /// Replaces the configured targets.
+    /// Replaces the names of the configured targets (backend servers).
     pub(super) fn set<'a>(&mut self, names: impl IntoIterator<Item = &'a str>) {
         let names = names.into_iter().map(|name| (TargetId(target_id(name)), name.to_owned()));
         for (id, name) in std::mem::replace(&mut self.configured, names.collect()) {
@@ -32,15 +32,15 @@ impl TargetNames {
         self.removed.truncate(REMOVED_MAX);
     }
 
-    /// Reads the names from the cluster-wide configuration if its revision has changed. A witness
-    /// has no other source.
+    /// Reads the backend servers' names from the cluster-wide configuration if its revision has
+    /// changed. A witness has no other source.
     pub(super) fn follow(&mut self, settings: &Settings) {
         if std::mem::replace(&mut self.revision, settings.generation()) != settings.generation() {
             self.set(settings.active().keys().filter_map(|name| name.strip_prefix("target.")));
         }
     }
 
-    /// Sets the name in an event about a target, if the name is known.
+    /// Fills in the backend server's name in an event about that server, if the name is known.
     pub(super) fn fill_in(&self, event: &mut MemberEvent) {
         if let MemberEvent::TargetUp { target, name, .. }
         | MemberEvent::TargetDown { target, name }
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_only_the_most_recently_removed_targets_are_remembered() {
+    fn event_log_remembers_the_names_of_only_the_most_recently_removed_backends() {
         let mut names = TargetNames::default();
         for number in 0..=REMOVED_MAX + 1 {
             names.set(["stays", format!("web{number}").as_str()]);

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_established_bgp_connections_of_the_members_own_address_count() {
+    fn bgp_monitor_counts_only_established_sessions_of_the_members_own_address() {
         let speaker = Ipv4Addr::new(10, 1, 1, 2);
         let own = format!("{:08X}", u32::from_ne_bytes(speaker.octets()));
         let count = |local: &str, rest: &str| {

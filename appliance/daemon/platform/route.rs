@@ -2,7 +2,8 @@
 //! so that a routing daemon can advertise them (`redistribute kernel`).
 //!
 //! ```text
-//!   ownership_taken, epoch --> thread --netlink--> 198.51.100.100/32 dev hfoutside metric 2^24-1 - epoch
+//!   ownership_taken, epoch --> thread --netlink--> 198.51.100.100/32 dev hfoutside
+//!                                                  metric 2^24-1 - epoch
 //!   ten minutes later -------> thread --netlink--> the same with metric 2^24-1
 //!   ownership_lost ----------> thread --netlink--> gone
 //! ```
@@ -42,10 +43,11 @@ const METRIC_MAX: u32 = (1 << 24) - 1;
 /// FRR's default hold time (180 s) and stale-path time (360 s) together.
 const SETTLING_TIME: Duration = Duration::from_secs(600);
 
-/// The times after the interface's creation at which its address notification is repeated.
+/// The times after the TAP interface's creation at which the netlink notification of its IP address
+/// is repeated.
 const REPEATS_MS: [u64; 8] = [500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000];
 
-/// The longest time between two checks that the interface still has its address.
+/// The longest time between two checks that the kernel's TAP interface still has its IP address.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Message types and constants of `linux/netlink.h`, `linux/rtnetlink.h` and `linux/if_addr.h`.
@@ -65,7 +67,8 @@ const RTA_OIF: u16 = 4;
 const RTA_PRIORITY: u16 = 6;
 const LOCAL_ADDRESS: u16 = 2;
 
-/// A handle to the threads that keep kernel routes for the addresses that move with the ownership.
+/// A handle to the threads that keep kernel routes for the virtual IP addresses that move to the
+/// active node.
 #[derive(Debug)]
 pub(crate) struct RouteKeeper {
     commands: Sender<RouteCommand>,
@@ -74,13 +77,13 @@ pub(crate) struct RouteKeeper {
     _alive: Sender<()>,
 }
 
-/// A request to the route thread.
+/// A request to the thread that installs and removes the kernel routes of the cluster VIPs.
 #[derive(Debug, Clone, Copy)]
 enum RouteCommand {
     /// Install the routes to the cluster VIPs for this ownership epoch, or remove them if there is
     /// no epoch.
     Own(Option<Epoch>),
-    /// Install the routes again, because the kernel may have dropped them.
+    /// Install the routes to the cluster VIPs again, because the kernel may have dropped them.
     Restore,
 }
 
@@ -117,16 +120,16 @@ impl RouteKeeper {
         Ok(Self { commands, _alive: alive })
     }
 
-    /// Installs the routes for ownership in `epoch`, or removes them if `epoch` is `None`. Never
-    /// blocks.
+    /// Installs the kernel routes to the cluster VIPs for the ownership `epoch`, or removes them if
+    /// `epoch` is `None`. Never blocks.
     pub(crate) fn set(&self, epoch: Option<Epoch>) {
         // The send fails only if the route thread has ended.
         let _sent = self.commands.send(RouteCommand::Own(epoch));
     }
 }
 
-/// Restores the interface's address whenever it is missing, and repeats its notification during the
-/// first minute.
+/// Restores the TAP interface's IP address whenever it is missing, and repeats its netlink
+/// notification during the first minute.
 fn maintain_address(
     interface: &str,
     own: (Ipv4Addr, u8),
@@ -209,7 +212,7 @@ fn metric(epoch: Epoch) -> u32 {
     METRIC_MAX - ((epoch.0 & u64::from(METRIC_MAX)) as u32).max(1)
 }
 
-/// Sends the kernel the message that `request` builds from the interface's index.
+/// Sends the kernel the rtnetlink message that `request` builds from the interface's index.
 fn change(interface: &str, request: impl FnOnce(u32) -> Vec<u8>) -> io::Result<()> {
     // The default netlink protocol is `NETLINK_ROUTE`.
     let kernel = socket(AddressFamily::NETLINK, SocketType::RAW, None)?;
@@ -218,7 +221,7 @@ fn change(interface: &str, request: impl FnOnce(u32) -> Vec<u8>) -> io::Result<(
     read_ack(&kernel)
 }
 
-/// Reads the kernel's acknowledgement, which contains an errno or 0 for success.
+/// Reads the kernel's netlink acknowledgement, which contains an errno or 0 for success.
 fn read_ack(kernel: &OwnedFd) -> io::Result<()> {
     let mut answer = [0; 4_096];
     let (len, _) = recv(kernel, &mut answer[..], RecvFlags::empty())?;
@@ -243,8 +246,8 @@ fn request(message_type: u16, to: Ipv4Addr, index: u32, metric: u32) -> Vec<u8> 
     message(message_type, flags, route.to_vec(), &attributes)
 }
 
-/// Builds a message that adds an address. If it replaces the address by itself, the kernel only
-/// notifies its listeners.
+/// Builds an rtnetlink message that adds an IP address to an interface. If it replaces the address
+/// by itself, the kernel only notifies its listeners.
 fn address_request((address, prefix_length): (Ipv4Addr, u8), index: u32, flags: u16) -> Vec<u8> {
     let head = [[AddressFamily::INET.as_raw() as u8, prefix_length, 0, 0], index.to_ne_bytes()];
     message(NEW_ADDRESS, flags, head.concat(), &[(LOCAL_ADDRESS, address.octets())])
@@ -277,14 +280,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_owners_route_has_a_lower_metric() {
+    fn vip_route_of_a_later_active_node_has_a_lower_metric() {
         let epoch = 1_790_000_000;
         assert!(metric(Epoch(epoch + 1)) < metric(Epoch(epoch)));
         assert!((0..1 << 25).step_by(4_097).all(|epoch| metric(Epoch(epoch)) <= METRIC_MAX));
     }
 
     #[test]
-    fn route_metric_of_a_new_owner_beats_the_old_owners_even_when_it_wraps() {
+    fn vip_route_metric_of_a_new_active_node_beats_the_previous_one_even_when_it_wraps() {
         let wrap = 107 << 24;
         let (commands, taken) = channel();
         let (applied, changes) = channel();
@@ -311,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn interface_address_is_checked_until_the_route_keeper_is_dropped() {
+    fn tap_interface_address_is_checked_periodically_until_route_maintenance_stops() {
         let (alive, keeper) = channel();
         let (mut alive, mut checks) = (Some(alive), 0);
         run_periodically(&keeper, Duration::ZERO, |_| {

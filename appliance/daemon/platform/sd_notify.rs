@@ -12,11 +12,11 @@ const EXTEND_EVERY_MS: u64 = 10_000;
 /// `READY=1`.
 const EXTENSION: &str = "EXTEND_TIMEOUT_USEC=60000000";
 
-/// The connection to the service manager, if there is one.
+/// The connection to the service manager (systemd) for `sd_notify` messages, if there is one.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceManager {
     socket: Option<UnixDatagram>,
-    /// The interval between watchdog keep-alives.
+    /// The interval between systemd watchdog keep-alives.
     keep_alive_interval_ms: Option<u64>,
     next_keep_alive: Nanos,
     next_extension: Option<Nanos>,
@@ -36,7 +36,7 @@ impl ServiceManager {
         Self { socket, keep_alive_interval_ms, ..Self::default() }
     }
 
-    /// Sends a watchdog keep-alive and a start timeout extension, if they are due.
+    /// Sends systemd a watchdog keep-alive and a start timeout extension, if they are due.
     pub(crate) fn keep_alive(&mut self, now: Nanos) {
         if let Some(every_ms) = self.keep_alive_interval_ms.filter(|_| self.next_keep_alive <= now)
         {
@@ -52,7 +52,7 @@ impl ServiceManager {
         }
     }
 
-    /// Reports that the member is ready. Later calls do nothing.
+    /// Notifies systemd that the member is ready. Later calls do nothing.
     pub(crate) fn ready(&mut self) {
         if !self.reported_ready {
             self.reported_ready = true;
@@ -60,7 +60,7 @@ impl ServiceManager {
         }
     }
 
-    /// Reports that the member is shutting down.
+    /// Notifies systemd that the member is shutting down.
     pub(crate) fn stopping(&self) {
         self.notify("STOPPING=1");
     }
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_start_timeout_is_extended_until_the_member_is_ready() {
+    fn systemd_start_timeout_is_extended_until_the_member_is_ready() {
         let (socket, systemd) = UnixDatagram::pair().unwrap();
         systemd.set_nonblocking(true).unwrap();
         let mut manager = ServiceManager { socket: Some(socket), ..ServiceManager::default() };

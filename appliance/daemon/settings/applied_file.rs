@@ -23,10 +23,11 @@ use std::path::{Path, PathBuf};
 /// The name of the file in the data directory that records the last applied configuration file. It
 /// is a TOML file with a digest for each setting.
 const FILE: &str = "configuration-taken";
-/// The number of bytes of a digest that are kept: enough that no edit goes unnoticed.
+/// The number of bytes of a configuration setting's digest that are kept: enough that no edit goes
+/// unnoticed.
 const DIGEST_BYTES: usize = 16;
 
-/// The digests of settings, by name.
+/// The digests of configuration settings, by setting name.
 type Digests = BTreeMap<String, String>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,8 +35,8 @@ struct Record {
     /// The digests of the settings in the member's configuration file when the file was last
     /// applied.
     file: Digests,
-    /// The cluster's value of each setting when it was last applied from the file. `None` before
-    /// the first revision.
+    /// The cluster's value of each setting when it was last applied from the configuration file.
+    /// `None` before the first revision.
     in_force: Option<Digests>,
 }
 
@@ -62,8 +63,8 @@ impl AppliedFile {
         data_dir.join(FILE).exists()
     }
 
-    /// Returns the edits since the file was last applied that are not in force yet. There are none
-    /// if it was never applied.
+    /// Returns the configuration file's edits since it was last applied that are not in force yet.
+    /// There are none if it was never applied.
     fn all_edits(&self, file: &SettingMap, in_force: Option<&SettingMap>) -> Edits {
         let Some(record) = &self.record else { return Edits::new() };
         let of_file =
@@ -146,8 +147,9 @@ impl AppliedFile {
         self.save(record)
     }
 
-    /// Updates the record for a new revision. Settings on which the file and the revision agree
-    /// count as applied, so they are not mistaken for edits when the cluster changes them later.
+    /// Updates the record of the applied configuration file for a new revision. Settings on which
+    /// the file and the revision agree count as applied, so they are not mistaken for edits when
+    /// the cluster changes them later.
     pub(super) fn follow(&mut self, file: &SettingMap, in_force: &SettingMap) -> io::Result<()> {
         let Some(mut record) = self.record.clone() else { return Ok(()) };
         let all = || in_force.iter().map(|(name, it)| (name.clone(), self.digest(it)));
@@ -176,8 +178,8 @@ impl AppliedFile {
         Ok(())
     }
 
-    /// Returns the digest of a setting's text. Name and rank are excluded, so inserting an earlier
-    /// entry does not count as an edit.
+    /// Returns the digest of a configuration setting's text. Name and rank are excluded, so
+    /// inserting an earlier entry does not count as an edit.
     fn digest(&self, setting: &Setting) -> String {
         let key = self.seed.to_be_bytes();
         let digest = PrfAlgorithm::HmacSha256.prf(&key, &[setting.text().as_bytes()]);
@@ -185,7 +187,7 @@ impl AppliedFile {
     }
 }
 
-/// Returns the names of the options in a setting, which has one line for each.
+/// Returns the names of the options in a configuration setting, which has one line for each.
 fn options(setting: &Setting) -> BTreeSet<&str> {
     text_of(setting).lines().filter_map(|line| Some(line.split_once(" = ")?.0)).collect()
 }
@@ -263,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn editing_a_setting_that_was_already_stale_at_first_start_is_a_conflict() {
+    fn config_file_edit_of_a_setting_that_differed_from_the_cluster_at_first_start_is_a_conflict() {
         let dir = tempfile::tempdir().unwrap();
         let mut record = AppliedFile::load(dir.path(), 7);
         let (old, present) = (file(&[("a", "1"), ("b", "1")]), file(&[("a", "2"), ("b", "1")]));

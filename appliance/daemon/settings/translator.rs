@@ -20,14 +20,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of jobs that may wait for each socket. Each of its clients has at most one open
-/// request.
+/// The number of configuration requests that may be queued for each control socket. Each of its
+/// clients has at most one open request.
 const JOBS_MAX: usize = 64;
 /// The number of settings for which the pause after redacting a configuration grows by one
 /// millisecond. The minimum pause is one millisecond.
 const SETTINGS_PER_MS: usize = 256;
 
-/// One operator's message about the shared configuration.
+/// An operator's request to show or change the cluster-wide configuration, in which secrets must be
+/// hidden or restored.
 #[derive(Debug)]
 pub enum Job {
     /// Prepare the cluster-wide configuration for display to an operator.
@@ -48,11 +49,13 @@ pub enum Job {
 pub enum Translated {
     /// The cluster-wide configuration as it is shown to the operator.
     Shown(Box<api::Settings>),
-    /// The change for the member, or the reason why the request is invalid.
+    /// The operator's configuration change with its secrets restored, or the reason why the request
+    /// is invalid.
     Change(Result<SettingsRequest, String>),
 }
 
-/// A job with the ID of its request and the cluster's secret.
+/// A queued request to show or change the configuration, with its request ID and the cluster's HMAC
+/// key for the digests of secrets.
 type Queued = (u64, Job, Option<SecretBytes>);
 
 /// The controller's handle to the thread that replaces secrets by digests in the configuration that
@@ -61,7 +64,8 @@ type Queued = (u64, Job, Option<SecretBytes>);
 pub struct SecretRedactor {
     full_queue: VecDeque<Queued>,
     read_only_queue: VecDeque<Queued>,
-    /// Whether the thread has a job whose result has not been polled yet.
+    /// Whether the thread that redacts the configuration has a job whose result has not been polled
+    /// yet.
     is_busy: bool,
     jobs: Sender<Queued>,
     results: Receiver<(u64, Translated)>,
@@ -121,7 +125,8 @@ impl SecretRedactor {
         true
     }
 
-    /// Returns the next result with the ID of the request that it answers.
+    /// Returns the next redacted configuration or parsed change, with the ID of the request that it
+    /// answers.
     #[must_use]
     pub fn poll(&mut self) -> Option<(u64, Translated)> {
         let result = self.results.try_recv().ok()?;
@@ -162,8 +167,8 @@ mod tests {
     /// socket.
     const ROOT: u64 = u64::MAX;
 
-    /// Queues requests in order, and returns the IDs of the refused requests and of the first
-    /// `count` results.
+    /// Queues configuration requests in order, and returns the IDs of the refused requests and of
+    /// the first `count` results.
     fn run(
         requests: impl Iterator<Item = u64>,
         is_open: impl Fn(u64, u64) -> bool,

@@ -19,9 +19,11 @@ pub(super) struct ControllerRings {
     pub(super) counters: Arc<Counters>,
 }
 
-/// The parts of a worker, except the queues of its outside and inside ports.
+/// The parts from which a packet-processing worker is built, except the queues of its outside and
+/// inside ports.
 pub(super) struct WorkerBuilder {
-    /// The queues to the target on this host, with the MAC address of the host's end.
+    /// The receive and transmit queues of the port to a backend server on this host, with the MAC
+    /// address of the host's end.
     pub(super) local: Option<(QueuePair, MacAddr)>,
     pub(super) handoff: Handoff<Mbuf>,
     pub(super) tables: TablesReader,
@@ -50,7 +52,8 @@ impl<P: Port> Polled for Worker<P> {
 }
 
 impl WorkerBuilder {
-    /// Builds a worker for two untagged networks.
+    /// Builds a packet-processing worker whose outside and inside networks use separate ports
+    /// without VLAN tags.
     pub(super) fn on_ports(
         mut self,
         outside: QueuePair,
@@ -60,8 +63,8 @@ impl WorkerBuilder {
         self.assemble(outside, inside, local, Arc::new(Counters::new()))
     }
 
-    /// Builds a worker for networks that may have VLAN tags. If `inside` is `None`, both networks
-    /// use the outside port.
+    /// Builds a packet-processing worker for outside and inside networks that may have VLAN tags.
+    /// If `inside` is `None`, both networks use the outside port.
     pub(super) fn on_trunks(
         mut self,
         outside: QueuePair,

@@ -4,8 +4,8 @@ use holdfast_datapath::PollResult;
 use holdfast_packet::Nanos;
 use std::time::Duration;
 
-/// The number of empty polls before the first sleep. They take tens of microseconds, which is
-/// longer than the gaps within a burst.
+/// The number of empty polls before an idle worker thread first sleeps. They take tens of
+/// microseconds, which is longer than the gaps within a burst.
 const EMPTY_POLLS_BEFORE_SLEEP: u32 = 100;
 /// The time without packets after which an active worker that its ports cannot wake counts as idle.
 const IDLE_AFTER_MS: u64 = 20;
@@ -26,11 +26,11 @@ const STRAY_MS: u64 = 5;
 /// The behaviour of a worker that has no packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IdlePolicy {
-    /// Polls continuously, which gives the lowest latency and uses a whole CPU.
+    /// The worker thread polls continuously, which gives the lowest latency and uses a whole CPU.
     BusyPoll,
-    /// Sleeps when idle, so that several members can share a small machine.
+    /// The worker thread sleeps when idle, so that several members can share a small machine.
     Adaptive {
-        /// The duration of one sleep, in microseconds.
+        /// The duration of one sleep of an idle worker thread, in microseconds.
         sleep_us: u32,
     },
 }
@@ -47,7 +47,8 @@ impl IdlePolicy {
 pub(super) enum Pause {
     /// The worker polls its ports again immediately.
     None,
-    /// Poll immediately, after a spin-loop hint for the sibling hyperthread.
+    /// The worker polls its ports again immediately, after a spin-loop hint for the sibling
+    /// hyperthread.
     Relax,
     /// The worker sleeps for this time before it polls its ports again.
     Sleep(Duration),
@@ -67,7 +68,7 @@ pub(super) enum PortWakeup {
     JustWoke,
 }
 
-/// Tracks how long a worker has been idle.
+/// The tracker of how long a worker thread has had no packets, which decides when it sleeps.
 #[derive(Debug)]
 pub(super) struct Idle {
     policy: IdlePolicy,
@@ -83,7 +84,7 @@ impl Idle {
         Self { policy, empty_polls: 0, last_packet: now, strays_until: Nanos::ZERO }
     }
 
-    /// Returns the pause to take after a poll at `now`.
+    /// Returns the pause that a worker thread takes after polling its ports at `now`.
     pub(super) fn after_poll(&mut self, now: Nanos, poll: PollResult, ports: PortWakeup) -> Pause {
         if poll.packets > 0 {
             self.empty_polls = 0;
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_polling_never_sleeps() {
+    fn worker_thread_never_sleeps_in_busy_poll_mode() {
         let mut idle = Idle::new(IdlePolicy::BusyPoll, Nanos::ZERO);
         for second in 0..1_000 {
             assert_eq!(

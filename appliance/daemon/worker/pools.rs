@@ -15,20 +15,20 @@ use std::path::Path;
 /// one host share it.
 const FILE_PREFIX: &str = "holdfast";
 
-/// A started DPDK with its buffer pools.
+/// An initialized DPDK environment (EAL) with its packet buffer pools.
 #[derive(Debug)]
 pub(super) struct Pools {
     pub(super) eal: Eal,
-    /// The packet buffers of all ports.
+    /// The mbuf pool that holds the packet buffers of all ports.
     pub(super) packets: Mempool,
-    /// The buffers for long reassembled packets.
+    /// The mbuf pool for long packets that were reassembled from IP fragments.
     pub(super) long: Mempool,
     pub(super) layout: Layout,
     memory_mb: u32,
 }
 
 impl Pools {
-    /// Starts DPDK with `devices` and creates the pools.
+    /// Starts DPDK with `devices` and creates the mbuf pools.
     pub(super) fn start(
         demand: &Demand<'_>,
         dpdk: &config::Dpdk,
@@ -119,7 +119,7 @@ impl Pools {
     }
 }
 
-/// Creates a pool on its NUMA node, or else on any node.
+/// Creates an mbuf pool on its preferred NUMA node, or else on any node.
 fn create(eal: Eal, name: &str, options: MempoolOptions) -> Result<Mempool, DpdkError> {
     match (Mempool::new(eal, name, &options), options.numa_node) {
         (Err(_), Some(node)) => {

@@ -27,14 +27,14 @@ const LINK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// for the link state, but only the statistics reveal a dead receive queue.
 const STATISTICS_MS: u64 = 100;
 
-/// The number of snapshots that can wait for a busy controller. If the ring is full, the latest
-/// snapshot is sent later.
+/// The number of port state snapshots that can wait for a busy controller. If the ring is full, the
+/// latest snapshot is sent later.
 const WAITING_SNAPSHOTS_MAX: usize = 16;
 
 /// The number of ports: outside, inside, and the port to the target on this host.
 pub(super) const PORTS: usize = 3;
 
-/// A snapshot of the ports' state.
+/// A snapshot of the link state and statistics of all NIC ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct PortSnapshot {
     /// Whether each port's link is up.
@@ -43,7 +43,7 @@ pub(super) struct PortSnapshot {
     pub(super) bond_links: [u32; PORTS],
     /// Whether any port has become unusable for this process.
     pub(super) any_lost: bool,
-    /// The counters of each port.
+    /// The packet and loss counters of each NIC port.
     pub(super) statistics: [PortStatistics; PORTS],
 }
 
@@ -51,17 +51,18 @@ pub(super) struct PortSnapshot {
 pub(super) trait PortQueries {
     /// Returns whether the port has become unusable for this process. Never blocks.
     fn is_lost(&self) -> bool;
-    /// Returns whether the link is up.
+    /// Returns whether a NIC port's link is up.
     fn link_up(&self) -> bool;
     /// Returns a bit mask of a bond's member links that are up.
     fn bond_links_up(&self) -> u32 {
         0
     }
-    /// Returns the port's counters.
+    /// Returns a NIC port's packet and loss counters.
     fn statistics(&self) -> PortStatistics;
 }
 
-/// The controller's handle to the monitor thread. Dropping it closes the ports.
+/// The controller's handle to the thread that monitors the ports' link state and statistics.
+/// Dropping it closes the ports.
 #[derive(Debug)]
 pub(super) struct PortMonitor {
     snapshots: RingReceiver<PortSnapshot>,
@@ -113,7 +114,7 @@ impl Drop for PortMonitor {
     }
 }
 
-/// The state of the monitor thread.
+/// The state of the thread that monitors the ports' link state and statistics.
 struct MonitorState<P> {
     ports: [Option<P>; PORTS],
     snapshot: PortSnapshot,
@@ -163,7 +164,7 @@ mod tests {
     use std::sync::Mutex;
     use std::sync::mpsc::{Receiver, Sender, channel};
 
-    /// A port whose driver blocks until the test supplies an answer.
+    /// A mock NIC port whose driver blocks until the test supplies an answer.
     struct Slow(Mutex<Receiver<bool>>);
 
     impl PortQueries for Slow {

@@ -15,11 +15,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
 use std::{fs, io, iter};
 
-/// The started ports and their queues.
+/// The started DPDK ports with their receive and transmit queues.
 #[derive(Debug)]
 pub(super) struct Ports {
     pub(super) eal: Eal,
-    /// The packet buffers of all ports.
+    /// The mbuf pool that holds the packet buffers of all ports.
     pub(super) pool: Mempool,
     /// The number of buffers that each worker may hold while it waits for a commit or a change of
     /// owner.
@@ -27,21 +27,21 @@ pub(super) struct Ports {
     pub(super) outside: OpenPort,
     /// The inside port, or `None` if the inside network is on the outside port.
     pub(super) inside: Option<OpenPort>,
-    /// The port to the target on this host, with the MAC address of the host's end.
+    /// The DPDK port to a backend server on this host, with the MAC address of the host's end.
     pub(super) local: Option<(OpenPort, MacAddr)>,
-    /// The queues of the local port, one per worker.
+    /// The queues of the port to a backend server on this host, one per worker.
     pub(super) local_queues: Vec<QueuePair>,
     /// Each worker's outside and inside queues. The inside queues are `None` if both sides share a
     /// port.
     pub(super) queues: Vec<(QueuePair, Option<QueuePair>)>,
 }
 
-/// A started port. Any query to its driver may block for a long time.
+/// A started DPDK port. Any query to its driver may block for a long time.
 #[derive(Debug)]
 pub(super) struct OpenPort {
     pub(super) handle: Port<Started>,
     pub(super) mac: MacAddr,
-    /// The name of the underlying kernel interface.
+    /// The name of the kernel interface that underlies a DPDK port, if there is one.
     interface: Option<String>,
     /// The index of the underlying kernel interface when the port was started.
     identity: Option<InterfaceIdentity>,
@@ -191,8 +191,8 @@ fn reduced_mtu(device: &Device) -> Option<u16> {
     (mtu < MTU_STANDARD).then_some(mtu)
 }
 
-/// Parses a device from the configuration. Frames must not wait for a link to come up, because this
-/// member may no longer be the owner when they leave.
+/// Parses a DPDK device from the configuration. Frames must not wait for a link to come up, because
+/// this member may no longer be the owner when they leave.
 fn device(text: &str) -> Result<Device, DpdkError> {
     Ok(text.parse::<Device>()?.through_qdisc().with_long_rings())
 }
@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interface_is_replaced_when_its_name_has_another_index() {
+    fn kernel_interface_is_detected_as_recreated_when_its_name_has_another_ifindex() {
         let mut identity = InterfaceIdentity::of("lo").unwrap();
         assert!(!identity.is_replaced());
         identity.index += 1;

@@ -30,7 +30,7 @@ const VERDICT_EXPIRES_MS: u64 = 10_000;
 /// workers' counters show its cause.
 const OVERLOAD_REMEMBERED_MS: u64 = 500;
 
-/// The counters of one worker for one port, since the start.
+/// One worker thread's receive and transmit counters for one NIC port, since the start.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct QueueCounts {
     pub(super) polls: u64,
@@ -41,7 +41,7 @@ pub(super) struct QueueCounts {
     pub(super) refused: u64,
 }
 
-/// The counters of one port and of its workers at one moment.
+/// The counters of one port and of its workers at one moment, used to detect dead NIC queues.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sample {
     pub(super) is_link_up: bool,
@@ -54,7 +54,7 @@ pub(super) struct Sample {
 #[derive(Debug, Default)]
 pub(super) struct QueueWatch {
     last: Option<Sample>,
-    /// The transmit and the receive queue of each worker.
+    /// The evidence, for each worker, that its transmit or its receive queue on the NIC is dead.
     queues: Vec<[Suspicion; 2]>,
     pool: Suspicion,
     /// The time until which the port's frame losses are blamed on a busy or descheduled worker, and
@@ -63,8 +63,8 @@ pub(super) struct QueueWatch {
 }
 
 impl QueueWatch {
-    /// Takes the next sample, and returns the first worker with a dead queue. An empty pool is
-    /// blamed on worker 0.
+    /// Takes the next sample of a port's counters, and returns the first worker with a dead NIC
+    /// queue. An empty buffer pool is blamed on worker 0.
     pub(super) fn fault(&mut self, now: Nanos, sample: Sample) -> Option<u32> {
         if !sample.is_link_up {
             // Queues fill up without a link, and the lost link is reported by itself.

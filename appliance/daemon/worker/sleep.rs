@@ -9,7 +9,8 @@ use std::time::Duration;
 
 const AWAKE: u8 = 0;
 const ASLEEP: u8 = 1;
-/// A wake-up is pending. If the thread is awake, its next sleep ends immediately.
+/// The state of a worker thread for which a wake-up is pending. If the thread is awake, its next
+/// sleep ends immediately.
 const WAKE_PENDING: u8 = 2;
 
 /// An interruptible sleep for one thread.
@@ -34,12 +35,12 @@ impl Sleep {
         Ok(Self { state: AtomicU8::new(AWAKE), eventfd, ports })
     }
 
-    /// Returns whether incoming frames can interrupt the sleep.
+    /// Returns whether incoming frames can interrupt a worker thread's sleep.
     pub(super) const fn has_ports(&self) -> bool {
         !self.ports.is_empty()
     }
 
-    /// Ends the current sleep, or else the next one. Never blocks.
+    /// Ends a worker thread's current sleep, or else the next one. Never blocks.
     pub(super) fn interrupt(&self) {
         if self.state.swap(WAKE_PENDING, Ordering::AcqRel) == ASLEEP {
             // The write fails only if the counter is full, and then the eventfd is readable anyway.
@@ -81,7 +82,7 @@ mod tests {
     const FOREVER: Duration = Duration::from_secs(86_400);
 
     #[test]
-    fn a_wake_up_before_or_during_a_sleep_ends_exactly_one_sleep() {
+    fn waking_a_worker_thread_before_or_during_a_sleep_ends_exactly_one_sleep() {
         let sleep = Sleep::new(Vec::new()).unwrap();
         sleep.interrupt();
         assert!(!sleep.sleep_for(FOREVER, true));
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_on_any_watched_port_ends_the_sleep() {
+    fn a_frame_on_any_watched_port_wakes_a_sleeping_worker_thread() {
         let [(_quiet, first), (sender, second)] = [0, 1].map(|_| UnixDatagram::pair().unwrap());
         let sleep = Sleep::new(vec![first.into(), second.into()]).unwrap();
         assert!(!sleep.sleep_for(Duration::ZERO, true));

@@ -18,7 +18,7 @@ pub struct MovingAddresses {
 }
 
 impl MovingAddresses {
-    /// Takes the addresses from a member's configuration.
+    /// Takes the virtual addresses that need NIC receive filters from a member's configuration.
     pub fn of(traffic: &config::Traffic) -> Self {
         let addresses = &traffic.addresses;
         let additional =
@@ -32,8 +32,8 @@ impl MovingAddresses {
         Self { virtual_router: addresses.virtual_router, ipv6 }
     }
 
-    /// Returns the filters for a port with the address `mac` that serves `sides`, where this member
-    /// has the addresses `own`.
+    /// Returns the NIC receive filters for a port with the address `mac` that serves `sides`, where
+    /// this member has the addresses `own`.
     fn filters(&self, sides: &[Side], own: &[Ipv6Addr], mac: MacAddr) -> MacFilters {
         let moving = self.ipv6.iter().filter(|(side, _)| sides.contains(side));
         let mut ipv6: Vec<_> = moving.map(|(_, address)| *address).collect();

@@ -18,7 +18,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::{fmt, fs};
 
-/// The settings of a worker thread.
+/// The options for starting a packet-processing worker thread, such as its CPU.
 #[derive(Debug)]
 pub(super) struct ThreadOptions {
     /// The index of the worker thread, counted from 0.
@@ -32,7 +32,7 @@ pub(super) struct ThreadOptions {
     pub(super) ports: Vec<OwnedFd>,
 }
 
-/// A worker that a thread polls.
+/// The interface through which a worker thread's loop polls the packet-processing code.
 pub(super) trait Polled {
     fn poll(&mut self, now: Nanos) -> PollResult;
     /// Returns the clock reading that the worker took when it last sent packets, if any; see
@@ -55,8 +55,8 @@ pub(super) struct WorkerThread {
 #[derive(Debug)]
 struct Shared {
     stop: AtomicBool,
-    /// The end of the thread's sleep, in nanoseconds. Until then, the thread does not count as
-    /// stuck.
+    /// The end of a worker thread's intended sleep, in nanoseconds. Until then, the thread does not
+    /// count as stuck.
     wakes_at: AtomicU64,
     sleep: Sleep,
 }
@@ -151,8 +151,8 @@ impl WorkerThread {
         now.0 < self.shared.wakes_at.load(Ordering::Relaxed)
     }
 
-    /// Returns the thread's scheduler state and CPU time, if available. Reading them from procfs
-    /// takes a few microseconds.
+    /// Returns a worker thread's scheduler state and CPU time, if available. Reading them from
+    /// procfs takes a few microseconds.
     pub(super) fn scheduler_state(&self) -> Option<ThreadState> {
         let path = format!("/proc/self/task/{}/stat", self.id.as_raw_nonzero());
         parse_stat(&fs::read_to_string(path).ok()?)

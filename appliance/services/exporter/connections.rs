@@ -9,10 +9,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 
-/// The maximum number of open connections of one listener. Each has a thread.
+/// The maximum number of open HTTP connections on one listener of the metrics exporter. Each has a
+/// thread.
 pub(super) const CONNECTIONS_MAX: usize = 128;
 
-/// The maximum number of open connections from one IPv4 address or one IPv6 /64.
+/// The maximum number of open HTTP connections from one IPv4 address or one IPv6 /64.
 pub(super) const PER_SOURCE_MAX: usize = 32;
 
 /// The progress of an HTTP connection. When the connection table is full, connections are evicted
@@ -40,7 +41,7 @@ impl<C> ConnectionTable<C> {
         Self { next: 0, open: BTreeMap::new() }
     }
 
-    /// Returns the number of a new connection and the connection that must be closed for it, or
+    /// Returns the ID of a new HTTP connection and the connection that must be closed for it, or
     /// `None` if it is refused.
     pub(super) fn admit(&mut self, from: IpAddr, connection: C) -> Option<(u64, Option<C>)> {
         let source = source_of(from);
@@ -62,7 +63,8 @@ impl<C> ConnectionTable<C> {
         Some((self.next, evicted))
     }
 
-    /// Records a connection's progress and returns whether the connection is still in the table.
+    /// Records an HTTP connection's progress and returns whether the connection is still in the
+    /// table.
     pub(super) fn advance(&mut self, number: u64, stage: Stage) -> bool {
         self.open.get_mut(&number).map(|(_, known, _)| *known = stage).is_some()
     }
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn full_connection_table_evicts_from_the_source_with_the_most_connections() {
+    fn exporter_at_its_http_connection_limit_evicts_from_the_source_with_the_most() {
         let mut table = ConnectionTable::new();
         let (scraper, _) = table.admit([192, 0, 2, 200].into(), "scraper").unwrap();
         for turn in 0..1_000_u32 {
@@ -110,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_that_wait_for_the_daemon_are_not_evicted() {
+    fn exporter_does_not_evict_http_connections_that_wait_for_the_daemon() {
         let (mut table, from) = (ConnectionTable::new(), IpAddr::from([192, 0, 2, 1]));
         for _ in 0..PER_SOURCE_MAX {
             let (number, _) = table.admit(from, ()).unwrap();

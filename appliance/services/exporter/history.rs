@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 /// The number of counter samples kept for the status page's graphs: one hour at one sample every
 /// ten seconds.
 const POINTS_MAX: usize = 360;
-/// The number of connections or targets that get their own curve, chosen by traffic. The rest are
-/// summed into one curve.
+/// The number of connections or targets that get their own curve on the status page, chosen by
+/// traffic. The rest are summed into one curve.
 pub(super) const CURVES_MAX: usize = 4;
 
-/// The counter values at one point in time.
+/// One sample of the traffic counters in the history behind the status page's graphs.
 #[derive(Debug, Clone, Default)]
 struct Point {
     unix_ms: u64,
@@ -28,7 +28,7 @@ pub(super) struct History {
     points: VecDeque<Point>,
 }
 
-/// A named time series.
+/// A named time series that is drawn as one curve in a graph on the status page.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Curve {
     pub(super) name: String,
@@ -38,13 +38,14 @@ pub(super) struct Curve {
 /// The time series on the status page. Each has one value per interval between two points.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Curves {
-    /// The end of each interval, in Unix milliseconds.
+    /// The end of each sampling interval in the status page's graphs, in Unix milliseconds.
     pub(super) unix_ms: Vec<u64>,
-    /// Bits per second on the outside and inside ports.
+    /// The status page's time series of bits per second on the outside and inside ports.
     pub(super) sides: Vec<Curve>,
-    /// Bits per second in the tunnels, in both directions, by connection.
+    /// The status page's time series of bits per second in the tunnels, in both directions, by
+    /// connection.
     pub(super) connections: Vec<Curve>,
-    /// New flows per second, by target (backend server).
+    /// The status page's time series of new flows per second, by target (backend server).
     pub(super) targets: Vec<Curve>,
 }
 
@@ -89,7 +90,8 @@ impl History {
         }
     }
 
-    /// Returns the number of packets dropped since the first point, by reason.
+    /// Returns the number of packets dropped since the oldest sample in the status page's history,
+    /// by reason.
     pub(super) fn dropped(&self) -> BTreeMap<&str, u64> {
         let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
         for (before, now) in self.points.iter().zip(self.points.iter().skip(1)) {
@@ -140,7 +142,8 @@ impl History {
     }
 }
 
-/// Sorts a small number of curves by name, so that their order does not change with their values.
+/// Sorts a small number of graph curves by name, so that their order does not change with their
+/// values.
 fn by_name(mut curves: Vec<Curve>) -> Vec<Curve> {
     if curves.len() <= CURVES_MAX {
         curves.sort_by(|a, b| a.name.cmp(&b.name));
@@ -165,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn history_rates_are_the_counter_differences_between_points() {
+    fn status_page_rates_are_the_counter_differences_between_samples() {
         let mut history = History::default();
         history.add(&sample(0, &[("a", 100)]));
         history.add(&sample(10, &[("a", 1_100), ("b", 5_000)]));
@@ -178,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn drop_history_counts_from_its_first_sample_and_across_a_daemon_restart() {
+    fn status_page_counts_drops_from_its_first_sample_and_across_a_daemon_restart() {
         let mut history = History::default();
         for packets in [1_000, 1_007, 2, 5] {
             let mut sample = sample(packets, &[]);

@@ -8,9 +8,9 @@ use std::io::{self, Read};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use x509_parser::time::ASN1Time;
 
-/// The maximum size of a request's head, in bytes.
+/// The maximum size of an HTTP request's line and headers, in bytes.
 const HEAD_BYTES_MAX: usize = 8_192;
-/// The maximum number of header fields in a request.
+/// The maximum number of header fields in an HTTP request.
 const HEADERS_MAX: usize = 64;
 
 /// The OpenMetrics content type, which Prometheus prefers.
@@ -19,16 +19,18 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 /// The paths that load balancers probe. Any client may see their status codes.
 const PROBE_PATHS: [&str; 3] = ["/owner", "/ready", "/live"];
 
-/// The clients that may see more than the status codes of the probe paths.
+/// The exporter's access policy, which says which HTTP clients may see more than the status codes
+/// of the health probe paths.
 #[derive(Debug)]
 pub(super) enum Policy {
     /// Only HTTP clients that present this bearer token get full access.
     Token(String),
-    /// Clients that ask for `localhost`, an IP address or one of these names. A web page that has
-    /// pointed its own name at 127.0.0.1 (DNS rebinding) asks for that name.
+    /// Only HTTP clients whose `Host` is `localhost`, an IP address or one of these names get full
+    /// access. A web page that has pointed its own name at 127.0.0.1 (DNS rebinding) asks for that
+    /// name.
     Hosts(Vec<String>),
-    /// Every client may see everything. This is used for TLS on loopback, where the certificate
-    /// defeats DNS rebinding.
+    /// Every HTTP client may see everything. This is used for TLS on loopback, where the
+    /// certificate defeats DNS rebinding.
     Anyone,
     /// No client may see more than the status codes of the health probe paths.
     ProbesOnly,
@@ -38,13 +40,13 @@ pub(super) enum Policy {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Request {
     method: String,
-    /// The path without its query.
+    /// The path of an HTTP request, without its query string.
     pub(super) path: String,
     host: Option<String>,
     authorization: String,
 }
 
-/// An HTTP response.
+/// An HTTP response of the metrics exporter, with its status code and body.
 #[derive(Debug, Clone)]
 pub(super) struct HttpResponse {
     status: u16,
@@ -81,8 +83,8 @@ impl HttpResponse {
         Self { status, ..self }
     }
 
-    /// Returns the status line and the header fields. `fields` are further lines, each with its
-    /// line ending.
+    /// Returns an HTTP response's status line and the header fields. `fields` are further lines,
+    /// each with its line ending.
     fn head(&self, fields: &str) -> String {
         let reason = match self.status {
             200 => "OK",
@@ -115,8 +117,8 @@ fn date_field(now: ASN1Time) -> String {
 }
 
 impl Policy {
-    /// Returns the response to a request's head. `answer` is called only for what the client may
-    /// see.
+    /// Returns the encoded HTTP response to a request's line and headers. `answer` is called only
+    /// for what the client may see.
     pub(super) fn respond(
         &self,
         head: &[u8],
@@ -178,7 +180,7 @@ impl Policy {
     }
 }
 
-/// Reads until the head of a request is complete, malformed or too long.
+/// Reads until an HTTP request's line and headers are complete, malformed or too long.
 pub(super) fn read_head(stream: &mut impl Read) -> io::Result<Vec<u8>> {
     let (mut head, mut piece) = (Vec::new(), [0; 1_024]);
     while head.len() < HEAD_BYTES_MAX && parse(&head).is_none() {
@@ -229,7 +231,7 @@ impl Request {
             && constant_time_eq(given.trim().as_bytes(), token.as_bytes())
     }
 
-    /// Returns whether the request is for one of `names`, or for a host that no DNS server
+    /// Returns whether an HTTP request is for one of `names`, or for a host that no DNS server
     /// controls. The port is ignored, because `ssh -L` may forward from any port.
     fn is_for(&self, names: &[String]) -> bool {
         // Browsers always name the host. Scripts and HAProxy often do not.
@@ -246,7 +248,7 @@ impl Request {
     }
 }
 
-/// Returns a host without its port and final dot, in lower case.
+/// Returns an HTTP `Host` value without its port and final dot, in lower case.
 fn host_name(host: &str) -> String {
     let with_port =
         host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|it| it.is_ascii_digit()));
@@ -311,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn all_paths_except_probes_require_the_token() {
+    fn exporter_requires_the_bearer_token_on_all_paths_except_health_probes() {
         for path in ["/", "/metrics", "/data.json", "/owner/../metrics"] {
             assert_eq!(get(&token(), path, BEARER), format!("200 {path}"));
             assert!(get(&token(), path, "Authorization: Bearer correct horse").starts_with("401"));
@@ -320,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn probes_return_a_status_without_the_token_and_a_body_only_with_it() {
+    fn http_health_probes_return_a_status_without_the_bearer_token_and_a_body_only_with_it() {
         for (path, status) in [("/owner", 200), ("/ready", 503), ("/live", 200)] {
             assert_eq!(get(&token(), path, "Host: 10.0.0.4"), format!("{status} "));
             assert_eq!(get(&token(), path, BEARER), format!("{status} {path}"));

@@ -24,7 +24,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// The maximum number of request bytes that are read and discarded after the HTTP response has been
 /// sent.
 const DISCARDED_BYTES_MAX: u64 = 64 * 1024;
-/// The minimum token length. Shorter tokens can be guessed.
+/// The minimum length of the exporter's HTTP bearer token. Shorter tokens can be guessed.
 const TOKEN_LEN_MIN: usize = 16;
 
 /// A listening socket of the exporter, with its access policy.
@@ -46,20 +46,20 @@ pub enum ListenerError {
         "{0} is not a loopback address, so the exporter requires TLS and a token: specify --certificate, --key and --token-file"
     )]
     Open(SocketAddr),
-    /// A file cannot be used.
+    /// The exporter's TLS certificate, key or bearer token file cannot be used.
     #[error("{path}: {what}")]
     File {
-        /// The path of the file.
+        /// The path of the exporter's certificate, key or token file that cannot be used.
         path: PathBuf,
-        /// A description of the problem.
+        /// A description of what is wrong with the exporter's certificate, key or token file.
         what: String,
     },
-    /// Binding the listening socket failed.
+    /// Binding the exporter's HTTP listening socket failed.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// The listening address.
+        /// The address on which the exporter failed to listen.
         address: SocketAddr,
-        /// The underlying I/O error.
+        /// The I/O error from binding the exporter's listening socket.
         source: io::Error,
     },
 }
@@ -117,7 +117,7 @@ impl Listener {
         self.listener.local_addr()
     }
 
-    /// Answers requests until the process is ended.
+    /// Answers the exporter's HTTP requests until the process is ended.
     pub(super) fn serve(&self, answer: &(impl Fn(&Request) -> HttpResponse + Sync)) -> ! {
         thread::scope(|scope| {
             loop {

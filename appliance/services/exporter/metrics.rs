@@ -14,8 +14,8 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use std::fmt;
 
-/// Returns all metrics as text, or only `holdfast_up` with the value 0 if the daemon did not
-/// answer.
+/// Returns all metrics in the OpenMetrics text format, or only `holdfast_up` with the value 0 if
+/// the daemon did not answer.
 pub(super) fn text(sample: Result<&Sample, &str>) -> String {
     let mut registry = Registry::with_prefix("holdfast");
     registry.register_collector(Box::new(SampleCollector(sample.ok().cloned())));
@@ -72,7 +72,7 @@ mod tests {
     use holdfast_api::{ClusterStatus, DropReason, MemberInfo, Ownership, Role, Status, Target};
 
     #[test]
-    fn a_scrape_includes_connections_that_are_down_and_escapes_names() {
+    fn prometheus_scrape_includes_ike_connections_that_are_down_and_escapes_names() {
         let mut sample = Sample { status: Status::default(), ..Sample::default() };
         sample.status.role = Role::Owner.into();
         sample.connections.insert("a \"b\"\\\n".into(), Connection::default());
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn owner_seen_metric_is_1_only_while_the_owner_leads_and_is_connected() {
+    fn owner_seen_metric_is_1_only_while_the_active_node_is_raft_leader_and_connected() {
         for (leader, connected, seen) in
             [(Some(2), true, 1), (Some(2), false, 0), (Some(3), true, 0), (None, true, 0)]
         {

@@ -7,24 +7,25 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 const PAGE: &str = include_str!("page.html");
-/// The placeholder in the page that is replaced with the initial data.
+/// The placeholder in the HTML status page that is replaced with the initial data.
 const DATA: &str = "{\"placeholder\":true}";
-/// The maximum number of ownership changes shown.
+/// The maximum number of failovers and switchovers that the status page shows.
 const TAKEOVERS_MAX: usize = 8;
 /// The maximum time between an owner's failure and a new owner (active node) for the two to count
 /// as one failover.
 const ONE_TAKEOVER_MS: u64 = 10_000;
-/// The maximum number of down connections that are listed by name. The others are only counted.
+/// The maximum number of IKE connections that the status page lists by name as down. The others are
+/// only counted.
 const DOWN_MAX: usize = 50;
 
-/// Returns the page with its initial data embedded, so that it has content before its first
-/// refresh.
+/// Returns the HTML status page with its initial data embedded, so that it has content before its
+/// first refresh.
 pub(super) fn html(data: &Value) -> String {
     // Escape `<` so that user-supplied text cannot close the script element.
     PAGE.replacen(DATA, &data.to_string().replace('<', "\\u003c"), 1)
 }
 
-/// Returns the data that the page displays.
+/// Returns the JSON data that the exporter's status page displays.
 pub(super) fn data(sample: &Result<Arc<Sample>, String>, history: &History) -> Value {
     let sample = match sample {
         Ok(sample) => sample,
@@ -76,7 +77,7 @@ fn drops(drops: &[DropReason], history: &History) -> Vec<Value> {
     drops.into_iter().map(drop).collect()
 }
 
-/// Returns a backend server's row for the page.
+/// Returns a backend server's row for the exporter's status page.
 fn target(it: &Target) -> Value {
     let state = match it {
         it if it.mac.is_empty() => "down",

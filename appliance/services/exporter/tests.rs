@@ -120,7 +120,7 @@ fn slow_clients_do_not_block_a_scrape_even_from_the_same_address() {
 }
 
 #[test]
-fn a_tls_record_that_arrives_byte_by_byte_is_cut_off_at_the_deadline() {
+fn exporter_cuts_off_a_tls_record_that_arrives_byte_by_byte_at_the_deadline() {
     let daemon = Daemon::start();
     let created = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let pem = daemon.dir.path().join("both.pem");
@@ -139,7 +139,7 @@ fn a_tls_record_that_arrives_byte_by_byte_is_cut_off_at_the_deadline() {
 }
 
 #[test]
-fn an_unreadable_statistics_segment_is_logged_once() {
+fn exporter_logs_an_unreadable_statistics_file_only_once() {
     let daemon = Daemon::start();
     let (exporter, mut log) = (Exporter::new(&daemon.socket()), Vec::new());
     let mut lines_after_sample = || {

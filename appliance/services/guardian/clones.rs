@@ -18,8 +18,8 @@ use std::path::Path;
 pub(super) enum CloneCheck {
     /// The kernel log is readable and has not reported a VM clone or rollback so far.
     Log(KernelLog),
-    /// The kernel log cannot be read, and this machine is physical or the operator has accepted the
-    /// risk.
+    /// The kernel log cannot be read to detect VM clones, and this machine is physical or the
+    /// operator has accepted the risk.
     Unchecked,
     /// The crash monitor must not report a crash of the daemon, for the given reason.
     Silent(Problem),

@@ -12,13 +12,14 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-/// The timeout for connecting, and for each read or write.
+/// The crash monitor's timeout for connecting to a cluster member, and for each read or write.
 const IO_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The initial and the maximum delay before reconnecting.
+/// The initial and the maximum delay before the crash monitor reconnects to a cluster member.
 const RECONNECT_DELAY_MS: (u64, u64) = (50, 2_000);
 
-/// The interval at which an open connection checks whether it is still needed.
+/// The interval at which the crash monitor's open connection to a member checks whether it is still
+/// needed.
 const POLL_INTERVAL: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
 /// The number of polling intervals after which the crash monitor reconnects to a member. Each new
@@ -34,8 +35,8 @@ pub(super) struct Recipient {
     pub(super) address: SocketAddr,
 }
 
-/// Keeps a connection to a cluster member until the crash has been reported or the connection is no
-/// longer needed.
+/// Keeps the crash monitor's connection to a cluster member until the crash has been reported or
+/// the connection is no longer needed.
 pub(super) fn maintain(recipient: Recipient, credentials: &CredentialPaths, watch: &ProcessWatch) {
     let mut pause_ms = RECONNECT_DELAY_MS.0;
     while watch.is_recipient(recipient) {
@@ -130,7 +131,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Processes incoming TLS records. No application data is expected.
+    /// Processes incoming TLS records on the crash monitor's connection to a member. No application
+    /// data is expected.
     fn read(&mut self) -> io::Result<()> {
         if self.tls.read_tls(&mut self.stream)? == 0 {
             return Err(ErrorKind::UnexpectedEof.into());

@@ -12,7 +12,7 @@ const INTERFACE_STATISTICS: u32 = 5;
 const ENHANCED_PACKET: u32 = 6;
 
 const BYTE_ORDER_MAGIC: u32 = 0x1a2b_3c4d;
-/// The section length for a section that extends to the end of the file.
+/// The pcapng section length for a section that extends to the end of the file.
 const LENGTH_UNKNOWN: i64 = -1;
 const LINKTYPE_ETHERNET: u16 = 1;
 
@@ -32,31 +32,32 @@ const ISB_USRDELIV: u16 = 8;
 /// The `if_tsresol` value for timestamps in units of 10^-9 s.
 const NANOSECONDS: u8 = 9;
 
-/// The contents of an Enhanced Packet Block.
+/// The contents of a pcapng Enhanced Packet Block.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Packet<'a> {
-    /// The interface's index, in the order in which the interfaces were described.
+    /// The index of the interface on which the packet was captured, in the order in which the
+    /// interfaces were described.
     pub(super) interface: u32,
     pub(super) unix_ns: u64,
     /// True for a sent packet, false for a received packet.
     pub(super) sent: bool,
-    /// The original length in bytes.
+    /// The packet's original length in bytes, before the capture truncated it.
     pub(super) len: u32,
-    /// The captured bytes.
+    /// The bytes of the packet that were captured, up to the snap length.
     pub(super) bytes: &'a [u8],
 }
 
-/// The contents of an Interface Statistics Block.
+/// The contents of a pcapng Interface Statistics Block.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Statistics {
     pub(super) interface: u32,
     pub(super) started_unix_ns: u64,
     pub(super) ended_unix_ns: u64,
-    /// The number of packets that matched the filter.
+    /// The number of packets that matched the capture filter.
     pub(super) wanted: u64,
     /// The number of matching packets that the capture missed.
     pub(super) missed: u64,
-    /// The number of packets written to the file.
+    /// The number of captured packets written to the pcapng file.
     pub(super) written: u64,
 }
 
@@ -65,12 +66,12 @@ pub(super) struct Statistics {
 pub(super) struct Blocks(Vec<u8>);
 
 impl Blocks {
-    /// Returns the blocks added since the last call, and empties the buffer.
+    /// Returns the pcapng blocks added since the last call, and empties the buffer.
     pub(super) fn take(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.0)
     }
 
-    /// Adds the Section Header Block that starts a file.
+    /// Adds the Section Header Block that starts a pcapng file.
     pub(super) fn section(&mut self, application: &str) {
         self.block(SECTION_HEADER, |body| {
             body.put(&BYTE_ORDER_MAGIC.to_be_bytes());
@@ -93,7 +94,7 @@ impl Blocks {
         });
     }
 
-    /// Adds a packet with its comments.
+    /// Adds a pcapng Enhanced Packet Block with a captured packet and its comments.
     pub(super) fn packet<'a>(
         &mut self,
         packet: Packet<'_>,
@@ -115,7 +116,8 @@ impl Blocks {
         });
     }
 
-    /// Adds an interface's counts of matched, missed and written packets.
+    /// Adds a pcapng statistics block with an interface's counts of matched, missed and written
+    /// packets.
     pub(super) fn statistics(&mut self, statistics: Statistics) {
         let Statistics { interface, started_unix_ns, ended_unix_ns, .. } = statistics;
         self.block(INTERFACE_STATISTICS, |body| {

@@ -7,15 +7,15 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 pub(super) enum Sink<'a> {
-    /// A file, and the number of bytes of complete blocks in it.
+    /// A capture output file, and the number of bytes of complete pcapng blocks in it.
     File(File, u64),
-    /// Standard output.
+    /// The packet capture is written to standard output.
     Output(&'a mut dyn Write),
 }
 
 impl Sink<'_> {
-    /// Opens the output file. A new file gets mode 0600, because packets from the inside port may
-    /// be cleartext.
+    /// Opens the output file of a packet capture. A new file gets mode 0600, because packets from
+    /// the inside port may be cleartext.
     pub(super) fn file(path: &Path) -> Result<Self, Fault> {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
@@ -28,7 +28,8 @@ impl Sink<'_> {
         Ok(Self::File(file, 0))
     }
 
-    /// Writes encoded blocks. If a write to a file fails, the partly written data is truncated.
+    /// Writes encoded pcapng blocks to the capture's output. If a write to a file fails, the partly
+    /// written data is truncated.
     pub(super) fn write(&mut self, blocks: &[u8]) -> io::Result<()> {
         match self {
             Self::Output(out) => out.write_all(blocks).and_then(|()| out.flush()),

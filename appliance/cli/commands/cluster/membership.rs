@@ -57,8 +57,8 @@ pub(super) fn add(
     change(socket, Some(new), leaving, wait, screen)
 }
 
-/// Requests a membership change. With `waits`, returns only when the change is complete and any new
-/// cluster member is ready to serve.
+/// Requests a change of the cluster's membership. With `waits`, returns only when the change is
+/// complete and any new cluster member is ready to serve.
 pub(super) fn change(
     socket: &Path,
     add: Option<NewMember>,
@@ -103,7 +103,8 @@ fn step(cluster: &ClusterStatus, new: Option<u64>) -> Option<String> {
     (new.fitness != "fit").then(|| format!("member {} is not ready yet: {how}", new.member))
 }
 
-/// Makes a stopped surviving member the only member of the cluster.
+/// Makes a stopped surviving member the only member of the cluster, to recover from a permanent
+/// loss of quorum.
 pub(super) fn force_quorum(arguments: &ForceArguments) -> Outcome {
     let config = Config::load_own(&arguments.config).map_err(|error| {
         Fault::failure(error, "fix the file, then verify it with `holdfast config check`")

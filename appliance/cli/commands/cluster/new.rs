@@ -28,10 +28,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// The default port for cluster traffic.
+/// The default TCP port for the connections between cluster members.
 const PORT_DEFAULT: u16 = 7000;
-/// The maximum length of a name. It fits a DNS label and, with an extension, a file name on most
-/// file systems.
+/// The maximum length of a name given to `holdfast cluster new`. It fits a DNS label and, with an
+/// extension, a file name on most file systems.
 const NAME_BYTES_MAX: usize = 63;
 /// The read limit for `--psk-file`. It exceeds any key that a peer accepts, and stops reads from an
 /// endless device.
@@ -95,7 +95,8 @@ pub(crate) struct NewArguments {
     name: Option<String>,
 }
 
-/// Creates the cluster's directory and prints the next steps.
+/// Runs `holdfast cluster new`, which creates a directory with a new cluster's configuration and
+/// certificates, and prints the next steps.
 pub(super) fn run(arguments: &NewArguments) -> Outcome {
     let mut validator = Validator { arguments, problems: Vec::new() };
     let plan = validator.plan();
@@ -134,7 +135,8 @@ fn explain(error: BootstrapError) -> Fault {
     Fault::failure(error, next_action)
 }
 
-/// Returns the next steps, with commands that can be pasted into a shell.
+/// Returns the installation steps that follow `holdfast cluster new`, with commands that can be
+/// pasted into a shell.
 fn next_steps(plan: &Plan, folder: &Path) -> String {
     let lab = render::shell_word(&folder.display().to_string());
     let mut text = format!(
@@ -197,7 +199,7 @@ fn summary(plan: &Plan, folder: &Path) -> serde_json::Value {
     })
 }
 
-/// A validator that collects all problems in the arguments.
+/// A validator that collects all problems in the arguments of `holdfast cluster new`.
 struct Validator<'a> {
     arguments: &'a NewArguments,
     problems: Vec<String>,
@@ -212,8 +214,8 @@ impl<'a> Validator<'a> {
         self.problems.push(format!("{option} is required; write {option} {example}"));
     }
 
-    /// Validates all arguments, continuing after errors. Returns `None` only if a problem was
-    /// recorded.
+    /// Validates all arguments of `holdfast cluster new`, continuing after errors. Returns `None`
+    /// only if a problem was recorded.
     fn plan(&mut self) -> Option<Plan> {
         let name = self.name();
         let members = self.members();
@@ -254,8 +256,8 @@ impl<'a> Validator<'a> {
         Some(settings)
     }
 
-    /// Reads the addresses, targets and connections of a cluster that is not restored from an
-    /// export.
+    /// Parses the command-line arguments for the IP addresses, backend servers and IKE connections
+    /// of a new cluster that is not restored from an export.
     fn service(&mut self) -> Option<Service> {
         let common =
             self.interface_address("--common", &self.arguments.common, "198.51.100.100/24");
@@ -412,7 +414,8 @@ impl<'a> Validator<'a> {
         all
     }
 
-    /// Returns the ports of one cluster member, or `None` for a witness.
+    /// Returns the devices of the outside and inside ports of one cluster member, or `None` for a
+    /// witness.
     fn ports_of(
         &mut self,
         member: &str,
@@ -579,8 +582,8 @@ fn interface_address(word: &str) -> Option<InterfaceAddress> {
     (address != first && address != network.last()).then_some(InterfaceAddress { address, network })
 }
 
-/// Parses two comma-separated devices. A virtual device may have its own comma-separated
-/// `key=value` arguments.
+/// Parses the two comma-separated DPDK devices of a node's outside and inside ports. A virtual
+/// device may have its own comma-separated `key=value` arguments.
 fn two_devices(word: &str) -> Result<[String; 2], String> {
     let mut devices: Vec<String> = Vec::new();
     for piece in word.split(',') {
@@ -601,8 +604,8 @@ fn two_devices(word: &str) -> Result<[String; 2], String> {
     }
 }
 
-/// Reads a key that is one line of printable ASCII, which Holdfast, strongSwan and a person typing
-/// it all read the same way.
+/// Reads a pre-shared key that is one line of printable ASCII, which Holdfast, strongSwan and a
+/// person typing it all read the same way.
 fn read_key(path: &str) -> Result<Zeroizing<String>, String> {
     let mut bytes = Zeroizing::new(Vec::new());
     let file = File::open(path).map_err(|error| error.to_string())?;

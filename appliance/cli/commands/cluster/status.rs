@@ -136,7 +136,8 @@ fn certificates(cluster: &ClusterStatus) -> Vec<Field> {
     vec![("Certificates", first), ("", previous)]
 }
 
-/// Returns the fields on failback policy, member health, round-trip times and failover readiness.
+/// Returns the lines of `holdfast cluster status` on failback policy, member health, round-trip
+/// times and failover readiness.
 fn succession(cluster: &ClusterStatus) -> Vec<Field> {
     if cluster.takeback.is_empty() {
         return Vec::new();

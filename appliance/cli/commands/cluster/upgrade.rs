@@ -25,7 +25,7 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The polling interval while waiting for a cluster member.
+/// The polling interval while a rolling upgrade waits for a cluster member.
 const PAUSE: Duration = Duration::from_secs(5);
 /// The timeout for a cluster member to become ready. An appliance gives a new release 15 minutes,
 /// may boot twice, and may have slow firmware.
@@ -185,8 +185,9 @@ impl Upgrade<'_> {
         Remote { ssh: &self.wanted.ssh, login: format!("{}@{}", self.user, member.host) }
     }
 
-    /// Returns the member's status if the member may stop. The owner (active node) is asked too,
-    /// because a third member may be reachable from this member but not from the owner.
+    /// Returns a member's status if the cluster can do without that member during its upgrade. The
+    /// owner (active node) is asked too, because a third member may be reachable from this member
+    /// but not from the owner.
     fn status_if_it_may_stop(&self, member: &Member) -> Result<Value, Fault> {
         let status = self.reach(member).ask(STATUS, SHORT_TIMEOUT)?;
         may_stop(&status, member.id)?;
@@ -198,7 +199,8 @@ impl Upgrade<'_> {
         Ok(status)
     }
 
-    /// Polls until the member may stop, or until the time for the cluster to settle has passed.
+    /// Polls until the cluster can do without the member that is to be upgraded, or until the time
+    /// for the cluster to settle has passed.
     fn wait_until_it_may_stop(&self, member: &Member) -> Result<Value, Fault> {
         let start = Instant::now();
         loop {
@@ -285,7 +287,7 @@ fn refuse_trial(status: &Value) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Installs a system on an appliance, and waits until that system has passed its trial.
+/// Installs a system image on an appliance, and waits until that image has passed its trial boot.
 fn install_system(remote: &Remote<'_>, file: &str) -> Result<(), Fault> {
     let new = remote.ask(&format!("holdfast system upgrade --json {file}"), LONG_TIMEOUT)?;
     // A refused handover has the same exit code as a degraded cluster.

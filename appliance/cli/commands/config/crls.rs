@@ -27,8 +27,8 @@ pub(super) fn warnings_for(socket: &Path, desired: &SettingMap) -> Vec<String> {
     compare(socket, |in_force| warnings(in_force, desired))
 }
 
-/// Fetches the configuration for a comparison. A failure is only a warning, because it must not
-/// stop the change.
+/// Fetches the cluster's configuration to compare its CRLs with those of a change. A failure is
+/// only a warning, because it must not stop the change.
 fn compare(socket: &Path, with: impl FnOnce(&SettingMap) -> Vec<String>) -> Vec<String> {
     match fetch(socket, false) {
         Ok(in_force) => with(&as_map(&in_force)),
@@ -36,7 +36,8 @@ fn compare(socket: &Path, with: impl FnOnce(&SettingMap) -> Vec<String>) -> Vec<
     }
 }
 
-/// Returns the warning for a configuration that could not be fetched.
+/// Returns the warning for CRLs that cannot be compared because the configuration could not be
+/// fetched.
 pub(super) fn cannot_compare(fault: &Fault) -> Vec<String> {
     vec![format!("warning: cannot compare the new CRLs with the previous CRLs: {}", fault.message)]
 }
@@ -63,7 +64,7 @@ fn warnings(in_force: &SettingMap, desired: &SettingMap) -> Vec<String> {
     found.collect()
 }
 
-/// Returns the name and the options of each `[[authority]]`.
+/// Returns the name and the options of each `[[authority]]` (CA) section of the configuration.
 fn entries(settings: &SettingMap) -> impl Iterator<Item = (&str, Table)> {
     settings.iter().filter_map(|(name, setting)| {
         Some((name.strip_prefix("authority.")?, toml::from_str(text_of(setting)).ok()?))
@@ -78,8 +79,8 @@ fn crls(settings: &SettingMap) -> impl Iterator<Item = (&str, Table, String)> {
     })
 }
 
-/// Returns the hashes of the public keys in an entry's certificates, which identify its CAs under
-/// any name.
+/// Returns the hashes of the public keys in the certificates of an `[[authority]]` section, which
+/// identify its CAs under any name.
 fn ca_keys(entry: &Table) -> Vec<[u8; 20]> {
     let text = entry.get("certificate").and_then(toml::Value::as_str).unwrap_or_default();
     let pem = plain_pem(text.as_bytes(), ItemKind::Certificates, None);
@@ -95,7 +96,7 @@ mod tests {
     use rcgen::{CertificateParams, Issuer, KeyPair, date_time_ymd};
 
     #[test]
-    fn an_older_or_removed_crl_causes_a_warning() {
+    fn cli_warns_if_a_config_change_removes_a_crl_or_installs_an_older_one() {
         let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap());
         let [first, fourth] = [1_u64, 4].map(|number| {
             let crl = rcgen::CertificateRevocationListParams {

@@ -31,7 +31,8 @@ pub(crate) struct ImportArguments {
     dialect: Option<Dialect>,
 }
 
-/// Converts the file and writes the result to standard output or to `--output`.
+/// Converts another IPsec implementation's configuration file to Holdfast's format, and writes the
+/// result to standard output or to `--output`.
 pub(super) fn run(arguments: &ImportArguments) -> Outcome {
     let ImportArguments { file, output, from_peer, local, dialect } = arguments;
     let choices = ImportOptions { from_peer: *from_peer, dialect: *dialect, local: local.clone() };
@@ -86,7 +87,8 @@ fn notes(import: &Import, shows_keys: bool) -> Vec<String> {
     notes
 }
 
-/// Writes a new file that only its owner can read. The file is written completely or not at all.
+/// Writes a new file that only its Unix owner can read. The file is written completely or not at
+/// all.
 fn write(path: &Path, text: &str) -> Result<(), Fault> {
     write_private(path, text.as_bytes()).map_err(|error| {
         Fault::failure(error, "choose another --output; existing files are never overwritten")
@@ -126,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn import_writes_to_stdout_or_to_a_new_private_file() {
+    fn config_import_writes_to_stdout_or_to_a_new_private_file() {
         let folder = tempfile::tempdir().unwrap();
         let place = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
         let (file, output) = (place("swanctl.conf"), place("new.toml"));
@@ -148,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn import_json_lists_each_connection_with_the_reasons_it_is_unusable() {
+    fn config_import_json_lists_each_connection_with_the_reasons_it_is_unusable() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("swanctl.conf");
         fs::write(&file, FILE).unwrap();
@@ -163,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn import_fails_if_no_connection_is_usable() {
+    fn config_import_fails_if_no_connection_is_usable() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("swanctl.conf");
         fs::write(&file, "connections { b { children { b { } } } }").unwrap();

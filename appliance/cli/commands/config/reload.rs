@@ -39,8 +39,8 @@ pub(super) fn run(socket: &Path) -> Outcome {
     Ok(Answer { notes, ..Answer::new(text, &value)? })
 }
 
-/// Returns the socket path from the unit's configuration file if the default socket is missing. The
-/// unit cannot pass `--socket`.
+/// Returns the control socket's path from the configuration file that the systemd unit uses, if the
+/// default socket is missing. The unit cannot pass `--socket`.
 fn unit_socket(socket: &Path) -> Option<PathBuf> {
     let is_missing = socket == Path::new(SOCKET_DEFAULT) && !socket.exists();
     let config = is_missing.then(|| Config::load_own(Path::new(CONFIG_DEFAULT)))?.ok()?;

@@ -33,7 +33,7 @@ pub(crate) struct KeyArguments {
     trial: ChangeOptions,
 }
 
-/// Sets a connection's new key, or removes its previous key.
+/// Sets an IKE connection's new pre-shared key, or removes its previous key.
 pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Outcome {
     let KeyArguments { name, psk_file, forget_former, trial } = arguments;
     let key = psk_file.as_deref().map(read_key).transpose()?;
@@ -67,7 +67,7 @@ pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Outcome {
     Ok(answer)
 }
 
-/// Returns the entry with its current key replaced by `key`.
+/// Returns an IKE connection's configuration with its current pre-shared key replaced by `key`.
 pub(super) fn with_key(mut entry: Table, key: &str) -> Table {
     entry.remove(CURRENT_DIGEST);
     entry.insert("psk_octets".to_owned(), key.into());
@@ -79,8 +79,8 @@ fn without_previous(mut entry: Table) -> Table {
     entry
 }
 
-/// Returns the entry with `key` as its current key and the old key as its previous key. Fails if it
-/// already has a previous key.
+/// Returns an IKE connection's configuration with `key` as its current pre-shared key and the old
+/// key as its previous key. Fails if it already has a previous key.
 fn rotate_key(entry: Table, name: &str, key: &str) -> Result<Table, Fault> {
     if entry.contains_key(PREVIOUS_DIGEST) {
         let command = format!("holdfast connection key {} --forget-previous", shell_word(name));

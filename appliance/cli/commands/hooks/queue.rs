@@ -9,7 +9,8 @@ use holdfast_packet::Nanos;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The number of ordinary events that wait for one hook. The oldest event is skipped to make room.
+/// The number of events, other than changes of role, that may wait for one hook script. The oldest
+/// event is skipped to make room.
 pub(super) const WAITING_MAX: usize = 4_096;
 /// The first and the longest delay before a hook script that failed to handle a change of role is
 /// run again.
@@ -42,7 +43,8 @@ struct Pending {
     due: Nanos,
     pause_ms: u64,
     failure: Option<String>,
-    /// A later `state` event for the same role, which the hook gets once it has handled this event.
+    /// A later `state` event for the same role, which the hook script gets once it has handled this
+    /// event.
     follower: Option<Arc<Event>>,
 }
 
@@ -70,11 +72,12 @@ enum Call {
     Idle,
     /// The hook script is running for the node's current role.
     Current,
-    /// The hook runs for a role that has ended or is in doubt. Its result does not count.
+    /// The hook script is running for a node role (active or standby) that has ended or is in
+    /// doubt. Its result does not count.
     Outdated,
 }
 
-/// The events that wait for one hook.
+/// The queue of daemon events that one hook script has yet to handle.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     pending: Option<Pending>,
@@ -85,8 +88,8 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Adds an event. An ownership event replaces the previous one, unless it only repeats the
-    /// role.
+    /// Queues an event for a hook script. An event about the node's role (active or standby)
+    /// replaces the previous one, unless it only repeats the role.
     pub(super) fn push(&mut self, event: Arc<Event>) {
         // Every new connection to the daemon begins with `state`. Many hooks ignore that event, so
         // it cannot take the place of an unfinished `ownership_taken` or `ownership_lost`.
@@ -119,7 +122,7 @@ impl Queue {
         }
     }
 
-    /// Drops all events, because the hook was removed.
+    /// Drops all queued events, because their hook script was removed.
     pub(super) fn clear(&mut self) {
         self.outdate_call();
         self.pending = None;
@@ -177,12 +180,14 @@ impl Queue {
         }
     }
 
-    /// Returns how the hook failed for the current role, until it succeeds.
+    /// Returns how the hook script failed to handle the node's current role (active or standby),
+    /// until a retry succeeds.
     pub(super) fn failure(&self) -> Option<&str> {
         self.pending.as_ref()?.failure.as_deref()
     }
 
-    /// Returns the number of events that were skipped since the last time, and resets it.
+    /// Returns the number of events that were dropped from a hook script's full queue since the
+    /// last call, and resets that count.
     pub(super) fn take_skipped(&mut self) -> u64 {
         std::mem::take(&mut self.skipped)
     }

@@ -40,7 +40,7 @@ pub(super) enum Message {
     Events(Vec<Event>),
     /// The connection to the daemon ended.
     Disconnected,
-    /// The process of a hook has exited and can be reaped.
+    /// The process of a hook script has exited and can be reaped.
     Exited(PathBuf, Lane),
     /// The hook runner must kill all running hook scripts and return.
     Stop,
@@ -52,12 +52,13 @@ struct Running {
     child: Child,
     event: Arc<Event>,
     deadline: Nanos,
-    /// The reason why the hook's process was killed, if it was.
+    /// The reason why the hook script's process was killed, if it was.
     killed: Option<String>,
 }
 
 impl Running {
-    /// Asks the hook to exit, or kills it if it was already asked and its grace period is over.
+    /// Asks a hook script's process to exit, or kills it if it was already asked and its grace
+    /// period is over.
     fn end(&mut self, now: Nanos, reason: impl FnOnce() -> String) {
         if self.killed.is_none() {
             (self.killed, self.deadline) = (Some(reason()), now.plus_ms(GRACE_MS));
@@ -78,8 +79,8 @@ impl Running {
         let _gone = kill_process_group(Pid::from_child(&self.child), signal);
     }
 
-    /// Reaps the process and returns how it failed, if it did, and whether that failure is
-    /// tolerated.
+    /// Reaps a hook script's process and returns how it failed, if it did, and whether that failure
+    /// is tolerated.
     fn reap(mut self) -> Option<(String, bool)> {
         if self.killed.is_some() {
             // Its children may have ignored SIGTERM.
@@ -117,7 +118,7 @@ pub(super) struct Runner {
     limit: Duration,
     hooks: BTreeMap<PathBuf, Hook>,
     inbox: (Sender<Message>, Receiver<Message>),
-    /// The time of the daemon's last answer on the current connection.
+    /// The time of the daemon's last answer to the hook runner on the current connection.
     answered: Option<Nanos>,
     next_review: Nanos,
 }
@@ -139,7 +140,7 @@ impl Runner {
         self.inbox.0.clone()
     }
 
-    /// Follows the daemon and runs hooks until [`Message::Stop`] arrives.
+    /// Follows the daemon's events and runs hook scripts for them until [`Message::Stop`] arrives.
     pub(super) fn run(mut self) -> io::Result<()> {
         let problems = Arc::new(Mutex::new(Vec::new()));
         let (socket, inbox, shared) = (self.socket.clone(), self.inbox(), Arc::clone(&problems));
@@ -279,7 +280,8 @@ impl Runner {
     }
 }
 
-/// Starts a hook in a new process group, with a thread that writes its input and reports its exit.
+/// Starts a hook script in a new process group, with a thread that writes its input and reports its
+/// exit.
 fn spawn(
     program: &Path,
     socket: &Path,

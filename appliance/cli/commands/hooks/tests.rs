@@ -45,7 +45,7 @@ fn hook_gets_a_role_change_before_queued_events_and_without_waiting() {
 }
 
 #[test]
-fn hook_for_a_role_that_has_ended_is_skipped_or_killed() {
+fn hook_script_is_skipped_or_killed_once_the_node_has_changed_its_role_again() {
     let mut queue = queue_of(&["ownership_taken", "ownership_lost"]);
     assert_eq!(next(&mut queue, NOW).unwrap(), "ownership_lost");
     assert_eq!(queue.take_skipped(), 1);
@@ -57,7 +57,7 @@ fn hook_for_a_role_that_has_ended_is_skipped_or_killed() {
 }
 
 #[test]
-fn a_failed_ownership_hook_is_repeated_until_it_succeeds_or_the_role_changes() {
+fn failed_role_change_hook_script_is_retried_until_it_succeeds_or_the_role_changes() {
     let (mut queue, mut now) = (queue_of(&["ownership_taken"]), NOW);
     for pause_s in [1, 2, 4, 8, 10, 10] {
         assert_eq!(next(&mut queue, now).unwrap(), "ownership_taken");
@@ -262,7 +262,7 @@ fn a_hanging_hook_delays_no_other_and_an_outdated_hook_dies_with_its_children() 
 }
 
 #[test]
-fn an_ownership_hook_that_times_out_is_reported_until_it_succeeds() {
+fn role_change_hook_script_that_times_out_is_reported_until_it_succeeds() {
     let rig = Rig::start(&[("move", "[ -e works ] || sleep 100")], 1);
     let report = rig.reports.recv_timeout(PATIENCE).unwrap();
     assert_eq!(
@@ -307,7 +307,7 @@ fn hook_that_exits_with_1_is_retried_only_on_the_active_node() {
 }
 
 #[test]
-fn an_outdated_hook_can_clean_up_before_it_is_killed() {
+fn hook_script_for_a_previous_role_can_clean_up_before_it_is_killed() {
     let locks = r#"[ "$HOLDFAST_EVENT" = ownership_taken ] || exit 0
         exec >pipe; trap 'echo unlocked; exit' TERM; echo locked; sleep 100 & wait"#;
     let rig = Rig::start(&[("locks", locks)], 3_600);

@@ -15,7 +15,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The pause between two requests for events.
+/// The pause between two of the hook runner's requests for the daemon's new events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause between two attempts to reach a daemon that does not answer.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// daemon keeps.
 const BATCH_MAX: usize = 16_384;
 
-/// Follows the daemon, across its restarts, until the runner has stopped.
+/// Polls the daemon's events, across its restarts, until the hook runner has stopped.
 pub(super) fn run(socket: &Path, runner: &Sender<Message>, problems: &Mutex<Vec<Problem>>) {
     let mut logged = String::new();
     while let Err(fault) = follow(socket, runner, problems, &mut logged) {
@@ -118,7 +118,8 @@ impl EventPosition {
     }
 }
 
-/// Returns the current role as an event, for hooks that have missed the events that led to it.
+/// Returns the node's current role (active or standby) as an event, for hook scripts that have
+/// missed the events that led to it.
 fn state(socket: &Path) -> Result<Event, Fault> {
     let status = request::status(socket)?;
     let owner = status.cluster.as_ref().and_then(|cluster| cluster.owner.clone());

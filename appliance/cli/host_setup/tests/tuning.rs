@@ -90,7 +90,7 @@ fn hugepages_are_reserved_on_the_numa_node_of_the_nics() {
 }
 
 #[test]
-fn doctor_advises_on_the_choice_of_cpus() {
+fn doctor_command_suggests_better_cpus_for_the_worker_threads() {
     let machine = server();
     assert_eq!(problems(&machine, &two_workers(|_| {})), []);
     for (cpus, check) in [
@@ -129,7 +129,7 @@ fn doctor_reports_missing_hugepages_unless_the_daemon_has_them() {
 }
 
 #[test]
-fn doctor_reports_small_rings_and_too_few_holding_buffers() {
+fn doctor_command_reports_small_nic_rings_and_too_few_buffers_for_held_packets() {
     let machine = server();
     let small = two_workers(|dpdk| dpdk.rx_descriptors = Some(512));
     assert_advice(&machine, &small, "rings", "remove rx_descriptors");
@@ -168,7 +168,7 @@ fn doctor_reports_an_ena_without_write_combining() {
 }
 
 #[test]
-fn virtual_ports_need_sys_module_but_no_hugepages() {
+fn doctor_command_requires_sys_module_but_no_hugepages_for_virtual_dpdk_ports() {
     let (machine, mut config) = (Machine::new(), config(""));
     let traffic = config.traffic.as_mut().unwrap();
     (traffic.outside.device, traffic.inside.device) = ("net_null0".into(), "net_null1".into());

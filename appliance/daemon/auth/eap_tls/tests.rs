@@ -23,7 +23,7 @@ fn server(gateway: &str, ca: &str) -> TlsServer {
     TlsServer::new(&[connection], &[credential(gateway).unwrap()], Vec::new())
 }
 
-/// An EAP-TLS client.
+/// An EAP-TLS client that tests use to log in to the gateway.
 struct User {
     name: &'static str,
     tls: ClientConnection,
@@ -100,8 +100,8 @@ impl User {
     }
 }
 
-/// Runs a login and returns its result and the number of requests. A failover is simulated before
-/// the response to request number `replaced_after`.
+/// Runs an EAP-TLS login and returns its result and the number of requests. A failover is simulated
+/// before the response to request number `replaced_after`.
 fn log_in(
     server: &mut TlsServer,
     user: &mut User,
@@ -216,14 +216,14 @@ fn start(server: &mut TlsServer, ike: u64, host: u8) {
     server.submit(Nanos::from_ms(1), IkeSpi(ike), ([192, 0, 2, host], 4500).into(), &request);
 }
 
-/// Returns the logins that are answered with a challenge, in order.
+/// Returns the IKE SPIs of the EAP-TLS logins that the server answers with a challenge, in order.
 fn challenged(server: &mut TlsServer) -> Vec<u64> {
     let answers = std::iter::from_fn(|| server.poll_answer());
     answers.filter(|(_, it)| matches!(it, Answer::Challenge { .. })).map(|(ike, _)| ike.0).collect()
 }
 
 #[test]
-fn a_user_logs_in_while_other_sources_fill_the_table_of_handshakes() {
+fn eap_tls_login_succeeds_while_other_addresses_fill_the_handshake_table() {
     let mut server = server(GATEWAY, CA);
     for ike in 0..1_000 {
         start(&mut server, 1_000 + ike, u8::try_from(ike % 100).unwrap());

@@ -8,25 +8,27 @@ use holdfast_eap::radius::{Accounting, Status};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The first ticket (request ID) for accounting. Other requests use IKE SPIs as tickets, which
-/// rarely fall in this range.
+/// The first ticket (request ID) for RADIUS accounting. Other requests use IKE SPIs as tickets,
+/// which rarely fall in this range.
 const FIRST_TICKET: u64 = u64::MAX << 40;
-/// The maximum number of queued records: one day of a busy gateway, or some tens of megabytes.
+/// The maximum number of queued RADIUS accounting records: one day of a busy gateway, or some tens
+/// of megabytes.
 const MESSAGES_MAX: usize = 50_000;
-/// The maximum number of outstanding records, which leaves RADIUS identifiers free for logins.
+/// The maximum number of unanswered accounting records, which leaves RADIUS identifiers free for
+/// logins.
 const OUTSTANDING_MAX: usize = 256;
-/// The delay in milliseconds before an unanswered record is sent again. The previous attempt has
-/// already tried both servers for 8 s.
+/// The delay in milliseconds before an unanswered RADIUS accounting record is sent again. The
+/// previous attempt has already tried both servers for 8 s.
 const RETRY_DELAY_MS: u64 = 30_000;
 
-/// The unacknowledged accounting records, in the order in which they were queued.
+/// The unacknowledged RADIUS accounting records, in the order in which they were queued.
 #[derive(Debug, Default)]
 pub(super) struct AccountingQueue {
     last: u64,
     messages: BTreeMap<u64, Message>,
     /// The accounting records that wait to be sent, by due time.
     due: BTreeSet<(Nanos, u64)>,
-    /// The waiting interim update of each session, by session ID.
+    /// The queued RADIUS Interim-Update of each session, by session ID.
     interims: BTreeMap<String, u64>,
 }
 
@@ -42,7 +44,7 @@ const fn is_interim(accounting: &Accounting) -> bool {
 }
 
 impl AccountingQueue {
-    /// Queues an accounting record.
+    /// Queues a RADIUS accounting record for sending.
     pub(super) fn push(&mut self, now: Nanos, accounting: Accounting) {
         let session = accounting.session_id.clone();
         // A new record supersedes the session's waiting interim update.
@@ -65,7 +67,7 @@ impl AccountingQueue {
         self.due.insert((now, ticket));
     }
 
-    /// Returns whether `ticket` belongs to an accounting record.
+    /// Returns whether the request ID `ticket` belongs to a RADIUS accounting record.
     pub(super) fn contains(&self, ticket: u64) -> bool {
         self.messages.contains_key(&ticket)
     }
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn accounting_records_carry_their_delay_and_supersede_interim_updates() {
+    fn radius_accounting_records_carry_their_delay_and_supersede_interim_updates() {
         let mut queue = AccountingQueue::default();
         queue.push(Nanos::ZERO, accounting("a", Status::Start));
         for (s, interim_s) in [(10, 10), (20, 20)] {
@@ -154,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn queued_and_outstanding_accounting_records_are_bounded() {
+    fn queued_and_outstanding_radius_accounting_records_are_bounded() {
         let mut queue = AccountingQueue::default();
         for number in 0..60_000 {
             queue.push(Nanos::ZERO, accounting(&number.to_string(), Status::Start));

@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 /// The maximum number of frames to transmit in one worker's command ring, which is as many as the
 /// worker takes in two polls.
 pub(super) const IN_RING_MAX: usize = 128;
-/// The maximum number of waiting frames of one kind: one for every neighbour that a member can
-/// know.
+/// The maximum number of outgoing control frames of one kind that may wait for a worker: one for
+/// every neighbour that a member can know.
 pub(super) const LANE_MAX: usize = 16_384;
 
 /// A class of outgoing control frames that has its own transmit queue (lane).
@@ -41,7 +41,8 @@ impl Lane {
 pub(super) struct FrameQueues {
     lanes: [VecDeque<WorkerCommand>; 3],
     next_lane: usize,
-    /// The number of commands of any kind that the worker was given.
+    /// The number of commands of any kind that the controller has put into one worker thread's
+    /// command ring.
     commands_sent: usize,
     /// For each frame that may still be in the worker's command ring, the number of commands sent
     /// up to and including that frame.
@@ -66,7 +67,7 @@ impl FrameQueues {
         self.lanes.iter().all(VecDeque::is_empty)
     }
 
-    /// Records that the worker was given a command other than a frame.
+    /// Records that a worker thread was given a command other than a frame to transmit.
     pub(super) const fn record_command(&mut self) {
         self.commands_sent += 1;
     }

@@ -45,7 +45,7 @@ fn worker_command_rejected_by_a_full_ring_stays_first_in_the_queue() {
 }
 
 #[test]
-fn queued_ownership_lease_starts_after_earlier_worker_commands_unless_cancelled() {
+fn workers_get_the_active_node_lease_after_earlier_queued_commands_unless_it_is_cancelled() {
     let mut backlog = Backlog::default();
     clear(&mut backlog, 0);
     backlog.begin_lease(Nanos(5));
@@ -59,7 +59,7 @@ fn queued_ownership_lease_starts_after_earlier_worker_commands_unless_cancelled(
     assert_eq!(flush(&mut backlog, 2), ["worker 2"]);
 }
 
-/// The command rings of two workers that take nothing by themselves.
+/// The mock command rings of two worker threads, which only the test empties.
 #[derive(Default)]
 struct Rings(RefCell<[Vec<WorkerCommand>; 2]>);
 

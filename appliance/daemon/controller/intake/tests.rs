@@ -16,9 +16,9 @@ struct Machine {
     cpu: Nanos,
     /// The CPU time that one worker event takes, if the event rings are full.
     event_us: Option<u64>,
-    /// The events that wait at the first worker, unless the rings are full.
+    /// The number of events that wait at the first simulated worker, unless the rings are full.
     single_events: u64,
-    /// Whether the next event wakes the controller.
+    /// Whether the next worker event wakes the simulated controller.
     is_listening: bool,
     /// The classes of punted frames whose rings are full on every worker, with the cost of one
     /// frame.
@@ -160,7 +160,7 @@ fn punted_frames_with_follow_up_work_keep_cpu_use_below_real_time_throttling() {
 }
 
 #[test]
-fn a_sustained_flood_of_expensive_punts_delays_other_classes_by_one_pause_at_most() {
+fn flood_of_expensive_slow_path_frames_delays_other_frame_classes_by_one_pause_at_most() {
     for (class, most_us) in [(PROBE, TICK_US), (PuntClass::IkeEstablished, 10_000)] {
         let (mut machine, mut intake) = (flooded(8_000), Intake::new());
         // The first burst of a flood lowers the share for a moment, which lengthens the pauses.
@@ -171,14 +171,14 @@ fn a_sustained_flood_of_expensive_punts_delays_other_classes_by_one_pause_at_mos
 }
 
 #[test]
-fn a_flood_of_cheap_punts_does_not_starve_a_later_class() {
+fn flood_of_cheap_slow_path_frames_does_not_starve_another_frame_class() {
     let mut machine = flooded(20);
     machine.run_second(&mut Intake::new(), Some(PuntClass::Icmp));
     assert!(machine.longest_wait_us <= 2 * TURN_US, "{} us", machine.longest_wait_us);
 }
 
 #[test]
-fn input_scheduler_sets_no_wake_up_timer_while_workers_are_idle() {
+fn controller_thread_sets_no_polling_timer_while_worker_threads_are_idle() {
     let (mut machine, mut intake) = (flooded(100), Intake::new());
     machine.run_second(&mut intake, None);
     assert!(intake.deadline().is_some());
@@ -187,8 +187,8 @@ fn input_scheduler_sets_no_wake_up_timer_while_workers_are_idle() {
     assert_eq!(intake.deadline(), None);
 }
 
-/// Raises 400 events, `interval_us` apart. Returns how many of them woke the controller, and the
-/// most that waited at once.
+/// Raises 400 simulated worker events, `interval_us` apart. Returns how many of them woke the
+/// controller, and the most that waited at once.
 fn wake_ups(interval_us: u64) -> (u64, u64) {
     let (mut machine, mut intake) = (Machine::default(), Intake::new());
     let Ok(()) = intake.turn(&mut machine);

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A port with three workers.
+/// A simulated NIC port with three workers, for testing the detection of dead queues.
 struct Port {
     now: Nanos,
     sample: Sample,
@@ -139,7 +139,7 @@ fn idle_nic_queue_is_not_declared_dead_when_burst_losses_are_reported_late() {
 }
 
 #[test]
-fn isolated_losses_do_not_mark_a_queue_as_dead() {
+fn isolated_frame_losses_do_not_mark_a_nic_queue_as_dead() {
     let mut port = Port::new();
     for _ in 0..5 {
         assert_eq!(port.step(|sample| sample.port.rx_missed += 1), None);

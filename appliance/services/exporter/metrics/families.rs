@@ -5,22 +5,22 @@ use crate::common::stats::Kind;
 use holdfast_api::{ClusterStatus, Health, MemberInfo, Target};
 use prometheus_client::registry::Unit;
 
-/// The series of one family: the values of the family's labels, in their order, and the value of
-/// the metric.
+/// The series of one metric family: the values of the family's labels, in their order, and the
+/// value of the metric.
 pub(super) type Series = Vec<(Vec<String>, f64)>;
 
-/// The OpenMetrics type of a family.
+/// The OpenMetrics type of a metric family, such as counter or gauge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Type {
     Gauge,
     Counter,
 }
 
-/// A metric family.
+/// A Prometheus metric family that the exporter serves, with its name, type and help text.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Family {
-    /// The name without the prefix `holdfast_` and without the suffixes for the unit and for
-    /// counters.
+    /// The metric's name without the prefix `holdfast_` and without the suffixes for the unit and
+    /// for counters.
     pub(super) name: &'static str,
     pub(super) kind: Type,
     pub(super) unit: Option<&'static Unit>,
@@ -359,13 +359,14 @@ fn by_port(sample: &Sample, what: &str) -> Series {
     counters.filter_map(|it| Some((at_port(&it.name, what)?, it.value as f64))).collect()
 }
 
-/// Returns whether a worker counter is exported in one of the families for ports.
+/// Returns whether a worker counter is exported in one of the Prometheus metric families for port
+/// traffic.
 pub(super) fn is_of_port(name: &str) -> bool {
     ["bytes", "packets"].iter().any(|what| at_port(name, what).is_some())
 }
 
-/// Returns the side and the direction of a counter that is named like `outside_rx_bytes` and ends
-/// with `what`.
+/// Returns the port (outside or inside) and the direction of a counter that is named like
+/// `outside_rx_bytes` and ends with `what`.
 fn at_port(name: &str, what: &str) -> Option<Vec<String>> {
     let (side, rest) = name.split_once('_')?;
     let direction = rest.strip_suffix(what)?.strip_suffix('_')?;

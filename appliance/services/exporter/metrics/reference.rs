@@ -79,7 +79,7 @@ threads.
 }
 
 #[test]
-fn a_scrape_has_the_documented_names_and_labels() {
+fn prometheus_scrape_has_the_documented_metric_names_and_labels() {
     let mut sample = Sample::default();
     sample.status.role = Role::Owner.into();
     sample.status.cluster = Some(ClusterStatus {

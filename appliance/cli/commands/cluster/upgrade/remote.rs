@@ -8,9 +8,11 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{io, thread};
 
-/// The time limit for a read-only command, and for a handover.
+/// The time limit for a read-only command, and for a switchover, that a rolling upgrade runs over
+/// SSH.
 pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time limit for copying a file, installing it, or restarting a daemon.
+/// The time limit for the slow SSH commands of a rolling upgrade: copying a file, installing it, or
+/// restarting a daemon.
 pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 /// A cluster member that is reached by SSH.
@@ -20,12 +22,13 @@ pub(super) struct Remote<'a> {
 }
 
 impl Remote<'_> {
-    /// Runs a command that has to succeed, and returns what it printed.
+    /// Runs a command over SSH that has to succeed, and returns what it printed.
     pub(super) fn run(&self, command: &str, limit: Duration) -> Result<String, Fault> {
         self.output(command, Stdio::null(), &[Exit::Ok], limit)
     }
 
-    /// Runs a command that may end with one of the `accepted` codes, and returns what it printed.
+    /// Runs a command over SSH that may end with one of the `accepted` exit codes, and returns what
+    /// it printed.
     pub(super) fn output(
         &self,
         command: &str,
@@ -50,8 +53,8 @@ impl Remote<'_> {
         Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
     }
 
-    /// Runs a command and parses its JSON output. The exit code for a degraded cluster is accepted,
-    /// and the caller evaluates the result.
+    /// Runs a command on a cluster member over SSH, and parses its JSON output. The exit code for a
+    /// degraded cluster is accepted, and the caller evaluates the result.
     pub(super) fn ask(&self, command: &str, limit: Duration) -> Result<Value, Fault> {
         let text = self.output(command, Stdio::null(), &[Exit::Ok, Exit::Degraded], limit)?;
         serde_json::from_str(&text).map_err(|error| {

@@ -124,7 +124,7 @@ fn an_upgrade_never_stops_a_member_that_the_majority_needs() {
 }
 
 #[test]
-fn an_upgrade_checks_the_release_and_restarts_the_other_services() {
+fn package_upgrade_checks_the_running_release_and_restarts_the_helper_services() {
     let (result, log) = upgraded_with("holdfast_1.deb", &[("release", "old")]);
     let message = result.unwrap_err().message;
     assert!(message.contains("still runs release 0.1.0 (old) after installing"), "{message}");
@@ -172,7 +172,7 @@ fn ssh_command_of_an_upgrade_fails_after_its_timeout() {
 }
 
 #[test]
-fn members_are_upgraded_one_after_the_other() {
+fn rolling_upgrade_upgrades_one_member_at_a_time() {
     let (result, told) = upgraded("nobody", "10.99.0.1", "0");
     assert_eq!(result.unwrap().text, "These members now run holdfast_1.deb: 2, 3, 1.");
     let install = |host: &str| format!("{host} DEBIAN_FRONTEND=noninteractive apt-get");
