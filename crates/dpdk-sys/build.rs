@@ -32,14 +32,15 @@ const FUNCTIONS: &[&str] = &[
     "rte_thread_(register|unregister)",
     "rte_version",
 ];
-/// Types whose fields Rust accesses.
+/// The DPDK types whose fields Rust accesses.
 const TYPES: &[&str] = &["holdfast_.*", "rte_eth_stats", "rte_ether_addr"];
-/// Types that Rust uses only through pointers, so their layout does not matter.
+/// The DPDK types that Rust uses only through pointers, so their layout does not matter.
 const OPAQUE: &[&str] =
     &["rte_eth_(rx|tx)conf", "rte_eth_conf", "rte_eth_dev_info", "rte_mbuf.*", "rte_mempool.*"];
-/// The constants that Rust uses.
+/// The DPDK constants for which bindings are generated.
 const VALUES: &[&str] = &["RTE_PKTMBUF_HEADROOM"];
-/// Libraries that define the functions above. Drivers are not among them: EAL loads those itself.
+/// The DPDK libraries that define the functions that Rust calls. Drivers are not among them: EAL
+/// loads those itself.
 const LIBRARIES: &[&str] = &["rte_eal", "rte_ethdev", "rte_mbuf", "rte_mempool", "rte_timer"];
 
 fn main() {

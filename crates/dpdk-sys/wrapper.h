@@ -1,4 +1,4 @@
-/* What Holdfast uses of DPDK.
+/* The parts of DPDK that Holdfast uses.
  *
  * DPDK's fast path is static inline and some of its structures change between releases (bit fields,
  * anonymous unions, thread-local errno). Rust sees neither: bursts become functions, mbuf fields
@@ -8,7 +8,7 @@
 #ifndef HOLDFAST_DPDK_WRAPPER_H
 #define HOLDFAST_DPDK_WRAPPER_H
 
-/* First: everything else depends on it, and pkg-config only passes it as -include. */
+/* Included first, because every other header needs it and pkg-config only passes it as -include. */
 #include <rte_config.h>
 
 #include <linux/if_packet.h>
@@ -26,7 +26,7 @@
 #include <rte_timer.h>
 #include <rte_version.h>
 
-/* Where the fields of an mbuf lie, in bytes. */
+/* The offsets of the fields of an mbuf, in bytes. */
 enum holdfast_mbuf_offset {
 	HOLDFAST_MBUF_BUF_ADDR = offsetof(struct rte_mbuf, buf_addr),
 	HOLDFAST_MBUF_BUF_LEN = offsetof(struct rte_mbuf, buf_len),
@@ -36,14 +36,14 @@ enum holdfast_mbuf_offset {
 	HOLDFAST_MBUF_NB_SEGS = offsetof(struct rte_mbuf, nb_segs),
 };
 
-/* rte_errno of this thread. */
+/* Returns this thread's rte_errno. */
 static inline int
 holdfast_errno(void)
 {
 	return rte_errno;
 }
 
-/* Copies a packet that lies in several segments to one place, which has room for all of it. */
+/* Copies a multi-segment packet to one buffer, which must have room for all of it. */
 static inline void
 holdfast_mbuf_copy(const struct rte_mbuf *mbuf, uint8_t *to)
 {
@@ -53,7 +53,7 @@ holdfast_mbuf_copy(const struct rte_mbuf *mbuf, uint8_t *to)
 	}
 }
 
-/* The port at place `number` among those that a device brings. 0 or a negative errno. */
+/* Finds the port with index `number` among a device's ports. Returns 0 or a negative errno. */
 static inline int
 holdfast_port_of_device(const char *device, uint16_t number, uint16_t *port)
 {
@@ -78,8 +78,8 @@ holdfast_port_of_device(const char *device, uint16_t number, uint16_t *port)
 	return -ENODEV;
 }
 
-/* Makes a receive queue as the driver likes it. One of several drops what it has no room for: else the card
- * holds up what is for the others. 0 or a negative errno. */
+/* Sets up a receive queue with the driver's defaults. With several queues, a full queue drops
+ * packets, so that it does not block the NIC's other queues. Returns 0 or a negative errno. */
 static inline int
 holdfast_port_rx_queue(uint16_t port, uint16_t queue, uint16_t queues, uint16_t descriptors,
 	unsigned int node, struct rte_mempool *pool)
@@ -114,10 +114,11 @@ holdfast_rss_types(uint64_t supported)
 	return supported & (RTE_ETH_RSS_IP | RTE_ETH_RSS_UDP | RTE_ETH_RSS_TCP);
 }
 
-/* Gives the port that many receive and transmit queues, spread by RSS where the port can, for packets
- * of up to mtu bytes; 0 is the port's default. It tells of its link and of its end by interrupts where it
- * can. *max_queues tells how many queues it would take. If *fast_free is set, the function asks for
- * RTE_ETH_TX_OFFLOAD_MBUF_FAST_FREE, or clears *fast_free if the driver lacks it. 0 or a negative errno. */
+/* Configures the port with `queues` receive and transmit queues, with RSS if the port supports it,
+ * for packets of up to `mtu` bytes (0 for the port's default). Enables link state and device
+ * removal interrupts where they are supported. *max_queues receives the number of queues that the
+ * port supports. If *fast_free is set, the function asks for RTE_ETH_TX_OFFLOAD_MBUF_FAST_FREE, or
+ * clears *fast_free if the driver lacks it. Returns 0 or a negative errno. */
 static inline int
 holdfast_port_configure(uint16_t port, uint16_t queues, uint16_t mtu, uint16_t *max_queues,
 	int *fast_free)
@@ -142,7 +143,7 @@ holdfast_port_configure(uint16_t port, uint16_t queues, uint16_t mtu, uint16_t *
 	else
 		conf.rx_adv_conf.rss_conf.rss_hf = 0;
 	if (info.dev_flags != NULL) {
-		/* vmxnet3 was seen to miss a lost link, and is asked with one register. */
+		/* vmxnet3 can miss a lost link, and polling it reads only one register. */
 		conf.intr_conf.lsc = (*info.dev_flags & RTE_ETH_DEV_INTR_LSC) != 0 &&
 			(info.driver_name == NULL || strcmp(info.driver_name, "net_vmxnet3") != 0);
 		conf.intr_conf.rmv = (*info.dev_flags & RTE_ETH_DEV_INTR_RMV) != 0;
@@ -150,7 +151,7 @@ holdfast_port_configure(uint16_t port, uint16_t queues, uint16_t mtu, uint16_t *
 	rc = rte_eth_dev_configure(port, queues, queues, &conf);
 	if (rc == 0 || (conf.intr_conf.lsc == 0 && conf.intr_conf.rmv == 0))
 		return rc;
-	/* Some say they can and then find no interrupt. */
+	/* Some drivers advertise interrupts and then fail to set them up. */
 	memset(&conf.intr_conf, 0, sizeof(conf.intr_conf));
 	return rte_eth_dev_configure(port, queues, queues, &conf);
 }
@@ -237,7 +238,7 @@ holdfast_port_rss_table(uint16_t port, const uint16_t *queues, uint16_t entries)
 	return rte_eth_dev_rss_reta_update(port, groups, entries);
 }
 
-/* How ESP can come: over either version of IP, by itself or in UDP (RFC 3948). */
+/* The forms of ESP: over IPv4 or IPv6, plain or in UDP (RFC 3948). */
 enum holdfast_esp_kind {
 	HOLDFAST_ESP_V4,
 	HOLDFAST_ESP_V6,
@@ -245,9 +246,10 @@ enum holdfast_esp_kind {
 	HOLDFAST_ESP_IN_UDP_V6,
 };
 
-/* Has the port put ESP of one kind into the queue that the low bits of the SPI name; in UDP it comes to
- * `udp_port`, and 0 leaves the port out of the rules. Queues are a power of two. 0, or a negative errno when the port cannot; then it puts no ESP
- * of this kind anywhere. */
+/* Installs flow rules that steer one form of ESP to the queue that the low bits of the SPI select.
+ * ESP in UDP must arrive on `udp_port`; 0 omits the UDP port from the rules. The number of queues
+ * must be a power of two. Returns 0, or a negative errno if the port does not support the rules;
+ * then no ESP of this form is steered. */
 static inline int
 holdfast_port_steer_esp(uint16_t port, uint16_t queues, enum holdfast_esp_kind kind,
 	uint16_t udp_port)
@@ -304,7 +306,7 @@ holdfast_port_steer_esp(uint16_t port, uint16_t queues, enum holdfast_esp_kind k
 	return 0;
 }
 
-/* The link's state without waiting for the device. 0 or a negative errno. */
+/* Reads the link state without waiting for the device. Returns 0 or a negative errno. */
 static inline int
 holdfast_port_link(uint16_t port, int *up, uint32_t *speed_mbps)
 {

@@ -19,7 +19,7 @@ const HUGEPAGES_LOCK: &str = "/run/lock/holdfast-hugepages";
 const LOCK_TRIES_MAX: u32 = 500;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
-/// The source of packet memory.
+/// The choice between hugepages and ordinary pages for DPDK's packet memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Hugepages {
     /// Hugepages if enough are free at startup, and ordinary pages otherwise.
@@ -35,7 +35,7 @@ pub enum Hugepages {
 pub struct EalConfig {
     /// The devices to attach. Each provides one port. DPDK touches no other device.
     pub devices: Vec<Device>,
-    /// The source of packet memory.
+    /// Whether DPDK's packet memory uses hugepages or ordinary pages.
     pub hugepages: Hugepages,
     /// Packet memory in MiB. Without hugepages, all of it is touched at startup, so a large value
     /// slows startup (about 0.3 s at 64 MiB, 2.4 s at 512 MiB).
@@ -56,7 +56,7 @@ pub struct EalConfig {
 }
 
 impl EalConfig {
-    /// Creates a configuration for `devices` with default settings.
+    /// Creates a DPDK EAL configuration for `devices` with default settings.
     pub fn new(devices: Vec<Device>, file_prefix: impl Into<String>) -> Self {
         Self {
             devices,
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn pci_bus_is_disabled_when_all_devices_are_virtual() {
+    fn eal_arguments_disable_the_pci_bus_when_all_devices_are_virtual() {
         let arguments = config(&["net_null0", "net_ring0"]).arguments(false, "0-1");
         assert_eq!(
             arguments.join(" "),
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn only_configured_pci_devices_are_allowed() {
+    fn eal_arguments_allow_only_the_configured_pci_devices() {
         let arguments = config(&["01:00.0", "net_null0"]).arguments(true, "2");
         let arguments = arguments.join(" ");
         assert!(arguments.contains("--in-memory --allow=0000:01:00.0 --vdev=net_null0"));
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn bonded_and_dual_port_nics_are_allowed_once_each() {
+    fn eal_arguments_allow_bonded_and_dual_port_nics_once_each() {
         let bond = "net_bonding0,mode=4,slave=0000:41:00.0,slave=0000:41:00.1";
         let arguments = config(&[bond, "05:00.0/0", "05:00.0/1"]).arguments(true, "0").join(" ");
         let allowed =
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn cpu_list_defaults_to_the_thread_affinity() {
+    fn eal_cpu_list_defaults_to_the_thread_affinity() {
         let chosen = EalConfig { cpus: vec![1, 3], ..config(&[]) };
         assert_eq!(chosen.cpu_list(), "1,3");
         let all = sched_getaffinity(None).unwrap();

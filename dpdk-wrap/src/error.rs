@@ -13,12 +13,12 @@ pub enum DpdkError {
     /// This is a bug in the caller.
     #[error("DPDK can be initialized only once per process")]
     AlreadyStarted,
-    /// This process has already opened the port. This is a bug in the caller.
+    /// This process has already opened the DPDK port. This is a bug in the caller.
     #[error(
         "DPDK port {name} was already opened by this process; each port can be opened only once"
     )]
     AlreadyOpen {
-        /// The port's name.
+        /// The name of the DPDK port that was already opened.
         name: String,
     },
     /// A configured device is neither a virtual device nor a PCI address.
@@ -27,15 +27,15 @@ pub enum DpdkError {
     /// A configured string contains a NUL byte and cannot be passed to DPDK.
     #[error("{text:?} contains a NUL byte, which DPDK does not accept")]
     ZeroByte {
-        /// The rejected text.
+        /// The configured string that contains a NUL byte.
         text: String,
     },
-    /// No device with the configured name is attached.
+    /// No DPDK device with the configured name is attached.
     #[error(
         "DPDK has no port named {name}; check that the device exists and is bound to a driver that DPDK supports"
     )]
     NoSuchPort {
-        /// The port's name.
+        /// The configured name that matches no DPDK port.
         name: String,
     },
     /// The device has fewer queues than were configured.
@@ -43,9 +43,9 @@ pub enum DpdkError {
         "`queues` is {asked}, but DPDK port {name} supports at most {available}; lower `queues`"
     )]
     TooFewQueues {
-        /// The port's name.
+        /// The name of the DPDK port that has too few queues.
         name: String,
-        /// The number of queues requested.
+        /// The number of NIC queues that the configuration requests.
         asked: u16,
         /// The number of queues that the device supports.
         available: u16,
@@ -53,7 +53,7 @@ pub enum DpdkError {
     /// A DPDK call failed because of the system or the driver.
     #[error("{call} failed for {subject}: {errno}")]
     Refused {
-        /// The name of the DPDK function.
+        /// The name of the DPDK function that failed.
         call: &'static str,
         /// The port or pool that the call was made for, or `DPDK initialization`.
         subject: String,

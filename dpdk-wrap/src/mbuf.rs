@@ -32,13 +32,13 @@ impl Mbuf {
         Self { raw }
     }
 
-    /// Gives up ownership of the buffer without freeing it.
+    /// Gives up ownership of the mbuf without freeing it.
     #[inline]
     pub(crate) fn into_raw(self) -> NonNull<sys::rte_mbuf> {
         ManuallyDrop::new(self).raw
     }
 
-    /// Returns the raw pointer without giving up ownership.
+    /// Returns the raw `rte_mbuf` pointer without giving up ownership.
     pub(crate) fn as_ptr(&self) -> *mut sys::rte_mbuf {
         self.raw.as_ptr()
     }
@@ -74,7 +74,7 @@ impl Mbuf {
         start.wrapping_add(usize::from(self.data_off()))
     }
 
-    /// Sets where the packet begins and ends. Callers keep `data_off + len <= buf_len`.
+    /// Sets where the packet begins and ends in the mbuf. Callers keep `data_off + len <= buf_len`.
     #[inline]
     fn set_extent(&mut self, data_off: u16, len: u16) {
         debug_assert!(u32::from(data_off) + u32::from(len) <= u32::from(self.buf_len()));

@@ -52,13 +52,13 @@ impl Mempool {
         Some(mbuf)
     }
 
-    /// Returns the number of free buffers.
+    /// Returns the number of free mbufs in the pool.
     pub fn available(&self) -> u32 {
         // SAFETY: the pool lives for ever; the function only reads, and tolerates concurrent use.
         unsafe { sys::rte_mempool_avail_count(self.raw.as_ptr()) }
     }
 
-    /// Returns the number of buffers that drivers and workers hold.
+    /// Returns the number of the pool's mbufs that drivers and workers hold.
     pub fn in_use(&self) -> u32 {
         // SAFETY: as for `available`.
         unsafe { sys::rte_mempool_in_use_count(self.raw.as_ptr()) }

@@ -24,14 +24,14 @@ const VMXNET3_RX_DESCRIPTORS_MAX: u16 = 2_048;
 /// `-ENOTSUP`, which a driver returns for a call that it does not implement.
 const NOT_SUPPORTED: c_int = -95;
 
-/// The state of a port that is stopped and can be configured.
+/// The state of a DPDK port that is stopped and can be configured.
 #[derive(Debug)]
 pub struct Stopped {
     device: Arc<OpenDevice>,
     filters: MacFilters,
 }
 
-/// The state of a port that is started and can send and receive.
+/// The state of a DPDK port that is started and can send and receive.
 #[derive(Debug)]
 pub struct Started {
     running: Arc<Running>,
@@ -43,7 +43,7 @@ pub struct Port<State> {
     state: State,
 }
 
-/// The settings for starting a port.
+/// The settings for starting a DPDK port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PortOptions {
     /// The number of queue pairs, one per worker. RSS distributes packets over them if the device
@@ -75,12 +75,12 @@ impl Default for PortOptions {
     }
 }
 
-/// The state of a port's link.
+/// The link status and speed of a DPDK port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Link {
     /// Whether the link is up.
     pub up: bool,
-    /// Speed in Mbit/s; 0 or `u32::MAX` when unknown.
+    /// The link speed in Mbit/s; 0 or `u32::MAX` when unknown.
     pub speed_mbps: u32,
 }
 
@@ -94,7 +94,8 @@ struct OpenDevice {
     lost: &'static AtomicBool,
 }
 
-/// A started device. It is stopped when the port's handle and all its queues have been dropped.
+/// A started DPDK device. It is stopped when the port's handle and all its queues have been
+/// dropped.
 #[derive(Debug)]
 pub(crate) struct Running {
     device: Arc<OpenDevice>,
@@ -202,7 +203,7 @@ impl Port<Stopped> {
 }
 
 impl Port<Started> {
-    /// Returns the port's name.
+    /// Returns the DPDK port's name.
     pub fn name(&self) -> &str {
         self.state.running.name()
     }
@@ -440,7 +441,8 @@ impl Running {
     }
 }
 
-/// Sets the flag that [`OpenDevice::watch`] registered. A DPDK thread calls this function.
+/// Sets the flag that [`OpenDevice::watch`] registered, when the NIC is reset or removed. A DPDK
+/// thread calls this function.
 unsafe extern "C" fn on_device_lost(
     _port: u16,
     _event: sys::rte_eth_event_type,

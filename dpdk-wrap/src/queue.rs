@@ -151,7 +151,8 @@ impl TxQueue {
         ready
     }
 
-    /// Calls the driver with an empty burst.
+    /// Calls the driver's transmit function with an empty burst, which lets a bond send its own
+    /// frames.
     fn send_empty_burst(&mut self) {
         // SAFETY: as in `send`; no pointer is read.
         let _none =

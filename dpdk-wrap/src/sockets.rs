@@ -40,7 +40,8 @@ pub struct SocketDrops(Vec<Socket>);
 struct Socket {
     descriptor: RawFd,
     queue: usize,
-    /// The running total, kept here because the kernel resets its counter on every read.
+    /// The total number of frames that the kernel dropped at this packet socket, kept here because
+    /// the kernel resets its counter on every read.
     dropped: Cell<u64>,
 }
 

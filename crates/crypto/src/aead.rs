@@ -37,7 +37,7 @@ enum Cipher {
     ChaCha20(Box<ChaCha20Poly1305>),
     Gmac(Box<Gmac>),
     Composed(Box<EtmKey>),
-    /// A placeholder without a key, which rejects every packet.
+    /// A placeholder cipher without a key, which rejects every packet.
     Placeholder,
 }
 
@@ -82,8 +82,8 @@ impl AeadKey {
         cipher.map(Self).ok_or(CryptoError::LevelUnavailable(level.name()))
     }
 
-    /// Returns a placeholder that refuses to encrypt and rejects every packet as not authentic.
-    /// Callers that cannot return an error use it in place of a key of the wrong length.
+    /// Returns a placeholder AEAD key that refuses to encrypt and rejects every packet as not
+    /// authentic. Callers that cannot return an error use it in place of a key of the wrong length.
     #[must_use]
     pub const fn placeholder() -> Self {
         Self(Cipher::Placeholder)
@@ -101,7 +101,7 @@ impl AeadKey {
         }
     }
 
-    /// Returns the algorithm that this key is for.
+    /// Returns the AEAD algorithm that this key is for.
     #[must_use]
     pub const fn algorithm(&self) -> AeadAlgorithm {
         match &self.0 {

@@ -36,7 +36,8 @@ pub enum AeadAlgorithm {
 }
 
 impl AeadAlgorithm {
-    /// All algorithms that are a single transform. Each has a 16-byte ICV, an 8-byte IV and a salt.
+    /// All authenticated ciphers that are a single transform. Each has a 16-byte ICV, an 8-byte IV
+    /// and a salt.
     pub const ALL: &[Self] = &[
         Self::Aes128Gcm16,
         Self::Aes192Gcm16,
@@ -50,12 +51,13 @@ impl AeadAlgorithm {
     /// these algorithms.
     pub const GCM: &[Self] = &[Self::Aes128Gcm16, Self::Aes192Gcm16, Self::Aes256Gcm16];
 
-    /// Returns all algorithms, including the encrypt-then-MAC combinations.
+    /// Returns all authenticated ciphers, including the encrypt-then-MAC combinations.
     pub fn every() -> impl Iterator<Item = Self> {
         Self::ALL.iter().copied().chain(Composition::all().map(Self::Composed))
     }
 
-    /// Returns the key length in bytes. It excludes the salt, but includes the nonce of AES-CTR.
+    /// Returns the cipher's key length in bytes. It excludes the salt, but includes the nonce of
+    /// AES-CTR.
     #[must_use]
     pub const fn key_len(self) -> usize {
         match self {
@@ -66,7 +68,7 @@ impl AeadAlgorithm {
         }
     }
 
-    /// Returns the algorithm's name for reports.
+    /// Returns the encryption algorithm's name for display.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -6,7 +6,7 @@ use aes::{Aes128, Aes192, Aes256};
 /// The AES block size in bytes.
 pub(crate) const BLOCK_LEN: usize = 16;
 
-/// An expanded key, wiped when dropped.
+/// An expanded AES key for single blocks, wiped when dropped.
 #[derive(Clone)]
 pub(crate) enum BlockCipher {
     Aes128(Aes128),
@@ -15,7 +15,7 @@ pub(crate) enum BlockCipher {
 }
 
 impl BlockCipher {
-    /// Expands a key of 16, 24 or 32 bytes. Returns `None` for any other length.
+    /// Expands an AES key of 16, 24 or 32 bytes. Returns `None` for any other length.
     pub(crate) fn new(key: &[u8]) -> Option<Self> {
         Some(match key.len() {
             16 => Self::Aes128(Aes128::new_from_slice(key).ok()?),
@@ -25,7 +25,7 @@ impl BlockCipher {
         })
     }
 
-    /// Encrypts one block.
+    /// Encrypts one 16-byte block with AES.
     pub(crate) fn encrypt(&self, block: [u8; BLOCK_LEN]) -> [u8; BLOCK_LEN] {
         let mut block: Block<Aes128> = block.into();
         match self {

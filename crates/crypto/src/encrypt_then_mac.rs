@@ -114,8 +114,8 @@ pub(crate) fn open(packets: &mut [EtmPacket<'_>]) {
     packets.iter_mut().for_each(|packet| run_portable(packet, false));
 }
 
-/// Encrypts or decrypts one packet with the portable crates. Wipes a packet that has an invalid
-/// length or is not authentic.
+/// Encrypts or decrypts one encrypt-then-MAC packet with the portable crates. Wipes a packet that
+/// has an invalid length or is not authentic.
 fn run_portable(packet: &mut EtmPacket<'_>, seals: bool) {
     let (key, number, behind) = (packet.key, packet.number, packet.implicit_trailer);
     let behind = behind.as_ref().map_or(&[][..], |behind| behind);

@@ -40,7 +40,7 @@ impl BlockMode {
         matches!(self, Self::Ctr128 | Self::Ctr192 | Self::Ctr256)
     }
 
-    /// Returns the length of the key material in bytes, including the nonce for AES-CTR.
+    /// Returns the length of the AES mode's key material in bytes, including the nonce for AES-CTR.
     pub(crate) const fn key_len(self) -> usize {
         self.aes_key_len() + if self.is_ctr() { CTR_NONCE_LEN } else { 0 }
     }
@@ -50,9 +50,9 @@ impl BlockMode {
 /// ciphertext.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Composition {
-    /// The cipher.
+    /// The AES mode and key size of an encrypt-then-MAC combination.
     pub mode: BlockMode,
-    /// The integrity algorithm.
+    /// The HMAC algorithm that authenticates the ciphertext.
     pub integrity: IntegrityAlgorithm,
 }
 
@@ -96,20 +96,21 @@ impl Composition {
 /// An encrypt-then-MAC packet to encrypt or decrypt in place.
 ///
 /// ```text
-///   octets    before | IV | data | ICV
+///   packet    before | IV | data | ICV
 ///   hashed    before | IV | data | behind
 /// ```
 #[derive(Debug)]
 pub struct EtmPacket<'a, K> {
-    /// The SA's key.
+    /// The SA's expanded cipher and HMAC keys.
     pub key: &'a K,
     /// The number from which the IV is derived when encrypting. It must never repeat under this
     /// key.
     pub number: u64,
-    /// The whole packet: the header that is only authenticated, space for the IV, the data, and
-    /// space for the ICV.
+    /// The whole encrypt-then-MAC packet: the header that is only authenticated, space for the IV,
+    /// the data, and space for the ICV.
     pub bytes: &'a mut [u8],
-    /// The offset of the IV in `octets`.
+    /// The offset of the IV in the packet, which is the length of the header that is only
+    /// authenticated.
     pub iv_offset: usize,
     /// Bytes that are authenticated after the data but are not part of the packet: the high half of
     /// an extended sequence number.
@@ -119,7 +120,7 @@ pub struct EtmPacket<'a, K> {
     pub ok: bool,
 }
 
-/// A packet split into header, IV, data and ICV.
+/// An encrypt-then-MAC packet split into header, IV, data and ICV.
 pub(crate) struct Parts<'a> {
     pub(crate) header: &'a [u8],
     pub(crate) iv: &'a mut [u8],
@@ -128,16 +129,16 @@ pub(crate) struct Parts<'a> {
 }
 
 impl<K> EtmPacket<'_, K> {
-    /// Returns the data length in bytes, or `None` if the packet length is invalid for
-    /// `composition`.
+    /// Returns the length of the data between IV and ICV in bytes, or `None` if the packet length
+    /// is invalid for `composition`.
     pub(crate) fn data_len(&self, composition: Composition) -> Option<usize> {
         let around = composition.iv_len() + composition.icv_len();
         let data = self.bytes.len().checked_sub(self.iv_offset)?.checked_sub(around)?;
         data.is_multiple_of(composition.alignment()).then_some(data)
     }
 
-    /// Splits the packet into its parts, or returns `None` if its length is invalid for
-    /// `composition`.
+    /// Splits the packet into header, IV, data and ICV, or returns `None` if its length is invalid
+    /// for `composition`.
     pub(crate) fn parts(&mut self, composition: Composition) -> Option<Parts<'_>> {
         let data_len = self.data_len(composition)?;
         let (header, rest) = self.bytes.split_at_mut_checked(self.iv_offset)?;

@@ -34,7 +34,7 @@ pub enum Group {
 }
 
 impl Group {
-    /// All supported groups, with the cheapest first and the weak group last.
+    /// All supported Diffie-Hellman groups, with the cheapest first and the weak group last.
     pub const ALL: &[Self] = &[
         Self::Curve25519,
         Self::Ecp256,
@@ -45,34 +45,34 @@ impl Group {
         Self::Modp2048,
         Self::Modp1024,
     ];
-    /// The groups that are strong enough to be enabled by default, in the order of
+    /// The Diffie-Hellman groups that are strong enough to be enabled by default, in the order of
     /// [`ALL`](Self::ALL).
     pub const STRONG: &[Self] = match Self::ALL.split_last() {
         Some((_weak, strong)) => strong,
         None => &[],
     };
 
-    /// Returns whether the group is too weak to be used unless explicitly configured (RFC 8247
-    /// section 2.4).
+    /// Returns whether the Diffie-Hellman group is too weak to be used unless explicitly configured
+    /// (RFC 8247 section 2.4).
     #[must_use]
     pub const fn is_weak(self) -> bool {
         matches!(self, Self::Modp1024)
     }
 
-    /// Returns whether an exchange takes several times as much CPU time as an elliptic-curve
-    /// exchange.
+    /// Returns whether a key exchange in this group takes several times as much CPU time as an
+    /// elliptic-curve exchange.
     #[must_use]
     pub const fn is_costly(self) -> bool {
         matches!(self, Self::Modp3072 | Self::Modp4096)
     }
 
-    /// Returns the IKEv2 transform ID.
+    /// Returns the Diffie-Hellman group's IKEv2 transform ID.
     #[must_use]
     pub const fn transform_id(self) -> u16 {
         self as u16
     }
 
-    /// Returns the group with this transform ID, or `None` if it is not supported.
+    /// Returns the Diffie-Hellman group with this transform ID, or `None` if it is not supported.
     #[must_use]
     pub fn from_transform_id(id: u16) -> Option<Self> {
         Self::ALL.iter().copied().find(|group| group.transform_id() == id)
@@ -93,7 +93,8 @@ impl Group {
         }
     }
 
-    /// Returns the length in bytes of a private value as serialized by [`PrivateKey::to_bytes`].
+    /// Returns the length in bytes of a Diffie-Hellman private value as serialized by
+    /// [`PrivateKey::to_bytes`].
     const fn private_len(self) -> usize {
         match self {
             Self::Modp1024 | Self::Modp2048 | Self::Modp3072 | Self::Modp4096 => modp::EXPONENT_LEN,
@@ -120,7 +121,7 @@ enum Secret {
 }
 
 impl PrivateKey {
-    /// Generates a random private value.
+    /// Generates a random Diffie-Hellman private value.
     #[must_use]
     pub fn generate(group: Group, random: &mut impl CryptoRng) -> Self {
         use p256::elliptic_curve::Generate;
@@ -176,7 +177,8 @@ impl PrivateKey {
         }))
     }
 
-    /// Serializes the private value, so that a pending exchange can be replicated to other nodes.
+    /// Serializes the Diffie-Hellman private value, so that a pending exchange can be replicated to
+    /// other nodes.
     #[must_use]
     pub fn to_bytes(&self) -> SecretBytes {
         match &self.0 {
@@ -188,7 +190,7 @@ impl PrivateKey {
         }
     }
 
-    /// Returns the group that this value belongs to.
+    /// Returns the Diffie-Hellman group that this private value belongs to.
     #[must_use]
     pub const fn group(&self) -> Group {
         match self.0 {

@@ -13,21 +13,21 @@ use crate::block::{BLOCK_LEN, BlockCipher};
 /// The length in bytes of the salt that precedes the IV in the nonce (RFC 4543 section 3.2).
 const SALT_LEN: usize = 4;
 
-/// An expanded key, wiped when dropped.
+/// An expanded AES-GMAC key, wiped when dropped.
 pub(crate) struct Gmac {
     cipher: BlockCipher,
     hash: GHash,
 }
 
 impl Gmac {
-    /// Expands a key of 16, 24 or 32 bytes. Returns `None` for any other length.
+    /// Expands an AES-GMAC key of 16, 24 or 32 bytes. Returns `None` for any other length.
     pub(crate) fn new(key: &[u8]) -> Option<Self> {
         let cipher = BlockCipher::new(key)?;
         let hash = GHash::new((&*cipher.hash_subkey()).into());
         Some(Self { cipher, hash })
     }
 
-    /// Returns the algorithm that this key is for.
+    /// Returns the AES-GMAC variant (key size) that this key is for.
     pub(crate) const fn algorithm(&self) -> AeadAlgorithm {
         match self.cipher {
             BlockCipher::Aes128(_) => AeadAlgorithm::Aes128Gmac,
@@ -36,7 +36,7 @@ impl Gmac {
         }
     }
 
-    /// Computes the tag over the AAD, the IV and the data.
+    /// Computes the GMAC tag over the AAD, the IV and the data.
     pub(crate) fn tag(&self, nonce: &[u8; NONCE_LEN], aad: &[u8], data: &[u8]) -> [u8; TAG_LEN] {
         let mut joined =
             BufferedGhash { hash: self.hash.clone(), block: [0; BLOCK_LEN], filled: 0 };
@@ -58,7 +58,7 @@ impl Gmac {
 struct BufferedGhash {
     hash: GHash,
     block: [u8; BLOCK_LEN],
-    /// The number of bytes buffered in `block`, always less than a whole block.
+    /// The number of bytes buffered for the next GHASH block, always less than a whole block.
     filled: usize,
 }
 
@@ -79,7 +79,8 @@ impl BufferedGhash {
         }
     }
 
-    /// Returns the hash. All `len` bytes count as GCM's AAD, and the ciphertext is empty.
+    /// Returns the final GHASH value. All `len` bytes count as GCM's AAD, and the ciphertext is
+    /// empty.
     fn finish(mut self, len: u64) -> [u8; TAG_LEN] {
         if self.filled > 0 {
             if let Some(rest) = self.block.get_mut(self.filled..) {

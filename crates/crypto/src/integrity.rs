@@ -26,15 +26,15 @@ impl IntegrityAlgorithm {
     pub const ALL: &[Self] =
         &[Self::HmacSha256_128, Self::HmacSha384_192, Self::HmacSha512_256, Self::HmacSha1_96];
 
-    /// Returns whether the algorithm is too weak to be used unless explicitly configured (RFC 8247
-    /// section 2.3, RFC 8221 section 6).
+    /// Returns whether the integrity algorithm is too weak to be used unless explicitly configured
+    /// (RFC 8247 section 2.3, RFC 8221 section 6).
     #[must_use]
     pub const fn is_weak(self) -> bool {
         matches!(self, Self::HmacSha1_96)
     }
 
-    /// Returns the key length in bytes, which equals the hash's output length (RFC 4868 section
-    /// 2.1.1).
+    /// Returns the HMAC key length in bytes, which equals the hash's output length (RFC 4868
+    /// section 2.1.1).
     #[must_use]
     pub const fn key_len(self) -> usize {
         match self {

@@ -16,9 +16,9 @@ use crate::simd;
 /// A packet to encrypt and authenticate in place.
 #[derive(Debug)]
 pub struct SealJob<'a> {
-    /// The SA's key.
+    /// The SA's expanded key for encrypting this packet.
     pub key: &'a AeadKey,
-    /// The nonce, which must never repeat under this key.
+    /// The AEAD nonce, which must never repeat under this key.
     pub nonce: [u8; NONCE_LEN],
     /// Bytes that are authenticated but not encrypted.
     pub aad: &'a [u8],
@@ -45,7 +45,7 @@ impl SealJob<'_> {
 /// A packet to verify and decrypt in place.
 #[derive(Debug)]
 pub struct OpenJob<'a> {
-    /// The SA's key.
+    /// The SA's expanded key for decrypting this packet.
     pub key: &'a AeadKey,
     /// The nonce that the packet was encrypted with.
     pub nonce: [u8; NONCE_LEN],
@@ -53,7 +53,7 @@ pub struct OpenJob<'a> {
     pub aad: &'a [u8],
     /// The ciphertext, which is replaced by the plaintext, or by zeroes if authentication fails.
     pub data: &'a mut [u8],
-    /// The tag that came with the packet.
+    /// The authentication tag (ICV) that came with the packet.
     pub tag: &'a [u8; TAG_LEN],
     /// Whether the packet is authentic. Initialize it to `false`; [`AeadBurst::open`] sets it.
     pub ok: bool,
@@ -70,9 +70,9 @@ impl OpenJob<'_> {
 /// Jobs are independent of each other; an implementation may run them in any order and interleave
 /// them. After [`open`](Self::open) each job's `ok` is set and the data of a refused job is zeroed.
 pub trait AeadBurst: Send {
-    /// Encrypts and authenticates every job in place.
+    /// Encrypts and authenticates every packet of a burst in place.
     fn seal(&self, jobs: &mut [SealJob<'_>]);
-    /// Verifies and decrypts every job in place.
+    /// Verifies and decrypts every packet of a burst in place.
     fn open(&self, jobs: &mut [OpenJob<'_>]);
     /// Encrypts and authenticates encrypt-then-MAC packets in place. Sets `ok` for each packet of
     /// valid length, and wipes the other packets.
@@ -84,7 +84,7 @@ pub trait AeadBurst: Send {
     fn open_etm(&self, packets: &mut [EtmPacket<'_>]) {
         encrypt_then_mac::open(packets);
     }
-    /// Returns the implementation's name for logs and benchmarks.
+    /// Returns the cipher implementation's name for logs and benchmarks.
     fn name(&self) -> &'static str;
 }
 
@@ -107,8 +107,8 @@ impl AeadBurst for Portable {
     }
 }
 
-/// Encrypts each job with the implementation that its key was expanded for. SIMD kernels process
-/// several jobs at a time, in any order. Other jobs run one by one.
+/// Encrypts each packet of a burst with the cipher implementation that its key was expanded for.
+/// SIMD kernels process several jobs at a time, in any order. Other jobs run one by one.
 pub(crate) fn seal(jobs: &mut [SealJob<'_>]) {
     #[cfg(target_arch = "x86_64")]
     simd::run(jobs);
@@ -116,7 +116,8 @@ pub(crate) fn seal(jobs: &mut [SealJob<'_>]) {
     Portable.seal(jobs);
 }
 
-/// Verifies and decrypts each job, choosing the implementation as [`seal`] does.
+/// Verifies and decrypts each packet of a burst, choosing the cipher implementation as [`seal`]
+/// does.
 pub(crate) fn open(jobs: &mut [OpenJob<'_>]) {
     #[cfg(target_arch = "x86_64")]
     simd::run(jobs);

@@ -24,17 +24,18 @@ pub enum Kem {
     MlKem768 = 36,
 }
 
-/// The length in bytes of the private seed, from which both keys of the pair are derived.
+/// The length in bytes of the ML-KEM private seed, from which both keys of the pair are derived.
 const SEED_LEN: usize = 64;
 
 impl Kem {
-    /// Returns the IKEv2 transform ID.
+    /// Returns the key encapsulation mechanism's IKEv2 transform ID.
     #[must_use]
     pub const fn transform_id(self) -> u16 {
         self as u16
     }
 
-    /// Returns the mechanism with this transform ID, or `None` if it is not supported.
+    /// Returns the key encapsulation mechanism with this transform ID, or `None` if it is not
+    /// supported.
     #[must_use]
     pub const fn from_transform_id(id: u16) -> Option<Self> {
         if id == Self::MlKem768.transform_id() { Some(Self::MlKem768) } else { None }
@@ -65,7 +66,7 @@ impl Kem {
 pub struct KemKey(Zeroizing<[u8; SEED_LEN]>);
 
 impl KemKey {
-    /// Generates a random private value.
+    /// Generates a random ML-KEM private seed.
     #[must_use]
     pub fn generate(random: &mut impl CryptoRng) -> Self {
         let mut seed = Zeroizing::new([0; SEED_LEN]);
@@ -83,7 +84,8 @@ impl KemKey {
         Ok(Self(Zeroizing::new(seed)))
     }
 
-    /// Serializes the private value, so that a pending exchange can be replicated to other nodes.
+    /// Serializes the ML-KEM private seed, so that a pending exchange can be replicated to other
+    /// nodes.
     #[must_use]
     pub fn to_bytes(&self) -> SecretBytes {
         SecretBytes::from(&self.0[..])
@@ -96,7 +98,7 @@ impl KemKey {
         key
     }
 
-    /// Returns the public value as encoded in a KE payload.
+    /// Returns the ML-KEM public key as encoded in a KE payload.
     #[must_use]
     pub fn public_bytes(&self) -> Vec<u8> {
         self.expanded().encapsulation_key().to_bytes().to_vec()

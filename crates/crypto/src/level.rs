@@ -21,10 +21,10 @@ pub enum Level {
 }
 
 impl Level {
-    /// All implementations, the fastest first.
+    /// All cipher implementations, the fastest first.
     pub const ALL: &[Self] = &[Self::Vaes512, Self::Vaes256, Self::Aesni, Self::Portable];
 
-    /// Returns the implementation's name as used in configuration, logs and benchmarks.
+    /// Returns the cipher implementation's name as used in configuration, logs and benchmarks.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -33,7 +33,7 @@ impl PrfAlgorithm {
         matches!(self, Self::HmacSha1)
     }
 
-    /// Returns the output length in bytes, which is also the preferred key length.
+    /// Returns the PRF's output length in bytes, which is also the preferred key length.
     #[must_use]
     pub const fn output_len(self) -> usize {
         match self {

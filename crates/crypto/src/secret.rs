@@ -40,7 +40,7 @@ impl SecretBytes {
         &self.0
     }
 
-    /// Returns the length in bytes.
+    /// Returns the length of the secret in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()

@@ -18,7 +18,7 @@ static CHOSEN: OnceLock<Level> = OnceLock::new();
 static BROKEN: OnceLock<Vec<(Level, CryptoError)>> = OnceLock::new();
 
 impl Level {
-    /// Returns whether this CPU has the instructions that this implementation needs.
+    /// Returns whether this CPU has the instructions that this cipher implementation needs.
     #[must_use]
     pub fn is_available(self) -> bool {
         match self {

@@ -15,7 +15,8 @@ use crate::jobs::{self, OpenJob, SealJob};
 use crate::{AeadAlgorithm, AeadKey, CryptoError, Level};
 
 const NONCE: [u8; 12] = *b"holdfastTEST";
-/// Data lengths around the block size, and up to that of a typical frame. Length 0 tests GMAC.
+/// The self-test's data lengths: around the block size, and up to that of a typical frame. Length 0
+/// tests GMAC.
 const DATA_LENS: &[usize] = &[0, 1, 15, 16, 17, 64, 255, 1420];
 /// The data lengths that the self-test uses to reach every variant of the kernels that process four
 /// packets at once, for both 256-bit and 512-bit vectors.
@@ -61,7 +62,7 @@ struct Key {
 }
 
 impl Key {
-    /// Creates a key whose bytes are 0, 1, 2 and so on, each XOR-ed with `mask`.
+    /// Creates a self-test key whose bytes are 0, 1, 2 and so on, each XOR-ed with `mask`.
     fn new(level: Level, algorithm: AeadAlgorithm, mask: u8) -> Result<Self, CryptoError> {
         let bytes: Vec<u8> = (0..).map(|byte: u8| byte ^ mask).take(algorithm.key_len()).collect();
         let tested = AeadKey::with_level(level, algorithm, &bytes)?;
@@ -95,7 +96,7 @@ struct Packet<'a> {
 }
 
 impl<'a> Packet<'a> {
-    /// Creates packet `number` of an SA. The AADs of all packets begin with the same SPI.
+    /// Creates self-test packet `number` of an SA. The AADs of all packets begin with the same SPI.
     fn new(key: &'a Key, number: u8, len: usize, aad_len: usize) -> Self {
         let mut nonce = NONCE;
         xor(&mut nonce, &[number; 12]);
@@ -157,8 +158,8 @@ fn known_hash_subkey() -> Result<(), CryptoError> {
     check(*cipher.hash_subkey() == H, "AES gives the known GHASH subkey")
 }
 
-/// Encrypts with the reference and with the level under test, compares the results, and checks
-/// decryption.
+/// Encrypts with the reference and with the AES-GCM implementation under test, compares the
+/// results, and checks decryption.
 fn agrees(key: &Key, plain: &[u8]) -> Result<(), CryptoError> {
     let aad = b"eight by";
     let mut by_parts = plain.to_vec();

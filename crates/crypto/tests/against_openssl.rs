@@ -10,10 +10,11 @@ use openssl::symm::{Cipher, encrypt_aead};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
-/// The default number of bursts.
+/// The default number of random bursts that are compared with OpenSSL.
 const BURSTS: u64 = 2_000;
 
-/// The burst size. It is not a multiple of four, so some packets miss the four-packet kernels.
+/// The size of the bursts that are compared with OpenSSL. It is not a multiple of four, so some
+/// packets miss the four-packet kernels.
 const PACKETS: usize = 21;
 
 struct Packet {

@@ -42,15 +42,15 @@ pub const COPIES_PER_BURST: usize = 16;
 
 /// A capture slot, which holds a copy of one packet.
 pub struct Captured {
-    /// The time at which the packet was received or sent.
+    /// The time at which the captured packet was received or sent.
     pub at: Nanos,
-    /// The side on which the packet was received or sent.
+    /// The side (outside or inside) on which the captured packet was received or sent.
     pub side: Side,
-    /// Whether the packet was sent rather than received.
+    /// Whether the captured packet was sent rather than received.
     pub sent: bool,
-    /// The drop reason, if the packet was dropped.
+    /// The drop reason, if the captured packet was dropped.
     pub reason: Option<DropReason>,
-    /// The original length in bytes, including the Ethernet header.
+    /// The captured frame's length in bytes before truncation, including the Ethernet header.
     pub len: usize,
     copied: usize,
     room: Box<[u8]>,
@@ -87,17 +87,17 @@ impl fmt::Debug for Captured {
     }
 }
 
-/// The capture statistics of one side.
+/// The packet capture statistics of the outside or the inside port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CaptureCount {
-    /// Packets that were copied.
+    /// Packets that the packet capture copied.
     pub copied: u64,
-    /// Packets whose headers matched the filter but that were not copied, because their burst had
-    /// too many matches or no slot was free.
+    /// Packets whose headers matched the capture filter but that were not copied, because their
+    /// burst had too many matches or no slot was free.
     pub missed: u64,
 }
 
-/// Counters indexed by [`Side::index`]. Only the worker writes to them.
+/// The packet capture's counters, indexed by [`Side::index`]. Only the worker writes to them.
 #[derive(Debug, Default)]
 struct Counts {
     copied: [AtomicU64; 2],
@@ -127,7 +127,7 @@ pub fn tap(filter: CaptureFilter, snap_len: usize, slots: usize) -> (Tap, Captur
     (Tap { filter, free, full, spares: Vec::with_capacity(slots), counts }, reader)
 }
 
-/// The worker's end of a capture.
+/// The worker's end of a packet capture.
 pub struct Tap {
     filter: CaptureFilter,
     free: RingReceiver<Box<Captured>>,
@@ -145,7 +145,7 @@ impl fmt::Debug for Tap {
     }
 }
 
-/// The operator's end of a capture.
+/// The operator's end of a packet capture.
 pub struct CaptureReader {
     full: RingReceiver<Box<Captured>>,
     free: RingSender<Box<Captured>>,
@@ -168,7 +168,7 @@ impl CaptureReader {
         Some(seen)
     }
 
-    /// Returns the capture statistics of one side.
+    /// Returns the capture statistics of the outside or the inside port.
     #[must_use]
     pub fn count(&self, side: Side) -> CaptureCount {
         let load = |cells: &[AtomicU64; 2]| {
@@ -179,7 +179,8 @@ impl CaptureReader {
 }
 
 impl Tap {
-    /// Copies a frame into a free slot. Counts a miss and returns `None` if no slot is free.
+    /// Copies a frame into a free capture slot. Counts a miss and returns `None` if no slot is
+    /// free.
     fn copy(&mut self, side: Side, sent: bool, at: Nanos, frame: &[u8]) -> Option<Box<Captured>> {
         let Some(mut slot) = self.spares.pop().or_else(|| self.free.pop()) else {
             Counts::add_one(&self.counts.missed, side);
@@ -208,8 +209,8 @@ impl Tap {
         self.spares.push(copy);
     }
 
-    /// Copies a received frame if it matches the filter. `copied` counts the copies made from the
-    /// current burst.
+    /// Copies a received frame if it matches the capture filter. `copied` counts the copies made
+    /// from the current burst.
     fn copy_received(
         &mut self,
         side: Side,
@@ -245,7 +246,8 @@ impl Tap {
         sent
     }
 
-    /// Captures the matching frames of a burst that is dropped because the lease has expired.
+    /// Captures the matching frames of a burst that is dropped because the ownership lease has
+    /// expired.
     #[cold]
     pub(crate) fn refuse<B: PacketBuf>(&mut self, side: Side, now: Nanos, burst: &[B]) {
         for (_, copy) in self.copy_outgoing(side, now, burst) {
@@ -253,8 +255,8 @@ impl Tap {
         }
     }
 
-    /// Copies the matching frames of an outgoing burst, and returns each copy with its index in the
-    /// burst.
+    /// Copies the frames of an outgoing burst that match the capture filter, and returns each copy
+    /// with its index in the burst.
     fn copy_outgoing<B: PacketBuf>(
         &mut self,
         side: Side,
@@ -345,7 +347,7 @@ impl<P: Port> Nodes<P> {
 enum Outcome {
     Passed,
     Dropped(DropReason),
-    /// The packet was handed off to another worker or is held unmodified.
+    /// The captured packet was handed off to another worker or is held unmodified.
     Deferred,
     /// The packet is held until the cluster commits a higher inbound sequence number limit
     /// (horizon).
@@ -386,7 +388,8 @@ impl CounterSnapshot {
     }
 }
 
-/// Returns the number of packets that were handed off or held unmodified.
+/// Returns the number of packets that this worker handed off to another worker or held unmodified
+/// for later processing.
 fn later(counters: &Counters) -> u64 {
     let metrics = [Metric::HandedOff, Metric::Held, Metric::Awaiting];
     metrics.iter().fold(0, |sum, metric| sum.wrapping_add(counters.metric(*metric)))

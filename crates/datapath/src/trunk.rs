@@ -2,7 +2,9 @@
 //! the inside network.
 //!
 //! ```text
-//!   NIC --rx--> by tag: this network --> into    other network --> queued for its port    else: `other_vlan`
+//!   NIC --rx--> by tag: this network  --> into
+//!                       other network --> queued for its port
+//!                       any other tag --> dropped as `other_vlan`
 //!   NIC <--tx-- add tag <-- from
 //! ```
 //!
@@ -21,7 +23,7 @@ use holdfast_packet::{BURST, MacAddr, PacketBuf, Port, VlanId, vlan};
 use std::fmt;
 use std::sync::Arc;
 
-/// The maximum number of networks on one NIC: outside and inside.
+/// The maximum number of VLANs that share one NIC: outside and inside.
 const NETWORKS_MAX: usize = 2;
 
 /// A port for one network on a NIC. Untagged and priority-tagged (VLAN ID 0) frames belong to the
@@ -45,7 +47,7 @@ struct Nic<P: Port> {
 
 struct Network<B> {
     vlan: Option<VlanId>,
-    /// Received frames that this network's port has not collected yet.
+    /// Received frames that this VLAN's port has not collected yet.
     aside: ArrayVec<B, BURST>,
 }
 
@@ -68,7 +70,8 @@ impl<P: Port> TrunkPort<P> {
         (first, second)
     }
 
-    /// Runs `act` on the NIC. Returns `None` only if an earlier call panicked.
+    /// Runs the closure `act` on the NIC that the VLAN ports share. Returns `None` only if an
+    /// earlier call panicked.
     #[inline]
     fn with<T>(&self, act: impl FnOnce(&mut Nic<P>) -> T) -> Option<T> {
         let mut nic = self.nic.take()?;
@@ -85,8 +88,8 @@ impl<B> Network<B> {
 }
 
 impl<P: Port> Nic<P> {
-    /// Receives the frames of network `own`. The NIC is polled only when no frames are queued, so
-    /// there is always room for a whole burst.
+    /// Receives the frames of the VLAN with index `own`. The NIC is polled only when no frames are
+    /// queued, so there is always room for a whole burst.
     fn receive(&mut self, own: usize, into: &mut ArrayVec<P::Buf, BURST>) -> usize {
         let before = into.len();
         if self.networks.iter().all(|network| network.aside.is_empty()) {
@@ -111,7 +114,8 @@ impl<P: Port> Nic<P> {
         }
     }
 
-    /// Tags and sends frames. Frames that the NIC does not accept stay in `from`, untagged.
+    /// Adds the VLAN tag to frames and sends them. Frames that the NIC does not accept stay in
+    /// `from`, untagged.
     fn send(&mut self, own: usize, from: &mut ArrayVec<P::Buf, BURST>) -> usize {
         let vlan = self.networks.get(own).and_then(|network| network.vlan);
         let Some(vlan) = vlan else { return self.port.tx(from) };

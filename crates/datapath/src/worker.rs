@@ -33,16 +33,16 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// The maximum number of commands handled in one poll, so that installing many SAs does not stall
-/// traffic.
+/// The maximum number of control commands that a worker handles in one poll, so that installing
+/// many SAs does not stall traffic.
 pub const COMMANDS_PER_POLL: usize = 64;
 
-/// The maximum number of commands handled before new tables are used. The tables may refer to an SA
-/// that one of these commands installs.
+/// The maximum number of control commands that a worker handles before it uses new lookup tables.
+/// The tables may refer to an SA that one of these commands installs.
 const COMMANDS_BEFORE_TABLES: usize = 1_024;
 
-/// The maximum number of times that one poll switches to newer tables that were published while it
-/// executed commands.
+/// The maximum number of times that one poll switches to newer lookup tables that were published
+/// while it executed commands.
 const LATE_TABLES_MAX: usize = 2;
 
 /// The ratio of IPv4 to IPv6 flow table entries. IPv6 keys are larger; the default is 2^16 IPv6
@@ -54,7 +54,7 @@ const FLOWS_V6_FROM: u32 = 1 << 31;
 /// The capacities of a worker's tables and queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WorkerLimits {
-    /// The maximum number of SA pairs.
+    /// The maximum number of SA pairs on one worker.
     pub sas: usize,
     /// The size of the flow table, rounded up to a power of two.
     pub flows: usize,
@@ -76,15 +76,15 @@ pub struct WorkerParts<P: Port> {
     pub outside: P,
     /// The worker's queue on the inside port.
     pub inside: P,
-    /// Commands from the controller.
+    /// The ring on which the worker receives commands from the control thread.
     pub commands: RingReceiver<WorkerCommand>,
-    /// Events for the controller.
+    /// The rings on which the worker sends events to the control thread.
     pub events: EventSender,
     /// The ownership lease, which is valid while this member is the owner (active node).
     pub lease: LeaseCell,
-    /// The clock against which the lease is checked just before a burst is sent.
+    /// The clock against which the ownership lease is checked just before a burst is sent.
     pub clock: fn() -> Nanos,
-    /// The tables shared by all workers.
+    /// The configuration and lookup tables shared by all workers.
     pub tables: TablesReader,
     /// The worker's counters. No other thread may write to them.
     pub counters: Arc<Counters>,
@@ -106,7 +106,7 @@ impl<P: Port> fmt::Debug for WorkerParts<P> {
     }
 }
 
-/// The result of one poll.
+/// The result of one iteration of a worker's poll loop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PollResult {
     /// The amount of work done; 0 means idle. Counts packets from the ports and from other workers,
@@ -136,11 +136,11 @@ pub struct Worker<P: Port> {
     nodes: Nodes<P>,
 }
 
-/// The values that are constant for all packets of a poll.
+/// The values that are constant for all packets of one iteration of a worker's poll loop.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub(crate) now: Nanos,
-    /// The lease state that decides whether packets are processed.
+    /// The ownership lease state that decides whether packets are processed.
     pub(crate) lease: LeaseState,
     /// The lease state that decides whether this member may announce and answer for the cluster's
     /// addresses.
@@ -156,7 +156,8 @@ impl Context<'_> {
     }
 }
 
-/// The source of a burst. A packet from another worker is not handed off a second time.
+/// The origin of a burst: a port or another worker. A packet from another worker is not handed off
+/// a second time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
     Port,
@@ -182,7 +183,7 @@ pub(crate) struct Nodes<P: Port> {
     /// A `Suspend` command that waits until all held packets with acceptable sequence numbers are
     /// released. Later commands wait behind it.
     postponed: Option<WorkerCommand>,
-    /// Flow state for IPv4; `v6` is the same for IPv6.
+    /// The flow and fragment tables for IPv4; `v6` is the same for IPv6.
     pub(crate) v4: Connections<P::Buf, PackedFlow>,
     pub(crate) v6: Connections<P::Buf, PackedFlowV6>,
     /// Fragments that wait for reassembly.
@@ -202,7 +203,7 @@ pub(crate) struct Nodes<P: Port> {
 }
 
 impl<P: Port> Worker<P> {
-    /// Creates a worker and allocates all of its memory.
+    /// Creates a packet worker and allocates all of its memory.
     pub fn new(parts: WorkerParts<P>) -> Self {
         let spi_mask = parts.handoff.workers().next_power_of_two() - 1;
         let holding_budget = parts.limits.held.max(HELD_PACKETS_MIN);
@@ -242,7 +243,8 @@ impl<P: Port> Worker<P> {
         }
     }
 
-    /// Adds a port to the target on this member's own host, for use by [`crate::Way::Local`].
+    /// Adds a port to the target on this member's own host, for use by
+    /// [`crate::TargetDelivery::Local`].
     /// `mac_address` is the MAC address of the host's end.
     #[must_use]
     pub fn with_local(mut self, port: P, mac_address: MacAddr) -> Self {
@@ -342,12 +344,12 @@ impl<P: Port> Worker<P> {
         self.nodes.events.watched_until(time);
     }
 
-    /// Returns this worker's number.
+    /// Returns the index of this packet worker.
     pub fn id(&self) -> u32 {
         self.nodes.handoff.own()
     }
 
-    /// Returns the port on `side`.
+    /// Returns the worker's outside or inside port.
     pub fn port(&self, side: Side) -> &P {
         self.nodes.io.port(side)
     }
@@ -357,7 +359,7 @@ impl<P: Port> Worker<P> {
         self.nodes.io.port_mut(side)
     }
 
-    /// Returns the worker's counters.
+    /// Returns the worker's traffic and drop counters.
     pub fn counters(&self) -> &Arc<Counters> {
         &self.counters
     }
@@ -373,7 +375,7 @@ impl<P: Port> Worker<P> {
     }
 }
 
-/// Reads the lease, and returns the context for processing packets at `now`.
+/// Reads the ownership lease, and returns the context for processing packets at `now`.
 #[inline]
 fn context_at<'a>(
     now: Nanos,
@@ -403,7 +405,7 @@ impl<P: Port> Nodes<P> {
         self.reports_left = ReportsLeft::of_a_poll();
     }
 
-    /// Advances a handover in progress, and adjusts the lease states in `context` for this poll.
+    /// Advances a switchover in progress, and adjusts the lease states in `context` for this poll.
     fn apply_handover_state(&mut self, context: &mut Context<'_>) {
         if self.handover.handover_state != HandoverState::Serving {
             self.poll_handover(context);

@@ -56,7 +56,7 @@ const INSIDE_MAC: MacAddr = MacAddr([2, 0, 0, 0, 1, 2]);
 const OTHER_MAC: MacAddr = MacAddr([2, 0, 0, 0, 2, 1]);
 
 #[test]
-fn a_million_polls_allocate_and_free_nothing() {
+fn a_million_worker_polls_allocate_and_free_no_heap_memory() {
     let mut bench = Bench::new(Handoff::mesh(1).remove(0));
     bench.install();
     let mut memory = Memory::default();
@@ -114,7 +114,7 @@ fn commands_fragments_capture_and_handoff_allocate_and_free_nothing() {
 }
 
 #[test]
-fn packets_waiting_for_a_horizon_allocate_and_free_nothing() {
+fn packets_held_for_a_higher_sequence_limit_allocate_and_free_nothing() {
     let mut bench = Bench::new(Handoff::mesh(1).remove(0));
     bench.order(WorkerCommand::InstallInbound(Box::new(InboundSa::new(&parameters(SPI), 0, 0))));
     let packet = frame::udp_packet(CLIENT, 4000, COMMON, 80, b"hello");
@@ -136,7 +136,7 @@ fn packets_waiting_for_a_horizon_allocate_and_free_nothing() {
     assert_eq!(counters.metric(Metric::Opened), 2 * RARE_PATH_POLLS - 5);
 }
 
-/// The number of allocations and deallocations.
+/// The number of heap allocations and deallocations.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Memory {
     allocated: u64,
@@ -163,7 +163,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// Returns a fixture without SAs.
+    /// Returns a test worker without SAs.
     fn new(handoff: Handoff<PoolBuf>) -> Self {
         let parameters = parameters(SPI);
         let (outside, inside) = (PoolPort::new(OUTSIDE_MAC), PoolPort::new(INSIDE_MAC));
@@ -189,7 +189,7 @@ impl Bench {
         }
     }
 
-    /// Installs the main SA pair.
+    /// Installs the allocation test's main SA pair on the worker.
     fn install(&mut self) {
         self.queue_install(SPI);
         self.poll(0);

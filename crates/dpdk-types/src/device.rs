@@ -19,7 +19,7 @@ pub struct Device {
 }
 
 impl Device {
-    /// Returns the name of the device's port.
+    /// Returns the name of the device's DPDK port.
     pub fn port_name(&self) -> &str {
         &self.name
     }
@@ -29,8 +29,8 @@ impl Device {
         self.number
     }
 
-    /// Returns the number of pool buffers that the driver holds per queue, if that number is
-    /// independent of the descriptor count.
+    /// Returns the number of mbufs that the driver holds per queue, if that number is independent
+    /// of the descriptor count.
     pub fn buffers_per_queue(&self) -> Option<u32> {
         /// The buffers that `net_af_xdp` holds per queue. It fills the kernel's ring at the start
         /// and waits for the same number to be sent.
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn virtual_device_is_parsed_into_name_and_arguments() {
+    fn dpdk_virtual_device_is_parsed_into_name_and_arguments() {
         let device = parsed("net_af_packet0,iface=out0,framesz=4096");
         assert_eq!(device.port_name(), "net_af_packet0");
         assert!(device.is_virtual());
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn qdisc_bypass_is_turned_off_unless_set_explicitly() {
+    fn af_packet_qdisc_bypass_is_turned_off_unless_set_explicitly() {
         let queued = |text| parsed(text).through_qdisc().to_string();
         assert_eq!(queued("net_af_packet0,iface=a"), "net_af_packet0,iface=a,qdisc_bypass=0");
         let around = "net_af_packet0,iface=a,qdisc_bypass=1";
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_device_names_are_rejected() {
+    fn malformed_dpdk_device_names_are_rejected() {
         let wrong = [
             "",
             "eth0",

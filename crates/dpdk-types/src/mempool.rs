@@ -2,13 +2,13 @@
 
 use holdfast_packet::{HEADROOM, LONG_FRAME_MAX, TAILROOM};
 
-/// The size and placement of a pool.
+/// The size and NUMA placement of a DPDK mbuf pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MempoolOptions {
-    /// The number of buffers in the pool. One less than a power of two is optimal.
+    /// The number of mbufs in the pool. One less than a power of two is optimal.
     pub buffers: u32,
-    /// The number of buffers that each registered thread caches. It must be at most 512 and less
-    /// than two thirds of `buffers`.
+    /// The number of mbufs that each thread registered with DPDK caches. It must be at most 512 and
+    /// less than two thirds of `buffers`.
     pub thread_cache: u32,
     /// The bytes available for packet data in each buffer, after the headroom.
     pub data_room_bytes: u16,
@@ -17,10 +17,11 @@ pub struct MempoolOptions {
 }
 
 impl MempoolOptions {
-    /// The default data room, which holds an Ethernet frame at an MTU of 1500 bytes, even if a
+    /// The default mbuf data room, which holds an Ethernet frame at an MTU of 1500 bytes, even if a
     /// driver rounds the size up.
     pub const DATA_ROOM_BYTES_DEFAULT: u16 = 2048;
-    /// The default cache size: four bursts, which a worker may hold between two polls.
+    /// The default size of a thread's mbuf cache: four bursts, which a worker may hold between two
+    /// polls.
     pub const THREAD_CACHE_DEFAULT: u32 = 256;
     /// The bytes that a buffer needs in addition to headroom and data room, for its mbuf and the
     /// pool's bookkeeping.
@@ -35,7 +36,7 @@ impl MempoolOptions {
         Self { buffers, thread_cache: 0, data_room_bytes, numa_node: None }
     }
 
-    /// Returns the memory that the pool needs, in bytes, to within a few percent.
+    /// Returns the memory that the mbuf pool needs, in bytes, to within a few percent.
     pub fn memory_bytes(&self) -> u64 {
         let each = u64::from(self.data_room_bytes) + HEADROOM as u64 + Self::OVERHEAD_BYTES;
         each.saturating_mul(u64::from(self.buffers))
@@ -43,7 +44,7 @@ impl MempoolOptions {
 }
 
 impl Default for MempoolOptions {
-    /// Returns options for 4095 buffers, which take about 10 MB.
+    /// Returns options for a pool of 4095 mbufs, which take about 10 MB.
     fn default() -> Self {
         Self {
             buffers: 4095,
@@ -59,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_pool_is_small() {
+    fn default_mbuf_pool_needs_little_memory() {
         let memory = MempoolOptions::default().memory_bytes();
         assert!((8_000_000..11_000_000).contains(&memory), "{memory} bytes");
     }

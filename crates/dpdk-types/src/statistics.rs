@@ -1,17 +1,17 @@
 //! The counters of a port.
 
-/// Counters of a port since it was started.
+/// The traffic counters of a DPDK port since it was started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PortStatistics {
-    /// Frames received.
+    /// The number of frames that the DPDK port has received.
     pub rx_packets: u64,
-    /// Bytes received.
+    /// The number of bytes that the DPDK port has received.
     pub rx_bytes: u64,
     /// Frames lost because no receive descriptor was free.
     pub rx_missed: u64,
     /// Frames received with errors.
     pub rx_errors: u64,
-    /// Frames lost because the pool was empty.
+    /// Frames lost because the mbuf pool was empty.
     pub rx_no_buffer: u64,
     /// Frames lost at each receive queue. DPDK has counters for the first 16 queues, and many
     /// drivers leave them at zero. The losses of packet sockets come from the kernel and cover all
@@ -22,10 +22,10 @@ pub struct PortStatistics {
     /// Multi-segment frames that were dropped because they did not fit one buffer, or no buffer was
     /// free.
     pub rx_too_long: u64,
-    /// Frames sent.
+    /// The number of frames that the DPDK port has sent.
     pub tx_packets: u64,
-    /// Bytes sent.
+    /// The number of bytes that the DPDK port has sent.
     pub tx_bytes: u64,
-    /// Frames that could not be sent.
+    /// Frames that the DPDK port failed to send.
     pub tx_errors: u64,
 }

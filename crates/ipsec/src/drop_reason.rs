@@ -90,7 +90,7 @@ impl DropReason {
     /// The number of drop reasons.
     pub const COUNT: usize = Self::ALL.len();
 
-    /// Returns the reason's index in a table of counters, which is less than
+    /// Returns the drop reason's index in a table of counters, which is less than
     /// [`COUNT`](Self::COUNT).
     #[must_use]
     pub const fn index(self) -> usize {

@@ -12,10 +12,10 @@ pub enum IpsecError {
     /// The local key derivation, or a corrupt record, gave a key of the wrong length.
     #[error("the key and salt have a length of {got}, but the algorithm needs {wanted} bytes")]
     KeyLength {
-        /// The length that the algorithm requires in bytes, including the salt (RFC 4106 section
-        /// 8.1).
+        /// The key length that the algorithm requires in bytes, including the salt (RFC 4106
+        /// section 8.1).
         wanted: usize,
-        /// The actual length, in bytes.
+        /// The length of the key material that was given, in bytes.
         got: usize,
     },
 }

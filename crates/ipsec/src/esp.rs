@@ -24,7 +24,7 @@ pub(crate) const TRAILER_LEN: usize = 2;
 /// The alignment of the end of the ESP trailer, in bytes (RFC 4303 section 2.4). AES-GCM needs no
 /// further alignment.
 pub(crate) const ALIGNMENT: usize = 4;
-/// The length of the shortest valid packet, such as a dummy packet that contains only padding.
+/// The length of the shortest valid ESP packet, such as a dummy packet that contains only padding.
 pub(crate) const ESP_LEN_MIN: usize = ESP_HEADER_LEN + ALIGNMENT + ICV_LEN;
 const _: () = assert!((ESP_HEADER_LEN + ICV_LEN).is_multiple_of(ALIGNMENT));
 
@@ -48,7 +48,7 @@ pub(crate) struct Layout {
 pub(crate) const SPI_AND_SEQUENCE_LEN: usize = 8;
 
 impl Layout {
-    /// The layout for AEAD algorithms.
+    /// The ESP field lengths and alignment for AEAD algorithms.
     pub(crate) const AEAD: Self =
         Self { header_len: ESP_HEADER_LEN, icv_len: ICV_LEN, alignment: ALIGNMENT };
 
@@ -147,7 +147,7 @@ impl Aad {
         self.bytes.get(..len).unwrap_or_default()
     }
 
-    /// Returns the sequence number.
+    /// Returns the ESP sequence number in the AAD.
     #[inline]
     pub(crate) fn sequence(&self) -> u64 {
         let number = self.bytes.last_chunk().map_or(0, |number| u64::from_be_bytes(*number));
@@ -163,7 +163,7 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    /// Parses the header. Returns `None` if the length is invalid for an AES-GCM ESP packet.
+    /// Parses the ESP header. Returns `None` if the length is invalid for an AES-GCM ESP packet.
     #[inline]
     pub(crate) fn parse(esp: &[u8]) -> Option<Self> {
         // The header and ICV lengths are aligned, so the total length must be aligned too.
@@ -179,7 +179,7 @@ impl Fields {
 /// The IV, the encrypted part and the ICV of a packet.
 pub(crate) type Split<'a> = (&'a [u8; 8], &'a mut [u8], &'a mut [u8; ICV_LEN]);
 
-/// Splits a packet so that the encrypted part can be modified in place.
+/// Splits an ESP packet so that the encrypted part can be modified in place.
 #[inline]
 pub(crate) fn split_mut(esp: &mut [u8]) -> Option<Split<'_>> {
     let (iv, rest) = esp.get_mut(SPI_AND_SEQUENCE_LEN..)?.split_first_chunk_mut()?;
@@ -187,13 +187,14 @@ pub(crate) fn split_mut(esp: &mut [u8]) -> Option<Split<'_>> {
     Some((iv, data, icv))
 }
 
-/// Returns the encrypted part of a packet.
+/// Returns the encrypted part of an ESP packet.
 #[inline]
 pub(crate) fn encrypted(esp: &[u8]) -> Option<&[u8]> {
     esp.get(ESP_HEADER_LEN..esp.len().checked_sub(ICV_LEN)?)
 }
 
-/// Returns the minimum padding length that aligns the end of the trailer (RFC 4106 section 3.2).
+/// Returns the minimum ESP padding length that aligns the end of the trailer (RFC 4106 section
+/// 3.2).
 #[inline]
 pub(crate) const fn padding_len(inner_len: usize) -> usize {
     (ALIGNMENT - (inner_len + TRAILER_LEN) % ALIGNMENT) % ALIGNMENT

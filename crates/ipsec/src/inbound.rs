@@ -81,11 +81,11 @@ const _: () = assert!(std::mem::offset_of!(InboundSa, pair_v6) == 128);
 /// The IP versions for which an SA has fast-path selectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PairV6 {
-    /// There are no IPv6 fast-path selectors.
+    /// The SA has no IPv6 fast-path selectors.
     Missing,
-    /// There are only IPv6 fast-path selectors, so packets are expected to be IPv6.
+    /// The SA has only IPv6 fast-path selectors, so packets are expected to be IPv6.
     Alone,
-    /// There are fast-path selectors for both IPv4 and IPv6.
+    /// The SA has fast-path selectors for both IPv4 and IPv6.
     DualStack,
 }
 
@@ -177,13 +177,13 @@ impl InboundSa {
             && self.encapsulation == Encapsulation::Esp
     }
 
-    /// Sets the limits for traffic from the peer and resets the recorded usage.
+    /// Sets the rate limits for traffic from the peer and resets the recorded usage.
     pub fn limit(&mut self, limits: Limits) {
         self.limiter = (!limits.is_unlimited()).then(|| Box::new(Limiter::new(limits)));
         self.path = ProcessingPath::of(&self.key, self.mode, self.limiter.is_some());
     }
 
-    /// Returns the limiter for traffic from the peer, if limits are set.
+    /// Returns the rate limiter for traffic from the peer, if limits are set.
     pub fn limiter(&mut self) -> Option<&mut Limiter> {
         self.limiter.as_deref_mut()
     }
@@ -312,7 +312,7 @@ impl InboundSa {
         }
     }
 
-    /// Prepares and decrypts a single packet. Also returns whether the packet is authentic.
+    /// Prepares and decrypts a single ESP packet. Also returns whether the packet is authentic.
     fn open_first(&self, esp: &mut [u8]) -> Result<(Opening, bool), DropReason> {
         if self.has_separate_integrity() {
             let opening = self.prepare_separate(EtmLayout::of(self), esp)?;
@@ -398,7 +398,7 @@ impl InboundSa {
         self.key.prefetch();
     }
 
-    /// Returns the SPI, which was chosen locally.
+    /// Returns the inbound SA's SPI, which was chosen locally.
     #[must_use]
     pub const fn spi(&self) -> Spi {
         self.spi
@@ -565,7 +565,8 @@ const fn refusal(replay: Replay) -> DropReason {
     }
 }
 
-/// The state of a received packet that has been prepared but not yet finished.
+/// The state of a received ESP packet between its checks before decryption and its checks after
+/// decryption.
 #[derive(Debug)]
 pub struct Opening(Aad);
 

@@ -7,38 +7,39 @@
 
 use holdfast_packet::Nanos;
 
-/// The limits of an SA in each direction. The default is unlimited.
+/// The bandwidth and worker share limits of an SA in each direction. The default is unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
     /// The maximum rate of inner packets in bytes per second, or 0 for no limit.
     pub bytes_per_s: u64,
     /// The number of bytes that may arrive in a burst above the rate.
     pub burst_bytes: u64,
-    /// The maximum percentage of a busy worker's packets, or 0 for no limit.
+    /// The maximum percentage of a busy worker's packets that one SA may account for, or 0 for no
+    /// limit.
     pub share_percent: u8,
 }
 
 impl Limits {
-    /// Returns true if no limit is set.
+    /// Returns true if the SA has neither a rate limit nor a limit on its share of a worker.
     #[must_use]
     pub const fn is_unlimited(&self) -> bool {
         self.bytes_per_s == 0 && self.share_percent == 0
     }
 }
 
-/// The limits of one SA in one direction, and the current usage.
+/// The rate limits of one SA in one direction, and the current usage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limiter {
     limits: Limits,
-    /// The time up to which the rate allowance has been spent.
+    /// The time up to which the SA's rate allowance has been spent.
     paid_until: Nanos,
-    /// The timestamp of the poll whose packets are counted in `taken`.
+    /// The timestamp of the worker poll whose packets are being counted against the SA's share.
     poll: Nanos,
     taken: usize,
 }
 
 impl Limiter {
-    /// Creates a limiter with no usage recorded.
+    /// Creates a rate limiter for one direction of an SA, with no usage recorded.
     #[must_use]
     pub const fn new(limits: Limits) -> Self {
         Self { limits, paid_until: Nanos::ZERO, poll: Nanos::ZERO, taken: 0 }
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn rate_limit_holds_for_any_packet_length() {
+    fn sa_rate_limit_holds_for_any_packet_length() {
         let limits = Limits { bytes_per_s: 1_000_000, burst_bytes: 50_000, share_percent: 0 };
         for packet_bytes in [40, 576, 1_400] {
             let passed = passed_in_a_second(limits, packet_bytes);
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_burst_is_admitted_after_an_idle_period() {
+    fn sa_rate_limit_admits_only_one_burst_after_an_idle_period() {
         let limits = Limits { bytes_per_s: 1_000, burst_bytes: 3_000, share_percent: 0 };
         let mut limiter = Limiter::new(limits);
         for second in [100, 1_000] {
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn share_limit_applies_only_when_the_worker_is_busy() {
+    fn limit_on_an_sas_share_of_a_worker_applies_only_when_the_worker_is_busy() {
         let mut limiter = Limiter::new(Limits { share_percent: 25, ..Limits::default() });
         let mut admitted =
             |ms, load| (0..64).filter(|_| limiter.admits(Nanos::from_ms(ms), load)).count();
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn smallest_worker_share_limit_still_admits_packets() {
+    fn smallest_limit_on_an_sas_share_of_a_worker_still_admits_packets() {
         let mut limiter = Limiter::new(Limits { share_percent: 1, ..Limits::default() });
         assert_eq!([0; 2].map(|_| limiter.admits(Nanos::from_ms(1), Some(32))), [true, false]);
     }

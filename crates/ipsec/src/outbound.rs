@@ -115,7 +115,7 @@ impl OutboundSa {
         self.path == ProcessingPath::Transport
     }
 
-    /// Sets the limits for traffic to the peer and resets the recorded usage.
+    /// Sets the rate limits for traffic to the peer and resets the recorded usage.
     pub fn limit(&mut self, limits: Limits) {
         self.limiter = (!limits.is_unlimited()).then(|| Box::new(Limiter::new(limits)));
         self.path = ProcessingPath::of(&self.key, self.mode, self.limiter.is_some());
@@ -134,7 +134,7 @@ impl OutboundSa {
         self.reserve
     }
 
-    /// Returns the limiter for traffic to the peer, if limits are set.
+    /// Returns the rate limiter for traffic to the peer, if limits are set.
     pub fn limiter(&mut self) -> Option<&mut Limiter> {
         self.limiter.as_deref_mut()
     }
@@ -312,7 +312,7 @@ impl OutboundSa {
         self.seal_begun(&sealing, buf)
     }
 
-    /// Encrypts a packet that has already been framed. Returns its sequence number.
+    /// Encrypts a packet that already has its ESP header and trailer. Returns its sequence number.
     fn seal_begun<B: PacketBuf>(&self, sealing: &Sealing, buf: &mut B) -> Result<u64, DropReason> {
         if self.has_separate_integrity() {
             let packet = sealing.etm_job(self, buf.bytes_mut()).ok_or(DropReason::NoRoom)?;
@@ -362,13 +362,13 @@ impl OutboundSa {
         &self.range
     }
 
-    /// Returns the expanded key.
+    /// Returns the outbound SA's expanded encryption key.
     #[must_use]
     pub const fn key(&self) -> &AeadKey {
         &self.key
     }
 
-    /// Returns the SPI, which the peer chose.
+    /// Returns the outbound SA's SPI, which the peer chose.
     #[must_use]
     pub const fn spi(&self) -> Spi {
         self.spi
@@ -431,7 +431,8 @@ impl OutboundSa {
     }
 }
 
-/// Grows the packet at both ends and returns its bytes. Changes nothing on error.
+/// Grows the packet at both ends, to make room for the ESP header and trailer, and returns its
+/// bytes. Changes nothing on error.
 #[inline]
 fn grow<B: PacketBuf>(
     buf: &mut B,
@@ -452,7 +453,7 @@ fn set_next_header(esp: &mut [u8], next_header: u8) {
     }
 }
 
-/// The state of a packet that has a sequence number but is not yet encrypted.
+/// The state of an outbound ESP packet that has a sequence number but is not yet encrypted.
 #[derive(Debug)]
 #[must_use = "a packet with a header in clear must be sealed or thrown away"]
 pub struct Sealing(Aad);

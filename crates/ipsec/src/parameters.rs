@@ -81,8 +81,8 @@ impl Mode {
     }
 }
 
-/// The key and salt for one direction (RFC 4106 section 8.1). They are zeroed on drop and never
-/// printed.
+/// The key and salt for one direction of a Child SA (RFC 4106 section 8.1). They are zeroed on drop
+/// and never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SaKey {
     algorithm: AeadAlgorithm,
@@ -141,7 +141,7 @@ impl SaKey {
         Ok(Self { algorithm, bytes: KeyBytes::new(key_and_salt) })
     }
 
-    /// Returns the key's algorithm.
+    /// Returns the ESP encryption algorithm that the key is for.
     #[must_use]
     pub const fn algorithm(&self) -> AeadAlgorithm {
         self.algorithm
@@ -153,7 +153,7 @@ impl SaKey {
         SecretBytes::from(self.bytes.as_slice())
     }
 
-    /// Returns the expanded key and the salt.
+    /// Returns the SA's expanded cipher key and its nonce salt.
     pub(crate) fn expand(&self) -> (AeadKey, [u8; SALT_LEN]) {
         let bytes = self.bytes.as_slice();
         let (key, salt) = match self.algorithm {
@@ -203,10 +203,10 @@ pub struct ChildSaParameters {
     pub remote: IpAddr,
     /// The encapsulation: plain ESP or ESP in UDP.
     pub encapsulation: Encapsulation,
-    /// The mode: tunnel or transport.
+    /// The IPsec mode: tunnel or transport.
     pub mode: Mode,
-    /// The traffic selectors.
+    /// The Child SA's negotiated traffic selectors.
     pub selectors: Selectors,
-    /// Name of the configured connection.
+    /// The name of the configured IKE connection that the Child SA belongs to.
     pub connection: String,
 }

@@ -5,16 +5,17 @@ use holdfast_crypto::AeadKey;
 
 use crate::Mode;
 
-/// The processing path that an SA requires.
+/// The data plane code path that an SA's packets take: one of the fast paths, or the general path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProcessingPath {
-    /// Tunnel mode with an AEAD and no limits.
+    /// The fast path for tunnel mode with an AEAD and no rate limits.
     AeadTunnel,
-    /// Tunnel mode with a separate integrity algorithm and no limits.
+    /// The fast path for tunnel mode with a separate integrity algorithm and no rate limits.
     Composed,
-    /// Transport mode with an AEAD and no limits.
+    /// The fast path for transport mode with an AEAD and no rate limits.
     Transport,
-    /// An SA with limits, or transport mode with a separate integrity algorithm.
+    /// The general path, for an SA with rate limits or for transport mode with a separate integrity
+    /// algorithm.
     General,
 }
 

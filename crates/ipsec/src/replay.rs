@@ -8,10 +8,11 @@ mod edge;
 
 pub use edge::{ReplaySnapshot, UNSEEN_RUNS_MAX};
 
-/// The minimum window size, in packets. RFC 4303 section 3.4.3 requires 32 and recommends 64.
+/// The minimum anti-replay window size, in packets. RFC 4303 section 3.4.3 requires 32 and
+/// recommends 64.
 pub const WINDOW_PACKETS_MIN: u32 = 64;
-/// The maximum window size, in packets. The window spans 16 KiB of bitmap, which is enough for tens
-/// of milliseconds of reordering at line rate.
+/// The maximum anti-replay window size, in packets. The window spans 16 KiB of bitmap, which is
+/// enough for tens of milliseconds of reordering at line rate.
 pub const WINDOW_PACKETS_MAX: u32 = 131_072;
 
 const BLOCK_BITS: u64 = u64::BITS as u64;
@@ -19,9 +20,10 @@ const BLOCK_BITS: u64 = u64::BITS as u64;
 /// The reason why the replay window rejects a sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replay {
-    /// The number has already been accepted.
+    /// The ESP sequence number has already been accepted.
     Seen,
-    /// The number is to the left of the window, so it is unknown whether it was accepted.
+    /// The sequence number is to the left of the replay window, so it is unknown whether it was
+    /// accepted.
     TooOld,
 }
 
@@ -37,7 +39,8 @@ pub struct ReplayWindow {
 }
 
 impl ReplayWindow {
-    /// Creates the window of a new SA. The number 0 counts as seen, because no sender uses it.
+    /// Creates the replay window of a new SA. The number 0 counts as seen, because no sender uses
+    /// it.
     #[must_use]
     pub fn new(window_packets: u32) -> Self {
         Self::with_edge(window_packets, 0)
@@ -60,7 +63,8 @@ impl ReplayWindow {
         window
     }
 
-    /// Marks every number up to and including `edge` as seen, and all higher numbers as unseen.
+    /// Marks every sequence number up to and including `edge` as seen, and all higher numbers as
+    /// unseen.
     fn set_edge(&mut self, edge: u64) {
         self.right_edge = edge;
         self.blocks.fill(u64::MAX);
@@ -76,7 +80,7 @@ impl ReplayWindow {
         self.right_edge
     }
 
-    /// Returns the window size in packets (W in RFC 4303 appendix A2).
+    /// Returns the replay window's size in packets (W in RFC 4303 appendix A2).
     #[must_use]
     pub const fn packets(&self) -> u64 {
         self.packets
@@ -103,7 +107,8 @@ impl ReplayWindow {
         }
     }
 
-    /// Prefetches the block at the right edge, where the next sequence numbers are recorded.
+    /// Prefetches the replay bitmap block at the right edge, where the next sequence numbers are
+    /// recorded.
     #[inline]
     pub(crate) fn prefetch(&self) {
         if let Some(block) = self.blocks.get(self.index(self.right_edge)) {
@@ -124,7 +129,7 @@ impl ReplayWindow {
         Ok(())
     }
 
-    /// Accepts a number that is known to be neither seen nor too old.
+    /// Records in the replay window a sequence number that is known to be neither seen nor too old.
     #[inline]
     fn accept_new(&mut self, sequence: u64) {
         if sequence > self.right_edge {
@@ -135,8 +140,8 @@ impl ReplayWindow {
         }
     }
 
-    /// Accepts all numbers above the right edge and below `next`, which moves the right edge to
-    /// `next - 1`.
+    /// Accepts all sequence numbers above the replay window's right edge and below `next`, which
+    /// moves the right edge to `next - 1`.
     #[inline]
     pub(crate) fn accept_below(&mut self, next: u64) {
         let (first, last) = (self.right_edge.saturating_add(1), next.saturating_sub(1));
@@ -184,7 +189,7 @@ impl ReplayWindow {
         (high <= LOW_HALF).then_some(high << 32 | low)
     }
 
-    /// Moves the right edge to `to` and clears the blocks that it enters.
+    /// Moves the replay window's right edge to `to` and clears the bitmap blocks that it enters.
     #[inline]
     fn advance(&mut self, to: u64) {
         let (old, new) = (self.right_edge / BLOCK_BITS, to / BLOCK_BITS);
@@ -215,7 +220,8 @@ impl ReplayWindow {
 }
 
 const LOW_HALF: u64 = u32::MAX as u64;
-/// The window size W used to infer the high 32 bits (RFC 4303 appendix A2.2): half of a subspace.
+/// The window size W used to infer the high 32 bits of an ESN (RFC 4303 appendix A2.2): half of a
+/// subspace.
 const INFERENCE_WINDOW: u64 = 1 << 31;
 
 impl std::fmt::Debug for ReplayWindow {

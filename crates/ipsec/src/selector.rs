@@ -20,20 +20,20 @@ pub const NARROWED_MAX: usize = 255;
 /// section 3.13.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TrafficSelector {
-    /// IP protocol; 0 for any.
+    /// The IP protocol that the traffic selector matches, or 0 for any.
     pub protocol: u8,
-    /// First and last port.
+    /// The first and last port that the traffic selector matches.
     pub ports: (u16, u16),
-    /// First and last address.
+    /// The first and last address that the traffic selector matches.
     pub addresses: AddressRange,
 }
 
 /// An inclusive range of IPv4 or IPv6 addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AddressRange {
-    /// The first and last IPv4 address.
+    /// The first and last IPv4 address of an inclusive range.
     V4(Ipv4Addr, Ipv4Addr),
-    /// The first and last IPv6 address.
+    /// The first and last IPv6 address of an inclusive range.
     V6(Ipv6Addr, Ipv6Addr),
 }
 
@@ -68,7 +68,7 @@ impl AddressRange {
         }
     }
 
-    /// Returns the first address.
+    /// Returns the first IP address of the range.
     #[must_use]
     pub const fn first(&self) -> IpAddr {
         match self {
@@ -77,7 +77,7 @@ impl AddressRange {
         }
     }
 
-    /// Returns the first and last address as integers.
+    /// Returns the first and last IP address of the range as integers.
     #[must_use]
     pub fn ends(&self) -> (u128, u128) {
         match self {
@@ -93,7 +93,7 @@ impl AddressRange {
         last.saturating_sub(first)
     }
 
-    /// Returns whether this range contains all of `other`.
+    /// Returns whether this address range contains all of `other`.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         self.intersect(other).is_some_and(|common| common == *other)
@@ -124,7 +124,7 @@ impl AddressRange {
         }
     }
 
-    /// Returns the intersection of the two ranges, or `None` if it is empty.
+    /// Returns the intersection of the two address ranges, or `None` if it is empty.
     #[must_use]
     pub fn intersect(&self, other: &Self) -> Option<Self> {
         let common = match (*self, *other) {
@@ -274,9 +274,9 @@ pub fn narrow(
 /// The local and remote traffic selectors of a Child SA.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selectors {
-    /// The selectors for the gateway's side.
+    /// The traffic selectors for the gateway's side.
     pub local: Vec<TrafficSelector>,
-    /// The selectors for the peer's side.
+    /// The traffic selectors for the peer's side.
     pub remote: Vec<TrafficSelector>,
 }
 
@@ -363,7 +363,7 @@ struct Ranges {
     span: u32,
     first_port: u16,
     port_span: u16,
-    /// The IP protocol, or 0 for any.
+    /// The IP protocol that the traffic selector matches, or 0 for any.
     protocol: u8,
     any_port: bool,
     /// Whether the selector matches any protocol and port, so that only the address is checked.
@@ -443,7 +443,7 @@ impl PairOfSelectors {
     }
 }
 
-/// Returns the selector of the given IP version, if there is exactly one.
+/// Returns the traffic selector of the given IP version, if there is exactly one.
 fn only(selectors: &[TrafficSelector], is_v6: bool) -> Option<&TrafficSelector> {
     let mut those = selectors.iter().filter(|selector| selector.is_v6() == is_v6);
     those.next().filter(|_| those.next().is_none())
@@ -464,7 +464,7 @@ type Words = [u64; 2];
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct PrefixWords {
     first: Words,
-    /// The network mask.
+    /// The network mask of the traffic selector's IPv6 prefix.
     mask: Words,
 }
 

@@ -12,7 +12,7 @@ pub enum Width {
 }
 
 impl Width {
-    /// Returns the width for an SA that has or has not negotiated ESN.
+    /// Returns the sequence number width for an SA that has or has not negotiated ESN.
     #[must_use]
     pub const fn from_esn(esn: bool) -> Self {
         if esn { Self::Esn } else { Self::Bits32 }
@@ -41,45 +41,46 @@ pub struct SequenceRange {
 }
 
 impl SequenceRange {
-    /// Creates the range `next..end`, which is empty if `end` is not greater than `next`. The
-    /// number 0 is excluded, because an SA's first packet has number 1 (RFC 4303 section 3.3.3).
+    /// Creates the range of ESP sequence numbers `next..end`, which is empty if `end` is not
+    /// greater than `next`. The number 0 is excluded, because an SA's first packet has number 1
+    /// (RFC 4303 section 3.3.3).
     #[must_use]
     pub fn new(next: u64, end: u64) -> Self {
         let next = next.max(1);
         Self { next, end: end.max(next) }
     }
 
-    /// Returns an empty range.
+    /// Returns an empty range of ESP sequence numbers.
     #[must_use]
     pub const fn empty() -> Self {
         Self { next: 1, end: 1 }
     }
 
-    /// Returns the next number to be taken, provided that the range is not empty.
+    /// Returns the next ESP sequence number to be taken, provided that the range is not empty.
     #[must_use]
     pub const fn next(&self) -> u64 {
         self.next
     }
 
-    /// Returns the exclusive end of the range.
+    /// Returns the exclusive end of the range of ESP sequence numbers.
     #[must_use]
     pub const fn end(&self) -> u64 {
         self.end
     }
 
-    /// Returns how many numbers remain.
+    /// Returns how many sequence numbers remain in the granted range.
     #[must_use]
     pub const fn len(&self) -> u64 {
         self.end.saturating_sub(self.next)
     }
 
-    /// Returns whether no numbers remain.
+    /// Returns whether no sequence numbers remain in the granted range.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Removes and returns the lowest number.
+    /// Removes and returns the lowest ESP sequence number of the range.
     #[inline]
     pub fn take(&mut self) -> Option<u64> {
         if self.is_empty() {
@@ -90,7 +91,7 @@ impl SequenceRange {
         Some(number)
     }
 
-    /// Removes and returns the lowest `count` numbers, or all numbers if fewer remain.
+    /// Removes and returns the lowest `count` ESP sequence numbers, or all numbers if fewer remain.
     #[must_use]
     pub fn take_up_to(&mut self, count: u64) -> Self {
         let middle = self.next.saturating_add(count).min(self.end);
@@ -99,8 +100,8 @@ impl SequenceRange {
         taken
     }
 
-    /// Extends this range with `following` if the two are contiguous or this range is empty.
-    /// Otherwise discards `following`.
+    /// Extends this range of sequence numbers with `following` if the two are contiguous or this
+    /// range is empty. Otherwise discards `following`.
     pub fn append(&mut self, following: Self) {
         if self.is_empty() {
             *self = following;
@@ -109,7 +110,8 @@ impl SequenceRange {
         }
     }
 
-    /// Truncates the range to the numbers that are valid for `width`.
+    /// Truncates the range to the sequence numbers that are valid for `width`: 32 bits, or 64 bits
+    /// with ESN.
     pub fn limit(&mut self, width: Width) {
         self.end = self.end.min(width.last().saturating_add(1)).max(self.next);
     }

@@ -35,7 +35,7 @@ pub struct Spd<T> {
     newest: u64,
 }
 
-/// A policy for the traffic of one IP version.
+/// An IPsec security policy for the traffic of one IP version.
 #[derive(Clone, Debug)]
 struct Policy<A: Address, T> {
     /// The policy's position in the order of all policies, which is also its unique ID. Higher is
@@ -64,21 +64,21 @@ impl<A: Address, T> Policy<A, T> {
 }
 
 impl<T> Spd<T> {
-    /// Creates an empty database, with which all packets are dropped.
+    /// Creates an empty security policy database, with which all packets are dropped.
     #[must_use]
     pub fn new() -> Self {
         Self { v4: Policies::new(), v6: Policies::new(), len: 0, newest: 0 }
     }
 
-    /// Returns the value of the best policy for an outbound IPv4 packet, or `None` if no policy
-    /// matches.
+    /// Returns the value of the best security policy for an outbound IPv4 packet, or `None` if no
+    /// policy matches.
     #[must_use]
     pub fn lookup(&self, flow: &FlowKey) -> Option<&T> {
         self.v4.lookup(flow).map(|policy| &policy.value)
     }
 
-    /// Returns the value of the best policy for an outbound IPv6 packet, or `None` if no policy
-    /// matches.
+    /// Returns the value of the best security policy for an outbound IPv6 packet, or `None` if no
+    /// policy matches.
     #[must_use]
     pub fn lookup_v6(&self, flow: &FlowKeyV6) -> Option<&T> {
         self.v6.lookup(flow).map(|policy| &policy.value)
@@ -112,13 +112,13 @@ impl<T> Spd<T> {
         self.v6.prefetch(host);
     }
 
-    /// Returns the number of policies.
+    /// Returns the number of policies in the SPD.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// Returns whether the database has no policies.
+    /// Returns whether the SPD has no policies.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
@@ -126,13 +126,13 @@ impl<T> Spd<T> {
 }
 
 impl<T: Clone> Spd<T> {
-    /// Adds a policy as the newest one.
+    /// Adds a security policy to the SPD as the newest one.
     pub fn insert(&mut self, selectors: impl Into<Arc<Selectors>>, value: T) {
         self.insert_with_priority(self.newest.saturating_add(1), selectors, value);
     }
 
-    /// Adds a policy at position `priority` in the order of all policies. `priority` must be
-    /// unique; higher is newer.
+    /// Adds a security policy at position `priority` in the order of all policies. `priority` must
+    /// be unique; higher is newer.
     pub fn insert_with_priority(
         &mut self,
         priority: u64,
@@ -155,7 +155,7 @@ impl<T: Clone> Spd<T> {
         self.subtract_removed(removed);
     }
 
-    /// Keeps only the policies for which `wanted` returns true. Examines every policy.
+    /// Keeps only the security policies for which `wanted` returns true. Examines every policy.
     pub fn retain(&mut self, mut wanted: impl FnMut(&T) -> bool) {
         let mut unwanted = |value: &T| !wanted(value);
         let mut removed = Vec::new();
@@ -164,8 +164,8 @@ impl<T: Clone> Spd<T> {
         self.subtract_removed(removed);
     }
 
-    /// Updates the policy count. `removed` can list a policy several times, once for each remote
-    /// selector.
+    /// Updates the SPD's policy count after a removal. `removed` can list a policy several times,
+    /// once for each remote selector.
     fn subtract_removed(&mut self, mut removed: Vec<u64>) {
         removed.sort_unstable();
         removed.dedup();
@@ -173,7 +173,7 @@ impl<T: Clone> Spd<T> {
     }
 }
 
-/// Inserts a policy into a list sorted newest first, unless the list already contains it.
+/// Inserts a security policy into a list sorted newest first, unless the list already contains it.
 fn add_policy<A: Address, T: Clone>(policies: &mut Vec<Policy<A, T>>, policy: &Policy<A, T>) {
     let at = policies.partition_point(|other| other.priority > policy.priority);
     if policies.get(at).is_none_or(|other| other.priority != policy.priority) {

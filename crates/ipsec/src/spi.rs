@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 
 use crate::IpsecError;
 
-/// The first value that is not reserved by IANA (RFC 4303 section 2.1).
+/// The lowest SPI value that is not reserved by IANA (RFC 4303 section 2.1).
 const FIRST_UNRESERVED: u32 = 256;
 
 /// A security parameters index, which identifies an SA at its receiver (RFC 4303 section 2.1). It

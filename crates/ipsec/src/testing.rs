@@ -62,15 +62,15 @@ impl Tunnel {
         }
     }
 
-    /// Returns the sender's next valid packet.
+    /// Returns the test sender's next valid ESP packet.
     pub(crate) fn packet(&mut self) -> Vec<u8> {
         let mut buf = HeapBuf::from_frame(&inner(100));
         self.sender.seal(&mut buf).expect("numbers are granted");
         buf.bytes().to_vec()
     }
 
-    /// Builds an authentic packet with the given sequence number and plaintext. The plaintext must
-    /// include the trailer.
+    /// Builds an authentic ESP packet with the given sequence number and plaintext. The plaintext
+    /// must include the trailer.
     pub(crate) fn craft(&self, sequence: u64, plaintext: &[u8]) -> Vec<u8> {
         let (key, salt) = self.parameters.inbound_key.expand();
         let (spi, width) = (self.parameters.inbound_spi, Width::from_esn(self.parameters.esn));
@@ -82,7 +82,7 @@ impl Tunnel {
         [&numbers[..], &iv, &data, &tag.expect("not 64 GiB")].concat()
     }
 
-    /// Builds an authentic, well-formed packet with the given sequence number.
+    /// Builds an authentic, well-formed ESP packet with the given sequence number.
     pub(crate) fn numbered(&self, sequence: u64) -> Vec<u8> {
         self.craft(sequence, &with_trailer(inner(100), 4))
     }

@@ -44,22 +44,25 @@
 
 use std::collections::BTreeMap;
 
-/// The default number of slots: the smallest prime above 2^16, enough for about 600 targets.
+/// The default number of slots in a Maglev table: the smallest prime above 2^16, enough for about
+/// 600 targets.
 pub const DEFAULT_SIZE: usize = 65_537;
-/// The maximum number of slots, which limits memory use (4 MiB of indices) and build time.
+/// The maximum number of slots in a Maglev table, which limits memory use (4 MiB of indices) and
+/// build time.
 pub const MAX_SIZE: usize = 1 << 21;
-/// The maximum number of targets in a table.
+/// The maximum number of targets (backends) in a Maglev table.
 pub const MAX_TARGETS: usize = 4096;
-/// The maximum weight. Larger weights are clamped to this value.
+/// The maximum load-balancing weight of a target (backend). Larger weights are clamped to this
+/// value.
 pub const MAX_WEIGHT: u32 = 1000;
 
-/// The value of a slot that no target has claimed.
+/// The value of a Maglev table slot that no target has claimed.
 const UNCLAIMED: u16 = u16::MAX;
 
 /// An immutable Maglev lookup table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Table {
-    /// The target IDs in ascending order. Each slot holds an index into this list.
+    /// The target IDs in ascending order. Each Maglev table slot holds an index into this list.
     ids: Vec<u64>,
     slots: Vec<u16>,
 }
@@ -83,23 +86,24 @@ impl Table {
         Self { ids: members.into_iter().map(|(id, _)| id).collect(), slots }
     }
 
-    /// Returns the ID of the target for `hash`, or `None` if the table has no targets.
+    /// Returns the ID of the target (backend) for a flow's `hash`, or `None` if the Maglev table
+    /// has no targets.
     pub fn lookup(&self, hash: u64) -> Option<u64> {
         self.id_of(*self.slots.get(self.slot(hash))?)
     }
 
-    /// Returns the slot index for `hash`.
+    /// Returns the index of the Maglev table slot for a flow's `hash`.
     pub fn slot(&self, hash: u64) -> usize {
         // A usize has at most 64 bits on every platform this builds for.
         (hash % self.slots.len() as u64) as usize
     }
 
-    /// Returns the number of slots.
+    /// Returns the number of slots in the Maglev table.
     pub fn size(&self) -> usize {
         self.slots.len()
     }
 
-    /// Returns the number of slots of each target, keyed by ID.
+    /// Returns the number of Maglev table slots of each target (backend), keyed by ID.
     pub fn shares(&self) -> BTreeMap<u64, usize> {
         let mut shares: BTreeMap<u64, usize> = self.ids.iter().map(|id| (*id, 0)).collect();
         for id in self.slots.iter().filter_map(|index| self.id_of(*index)) {
@@ -108,8 +112,8 @@ impl Table {
         shares
     }
 
-    /// Returns the fraction of slots, from 0 to 1, whose target differs between the two tables.
-    /// Returns 1 if the tables have different sizes.
+    /// Returns the fraction of slots, from 0 to 1, whose target differs between the two Maglev
+    /// tables. Returns 1 if the tables have different sizes.
     pub fn disruption(&self, other: &Self) -> f64 {
         if self.size() != other.size() {
             return 1.0;
@@ -124,14 +128,15 @@ impl Table {
     }
 }
 
-/// One target's preference order of slots: `offset, offset + skip, offset + 2 skip, ...` modulo the
-/// size. The sequence visits every slot once, because the size is prime and the skip is not 0.
+/// One target's preference order of Maglev table slots:
+/// `offset, offset + skip, offset + 2 skip, ...` modulo the size. The sequence visits every slot
+/// once, because the size is prime and the skip is not 0.
 struct Permutation {
     index: u16,
     next: usize,
     skip: usize,
     weight: u64,
-    /// Accumulated weight that has not yet been spent on slots.
+    /// The weight that a target has accumulated but not yet spent on claiming Maglev table slots.
     credit: u64,
 }
 
@@ -148,7 +153,8 @@ impl Permutation {
         }
     }
 
-    /// Claims the next unclaimed slot. The caller ensures that one exists.
+    /// Claims the next unclaimed Maglev table slot in a target's preference order. The caller
+    /// ensures that one exists.
     fn claim(&mut self, slots: &mut [u16]) {
         for _ in 0..slots.len() {
             let at = self.next;
@@ -161,8 +167,8 @@ impl Permutation {
     }
 }
 
-/// Fills the slots in rounds. Each target claims slots at a rate equal to its weight divided by the
-/// largest weight, so targets with equal weights take strict turns.
+/// Fills the Maglev table in rounds. Each target claims slots at a rate equal to its weight divided
+/// by the largest weight, so targets with equal weights take strict turns.
 fn populate(targets: &[(u64, u32)], size: usize, seed: u64) -> Vec<u16> {
     let mut slots = vec![UNCLAIMED; size];
     let mut permutations: Vec<Permutation> = (0u16..)
@@ -215,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn lookup_without_targets_returns_none() {
+    fn maglev_lookup_without_targets_returns_none() {
         assert_eq!(Table::new(&[], DEFAULT_SIZE, SEED).lookup(5), None);
         assert_eq!(Table::new(&[(1, 0)], DEFAULT_SIZE, SEED).lookup(5), None);
     }
@@ -262,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn adding_one_target_moves_a_limited_share_of_slots() {
+    fn adding_one_target_moves_a_limited_share_of_maglev_slots() {
         let before = Table::new(&equal_targets(4), DEFAULT_SIZE, SEED);
         let after = Table::new(&equal_targets(5), DEFAULT_SIZE, SEED);
         assert!(before.disruption(&after) < 0.35);
@@ -291,7 +297,7 @@ mod tests {
         }
 
         #[test]
-        fn every_hash_maps_to_a_target(hash: u64) {
+        fn maglev_maps_every_hash_to_a_target(hash: u64) {
             prop_assert!(Table::new(&equal_targets(3), 11, SEED).lookup(hash).is_some());
         }
     }

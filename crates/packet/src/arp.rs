@@ -39,24 +39,24 @@ pub const fn is_prober_address(address: Ipv4Addr) -> bool {
 /// The operation of an ARP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
-    /// A request for the MAC address of the target IP address.
+    /// An ARP request for the MAC address of the target IP address.
     Request,
-    /// A reply, which maps the sender's IP address to its MAC address.
+    /// An ARP reply, which maps the sender's IP address to its MAC address.
     Reply,
 }
 
 /// The parsed fields of an ARP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
-    /// Request or reply.
+    /// Whether the ARP packet is a request or a reply.
     pub operation: Operation,
-    /// The sender's MAC address.
+    /// The ARP sender's MAC address.
     pub source_mac: MacAddr,
-    /// The sender's IPv4 address; unspecified in a probe.
+    /// The ARP sender's IPv4 address; unspecified in a probe.
     pub source: Ipv4Addr,
-    /// The target's MAC address; zero in a request.
+    /// The ARP target's MAC address; zero in a request.
     pub target_mac: MacAddr,
-    /// The IPv4 address to resolve or, in a reply, the requester's address.
+    /// The IPv4 address that ARP is to resolve or, in a reply, the requester's address.
     pub target: Ipv4Addr,
 }
 
@@ -86,7 +86,7 @@ impl Repr {
         })
     }
 
-    /// Creates a request for `target` from the host with addresses `source_mac` and `source`.
+    /// Creates an ARP request for `target` from the host with addresses `source_mac` and `source`.
     pub const fn request(source_mac: MacAddr, source: Ipv4Addr, target: Ipv4Addr) -> Self {
         Self {
             operation: Operation::Request,
@@ -123,7 +123,7 @@ impl Repr {
         }
     }
 
-    /// Returns the reply to this request from the host with MAC address `mac`.
+    /// Returns the ARP reply to this request from the host with MAC address `mac`.
     #[must_use]
     pub const fn reply(&self, mac: MacAddr) -> Self {
         Self {
@@ -135,12 +135,12 @@ impl Repr {
         }
     }
 
-    /// Returns whether this is a gratuitous request or reply.
+    /// Returns whether this is a gratuitous ARP request or reply.
     pub fn is_announcement(&self) -> bool {
         self.source == self.target && !self.source.is_unspecified()
     }
 
-    /// Returns the serialized packet.
+    /// Returns the serialized ARP packet.
     pub fn bytes(&self) -> [u8; PACKET_LEN] {
         let operation: u16 = match self.operation {
             Operation::Request => 1,
@@ -156,8 +156,8 @@ impl Repr {
         packet
     }
 
-    /// Builds an Ethernet frame from `source_mac` to `destination`, padded to the minimum frame
-    /// length.
+    /// Builds an Ethernet frame for this ARP packet, from `source_mac` to `destination`, padded to
+    /// the minimum frame length.
     pub fn frame(&self, destination: MacAddr) -> [u8; ethernet::MIN_FRAME_LEN] {
         let mut frame = [0; ethernet::MIN_FRAME_LEN];
         let header =

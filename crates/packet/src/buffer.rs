@@ -174,7 +174,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn prepend_and_append_are_limited_by_headroom_and_tailroom() {
+    fn packet_buffer_prepend_and_append_are_limited_by_headroom_and_tailroom() {
         let mut buf = HeapBuf::with_room(b"abc", 2, 1);
         assert_eq!(buf.prepend(3), Err(NoRoom));
         assert_eq!(buf.append(2), Err(NoRoom));
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn refill_resets_the_buffer_and_reuses_its_memory() {
+    fn refill_resets_the_packet_buffer_and_reuses_its_memory() {
         let mut buf = HeapBuf::with_room(&[1; 100], HEADROOM, TAILROOM);
         let memory = buf.storage.as_ptr();
         buf.prepend(28).unwrap();
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn trimming_is_clamped_to_the_packet_length() {
+    fn packet_buffer_trimming_is_clamped_to_the_packet_length() {
         let mut buf = HeapBuf::from_frame(b"abcdef");
         buf.trim_front(2);
         buf.trim_back(1);
@@ -217,7 +217,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn buffer_operations_preserve_the_total_capacity(ops in prop::collection::vec((0u8..4, 0usize..300), 0..40)) {
+        fn packet_buffer_operations_preserve_the_total_capacity(
+            ops in prop::collection::vec((0u8..4, 0usize..300), 0..40),
+        ) {
             let mut buf = HeapBuf::from_frame(&[7; 100]);
             let whole = buf.headroom() + buf.bytes().len() + buf.tailroom();
             for (op, n) in ops {

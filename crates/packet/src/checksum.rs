@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 pub struct Sum(u64);
 
 impl Sum {
-    /// Creates an empty sum.
+    /// Creates an empty Internet checksum accumulator.
     pub const fn new() -> Self {
         Self(0)
     }
@@ -33,14 +33,14 @@ impl Sum {
         Self(self.0.wrapping_add(words).wrapping_add(last))
     }
 
-    /// Adds one 16-bit word.
+    /// Adds one 16-bit word to the Internet checksum.
     #[must_use]
     #[inline]
     pub const fn with_word(self, word: u16) -> Self {
         Self(self.0.wrapping_add(word as u64))
     }
 
-    /// Adds the IPv4 pseudo-header of UDP and TCP (RFC 768, RFC 9293 3.1).
+    /// Adds the IPv4 pseudo-header of UDP and TCP to the checksum (RFC 768, RFC 9293 3.1).
     #[must_use]
     pub fn with_pseudo_header(
         self,
@@ -55,7 +55,7 @@ impl Sum {
             .with(&len.to_be_bytes())
     }
 
-    /// Adds the IPv6 pseudo-header (RFC 8200, 8.1).
+    /// Adds the IPv6 pseudo-header to the checksum (RFC 8200, 8.1).
     #[must_use]
     pub fn with_pseudo_header_v6(
         self,
@@ -136,7 +136,7 @@ pub(crate) const fn folded(sum: u64) -> [u8; 2] {
     fold(sum).to_ne_bytes()
 }
 
-/// Returns the checksum of `bytes`. The checksum field in `bytes` must be zero.
+/// Returns the Internet checksum of `bytes`. The checksum field in `bytes` must be zero.
 pub fn checksum(bytes: &[u8]) -> u16 {
     Sum::new().with(bytes).finish()
 }
@@ -148,8 +148,8 @@ pub fn update(checksum: u16, old: u16, new: u16) -> u16 {
     !fold(u64::from(!checksum) + u64::from(!old) + u64::from(new))
 }
 
-/// Folds the sum to 16 bits without branches by repeatedly adding the upper part to the lower part.
-/// The steps leave at most 33, 18, 17 and 16 bits.
+/// Folds a ones' complement sum to 16 bits without branches by repeatedly adding the upper part to
+/// the lower part. The steps leave at most 33, 18, 17 and 16 bits.
 #[inline]
 const fn fold(sum: u64) -> u16 {
     let sum = (sum >> 32) + (sum & 0xffff_ffff);
@@ -185,7 +185,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn header_is_valid_agrees_with_the_generic_checksum(mut header: [u8; 20], stored: bool) {
+        fn ipv4_header_checksum_check_agrees_with_the_generic_checksum(
+            mut header: [u8; 20], stored: bool
+        ) {
             if stored {
                 header[10..12].fill(0);
                 let sum = checksum(&header);

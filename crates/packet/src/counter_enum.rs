@@ -22,10 +22,10 @@ macro_rules! counter_enum {
         }
 
         impl $Thing {
-            /// All variants, in discriminant order.
+            /// All counters of this enum, in discriminant order.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)+];
 
-            /// Returns the name used in counters, metrics, traces and JSON.
+            /// Returns the counter's name as used in metrics, traces and JSON.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -33,7 +33,7 @@ macro_rules! counter_enum {
                 }
             }
 
-            /// Returns the one-sentence description used in the manual.
+            /// Returns the counter's one-sentence description used in the manual.
             #[must_use]
             pub const fn description(self) -> &'static str {
                 match self {

@@ -39,7 +39,7 @@ impl<'a> View<'a> {
         u32_at(self.0, 4)
     }
 
-    /// Returns the IV, ciphertext and ICV.
+    /// Returns the ESP packet's IV, ciphertext and ICV.
     pub fn body(&self) -> &'a [u8] {
         rest(self.0, HEADER_LEN)
     }
@@ -64,7 +64,7 @@ impl Repr {
         Ok(Self { spi: view.spi(), sequence_low: view.sequence_low() })
     }
 
-    /// Returns the serialized header.
+    /// Returns the serialized ESP header.
     pub fn bytes(&self) -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
         put(&mut header, 0, &self.spi.to_be_bytes());

@@ -30,12 +30,12 @@ pub const TYPE_TAGGED: u16 = 0x8100;
 pub struct MacAddr(pub [u8; 6]);
 
 impl MacAddr {
-    /// The broadcast address.
+    /// The Ethernet broadcast address.
     pub const BROADCAST: Self = Self([0xff; 6]);
-    /// The all-zero address, which stands for the unknown address in an ARP request.
+    /// The all-zero MAC address, which stands for the unknown address in an ARP request.
     pub const ZERO: Self = Self([0; 6]);
 
-    /// Returns whether this is a broadcast or multicast address.
+    /// Returns whether this is a broadcast or multicast MAC address.
     pub const fn is_group(self) -> bool {
         self.0[0] & 1 != 0
     }
@@ -92,13 +92,13 @@ impl<'a> View<'a> {
         if bytes.len() < HEADER_LEN { Err(WireError::Truncated) } else { Ok(Self(bytes)) }
     }
 
-    /// Returns the destination address.
+    /// Returns the frame's destination MAC address.
     #[inline]
     pub fn destination(&self) -> MacAddr {
         MacAddr(array_at(self.0, 0).unwrap_or_default())
     }
 
-    /// Returns the source address.
+    /// Returns the frame's source MAC address.
     #[inline]
     pub fn source(&self) -> MacAddr {
         MacAddr(array_at(self.0, 6).unwrap_or_default())
@@ -110,14 +110,14 @@ impl<'a> View<'a> {
         u16_at(self.0, 12)
     }
 
-    /// Returns the payload, including any padding.
+    /// Returns the Ethernet frame's payload, including any padding.
     #[inline]
     pub fn payload(&self) -> &'a [u8] {
         rest(self.0, HEADER_LEN)
     }
 }
 
-/// Sets both addresses of the frame in `bytes`. An address that does not fit is not written.
+/// Sets both MAC addresses of the frame in `bytes`. An address that does not fit is not written.
 #[inline]
 pub fn set_addresses(bytes: &mut [u8], destination: MacAddr, source: MacAddr) {
     put(bytes, 0, &destination.0);
@@ -139,9 +139,9 @@ pub fn drop_priority_tag(buf: &mut impl PacketBuf) -> bool {
 /// The parsed fields of an Ethernet header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
-    /// The destination address.
+    /// The destination MAC address of the Ethernet header.
     pub destination: MacAddr,
-    /// The source address.
+    /// The source MAC address of the Ethernet header.
     pub source: MacAddr,
     /// The Ethernet type of the payload.
     pub ether_type: u16,
@@ -161,7 +161,7 @@ impl Repr {
         })
     }
 
-    /// Returns the serialized header.
+    /// Returns the serialized Ethernet header.
     pub fn bytes(&self) -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
         set_addresses(&mut header, self.destination, self.source);
@@ -192,7 +192,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn only_a_complete_priority_tag_is_removed() {
+    fn only_a_complete_vlan_priority_tag_is_removed() {
         let tagged = |tag: &[u8]| HeapBuf::from_frame(&[&[7; 12], &[0x81, 0][..], tag].concat());
         let mut priority = tagged(&[0xe0, 0, 8, 0, 0x45]);
         assert!(drop_priority_tag(&mut priority));

@@ -9,12 +9,14 @@ use crate::ipv4::{HEADER_LEN, PROTOCOL_TCP, PROTOCOL_UDP};
 use crate::{MacAddr, PackedFlow, ethernet};
 use std::net::Ipv4Addr;
 
-/// The number of bytes examined: a header without options and the first four payload bytes.
+/// The number of bytes that the fast path parser examines: an IPv4 header without options and the
+/// first four payload bytes.
 const PEEK_LEN: usize = HEADER_LEN + 4;
 /// A mask over the first eight header bytes that selects the version, the header length, all flags
 /// except Don't Fragment, and the fragment offset.
 const FAST_PATH_MASK: u64 = u64::from_be_bytes([0xff, 0, 0, 0, 0, 0, 0xbf, 0xff]);
-/// The expected value of the masked bits: version 4, no options, not a fragment.
+/// The expected value of the IPv4 header bits that the fast path checks: version 4, no options, not
+/// a fragment.
 const FAST_PATH_BITS: u64 = u64::from_be_bytes([0x45, 0, 0, 0, 0, 0, 0, 0]);
 
 /// The fields of an unfragmented IPv4 packet with no options, valid lengths and a correct header
@@ -29,17 +31,17 @@ pub struct FastPathHeader {
     pub ttl: u8,
     /// The IP protocol number of the payload.
     pub protocol: u8,
-    /// The source address.
+    /// The source IPv4 address of the packet.
     pub source: Ipv4Addr,
-    /// The destination address.
+    /// The destination IPv4 address of the packet.
     pub destination: Ipv4Addr,
     /// The first four payload bytes: the TCP or UDP ports, or the ESP SPI.
     pub next: [u8; 4],
 }
 
 impl FastPathHeader {
-    /// Parses the header at the start of `packet`. Returns `None` if the packet is invalid or does
-    /// not qualify for the fast path.
+    /// Parses the IPv4 header at the start of `packet`. Returns `None` if the packet is invalid or
+    /// does not qualify for the fast path.
     #[inline]
     pub fn parse(packet: &[u8]) -> Option<Self> {
         let front: &[u8; PEEK_LEN] = packet.first_chunk()?;
@@ -86,8 +88,8 @@ impl FastPathHeader {
         })
     }
 
-    /// Parses the header in an Ethernet frame. Returns `None` unless the frame is addressed to the
-    /// MAC address `own` and qualifies for the fast path.
+    /// Parses the IPv4 header in an Ethernet frame. Returns `None` unless the frame is addressed to
+    /// the MAC address `own` and qualifies for the fast path.
     #[inline]
     pub fn in_frame(frame: &[u8], own: PackedMac) -> Option<Self> {
         Self::parse(packet_for(frame, own, ethernet::TYPE_IPV4)?)
@@ -144,7 +146,7 @@ mod tests {
     use crate::{FlowKey, ipv4};
     use proptest::prelude::*;
 
-    /// Computes the expected result with the general parser.
+    /// Computes the result expected of the IPv4 fast path parser, using the general parser.
     fn stepwise(packet: &[u8]) -> Option<FastPathHeader> {
         let view = ipv4::View::parse(packet).ok()?;
         let fast_path = view.header_len() == HEADER_LEN
@@ -164,7 +166,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn fast_path_parser_agrees_with_the_general_parser(
+        fn ipv4_fast_path_parser_agrees_with_the_general_parser(
             first in prop::sample::select(vec![0x45, 0x45, 0x45, 0x46, 0x65]),
             tos: u8, len in 18u16..60, flags in prop::sample::select(vec![0, 0x2000, 0x4000, 0x8000, 1]),
             ttl: u8, protocol in prop::sample::select(vec![1u8, 6, 17, 50]),

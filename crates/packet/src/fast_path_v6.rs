@@ -21,8 +21,8 @@ pub struct FastPathHeaderV6 {
 }
 
 impl FastPathHeaderV6 {
-    /// Parses the header at the start of `packet`. Returns `None` if the packet is invalid or does
-    /// not qualify for the fast path.
+    /// Parses the IPv6 header at the start of `packet`. Returns `None` if the packet is invalid or
+    /// does not qualify for the fast path.
     #[inline]
     pub fn parse(packet: &[u8]) -> Option<Self> {
         let front: &[u8; PEEK_LEN] = packet.first_chunk()?;
@@ -41,8 +41,8 @@ impl FastPathHeaderV6 {
         })
     }
 
-    /// Parses the header in an Ethernet frame. Returns `None` unless the frame is addressed to the
-    /// MAC address `own` and qualifies for the fast path.
+    /// Parses the IPv6 header in an Ethernet frame. Returns `None` unless the frame is addressed to
+    /// the MAC address `own` and qualifies for the fast path.
     #[inline]
     pub fn in_frame(frame: &[u8], own: PackedMac) -> Option<Self> {
         Self::parse(packet_for(frame, own, ethernet::TYPE_IPV6)?)
@@ -55,7 +55,7 @@ mod tests {
     use crate::{FlowKeyV6, MacAddr, ipv6, tcp};
     use proptest::prelude::*;
 
-    /// Computes the expected result with the general parser.
+    /// Computes the result expected of the IPv6 fast path parser, using the general parser.
     fn stepwise(packet: &[u8]) -> Option<FastPathHeaderV6> {
         let view = ipv6::View::parse(packet).ok()?;
         let flow = FlowKeyV6::of(&view)?;
@@ -71,7 +71,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn fast_path_parser_agrees_with_the_general_parser(
+        fn ipv6_fast_path_parser_agrees_with_the_general_parser(
             version in prop::sample::select(vec![6u32, 6, 6, 4, 7]), class: u8, label in 0u32..1 << 20,
             len in 0u16..50, protocol in prop::sample::select(vec![0u8, 6, 17, 17, 44, 50, 58, 60]),
             hop_limit: u8, addresses: [u8; 32], payload in prop::collection::vec(any::<u8>(), 0..60),

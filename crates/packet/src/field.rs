@@ -33,7 +33,7 @@ pub(crate) fn rest(bytes: &[u8], at: usize) -> &[u8] {
     bytes.get(at..).unwrap_or_default()
 }
 
-/// Writes `value` at offset `at`. Does nothing if `value` does not fit.
+/// Writes the bytes `value` at offset `at` of a packet. Does nothing if `value` does not fit.
 #[inline]
 pub(crate) fn put(bytes: &mut [u8], at: usize, value: &[u8]) {
     if let Some(slot) = bytes.get_mut(at..).and_then(|tail| tail.get_mut(..value.len())) {
@@ -41,7 +41,8 @@ pub(crate) fn put(bytes: &mut [u8], at: usize, value: &[u8]) {
     }
 }
 
-/// Writes `value` to the start of `into`. Used by the `emit` methods.
+/// Writes the serialized header `value` to the start of the buffer `into`. Used by the `emit`
+/// methods.
 pub(crate) fn emit(into: &mut [u8], value: &[u8]) -> Result<(), crate::WireError> {
     into.get_mut(..value.len()).ok_or(crate::WireError::Truncated)?.copy_from_slice(value);
     Ok(())

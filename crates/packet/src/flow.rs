@@ -8,9 +8,9 @@ use std::net::Ipv4Addr;
 /// The 5-tuple that identifies one direction of an IPv4 flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FlowKey {
-    /// Source address.
+    /// The flow's source IPv4 address.
     pub src: Ipv4Addr,
-    /// Destination address.
+    /// The flow's destination IPv4 address.
     pub dst: Ipv4Addr,
     /// IP protocol number.
     pub protocol: u8,
@@ -30,7 +30,7 @@ impl FlowKey {
         Self::of(&ipv4::View::parse(packet).ok()?)
     }
 
-    /// Creates a key from the result of [`FlowKey::words`].
+    /// Creates a flow key from the result of [`FlowKey::words`].
     #[inline]
     pub const fn from_words([addresses, rest]: [u64; 2]) -> Self {
         let [a, b, c, d, e, f, g, h] = addresses.to_le_bytes();
@@ -44,8 +44,8 @@ impl FlowKey {
         }
     }
 
-    /// Returns the key of a parsed packet, or `None` if the packet is too short to contain its
-    /// ports.
+    /// Returns the flow key (5-tuple) of a parsed packet, or `None` if the packet is too short to
+    /// contain its ports.
     #[inline]
     pub fn of(packet: &ipv4::View<'_>) -> Option<Self> {
         let ports =
@@ -105,7 +105,7 @@ impl FlowKey {
         (answers.dst == packet.destination() && !is_redirect).then_some(answers)
     }
 
-    /// Returns the key of the opposite direction.
+    /// Returns the flow key of the opposite direction.
     #[inline]
     #[must_use]
     pub const fn reversed(&self) -> Self {
@@ -139,15 +139,15 @@ impl FlowKey {
         self.packed().quick_hash(seed)
     }
 
-    /// Returns the packed form of the key, which workers use in the datapath.
+    /// Returns the packed form of the flow key, which workers use in the datapath.
     #[inline]
     pub fn packed(&self) -> PackedFlow {
         let [addresses, rest] = self.words();
         PackedFlow { addresses, rest }
     }
 
-    /// Returns the key as two words: one for the addresses, and one for the ports and protocol.
-    /// Different keys have different words.
+    /// Returns the flow key as two words: one for the addresses, and one for the ports and
+    /// protocol. Different keys have different words.
     #[inline]
     pub fn words(&self) -> [u64; 2] {
         let [a, b, c, d] = self.src.octets();
@@ -168,20 +168,20 @@ pub struct PackedFlow {
 }
 
 impl PackedFlow {
-    /// Creates a key from the address bytes and port bytes as they appear in the headers.
+    /// Creates a flow key from the address bytes and port bytes as they appear in the headers.
     #[inline]
     pub const fn new(addresses: [u8; 8], protocol: u8, ports: [u8; 4]) -> Self {
         let rest = u32::from_le_bytes(ports) as u64 | (protocol as u64) << 32;
         Self { addresses: u64::from_le_bytes(addresses), rest }
     }
 
-    /// Creates a key from the result of [`PackedFlow::words`].
+    /// Creates a packed flow key from the result of [`PackedFlow::words`].
     #[inline]
     pub const fn from_words([addresses, rest]: [u64; 2]) -> Self {
         Self { addresses, rest }
     }
 
-    /// Returns the unpacked key.
+    /// Returns the flow key with separate address, port and protocol fields.
     #[inline]
     pub const fn key(&self) -> FlowKey {
         FlowKey::from_words(self.words())
@@ -193,13 +193,14 @@ impl PackedFlow {
         (self.rest >> 32) as u8
     }
 
-    /// Returns the key as two words: one for the addresses, and one for the ports and protocol.
+    /// Returns the flow key as two words: one for the addresses, and one for the ports and
+    /// protocol.
     #[inline]
     pub const fn words(&self) -> [u64; 2] {
         [self.addresses, self.rest]
     }
 
-    /// Returns a fast hash for per-worker tables; see [`FlowKey::quick_hash`].
+    /// Returns a fast hash of the flow key for per-worker tables; see [`FlowKey::quick_hash`].
     #[inline]
     pub const fn quick_hash(&self, seed: u64) -> u64 {
         let Self { addresses, rest } = *self;
@@ -237,8 +238,8 @@ fn ports(protocol: u8, payload: &[u8]) -> Option<(u16, u16)> {
     }
 }
 
-/// Returns the key of the packet quoted in an ICMP error. The quoted packet is usually truncated,
-/// so only its header and eight more bytes are required (RFC 792).
+/// Returns the flow key of the packet quoted in an ICMP error. The quoted packet is usually
+/// truncated, so only its header and eight more bytes are required (RFC 792).
 fn quoted(packet: &ipv4::View<'_>) -> Option<FlowKey> {
     if packet.protocol() != PROTOCOL_ICMP || packet.is_fragment() {
         return None;
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn icmp_echo_has_its_identifier_as_port() {
+    fn flow_key_of_an_icmp_echo_has_the_identifier_as_its_ports() {
         let echo = icmp::Repr::EchoRequest { identifier: 77, sequence: 1, data: b"" };
         let packet = frame::icmp_packet(CLIENT, SERVICE, &echo);
         let key = FlowKey::parse(&packet).unwrap();
@@ -434,7 +435,9 @@ mod tests {
         }
 
         #[test]
-        fn corrupted_icmp_errors_do_not_panic(flips in prop::collection::vec((0usize..60, any::<u8>()), 0..8), len in 0usize..64) {
+        fn flow_key_parser_does_not_panic_on_corrupted_icmp_errors(
+            flips in prop::collection::vec((0usize..60, any::<u8>()), 0..8), len in 0usize..64,
+        ) {
             let reply = udp_packet(1, 2);
             let error = icmp::Repr::FragmentationNeeded { mtu: 1400, packet: &reply };
             let mut packet = frame::icmp_packet(CLIENT, SERVICE, &error);

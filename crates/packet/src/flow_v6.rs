@@ -11,9 +11,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// The 5-tuple that identifies one direction of an IPv6 flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FlowKeyV6 {
-    /// Source address.
+    /// The flow's source IPv6 address.
     pub src: Ipv6Addr,
-    /// Destination address.
+    /// The flow's destination IPv6 address.
     pub dst: Ipv6Addr,
     /// The upper-layer protocol number, after any extension headers.
     pub protocol: u8,
@@ -33,7 +33,7 @@ pub enum Flow {
 }
 
 impl Flow {
-    /// Returns the source and destination addresses.
+    /// Returns the flow's source and destination addresses.
     #[must_use]
     pub fn addresses(&self) -> (IpAddr, IpAddr) {
         match self {
@@ -42,7 +42,7 @@ impl Flow {
         }
     }
 
-    /// Returns the source and destination ports.
+    /// Returns the flow's source and destination ports.
     #[must_use]
     pub const fn ports(&self) -> (u16, u16) {
         match self {
@@ -60,7 +60,7 @@ impl Flow {
         }
     }
 
-    /// Returns the key of the opposite direction.
+    /// Returns the flow key of the opposite direction.
     #[must_use]
     pub const fn reversed(&self) -> Self {
         match self {
@@ -69,8 +69,8 @@ impl Flow {
         }
     }
 
-    /// Returns a key with only the source address set, which is the same for all flows from that
-    /// source.
+    /// Returns a flow key with only the source address set, which is the same for all flows from
+    /// that source.
     #[must_use]
     pub const fn of_source(&self) -> Self {
         match self {
@@ -91,7 +91,7 @@ impl Flow {
         }
     }
 
-    /// Returns the load-balancing hash. See [`FlowKey::hash`].
+    /// Returns the flow's load-balancing hash. See [`FlowKey::hash`].
     #[must_use]
     pub fn hash(&self, seed: u64) -> u64 {
         match self {
@@ -112,8 +112,8 @@ impl FlowKeyV6 {
         Self::of(&ipv6::View::parse(packet).ok()?)
     }
 
-    /// Returns the key of a parsed packet, or `None` if the packet is too short to contain its
-    /// ports.
+    /// Returns the flow key (5-tuple) of a parsed packet, or `None` if the packet is too short to
+    /// contain its ports.
     #[must_use]
     pub fn of(packet: &ipv6::View<'_>) -> Option<Self> {
         let ports = match packet.fragment() {
@@ -164,7 +164,7 @@ impl FlowKeyV6 {
         Self { src, dst, protocol, src_port, dst_port }
     }
 
-    /// Returns the key of the opposite direction.
+    /// Returns the flow key of the opposite direction.
     #[must_use]
     #[inline]
     pub const fn reversed(&self) -> Self {
@@ -177,14 +177,15 @@ impl FlowKeyV6 {
         }
     }
 
-    /// Returns the SipHash-2-4 of the key's 37 bytes. The purpose and the hash key are the same as
-    /// for [`FlowKey::hash`].
+    /// Returns the SipHash-2-4 of the IPv6 flow key's 37 bytes. The purpose and the hash key are
+    /// the same as for [`FlowKey::hash`].
     #[must_use]
     pub fn hash(&self, seed: u64) -> u64 {
         siphash_2_4(seed, !seed, self.words())
     }
 
-    /// Returns the key as five words: two for each address, and one for the ports and protocol.
+    /// Returns the IPv6 flow key as five words: two for each address, and one for the ports and
+    /// protocol.
     fn words(&self) -> [u64; 5] {
         let halves = |address: Ipv6Addr| {
             let bits = address.to_bits();
@@ -195,7 +196,7 @@ impl FlowKeyV6 {
         [a, b, c, d, u64::from(self.protocol) << 32 | ports]
     }
 
-    /// Returns the packed form of the key, which workers use in the datapath.
+    /// Returns the packed form of the IPv6 flow key, which workers use in the datapath.
     #[must_use]
     pub fn packed(&self) -> PackedFlowV6 {
         // The packed form holds the header bytes as little-endian words.
@@ -213,7 +214,8 @@ pub(crate) const PEEK_LEN: usize = ipv6::HEADER_LEN + 4;
 pub struct PackedFlowV6([u64; 5]);
 
 impl PartialEq for PackedFlowV6 {
-    /// Compares word by word, because comparing arrays of this length compiles to a function call.
+    /// Compares two IPv6 flow keys word by word, because comparing arrays of this length compiles
+    /// to a function call.
     #[inline]
     fn eq(&self, other: &Self) -> bool {
         let ([a, b, c, d, e], [f, g, h, i, j]) = (self.0, other.0);
@@ -222,7 +224,7 @@ impl PartialEq for PackedFlowV6 {
 }
 
 impl PackedFlowV6 {
-    /// Reads the key from the start of a packet whose ports directly follow the IPv6 header.
+    /// Reads the flow key from the start of a packet whose ports directly follow the IPv6 header.
     #[inline]
     pub(crate) fn from_header(front: &[u8; PEEK_LEN], protocol: u8) -> Self {
         let word = |at| array_at(front, at).map_or(0, u64::from_le_bytes);
@@ -231,14 +233,14 @@ impl PackedFlowV6 {
         Self([word(8), word(16), word(24), word(32), rest])
     }
 
-    /// Creates a key from the result of [`PackedFlowV6::words`].
+    /// Creates a packed IPv6 flow key from the result of [`PackedFlowV6::words`].
     #[must_use]
     #[inline]
     pub const fn from_words(words: [u64; 5]) -> Self {
         Self(words)
     }
 
-    /// Returns the unpacked key.
+    /// Returns the IPv6 flow key with separate address, port and protocol fields.
     #[must_use]
     #[inline]
     pub const fn key(&self) -> FlowKeyV6 {
@@ -253,7 +255,7 @@ impl PackedFlowV6 {
         }
     }
 
-    /// Returns the destination address.
+    /// Returns the flow's destination IPv6 address.
     #[must_use]
     #[inline]
     pub const fn dst(&self) -> Ipv6Addr {
@@ -269,15 +271,15 @@ impl PackedFlowV6 {
         (rest >> 32) as u8
     }
 
-    /// Returns the key as five words: two for each address, and one for the ports and protocol.
-    /// Different keys have different words.
+    /// Returns the IPv6 flow key as five words: two for each address, and one for the ports and
+    /// protocol. Different keys have different words.
     #[must_use]
     #[inline]
     pub const fn words(&self) -> [u64; 5] {
         self.0
     }
 
-    /// Returns a fast hash for per-worker tables. See [`FlowKey::quick_hash`].
+    /// Returns a fast hash of the IPv6 flow key for per-worker tables. See [`FlowKey::quick_hash`].
     #[must_use]
     #[inline]
     pub const fn quick_hash(&self, seed: u64) -> u64 {
@@ -314,7 +316,7 @@ fn ports(protocol: u8, payload: &[u8]) -> Option<(u16, u16)> {
     }
 }
 
-/// Returns the key of the packet quoted in an ICMPv6 error. The quoted packet may be truncated
+/// Returns the flow key of the packet quoted in an ICMPv6 error. The quoted packet may be truncated
 /// after its ports.
 fn quoted(packet: &ipv6::View<'_>) -> Option<FlowKeyV6> {
     if packet.protocol() != PROTOCOL_ICMPV6 || packet.fragment().is_some() {

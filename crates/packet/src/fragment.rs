@@ -44,7 +44,7 @@ pub fn restore_header(header: &mut [u8], payload_len: usize, congested: bool) {
     }
 }
 
-/// A header template, either for the first fragment or for all later fragments.
+/// An IPv4 header template, either for the first fragment or for all later fragments.
 #[derive(Debug, Clone, Copy)]
 struct Header {
     bytes: [u8; HEADER_MAX],
@@ -66,7 +66,7 @@ pub struct Fragments<'a> {
     at: usize,
 }
 
-/// One fragment, which borrows its payload from the original packet.
+/// One IPv4 fragment, which borrows its payload from the original packet.
 #[derive(Debug, Clone)]
 pub struct FragmentRef<'a> {
     header: Header,
@@ -128,7 +128,7 @@ impl<'a> Iterator for Fragments<'a> {
 }
 
 impl FragmentRef<'_> {
-    /// Returns the number of bytes that [`FragmentRef::emit`] writes.
+    /// Returns the length of the IPv4 fragment in bytes, as [`FragmentRef::emit`] writes it.
     pub fn buffer_len(&self) -> usize {
         self.header.len + self.payload.len()
     }
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn mtu_without_room_for_8_payload_bytes_is_rejected() {
+    fn ipv4_fragmentation_rejects_an_mtu_without_room_for_8_payload_bytes() {
         let packet = frame::udp_packet(FROM, 1, TO, 2, &[0; 100]);
         assert_eq!(cut(&packet, 27), Err(WireError::BadLength));
         assert_eq!(cut(&packet, 28).unwrap().len(), 14);
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn option_longer_than_the_header_is_rejected() {
+    fn ipv4_fragmentation_rejects_an_option_longer_than_the_header() {
         let plain = frame::udp_packet(FROM, 1, TO, 2, &[5; 96]);
         let mut packet = [&plain[..20], [148, 99, 0, 0].as_slice(), &plain[20..]].concat();
         packet[0] = 0x46;

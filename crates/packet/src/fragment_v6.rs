@@ -30,7 +30,7 @@ const MORE_FRAGMENTS: u16 = 1;
 /// The offset of the Next Header field in the IPv6 header.
 const NEXT_HEADER_AT: usize = 6;
 
-/// The fields of a fragment header.
+/// The fields of an IPv6 fragment header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fragment {
     /// The Next Header value: the protocol of the reassembled payload.
@@ -85,7 +85,7 @@ pub struct Fragments<'a> {
     at: usize,
 }
 
-/// One fragment, which borrows its payload from the original packet.
+/// One IPv6 fragment, which borrows its payload from the original packet.
 #[derive(Debug, Clone)]
 pub struct FragmentRef<'a> {
     header: [u8; HEADERS_LEN],
@@ -137,7 +137,7 @@ impl<'a> Iterator for Fragments<'a> {
 }
 
 impl FragmentRef<'_> {
-    /// Returns the number of bytes that [`FragmentRef::emit`] writes.
+    /// Returns the length of the IPv6 fragment in bytes, as [`FragmentRef::emit`] writes it.
     #[must_use]
     pub const fn buffer_len(&self) -> usize {
         HEADERS_LEN + self.payload.len()

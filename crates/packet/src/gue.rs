@@ -4,8 +4,8 @@
 //! ```text
 //!    0                   1                   2                   3
 //!   +---+-+---------+---------------+-------------------------------+
-//!   | 0 |C|  Hlen   |  proto/ctype  |             flags             |   C = 0, proto = 4 or 41, no flags
-//!   +---+-+---------+---------------+-------------------------------+
+//!   | 0 |C|  Hlen   |  proto/ctype  |             flags             |   C = 0, proto = 4 or 41,
+//!   +---+-+---------+---------------+-------------------------------+   no flags
 //!   |                        epoch (64 bits)                        |   private data:
 //!   |                         tag (64 bits)                         |   Hlen = 4 words
 //!   +---------------------------------------------------------------+
@@ -20,18 +20,19 @@ use crate::field::{array_at, put, rest, u8_at, u16_at};
 
 /// The IANA-registered UDP port for GUE.
 pub const PORT: u16 = 6080;
-/// The length of the header including its private data, in bytes.
+/// The length of the GUE header including its private data, in bytes.
 pub const HEADER_LEN: usize = 20;
 
-/// The length of the private data (epoch and tag), in 32-bit words.
+/// The length of the GUE header's private data (ownership epoch and authentication tag), in 32-bit
+/// words.
 const HLEN: u8 = 4;
 
-/// The IP version of the inner packet. The discriminant is its IP protocol number.
+/// The IP version of the packet inside GUE. The discriminant is its IP protocol number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Inner {
-    /// IPv4.
+    /// The GUE payload is an IPv4 packet.
     V4 = 4,
-    /// IPv6.
+    /// The GUE payload is an IPv6 packet.
     V6 = 41,
 }
 
@@ -46,11 +47,11 @@ impl Inner {
 /// The parsed fields of a GUE header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
-    /// The ownership epoch in which the packet was encapsulated.
+    /// The ownership epoch (tenure of an active node) in which the GUE packet was encapsulated.
     pub epoch: u64,
-    /// The authentication tag.
+    /// The tag that authenticates the GUE packet to its target (backend).
     pub tag: u64,
-    /// The IP version of the inner packet.
+    /// The IP version of the packet inside GUE.
     pub inner: Inner,
 }
 
@@ -73,7 +74,7 @@ impl Repr {
         Ok((Self { epoch, tag, inner }, rest(bytes, HEADER_LEN)))
     }
 
-    /// Returns the serialized header.
+    /// Returns the serialized GUE header.
     #[must_use]
     pub fn bytes(&self) -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
@@ -90,7 +91,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn header_round_trips_and_is_followed_by_the_inner_packet() {
+    fn gue_header_round_trips_and_is_followed_by_the_inner_packet() {
         let repr = Repr { epoch: 7, tag: 0x0102_0304_0506_0708, inner: Inner::V4 };
         let bytes = [repr.bytes().as_slice(), b"inner"].concat();
         assert_eq!(hex::encode(&bytes[..20]), "0404000000000000000000070102030405060708");

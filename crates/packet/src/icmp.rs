@@ -20,19 +20,19 @@ use crate::field::{put, rest, u8_at, u16_at};
 
 /// The length of an ICMP header, in bytes.
 pub const HEADER_LEN: usize = 8;
-/// Type of an echo reply.
+/// The ICMP type of an echo reply.
 pub const TYPE_ECHO_REPLY: u8 = 0;
-/// Type of a destination unreachable error.
+/// The ICMP type of a destination unreachable error.
 pub const TYPE_UNREACHABLE: u8 = 3;
-/// Type of a source quench, an obsolete error message (RFC 1122, 3.2.2).
+/// The ICMP type of a source quench, an obsolete error message (RFC 1122, 3.2.2).
 pub const TYPE_SOURCE_QUENCH: u8 = 4;
-/// Type of a redirect, which counts as an error (RFC 1122, 3.2.2).
+/// The ICMP type of a redirect, which counts as an error (RFC 1122, 3.2.2).
 pub const TYPE_REDIRECT: u8 = 5;
-/// Type of an echo request.
+/// The ICMP type of an echo request.
 pub const TYPE_ECHO_REQUEST: u8 = 8;
-/// Type of a time exceeded error.
+/// The ICMP type of a time exceeded error.
 pub const TYPE_TIME_EXCEEDED: u8 = 11;
-/// Type of a parameter problem error.
+/// The ICMP type of a parameter problem error.
 pub const TYPE_PARAMETER_PROBLEM: u8 = 12;
 /// Code of [`TYPE_UNREACHABLE`]: there is no route to the destination's network (RFC 1812,
 /// 5.2.7.1).
@@ -62,12 +62,12 @@ impl<'a> View<'a> {
         Ok(Self(bytes))
     }
 
-    /// Returns the message type.
+    /// Returns the ICMP type.
     pub fn message_type(&self) -> u8 {
         u8_at(self.0, 0)
     }
 
-    /// Returns the message code.
+    /// Returns the ICMP code.
     pub fn code(&self) -> u8 {
         u8_at(self.0, 1)
     }
@@ -99,7 +99,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// Returns whether `message_type` is the type of an error message.
+/// Returns whether `message_type` is the type of an ICMP error message.
 pub const fn is_error(message_type: u8) -> bool {
     matches!(
         message_type,
@@ -128,40 +128,43 @@ pub fn answer_echo(message: &mut [u8]) {
 pub enum Repr<'a> {
     /// An echo request (ping).
     EchoRequest {
-        /// The identifier of the sending process.
+        /// The ICMP echo identifier of the sending process.
         identifier: u16,
-        /// The sequence number of the request.
+        /// The sequence number of the ICMP echo request.
         sequence: u16,
-        /// The data that the reply must repeat.
+        /// The data that the ICMP echo reply must repeat.
         data: &'a [u8],
     },
     /// An echo reply.
     EchoReply {
-        /// The identifier from the request.
+        /// The identifier from the ICMP echo request.
         identifier: u16,
-        /// The sequence number from the request.
+        /// The sequence number from the ICMP echo request.
         sequence: u16,
-        /// The data from the request.
+        /// The data from the ICMP echo request.
         data: &'a [u8],
     },
     /// An error for a packet that exceeded the MTU and had Don't Fragment set (RFC 1191, 4).
     FragmentationNeeded {
         /// The MTU of the next hop, in bytes.
         mtu: u16,
-        /// The start of the original packet: its header and at least 8 more bytes.
+        /// The start of the packet that caused the ICMP error: its header and at least 8 more
+        /// bytes.
         packet: &'a [u8],
     },
     /// A Destination Unreachable error.
     Unreachable {
-        /// The reason, such as [`CODE_NO_ROUTE`] or [`CODE_PROHIBITED`]. Never
-        /// [`CODE_FRAGMENTATION_NEEDED`].
+        /// The ICMP Destination Unreachable code, such as [`CODE_NO_ROUTE`] or [`CODE_PROHIBITED`].
+        /// Never [`CODE_FRAGMENTATION_NEEDED`].
         code: u8,
-        /// The start of the original packet: its header and at least 8 more bytes.
+        /// The start of the packet that caused the ICMP error: its header and at least 8 more
+        /// bytes.
         packet: &'a [u8],
     },
     /// A Time Exceeded error: the packet's TTL expired (RFC 1812, 5.3.1).
     TimeExceeded {
-        /// The start of the original packet: its header and at least 8 more bytes.
+        /// The start of the packet that caused the ICMP error: its header and at least 8 more
+        /// bytes.
         packet: &'a [u8],
     },
 }
@@ -187,7 +190,7 @@ impl<'a> Repr<'a> {
         }
     }
 
-    /// Returns the number of bytes that [`Repr::emit`] writes: the header and the data.
+    /// Returns the number of bytes that [`Repr::emit`] writes: the ICMP header and the data.
     pub const fn buffer_len(&self) -> usize {
         HEADER_LEN + self.data().len()
     }

@@ -21,21 +21,21 @@ use std::net::Ipv6Addr;
 
 /// The length of an ICMPv6 header, in bytes.
 pub const HEADER_LEN: usize = 8;
-/// Type of a Destination Unreachable error.
+/// The ICMPv6 type of a Destination Unreachable error.
 pub const TYPE_UNREACHABLE: u8 = 1;
 /// Code of [`TYPE_UNREACHABLE`]: no route to the destination (RFC 4443, 3.1).
 pub const CODE_NO_ROUTE: u8 = 0;
 /// Code of [`TYPE_UNREACHABLE`]: administratively prohibited (RFC 4443, 3.1).
 pub const CODE_PROHIBITED: u8 = 1;
-/// Type of a Packet Too Big error.
+/// The ICMPv6 type of a Packet Too Big error.
 pub const TYPE_PACKET_TOO_BIG: u8 = 2;
-/// Type of a Time Exceeded error.
+/// The ICMPv6 type of a Time Exceeded error.
 pub const TYPE_TIME_EXCEEDED: u8 = 3;
-/// Type of an echo request.
+/// The ICMPv6 type of an echo request.
 pub const TYPE_ECHO_REQUEST: u8 = 128;
-/// Type of an echo reply.
+/// The ICMPv6 type of an echo reply.
 pub const TYPE_ECHO_REPLY: u8 = 129;
-/// The lowest informational message type. All lower types are errors (RFC 4443, 2.1).
+/// The lowest informational ICMPv6 type. All lower types are errors (RFC 4443, 2.1).
 const FIRST_INFORMATIONAL: u8 = 128;
 
 /// An ICMPv6 message whose length and checksum have been validated.
@@ -63,12 +63,12 @@ impl<'a> View<'a> {
         Ok(Self(bytes))
     }
 
-    /// Returns the message type.
+    /// Returns the ICMPv6 type.
     pub fn message_type(&self) -> u8 {
         u8_at(self.0, 0)
     }
 
-    /// Returns the message code.
+    /// Returns the ICMPv6 code.
     pub fn code(&self) -> u8 {
         u8_at(self.0, 1)
     }
@@ -89,12 +89,12 @@ impl<'a> View<'a> {
     }
 }
 
-/// Returns whether `message_type` is the type of an error message.
+/// Returns whether `message_type` is the type of an ICMPv6 error message.
 pub const fn is_error(message_type: u8) -> bool {
     message_type < FIRST_INFORMATIONAL
 }
 
-/// Returns the sum over the message and the pseudo-header (RFC 8200, 8.1).
+/// Returns the ones' complement sum over the ICMPv6 message and the pseudo-header (RFC 8200, 8.1).
 pub(crate) fn sum(message: &[u8], source: Ipv6Addr, destination: Ipv6Addr) -> Sum {
     let len = u32::try_from(message.len()).unwrap_or(u32::MAX);
     Sum::new().with_pseudo_header_v6(source, destination, PROTOCOL_ICMPV6, len).with(message)
@@ -105,25 +105,26 @@ pub(crate) fn sum(message: &[u8], source: Ipv6Addr, destination: Ipv6Addr) -> Su
 pub enum Repr<'a> {
     /// An echo request (ping).
     EchoRequest {
-        /// The identifier of the sending process.
+        /// The ICMPv6 echo identifier of the sending process.
         identifier: u16,
-        /// The sequence number of the request.
+        /// The sequence number of the ICMPv6 echo request.
         sequence: u16,
-        /// The data that the reply must repeat.
+        /// The data that the ICMPv6 echo reply must repeat.
         data: &'a [u8],
     },
     /// An echo reply.
     EchoReply {
-        /// The identifier from the request.
+        /// The identifier from the ICMPv6 echo request.
         identifier: u16,
-        /// The sequence number from the request.
+        /// The sequence number from the ICMPv6 echo request.
         sequence: u16,
-        /// The data from the request.
+        /// The data from the ICMPv6 echo request.
         data: &'a [u8],
     },
     /// A Destination Unreachable error (RFC 4443, 3.1).
     Unreachable {
-        /// The reason, such as [`CODE_NO_ROUTE`] or [`CODE_PROHIBITED`].
+        /// The ICMPv6 Destination Unreachable code, such as [`CODE_NO_ROUTE`] or
+        /// [`CODE_PROHIBITED`].
         code: u8,
         /// The start of the original packet, cut so that the error fits in the minimum IPv6 MTU.
         packet: &'a [u8],
@@ -168,7 +169,7 @@ impl<'a> Repr<'a> {
         }
     }
 
-    /// Returns the number of bytes that [`Repr::emit`] writes: the header and the data.
+    /// Returns the number of bytes that [`Repr::emit`] writes: the ICMPv6 header and the data.
     pub const fn buffer_len(&self) -> usize {
         HEADER_LEN + self.data().len()
     }
@@ -227,7 +228,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_round_trip_and_the_checksum_covers_the_addresses(
+        fn icmpv6_messages_round_trip_and_the_checksum_covers_the_addresses(
             kind in 0..5, s: u128, d: u128, a: u16, b: u16, data: Vec<u8>, bit in 0usize..64,
         ) {
             let (source, destination) = (Ipv6Addr::from_bits(s), Ipv6Addr::from_bits(d));

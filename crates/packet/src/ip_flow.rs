@@ -11,11 +11,11 @@ pub trait IpFlow: Copy + Eq + Debug {
     type Address: Copy + Into<IpAddr>;
     /// The packed form of the flow key, which workers use in the datapath.
     type Packed: Copy;
-    /// A packet with validated headers.
+    /// An IP packet of this version with validated headers.
     type View<'a>: Copy;
-    /// The parsed fields of a header.
+    /// The parsed fields of an IP header of this version.
     type Repr: Copy;
-    /// The length of a header without options or extension headers, in bytes.
+    /// The length of an IP header without options or extension headers, in bytes.
     const HEADER_LEN: usize;
     /// The protocol number that identifies this IP version in an encapsulating header.
     const PROTOCOL: u8;
@@ -28,9 +28,9 @@ pub trait IpFlow: Copy + Eq + Debug {
     fn as_v4(&self) -> Option<&FlowKey>;
     /// Returns the IP protocol number.
     fn protocol(&self) -> u8;
-    /// Returns the source address and port.
+    /// Returns the flow's source address and port.
     fn source(&self) -> (Self::Address, u16);
-    /// Returns the destination address and port.
+    /// Returns the flow's destination address and port.
     fn destination(&self) -> (Self::Address, u16);
     /// Returns the flow key of the opposite direction.
     #[must_use]
@@ -46,9 +46,9 @@ pub trait IpFlow: Copy + Eq + Debug {
     /// For an ICMP error, returns the flow key of the replies to the packet that it quotes; see
     /// [`FlowKey::reply_key_of_icmp_error`].
     fn reply_key_of_icmp_error(packet: &Self::View<'_>) -> Option<Self>;
-    /// Returns the length of the header and payload, in bytes.
+    /// Returns the length of the IP header and payload, in bytes.
     fn total_len(packet: &Self::View<'_>) -> usize;
-    /// Returns the header length in bytes, including options or extension headers.
+    /// Returns the IP header length in bytes, including options or extension headers.
     fn headers_len(packet: &Self::View<'_>) -> usize;
     /// Returns the IP protocol number of the payload.
     fn payload_protocol(packet: &Self::View<'_>) -> u8;

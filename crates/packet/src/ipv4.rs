@@ -22,9 +22,10 @@ use crate::checksum::{self, Sum};
 use crate::field::{emit, put, rest, u8_at, u16_at, u32_at};
 use std::net::Ipv4Addr;
 
-/// The length in bytes of a header without options, which is the only kind that [`Repr`] writes.
+/// The length in bytes of an IPv4 header without options, which is the only kind that [`Repr`]
+/// writes.
 pub const HEADER_LEN: usize = 20;
-/// The maximum total length of a packet, in bytes.
+/// The maximum total length of an IPv4 packet, in bytes.
 pub const MAX_LEN: usize = 65_535;
 /// Protocol number of ICMP.
 pub const PROTOCOL_ICMP: u8 = 1;
@@ -49,7 +50,7 @@ pub(crate) const OFFSET_MASK: u16 = 0x1fff;
 /// An IPv4 packet whose lengths have been validated.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a> {
-    /// The header and payload, without link-layer padding.
+    /// The IPv4 header and payload, without link-layer padding.
     bytes: &'a [u8],
     header_len: usize,
 }
@@ -79,13 +80,13 @@ impl<'a> View<'a> {
         Ok(Self { bytes, header_len })
     }
 
-    /// Returns the header length in bytes, including options.
+    /// Returns the IPv4 header length in bytes, including options.
     #[inline]
     pub fn header_len(&self) -> usize {
         self.header_len
     }
 
-    /// Returns the length of the header and payload, in bytes.
+    /// Returns the length of the IPv4 header and payload, in bytes.
     #[inline]
     pub fn total_len(&self) -> usize {
         self.bytes.len()
@@ -143,13 +144,13 @@ impl<'a> View<'a> {
         u8_at(self.bytes, 9)
     }
 
-    /// Returns the source address.
+    /// Returns the packet's source IPv4 address.
     #[inline]
     pub fn source(&self) -> Ipv4Addr {
         Ipv4Addr::from_bits(u32_at(self.bytes, 12))
     }
 
-    /// Returns the destination address.
+    /// Returns the packet's destination IPv4 address.
     #[inline]
     pub fn destination(&self) -> Ipv4Addr {
         Ipv4Addr::from_bits(u32_at(self.bytes, 16))
@@ -166,13 +167,13 @@ impl<'a> View<'a> {
         self.bytes.get(..self.header_len).is_some_and(|header| Sum::new().with(header).is_valid())
     }
 
-    /// Returns the payload, without link-layer padding.
+    /// Returns the IPv4 payload, without link-layer padding.
     #[inline]
     pub fn payload(&self) -> &'a [u8] {
         rest(self.bytes, self.header_len)
     }
 
-    /// Returns the header and payload, without link-layer padding.
+    /// Returns the IPv4 header and payload, without link-layer padding.
     #[inline]
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
@@ -203,7 +204,7 @@ pub fn decrement_ttl_in_place(header: &mut [u8; HEADER_LEN]) -> u8 {
     *hops
 }
 
-/// Returns whether `header` has no options and does not belong to a fragment.
+/// Returns whether the IPv4 `header` has no options and does not belong to a fragment.
 #[inline]
 #[must_use]
 pub const fn is_plain(header: &[u8; HEADER_LEN]) -> bool {
@@ -211,7 +212,7 @@ pub const fn is_plain(header: &[u8; HEADER_LEN]) -> bool {
     version == 0x45 && flags & 0xbf == 0 && offset == 0
 }
 
-/// Returns the protocol field of `header`.
+/// Returns the protocol field of the IPv4 `header`.
 #[inline]
 #[must_use]
 pub const fn protocol_of(header: &[u8; HEADER_LEN]) -> u8 {
@@ -275,9 +276,9 @@ pub fn set_ttl(bytes: &mut [u8], ttl: u8) {
 /// The parsed header fields of an unfragmented IPv4 packet without options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
-    /// The source address.
+    /// The source address of the IPv4 header.
     pub source: Ipv4Addr,
-    /// The destination address.
+    /// The destination address of the IPv4 header.
     pub destination: Ipv4Addr,
     /// The IP protocol number of the payload.
     pub protocol: u8,
@@ -296,7 +297,8 @@ pub struct Repr {
 }
 
 impl Repr {
-    /// Creates a header with the default TTL, DSCP and ECN of zero, and fragmentation allowed.
+    /// Creates an IPv4 header with the default TTL, DSCP and ECN of zero, and fragmentation
+    /// allowed.
     pub const fn new(
         source: Ipv4Addr,
         destination: Ipv4Addr,
@@ -348,7 +350,7 @@ impl Repr {
         }
     }
 
-    /// Returns the serialized header, including the checksum.
+    /// Returns the serialized IPv4 header, including the checksum.
     pub fn bytes(&self) -> [u8; HEADER_LEN] {
         let total_len =
             u16::try_from(self.payload_len.saturating_add(HEADER_LEN)).unwrap_or(u16::MAX);
@@ -389,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn view_excludes_link_layer_padding() {
+    fn parsed_ipv4_packet_excludes_link_layer_padding() {
         let mut bytes = packet();
         bytes.extend_from_slice(&[0; 22]);
         let view = View::parse(&bytes).unwrap();
@@ -398,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_version_and_lengths_return_the_right_errors() {
+    fn ipv4_parser_rejects_invalid_version_and_lengths_with_the_right_errors() {
         let with = |at: usize, value: u8| {
             let mut bytes = packet();
             bytes[at] = value;
@@ -462,7 +464,7 @@ mod tests {
         }
 
         #[test]
-        fn one_flipped_bit_breaks_the_checksum(bit in 0usize..160) {
+        fn one_flipped_bit_breaks_the_ipv4_header_checksum(bit in 0usize..160) {
             let mut bytes = packet();
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(Repr::parse(&bytes).is_err());

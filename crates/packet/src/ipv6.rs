@@ -44,7 +44,7 @@ const MORE_FRAGMENTS: u16 = 1;
 /// An IPv6 packet whose lengths have been validated and whose upper-layer header has been located.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a> {
-    /// The header and payload, without link-layer padding.
+    /// The IPv6 header and payload, without link-layer padding.
     bytes: &'a [u8],
     upper: Upper,
 }
@@ -97,7 +97,7 @@ impl<'a> View<'a> {
         Ok(Self { bytes, upper: Upper::find(bytes)? })
     }
 
-    /// Returns the length of the header and payload, in bytes.
+    /// Returns the length of the IPv6 header and payload, in bytes.
     pub fn total_len(&self) -> usize {
         self.bytes.len()
     }
@@ -132,12 +132,12 @@ impl<'a> View<'a> {
         u8_at(self.bytes, 7)
     }
 
-    /// Returns the source address.
+    /// Returns the packet's source IPv6 address.
     pub fn source(&self) -> Ipv6Addr {
         array_at::<16>(self.bytes, 8).unwrap_or_default().into()
     }
 
-    /// Returns the destination address.
+    /// Returns the packet's destination IPv6 address.
     pub fn destination(&self) -> Ipv6Addr {
         array_at::<16>(self.bytes, 24).unwrap_or_default().into()
     }
@@ -159,7 +159,7 @@ impl<'a> View<'a> {
         rest(self.bytes, self.upper.at)
     }
 
-    /// Returns the header and payload, without link-layer padding.
+    /// Returns the IPv6 header and payload, without link-layer padding.
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
@@ -241,9 +241,9 @@ pub fn set_ecn(bytes: &mut [u8], ecn: u8) {
 /// The parsed fields of an IPv6 header without extension headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
-    /// The source address.
+    /// The source address of the IPv6 header.
     pub source: Ipv6Addr,
-    /// The destination address.
+    /// The destination address of the IPv6 header.
     pub destination: Ipv6Addr,
     /// The IP protocol number of the payload.
     pub protocol: u8,
@@ -299,7 +299,7 @@ impl Repr {
         }
     }
 
-    /// Returns the serialized header.
+    /// Returns the serialized IPv6 header.
     pub fn bytes(&self) -> [u8; HEADER_LEN] {
         let class = u32::from(self.dscp << 2 | self.ecn & 3);
         let payload_len = u16::try_from(self.payload_len).unwrap_or(u16::MAX);
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn view_excludes_link_layer_padding() {
+    fn parsed_ipv6_packet_excludes_link_layer_padding() {
         let mut bytes = packet(PROTOCOL_UDP, b"data");
         bytes.extend_from_slice(&[0; 22]);
         let view = View::parse(&bytes).unwrap();

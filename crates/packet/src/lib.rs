@@ -90,7 +90,7 @@ pub use port::{BURST, LONG_FRAME_MAX, MEMORY_PORT_QUEUE_FRAMES, MemoryPort, Port
 pub use time::Nanos;
 pub use vlan::VlanId;
 
-/// An error from parsing a header. Every variant means that the sender's packet is at fault.
+/// An error from parsing a packet header. Every variant means that the sender's packet is at fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WireError {
@@ -102,10 +102,10 @@ pub enum WireError {
     /// A length field is inconsistent with the rest of the header.
     #[error("a length field in the packet header is invalid")]
     BadLength,
-    /// The version or hardware type is not supported by this crate.
+    /// The protocol version or ARP hardware type in the header is not supported by this crate.
     #[error("the packet has an unsupported version or type")]
     Unsupported,
-    /// The checksum is wrong.
+    /// The packet's checksum is wrong.
     #[error("the packet has a wrong checksum")]
     BadChecksum,
 }

@@ -3,9 +3,9 @@
 //!
 //! ```text
 //!   0      1      2            4          6          8
-//!   +------+------+------------+----------+----------+----------------------------------------+--
-//!   | 143  |  0   |  checksum  | reserved | records  | 4 | 0 | sources: 0 | group             | ...
-//!   +------+------+------------+----------+----------+----------------------------------------+--
+//!   +------+------+------------+----------+----------+------------------------------------+--
+//!   | 143  |  0   |  checksum  | reserved | records  | 4 | 0 | sources: 0 | group         | ...
+//!   +------+------+------------+----------+----------+------------------------------------+--
 //! ```
 
 use crate::ethernet::{self, MacAddr, TYPE_IPV6};
@@ -18,18 +18,19 @@ use std::net::Ipv6Addr;
 pub const TYPE_REPORT: u8 = 143;
 /// The multicast address of all MLDv2 routers. Snooping switches also process reports sent to it.
 const ALL_ROUTERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0x16);
-/// The record type that, with an empty source list, joins a group for all sources (RFC 3810,
+/// The MLDv2 record type that, with an empty source list, joins a group for all sources (RFC 3810,
 /// 5.2.12).
 const CHANGE_TO_EXCLUDE: u8 = 4;
 /// The Hop-by-Hop Options header before the ICMPv6 message: a Router Alert option for MLD (RFC
 /// 2711, 2.1) and padding.
 const ROUTER_ALERT: [u8; 8] = [PROTOCOL_ICMPV6, 0, 5, 2, 0, 0, 1, 0];
 const PROTOCOL_HOP_BY_HOP: u8 = 0;
-/// The offset of the first record and the length of a record without sources, in bytes.
+/// The offset of the first multicast address record in an MLDv2 report, and the length of a record
+/// without sources, in bytes.
 const RECORDS_AT: usize = 8;
 const RECORD_LEN: usize = 20;
 
-/// Builds a report frame in which the host with MAC address `mac` joins `groups`.
+/// Builds an MLDv2 report frame in which the host with MAC address `mac` joins `groups`.
 #[must_use]
 pub fn report(mac: MacAddr, groups: &[Ipv6Addr]) -> Vec<u8> {
     let source = link_local(mac);
@@ -56,7 +57,8 @@ pub fn is_report(packet: &ipv6::View<'_>) -> bool {
     packet.protocol() == PROTOCOL_ICMPV6 && packet.payload().first() == Some(&TYPE_REPORT)
 }
 
-/// Returns the groups listed in a [report](is_report). Assumes that the records list no sources.
+/// Returns the multicast groups listed in an MLDv2 [report](is_report). Assumes that the records
+/// list no sources.
 pub fn groups(packet: &ipv6::View<'_>) -> impl Iterator<Item = Ipv6Addr> {
     let records = packet.payload().get(RECORDS_AT..).unwrap_or_default();
     let group = |record: &[u8]| record.last_chunk::<16>().copied().map(Ipv6Addr::from);

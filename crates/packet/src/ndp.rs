@@ -26,47 +26,52 @@ pub const TYPE_ADVERTISEMENT: u8 = 136;
 /// The link-local all-nodes multicast address.
 pub const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
-/// The required hop limit. A lower value means that a router has forwarded the message.
+/// The required hop limit of neighbour discovery messages. A lower value means that a router has
+/// forwarded the message.
 const HOP_LIMIT: u8 = 255;
-/// The length of a message without options, in bytes.
+/// The length of a neighbour solicitation or advertisement without options, in bytes.
 const FIXED_LEN: usize = 24;
 /// The length of a link-layer address option in bytes, which is also the unit of option lengths.
 const OPTION_LEN: usize = 8;
 const OPTION_SOURCE: u8 = 1;
 const OPTION_TARGET: u8 = 2;
-/// The maximum number of options examined. Two types are known, and unknown types must be skipped.
+/// The maximum number of options examined in a neighbour discovery message. Two types are known,
+/// and unknown types must be skipped.
 const OPTIONS_MAX: usize = 8;
 
 const FLAG_ROUTER: u8 = 0x80;
 const FLAG_SOLICITED: u8 = 0x40;
 const FLAG_OVERRIDE: u8 = 0x20;
 
-/// The length of the frames that this module builds, in bytes.
+/// The length of the neighbour discovery frames that this module builds, in bytes.
 pub const FRAME_LEN: usize = ethernet::HEADER_LEN + ipv6::HEADER_LEN + FIXED_LEN + OPTION_LEN;
 
 /// A neighbour solicitation, which asks for the MAC address of an IPv6 address (RFC 4861, 4.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Solicitation {
-    /// The sender's address. It is unspecified during duplicate address detection.
+    /// The IPv6 address of the neighbour solicitation's sender. It is unspecified during duplicate
+    /// address detection.
     pub source: Ipv6Addr,
-    /// The target address or its solicited-node multicast address.
+    /// The neighbour solicitation's destination: the target address or its solicited-node multicast
+    /// address.
     pub destination: Ipv6Addr,
-    /// The address to resolve.
+    /// The IPv6 address that the neighbour solicitation is to resolve.
     pub target: Ipv6Addr,
-    /// The sender's MAC address, if the message includes it.
+    /// The sender's MAC address, if the neighbour solicitation includes it.
     pub source_mac: Option<MacAddr>,
 }
 
 /// A neighbour advertisement, which gives the MAC address of an IPv6 address (RFC 4861, 4.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Advertisement {
-    /// The sender's address.
+    /// The IPv6 address of the neighbour advertisement's sender.
     pub source: Ipv6Addr,
-    /// The address that sent the solicitation, or the all-nodes address.
+    /// The neighbour advertisement's destination: the address that sent the solicitation, or the
+    /// all-nodes address.
     pub destination: Ipv6Addr,
-    /// The address being advertised.
+    /// The IPv6 address whose MAC address the neighbour advertisement gives.
     pub target: Ipv6Addr,
-    /// The target's MAC address, if the message includes it.
+    /// The target's MAC address, if the neighbour advertisement includes it.
     pub target_mac: Option<MacAddr>,
     /// The Router flag: the sender is a router.
     pub router: bool,
@@ -162,7 +167,8 @@ impl Repr {
     }
 }
 
-/// Returns the MAC address in the option of type `wanted`, if there is such an option.
+/// Returns the MAC address in the neighbour discovery option of type `wanted`, if there is such an
+/// option.
 fn link_layer_option(mut options: &[u8], wanted: u8) -> Result<Option<MacAddr>, WireError> {
     let mut found = None;
     for _ in 0..OPTIONS_MAX {
@@ -200,8 +206,8 @@ impl Solicitation {
         }
     }
 
-    /// Builds the Ethernet frame. If `to` is `None`, the frame is addressed to the multicast MAC
-    /// address for `destination`.
+    /// Builds the Ethernet frame for the neighbour solicitation. If `to` is `None`, the frame is
+    /// addressed to the multicast MAC address for `destination`.
     #[must_use]
     pub fn frame(&self, to: Option<MacAddr>, from: MacAddr) -> [u8; FRAME_LEN] {
         let mac = self.source_mac.unwrap_or(from);
@@ -226,8 +232,8 @@ impl Advertisement {
         }
     }
 
-    /// Builds the Ethernet frame. If `to` is `None`, the frame is addressed to the multicast MAC
-    /// address for `destination`.
+    /// Builds the Ethernet frame for the neighbour advertisement. If `to` is `None`, the frame is
+    /// addressed to the multicast MAC address for `destination`.
     #[must_use]
     pub fn frame(&self, to: Option<MacAddr>, from: MacAddr) -> [u8; FRAME_LEN] {
         let flag = |is_set, flag| if is_set { flag } else { 0 };
@@ -296,7 +302,8 @@ mod tests {
         Repr::parse(&ipv6::View::parse(frame.payload()).unwrap())
     }
 
-    /// Returns a copy of `frame` with one byte of the message changed and the checksum recomputed.
+    /// Returns a copy of `frame` with one byte of the neighbour discovery message changed and the
+    /// checksum recomputed.
     fn with(frame: &[u8; FRAME_LEN], at: usize, value: u8) -> [u8; FRAME_LEN] {
         let mut frame = *frame;
         let (source, destination) = {
@@ -333,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn advertisement_follows_rfc_4861_section_7_2_4() {
+    fn neighbour_advertisement_answers_a_solicitation_as_in_rfc_4861_section_7_2_4() {
         let question = Solicitation::new(SOLICITOR_MAC, SOLICITOR, INSIDE);
         let answer = question.answer(MAC);
         assert_eq!(parse(&answer.frame(Some(SOLICITOR_MAC), MAC)), Ok(Repr::Advertisement(answer)));

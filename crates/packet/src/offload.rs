@@ -29,8 +29,8 @@ pub fn finish_checksum(packet: &mut [u8]) -> bool {
     true
 }
 
-/// Detects a partial checksum. Returns its offset in the transport header, its value, and the
-/// length of the IP headers.
+/// Detects a TCP or UDP checksum that the sender left for offload to complete. Returns its offset
+/// in the transport header, its value, and the length of the IP headers.
 fn partial_checksum(packet: &[u8]) -> Option<(usize, u16, usize)> {
     let is_v6 = packet.first()? >> 4 == 6;
     let (protocol, segment, header_len, addresses) =
@@ -82,7 +82,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn partial_checksum_is_completed(
+        fn partial_offload_checksum_is_completed_over_ipv4(
             protocol in prop_oneof![Just(ipv4::PROTOCOL_TCP), Just(ipv4::PROTOCOL_UDP)],
             data in proptest::collection::vec(any::<u8>(), 20..1480),
         ) {
@@ -97,7 +97,9 @@ mod tests {
         }
 
         #[test]
-        fn packets_without_a_partial_checksum_are_unchanged(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn checksum_completion_leaves_packets_without_a_partial_checksum_unchanged(
+            bytes in proptest::collection::vec(any::<u8>(), 0..80),
+        ) {
             let mut changed = bytes.clone();
             let finished = finish_checksum(&mut changed);
             prop_assert!(finished || changed == bytes);
@@ -105,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn partial_checksum_is_completed_over_ipv6() {
+    fn partial_offload_checksum_is_completed_over_ipv6() {
         let (from, to) = ("fd00::11".parse().unwrap(), "fd77::10".parse().unwrap());
         let whole = frame::udp_packet_v6(from, 80, to, 4000, b"hello");
         let pseudo_header = Sum::new().with_pseudo_header_v6(from, to, ipv4::PROTOCOL_UDP, 13);
@@ -117,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn complete_and_absent_checksums_are_unchanged() {
+    fn checksum_completion_leaves_complete_and_absent_checksums_unchanged() {
         let mut segment = vec![7; 33];
         segment[6..8].fill(0);
         let without = packet(ipv4::PROTOCOL_UDP, &segment);

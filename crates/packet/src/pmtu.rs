@@ -13,9 +13,9 @@ const PLATEAUS: [u16; 9] = [17_914, 8_166, 4_352, 2_002, 1_492, 1_006, 576, 508,
 pub struct PacketTooBig {
     /// The path MTU, in bytes.
     pub mtu: u16,
-    /// The source address of the ESP packet.
+    /// The source address of the ESP packet that the ICMP error quotes.
     pub source: IpAddr,
-    /// The destination address of the ESP packet.
+    /// The destination address of the ESP packet that the ICMP error quotes.
     pub destination: IpAddr,
     /// The SPI of the ESP packet, or `None` if the quoted data ends before the SPI (after the UDP
     /// header, for example).
@@ -80,7 +80,7 @@ fn quoted_esp(protocol: u8, behind: &[u8], esp_port: u16) -> Option<&[u8]> {
     }
 }
 
-/// Returns the SPI, if the quoted data is long enough to contain it.
+/// Returns the ESP SPI, if the data quoted in the ICMP error is long enough to contain it.
 fn spi(esp: &[u8]) -> Option<u32> {
     esp.first_chunk().copied().map(u32::from_be_bytes)
 }
@@ -161,7 +161,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_quoted_packets_do_not_panic(mtu: u16, quoted: Vec<u8>) {
+        fn path_mtu_error_parser_does_not_panic_on_arbitrary_quoted_packets(
+            mtu: u16, quoted: Vec<u8>
+        ) {
             report(mtu, &quoted);
             report_v6(mtu.into(), &quoted);
         }

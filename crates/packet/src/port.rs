@@ -25,7 +25,7 @@ pub enum Side {
 }
 
 impl Side {
-    /// Both sides, outside first.
+    /// Both networks of the gateway, outside first.
     pub const ALL: [Self; 2] = [Self::Outside, Self::Inside];
 
     /// Returns 0 for outside and 1 for inside, for use as an array index.
@@ -47,7 +47,7 @@ impl Side {
 
 /// One queue of one NIC port, owned by one worker.
 pub trait Port {
-    /// The type of buffer that this port receives and sends.
+    /// The type of packet buffer that this port receives and sends.
     type Buf: PacketBuf;
 
     /// Appends received packets to `into` until `into` is full or the receive queue is empty.
@@ -109,7 +109,7 @@ pub struct MemoryPort {
 }
 
 impl MemoryPort {
-    /// Creates a port with empty queues.
+    /// Creates an in-memory test port with empty queues.
     pub fn new(mac: MacAddr, mtu: u16) -> Self {
         Self {
             mac,
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn rx_moves_at_most_one_burst_in_order() {
+    fn memory_port_receives_at_most_one_burst_in_order() {
         let mut port = port();
         for i in 0..70u8 {
             assert!(port.deliver(&[i]));
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn tx_leaves_unsent_packets_in_the_burst() {
+    fn memory_port_leaves_unsent_packets_in_the_burst() {
         let mut port = port();
         port.limit_tx(2);
         let mut burst: ArrayVec<HeapBuf, BURST> =
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn alloc_fails_when_the_pool_is_empty() {
+    fn memory_port_allocation_fails_when_the_pool_is_empty() {
         let mut port = port();
         port.limit_alloc(1);
         assert!(port.alloc(10).is_some());

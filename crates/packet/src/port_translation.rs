@@ -8,9 +8,9 @@ use std::net::IpAddr;
 /// The source or destination end of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// The sender of the packet.
+    /// The packet's source address and port.
     Source,
-    /// The receiver of the packet.
+    /// The packet's destination address and port.
     Destination,
 }
 

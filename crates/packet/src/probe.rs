@@ -17,34 +17,36 @@ use crate::field::{array_at, put, u32_at};
 /// IEEE 802's "local experimental EtherType 1".
 pub const ETHER_TYPE: u16 = 0x88b5;
 
-/// Distinguishes our probes from other uses of the experimental EtherType.
+/// The magic bytes that distinguish the members' link health probes from other uses of the
+/// experimental EtherType.
 const MAGIC: [u8; 4] = *b"HFpr";
 const KIND_AT: usize = 4;
 const NUMBER_AT: usize = 5;
 const LEN: usize = 9;
 
-/// The type of a probe frame. The discriminant is its value on the wire.
+/// The type of a link health probe between members. The discriminant is its value on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// A probe in a minimum-size frame.
+    /// A link health probe in a minimum-size frame.
     Small = 1,
-    /// A probe that the sending worker pads to its port's MTU.
+    /// A link health probe that the sending worker pads to its port's MTU.
     Large = 2,
-    /// A reply, which has the same length as the probe.
+    /// The reply to a link health probe, which has the same length as the probe.
     Reply = 3,
 }
 
-/// A probe or the reply to one.
+/// An Ethernet probe with which members test the links between them, or the reply to such a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
-    /// The frame type.
+    /// Whether the frame is a small link health probe, a large probe or a reply.
     pub kind: Kind,
-    /// The number that the prober chose; the reply repeats it.
+    /// The identifier that the sender of the link health probe chose; the reply repeats it.
     pub number: u32,
 }
 
 impl Repr {
-    /// Reads a whole frame. Returns `None` if it is not a probe or a reply.
+    /// Reads a whole frame. Returns `None` if it is not a member's link health probe or the reply
+    /// to such a probe.
     #[must_use]
     pub fn of_frame(frame: &[u8]) -> Option<Self> {
         let view = ethernet::View::parse(frame).ok()?;
@@ -57,7 +59,7 @@ impl Repr {
         Some(Self { kind, number: u32_at(payload, NUMBER_AT) })
     }
 
-    /// Returns the whole frame, padded to the shortest Ethernet frame.
+    /// Returns the whole link health probe frame, padded to the shortest Ethernet frame.
     #[must_use]
     pub fn frame(&self, destination: MacAddr, source: MacAddr) -> [u8; ethernet::MIN_FRAME_LEN] {
         let mut frame = [0; ethernet::MIN_FRAME_LEN];
@@ -65,7 +67,8 @@ impl Repr {
         frame
     }
 
-    /// Writes the headers at the front of `frame` and leaves its padding as it is.
+    /// Writes the Ethernet and link health probe headers at the front of `frame` and leaves its
+    /// padding as it is.
     pub fn write(&self, frame: &mut [u8], destination: MacAddr, source: MacAddr) {
         let mut header = [0; ethernet::HEADER_LEN + LEN];
         put(

@@ -38,12 +38,12 @@ impl<'a> View<'a> {
         Ok(Self(bytes))
     }
 
-    /// Returns the source port.
+    /// Returns the TCP source port.
     pub fn source_port(&self) -> u16 {
         u16_at(self.0, 0)
     }
 
-    /// Returns the destination port.
+    /// Returns the TCP destination port.
     pub fn destination_port(&self) -> u16 {
         u16_at(self.0, 2)
     }
@@ -53,14 +53,14 @@ impl<'a> View<'a> {
         u8_at(self.0, 13)
     }
 
-    /// Returns the options, including padding.
+    /// Returns the TCP options, including padding.
     pub fn options(&self) -> &'a [u8] {
         let header_len = usize::from(u8_at(self.0, 12) >> 4) * 4;
         self.0.get(HEADER_LEN..header_len).unwrap_or_default()
     }
 }
 
-/// Option kinds (RFC 9293, 3.1).
+/// TCP option kinds (RFC 9293, 3.1).
 const END_OF_OPTIONS: u8 = 0;
 const NO_OPERATION: u8 = 1;
 const MAXIMUM_SEGMENT_SIZE: u8 = 2;

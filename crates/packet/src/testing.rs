@@ -8,13 +8,13 @@
 pub struct Prng(u64);
 
 impl Prng {
-    /// Creates a generator from a seed.
+    /// Creates a deterministic pseudorandom number generator for tests from a seed.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// Returns the next number.
+    /// Returns the next pseudorandom 64-bit number.
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -23,12 +23,12 @@ impl Prng {
         mixed ^ (mixed >> 31)
     }
 
-    /// Returns a number below `bound`, or 0 if `bound` is 0.
+    /// Returns a pseudorandom number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.next_u64().checked_rem(bound).unwrap_or(0)
     }
 
-    /// Returns a number in `low..=high`, or `low` if the range is empty.
+    /// Returns a pseudorandom number in `low..=high`, or `low` if the range is empty.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         match high.checked_sub(low).and_then(|span| span.checked_add(1)) {
             Some(span) => low + self.next_u64() % span,
@@ -41,7 +41,7 @@ impl Prng {
         self.below(1_000) < per_mille
     }
 
-    /// Returns a seed for another generator.
+    /// Returns a seed for another pseudorandom number generator.
     pub fn seed(&mut self) -> [u8; 32] {
         let mut seed = [0; 32];
         for chunk in seed.chunks_mut(8) {

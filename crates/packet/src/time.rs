@@ -6,22 +6,22 @@
 pub struct Nanos(pub u64);
 
 impl Nanos {
-    /// The origin.
+    /// Time zero of the monotonic clock.
     pub const ZERO: Self = Self(0);
     /// A time that is never reached.
     pub const MAX: Self = Self(u64::MAX);
 
-    /// Returns the time `ms` milliseconds after the origin.
+    /// Returns the time `ms` milliseconds after the monotonic clock's origin.
     pub const fn from_ms(ms: u64) -> Self {
         Self(ms.saturating_mul(1_000_000))
     }
 
-    /// Returns the time `us` microseconds after the origin.
+    /// Returns the time `us` microseconds after the monotonic clock's origin.
     pub const fn from_us(us: u64) -> Self {
         Self(us.saturating_mul(1_000))
     }
 
-    /// Returns the time `s` seconds after the origin.
+    /// Returns the time `s` seconds after the monotonic clock's origin.
     pub const fn from_secs(s: u64) -> Self {
         Self(s.saturating_mul(1_000_000_000))
     }
@@ -68,7 +68,7 @@ impl Nanos {
         self.since(earlier) / 1_000_000
     }
 
-    /// Returns the whole milliseconds since the origin.
+    /// Returns the whole milliseconds since the monotonic clock's origin.
     pub const fn ms(self) -> u64 {
         self.0 / 1_000_000
     }

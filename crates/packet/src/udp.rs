@@ -45,12 +45,12 @@ impl<'a> View<'a> {
         Ok(Self(bytes.get(..len).ok_or(WireError::Truncated)?))
     }
 
-    /// Returns the source port.
+    /// Returns the UDP source port.
     pub fn source_port(&self) -> u16 {
         u16_at(self.0, 0)
     }
 
-    /// Returns the destination port.
+    /// Returns the UDP destination port.
     pub fn destination_port(&self) -> u16 {
         u16_at(self.0, 2)
     }
@@ -71,7 +71,7 @@ impl<'a> View<'a> {
         u16_at(self.0, 6) != 0 && sum_v6(self.0, source, destination).is_valid()
     }
 
-    /// Returns the payload, which ends where the length field says.
+    /// Returns the UDP payload, which ends where the length field says.
     pub fn payload(&self) -> &'a [u8] {
         rest(self.0, HEADER_LEN)
     }
@@ -80,9 +80,9 @@ impl<'a> View<'a> {
 /// The parsed fields of a UDP header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repr {
-    /// The source port.
+    /// The source port of the UDP header.
     pub source_port: u16,
-    /// The destination port.
+    /// The destination port of the UDP header.
     pub destination_port: u16,
 }
 
@@ -96,8 +96,8 @@ impl Repr {
         Ok(Self { source_port: view.source_port(), destination_port: view.destination_port() })
     }
 
-    /// Returns the header for `payload_len` bytes of payload with a zero checksum, as RFC 3948 2.1
-    /// specifies for ESP.
+    /// Returns the UDP header for `payload_len` bytes of payload with a zero checksum, as RFC 3948
+    /// 2.1 specifies for ESP.
     pub fn bytes_without_checksum(&self, payload_len: usize) -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
         put(&mut header, 0, &self.source_port.to_be_bytes());
@@ -106,7 +106,7 @@ impl Repr {
         header
     }
 
-    /// Returns the header for `payload`, including the checksum.
+    /// Returns the UDP header for `payload`, including the checksum.
     pub fn bytes(
         &self,
         source: Ipv4Addr,
@@ -145,11 +145,11 @@ fn sum_v6(datagram: &[u8], source: Ipv6Addr, destination: Ipv6Addr) -> Sum {
 /// The payload of a datagram on the NAT traversal port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NatTraversal<'a> {
-    /// A keepalive, to be ignored.
+    /// A NAT-T keepalive, to be ignored.
     KeepAlive,
     /// An IKE message, without the non-ESP marker.
     Ike(&'a [u8]),
-    /// An ESP packet.
+    /// A UDP-encapsulated ESP packet.
     Esp(&'a [u8]),
     /// A payload that is too short to be IKE or ESP and is not a keepalive.
     Malformed,

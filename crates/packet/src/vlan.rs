@@ -12,7 +12,7 @@ use std::fmt;
 
 /// The length of a VLAN tag, in bytes.
 pub const TAG_LEN: usize = 4;
-/// The length of the two MAC addresses that precede the tag, in bytes.
+/// The length of the two MAC addresses that precede the VLAN tag, in bytes.
 const ADDRESSES_LEN: usize = 12;
 /// The mask for the VLAN ID in a tag.
 const ID_MASK: u16 = 0x0fff;
@@ -86,7 +86,7 @@ mod tests {
     const FRAME: &[u8] = &[1, 1, 1, 1, 1, 1, 2, 2, 2, 2, 2, 2, 8, 0, 0x45];
 
     #[test]
-    fn tag_is_inserted_after_the_addresses_and_untag_restores_the_frame() {
+    fn vlan_tag_is_inserted_after_the_mac_addresses_and_untagging_restores_the_frame() {
         let mut buf = HeapBuf::from_frame(FRAME);
         tag(&mut buf, VlanId::new(0x123).unwrap()).unwrap();
         assert_eq!(buf.bytes(), [&FRAME[..12], &[0x81, 0, 1, 0x23], &FRAME[12..]].concat());

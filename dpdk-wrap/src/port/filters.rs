@@ -10,15 +10,15 @@ use std::ffi::c_int;
 /// not allowed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MacFilters {
-    /// Unicast addresses.
+    /// The additional unicast MAC addresses that the port must receive.
     pub unicast: Vec<MacAddr>,
-    /// Multicast addresses.
+    /// The multicast MAC addresses that the port must receive.
     pub multicast: Vec<MacAddr>,
 }
 
 impl Port<Stopped> {
-    /// Sets the filters that the next start asks the driver for. See [`Port::refusals`] for the
-    /// outcome.
+    /// Sets the MAC address filters to request from the driver when the port is next started. See
+    /// [`Port::refusals`] for the outcome.
     pub fn set_filters(&mut self, filters: MacFilters) {
         self.state.filters = filters;
     }

@@ -7,27 +7,28 @@ use holdfast_dpdk_sys as sys;
 /// The RSS capabilities that a driver reports. Arrays have IPv4 first and IPv6 second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RssInfo {
-    /// The size of the key, or 0 if the driver does not report it.
+    /// The size of the RSS hash key in bytes, or 0 if the driver does not report it.
     pub key_bytes: u8,
-    /// The size of the redirection table.
+    /// The size of the RSS redirection table.
     pub table_entries: u16,
-    /// Whether packets other than TCP and UDP are hashed by their addresses.
+    /// Whether packets other than TCP and UDP are hashed for RSS by their addresses.
     pub hashes_addresses: [bool; 2],
-    /// Whether UDP datagrams are hashed by their addresses and ports.
+    /// Whether UDP datagrams are hashed for RSS by their addresses and ports.
     pub hashes_udp_ports: [bool; 2],
     /// Whether the driver starts with the key of Microsoft's RSS specification and has no call to
     /// change it.
     pub has_standard_key: bool,
 }
 
-/// The ESP packets that a set of flow rules matches.
+/// The ESP packets that a set of NIC steering rules (`rte_flow`) matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct EspRule {
-    /// Whether the outer header is IPv6.
+    /// Whether the NIC steering rule matches ESP over IPv6 rather than IPv4.
     pub ipv6: bool,
-    /// Whether ESP is encapsulated in UDP (RFC 3948).
+    /// Whether the NIC steering rule matches ESP that is encapsulated in UDP (RFC 3948).
     pub in_udp: bool,
-    /// The UDP destination port. Without one, the NIC decides which datagrams carry ESP.
+    /// The UDP destination port that the NIC steering rule matches. Without one, the NIC decides
+    /// which datagrams carry ESP.
     pub udp_port: Option<u16>,
 }
 

@@ -85,7 +85,7 @@ const BEHAVIOURS: &[Row] = &[
     (
         REPLAY,
         "a jump, and old numbers behind it",
-        "skipped_numbers_inside_the_window_are_accepted_after_a_jump",
+        "replay_window_accepts_skipped_sequence_numbers_after_a_jump",
     ),
     (
         REPLAY,
@@ -133,7 +133,7 @@ const BEHAVIOURS: &[Row] = &[
     (
         INBOUND,
         "by a successor from where it begins",
-        "missing_counter_tracks_lost_and_reordered_packets",
+        "inbound_sa_counts_lost_and_reordered_packets_as_missing",
     ),
     // Corrupt and hostile input.
     (
@@ -196,7 +196,7 @@ const BEHAVIOURS: &[Row] = &[
         "DSCP, ECN, DF by the rules",
         "dscp_ecn_and_df_are_copied_to_the_outer_header_unless_overridden",
     ),
-    (WORKER, "flow label", "outer_flow_label_follows_the_tunnel_rules"),
+    (WORKER, "flow label", "outer_ipv6_flow_label_follows_the_configured_policy"),
     (
         WORKER,
         "fixed DSCP and ECN off over either version of IP",
@@ -225,9 +225,9 @@ const BEHAVIOURS: &[Row] = &[
     (
         SPD,
         "after a rekey the newest policy wins",
-        "newest_of_equal_policies_wins_regardless_of_insertion_order",
+        "newest_of_equal_spd_policies_wins_regardless_of_insertion_order",
     ),
-    (SPD, "what no policy takes stays inside", "lookup_returns_none_if_no_policy_matches"),
+    (SPD, "what no policy takes stays inside", "spd_lookup_returns_none_if_no_policy_matches"),
 ];
 
 /// Returns the text of a file, or of all files in a directory.

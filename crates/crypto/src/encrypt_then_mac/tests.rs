@@ -12,7 +12,7 @@ fn available() -> impl Iterator<Item = Level> {
     Level::ALL.iter().copied().filter(|level| level.is_available())
 }
 
-/// Returns the key as it would be on a CPU without SHA-NI.
+/// Returns the AES-CBC and HMAC key as it would be on a CPU without SHA-NI.
 fn without_sha(mut key: EtmKey) -> EtmKey {
     #[cfg(target_arch = "x86_64")]
     if let Keys::Vectors(keys) = &mut key.keys {
@@ -73,7 +73,8 @@ fn encrypt_then_mac_round_trips_and_rejects_any_flipped_bit() {
     }
 }
 
-/// The same key expanded for the level under test and for the portable reference implementation.
+/// The same key expanded for the cipher implementation under test and for the portable reference
+/// implementation.
 struct Pair {
     tested: EtmKey,
     oracle: EtmKey,
@@ -121,8 +122,8 @@ fn run(keys: &[Pair], samples: &mut [Sample], tested: bool, seals: bool) -> Vec<
     packets.iter().map(|packet| packet.ok).collect()
 }
 
-/// Encrypts a burst with both implementations, corrupts some packets, decrypts the burst, and
-/// checks that the results match.
+/// Encrypts a burst with the SIMD and the portable encrypt-then-MAC code, corrupts some packets,
+/// decrypts the burst, and checks that the results match.
 fn agrees(rng: &mut ChaCha8Rng, keys: &[Pair], lens: impl Iterator<Item = usize>, what: &str) {
     let mut sample = |len: usize| {
         let mut octets = vec![0; len];

@@ -19,7 +19,7 @@ impl<'k> Keyed<'k> for OpenJob<'k> {
     }
 }
 
-/// Implements the [`Job`] items that are identical for both job types.
+/// Implements the [`Job`] items that are identical for encryption and decryption jobs.
 macro_rules! same_for_both {
     () => {
         type Key = AeadKey;

@@ -14,13 +14,13 @@ const LONG_LENS: &[usize] =
     &[200, 255, 256, 257, 272, 300, 319, 320, 321, 333, 350, 383, 384, 385, 400, 448];
 const AAD: &[u8] = b"eight by";
 
-/// Compares every kernel with the portable crate.
+/// Compares every ChaCha20-Poly1305 SIMD kernel with the portable crate.
 pub(super) fn chacha_works(level: Level) -> Result<(), CryptoError> {
     [LENS, LONG_LENS].into_iter().try_for_each(|lens| burst_works(level, lens))
 }
 
-/// Encrypts a burst with various lengths and two keys, forges one packet, decrypts the burst, and
-/// checks the results.
+/// Self-tests ChaCha20-Poly1305: encrypts a burst with various lengths and two keys, forges one
+/// packet, decrypts the burst, and checks the results.
 fn burst_works(level: Level, lens: &[usize]) -> Result<(), CryptoError> {
     let keys = |level| {
         let key = |byte| AeadKey::with_level(level, AeadAlgorithm::ChaCha20Poly1305, &[byte; 32]);

@@ -5,14 +5,15 @@ use crate::encrypt_then_mac::{self, EtmKey, EtmPacket};
 use crate::etm_suite::Composition;
 use crate::{CryptoError, Level};
 
-/// The burst size, which is greater than any kernel's lane count and not a multiple of it.
+/// The burst size of the encrypt-then-MAC self-test, which is greater than any kernel's lane count
+/// and not a multiple of it.
 const BURST: usize = 19;
 
 /// The length of the header that precedes the IV in a test packet, in bytes.
 const BEFORE: usize = 8;
 
-/// Encrypts a burst with various lengths and two keys, forges one packet, decrypts the burst, and
-/// checks the results.
+/// Self-tests encrypt-then-MAC: encrypts a burst with various lengths and two keys, forges one
+/// packet, decrypts the burst, and checks the results.
 pub(super) fn etm_suites_work(level: Level) -> Result<(), CryptoError> {
     for composition in Composition::all().filter(|composition| !composition.mode.is_ctr()) {
         let [a, b] = [keys(level, composition)?, keys(Level::Portable, composition)?];
@@ -48,7 +49,7 @@ pub(super) fn etm_suites_work(level: Level) -> Result<(), CryptoError> {
     Ok(())
 }
 
-/// Returns two different test keys.
+/// Returns two different encrypt-then-MAC keys for the self-test.
 fn keys(level: Level, composition: Composition) -> Result<[EtmKey; 2], CryptoError> {
     let key = |mask: u8| {
         let bytes: Vec<u8> = (0..).map(|at: u8| at ^ mask).take(composition.key_len()).collect();
@@ -60,7 +61,8 @@ fn keys(level: Level, composition: Composition) -> Result<[EtmKey; 2], CryptoErr
     }
 }
 
-/// Calls `what` on the packets, alternating between the keys. Returns each packet's `ok` flag.
+/// Encrypts or decrypts the self-test's packets with the callback `what`, alternating between the
+/// keys. Returns each packet's `ok` flag.
 fn run(keys: &[EtmKey; 2], packets: &mut [Vec<u8>], what: fn(&mut [EtmPacket<'_>])) -> Vec<bool> {
     let packets = packets.iter_mut().zip(keys.iter().cycle()).zip(1..);
     let mut packets: Vec<EtmPacket<'_>> = packets

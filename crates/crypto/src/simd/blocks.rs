@@ -41,7 +41,7 @@ macro_rules! inner_rounds {
 }
 pub(super) use inner_rounds;
 
-/// Reads one block.
+/// Loads a 16-byte block from memory into a SIMD register.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn load_block(from: &[u8; 16]) -> __m128i {
@@ -49,7 +49,7 @@ pub(super) fn load_block(from: &[u8; 16]) -> __m128i {
     unsafe { _mm_loadu_si128(from.as_ptr().cast()) }
 }
 
-/// Writes one block.
+/// Stores a SIMD register to memory as a 16-byte block.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn store_block(into: &mut [u8; 16], block: __m128i) {
@@ -110,7 +110,7 @@ pub(super) fn force_reload<T>(reference: &T) -> &T {
     unsafe { &*pointer }
 }
 
-/// Reverses the bytes of a block.
+/// Reverses the bytes of a 16-byte block.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn reverse_block(block: __m128i) -> __m128i {
@@ -145,7 +145,7 @@ pub(super) fn reduce(low: __m128i, middle: __m128i, high: __m128i) -> __m128i {
     _mm_xor_si128(_mm_xor_si128(high, folded), swapped)
 }
 
-/// Combines four 32-bit words into a block.
+/// Combines four 32-bit words into a 128-bit SIMD register.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn join_words([a, b, c, d]: [[u8; 4]; 4]) -> __m128i {
@@ -216,7 +216,7 @@ pub(super) fn store_short(into: &mut [u8], block: __m128i) {
     }
 }
 
-/// Zeroes all but the first `bytes` bytes of a block.
+/// Zeroes all but the first `bytes` bytes of a 16-byte block.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn keep_short(bytes: usize, block: __m128i) -> __m128i {

@@ -16,7 +16,8 @@ use super::wide::compact_keys::{self, Scratch};
 use super::width::{HalfKey, Lanes, Width};
 use crate::algorithm::DATA_LEN_MAX;
 
-/// The prefetch distance for keys, in jobs. A few short packets take about as long as a cache miss.
+/// The prefetch distance for cipher keys, in packets of a burst. A few short packets take about as
+/// long as a cache miss.
 const PREFETCH_JOBS: usize = 4;
 /// The number of short packets that one AES-GCM kernel call processes together ("in lockstep").
 pub(super) const LOCKSTEP: usize = 4;
@@ -27,7 +28,7 @@ const LAYOUTS: usize = 8;
 /// own four-packet kernel.
 const CLASSES: usize = Size::COUNT * LAYOUTS;
 
-/// Kernels that work on four short packets at a time.
+/// AES-GCM kernels that work on four short packets at a time.
 pub(super) trait Lockstep: Width {
     /// Returns the index of the four-packet kernel for this data length, which is less than
     /// [`LAYOUTS`], or `None` if such packets must be processed one by one.
@@ -57,7 +58,7 @@ pub(super) trait Lockstep: Width {
     unsafe fn run_one<J: Job>(job: &mut J, upcoming: Upcoming);
 }
 
-/// The keys of four packets that run in lockstep. All have the same size.
+/// The AES-GCM keys of four packets that are processed together. All have the same size.
 #[derive(Clone, Copy)]
 pub(super) struct Keys<'k> {
     pub(super) schedules: [&'k Schedule; LOCKSTEP],
@@ -141,7 +142,8 @@ fn are_four<W: Lockstep, J: Job>(first: Class, jobs: &[J]) -> bool {
     is_same_sa(b) && is_same_sa(c) && is_same_sa(d)
 }
 
-/// Prefetches the head of a job's data, and its key unless the previous job has the same.
+/// Prefetches the start of a packet's data, and its key unless the previous packet has the same
+/// key.
 #[inline(always)]
 fn prefetch<W: Lockstep, J: Job>(job: &J, last: &mut Option<*const J::Key>) {
     prefetch_head(job.data());
@@ -159,14 +161,14 @@ fn prefetch<W: Lockstep, J: Job>(job: &J, last: &mut Option<*const J::Key>) {
     }
 }
 
-/// Returns the key if it is stored at half size and `W` is the 512-bit width, which alone supports
-/// such keys.
+/// Returns the AES-GCM key schedule if it is stored at half size and `W` is the 512-bit width,
+/// which alone supports such keys.
 #[inline(always)]
 fn half<W: Lockstep>(key: &impl Expanded) -> Option<HalfKey<'_>> {
     key.half().filter(|_| W::LANES == Lanes::Wide)
 }
 
-/// Returns the size of the job's key, or `None` if the key was not expanded for width `W`.
+/// Returns the AES key size of a packet's key, or `None` if the key was not expanded for width `W`.
 #[inline(always)]
 fn size<W: Lockstep, J: Job>(job: &J) -> Option<Size> {
     match job.key().vectors::<W>() {

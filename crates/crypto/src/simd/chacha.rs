@@ -23,9 +23,9 @@ use crate::algorithm::{NONCE_LEN, TAG_LEN};
 use blocks::{BLOCK_LEN, Halves, LANES, States, key_stream};
 use poly1305::tags;
 
-/// The maximum number of packets processed as one batch.
+/// The maximum number of packets that the ChaCha20-Poly1305 kernels process as one batch.
 const BATCH_MAX: usize = 64;
-/// The number of packets whose tag computations are interleaved.
+/// The number of packets whose Poly1305 tag computations are interleaved.
 const TAGS: usize = 2;
 
 /// A key for the ChaCha20-Poly1305 kernels, wiped when dropped. It can only be created on a CPU
@@ -33,12 +33,13 @@ const TAGS: usize = 2;
 #[derive(Zeroize, ZeroizeOnDrop)]
 pub(crate) struct ChaChaKey {
     octets: [u8; 32],
-    /// Whether the 512-bit kernels can be used as well.
+    /// Whether the AVX-512 ChaCha20-Poly1305 kernels can be used as well.
     is_wide: bool,
 }
 
 impl ChaChaKey {
-    /// Creates a key. Returns `None` unless `key` has 32 bytes and the CPU supports AVX2.
+    /// Creates a ChaCha20-Poly1305 key for the SIMD kernels. Returns `None` unless `key` has 32
+    /// bytes and the CPU supports AVX2.
     pub(crate) fn new(level: Level, key: &[u8]) -> Option<Box<Self>> {
         if key.len() != 32 || !std::arch::is_x86_feature_detected!("avx2") {
             return None;
@@ -63,8 +64,8 @@ impl ChaChaKey {
     }
 }
 
-/// Processes a single packet, eight blocks at a time. The first block provides the one-time
-/// Poly1305 key.
+/// Runs ChaCha20-Poly1305 on a single packet, eight blocks at a time. The first block provides the
+/// one-time Poly1305 key.
 #[target_feature(enable = "avx2")]
 fn one(
     key: &ChaChaKey,
@@ -116,7 +117,7 @@ fn store(into: &mut [u8; 32], half: __m256i) {
     unsafe { _mm256_storeu_si256(into.as_mut_ptr().cast(), half) }
 }
 
-/// Applies the key stream block of `lane` to at most 64 bytes.
+/// XORs at most 64 bytes with the ChaCha20 key stream block of one SIMD lane.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn add(bytes: &mut [u8], stream: &[Halves; 2], lane: usize) {
@@ -141,7 +142,8 @@ fn add_block(block: &mut [u8; BLOCK_LEN], stream: &[Halves; 2], lane: usize) {
     }
 }
 
-/// Processes every job in place. Jobs whose keys are not for these kernels run one by one.
+/// Runs ChaCha20-Poly1305 on every packet of a burst in place. Packets whose keys were not expanded
+/// for the SIMD kernels are processed one by one.
 pub(super) fn run<J: Job>(jobs: &mut [J]) {
     for part in jobs.chunks_mut(BATCH_MAX) {
         let (mut order, mut count) = ([0_u64; BATCH_MAX], 0);
@@ -196,14 +198,14 @@ fn run_batch<J: Job>(jobs: &mut [J], order: &mut [u64]) {
     }
 }
 
-/// Extracts the job index from an entry of the sort order.
+/// Extracts a packet's index in its batch from an entry of the list that sorts the batch by length.
 #[inline(always)]
 fn place(ordered: u64) -> usize {
     ordered as usize % BATCH_MAX
 }
 
-/// Writes or verifies all tags. When verifying, moves the authentic jobs to the front of `order`
-/// and returns their number.
+/// Writes or verifies the Poly1305 tags of a batch. When verifying, moves the authentic jobs to the
+/// front of `order` and returns their number.
 #[inline(always)]
 fn authenticate<J: Job>(jobs: &mut [J], order: &mut [u64], keys: &[[u8; 32]; BATCH_MAX]) -> usize {
     let mut kept = 0;
@@ -238,15 +240,15 @@ fn write_or_verify_tag<J: Job>(job: &mut J, tag: [u8; TAG_LEN]) -> bool {
     ok
 }
 
-/// The ChaCha20 input of each lane for its next block.
+/// The ChaCha20 input of each SIMD lane for its next block.
 struct Lanes {
     states: States,
-    /// The key currently loaded in each lane, to avoid reloading it.
+    /// The ChaCha20 key currently loaded in each SIMD lane, to avoid reloading it.
     keys: [*const ChaChaKey; LANES],
 }
 
 impl Lanes {
-    /// Loads a job's key and nonce into a lane.
+    /// Loads a packet's ChaCha20 key and nonce into a SIMD lane.
     #[inline(always)]
     fn take<J: Job>(&mut self, lane: usize, job: &J) {
         let Some(key) = job.key().chacha() else { return };
@@ -257,7 +259,7 @@ impl Lanes {
         self.states.set_nonce(lane, job.nonce());
     }
 
-    /// Applies the key stream to the data of all jobs in `order`.
+    /// XORs the ChaCha20 key stream into the data of all packets listed in `order`.
     #[target_feature(enable = "avx2")]
     fn add_streams<J: Job>(&mut self, jobs: &mut [J], order: &[u64]) {
         // The job index and data offset of each lane's block.

@@ -2,7 +2,7 @@
 
 /// The number of consecutive GCM counters that differ only in their last byte.
 pub(super) const SPAN: usize = 256;
-/// The maximum number of blocks that can be read from the table of counter bytes at once.
+/// The maximum number of blocks that can be read from the table of GCM counter bytes at once.
 const AT_ONCE: usize = 8;
 
 /// Blocks that are zero except for the last byte, which counts up from 1, modulo 256. Extra entries
@@ -17,7 +17,8 @@ static LAST_BYTES: [[u8; 16]; SPAN + AT_ONCE] = {
     table
 };
 
-/// Returns `N` blocks of the table, starting with the block for counter `at + 1`.
+/// Returns `N` blocks of the table of GCM counters' last bytes, starting with the block for counter
+/// `at + 1`.
 #[inline(always)]
 pub(super) fn counter_low_bytes<const N: usize>(at: usize) -> &'static [[u8; 16]; N] {
     const { assert!(N <= AT_ONCE) };

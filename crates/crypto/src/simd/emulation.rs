@@ -22,13 +22,14 @@ const BLOCK: usize = 16;
 /// use (Intel SDM volume 1, 13.4).
 const XMM: usize = 160;
 const COMPONENTS_IN_USE: usize = 512;
-/// Extended state components (Intel SDM volume 1, 13.1), each as its number and its bytes per
+/// XSAVE state components (Intel SDM volume 1, 13.1), each as its number and its bytes per
 /// register.
 const SSE: (usize, usize) = (1, 16);
 const YMM_UPPER: (usize, usize) = (2, 16);
 const ZMM_UPPER: (usize, usize) = (6, 32);
 const ZMM_16_TO_31: (usize, usize) = (7, 64);
-/// The byte range of each component in the signal frame, or an empty range for an absent component.
+/// The byte range of each XSAVE state component in the signal frame, or an empty range for an
+/// absent component.
 static PLACES: OnceLock<[Range<usize>; 8]> = OnceLock::new();
 
 /// The signal frame indices of the general-purpose registers, by register number.
@@ -51,8 +52,8 @@ const GENERAL: [i32; 16] = [
     libc::REG_R15,
 ];
 
-/// Enables emulation. Returns `false` if the CPU also lacks the instructions that the emulation
-/// needs.
+/// Enables the emulation of VAES and VPCLMULQDQ for tests. Returns `false` if the CPU also lacks
+/// the instructions that the emulation needs.
 pub(super) fn enable() -> bool {
     static BEGUN: OnceLock<bool> = OnceLock::new();
     *BEGUN.get_or_init(|| {
@@ -65,8 +66,9 @@ pub(super) fn enable() -> bool {
     })
 }
 
-/// Returns the byte ranges of the components in the bitmap `enabled`. The CPU may support more
-/// components than the operating system has enabled, but the signal frame has no room for them.
+/// Returns the byte ranges of the XSAVE state components in the bitmap `enabled`. The CPU may
+/// support more components than the operating system has enabled, but the signal frame has no room
+/// for them.
 fn places(enabled: u64) -> [Range<usize>; 8] {
     std::array::from_fn(|component| {
         if enabled & 1 << component == 0 {
@@ -110,7 +112,7 @@ extern "C" fn on_illegal(_: i32, _: *mut libc::siginfo_t, context: *mut libc::c_
     }
 }
 
-/// The saved context of the interrupted code.
+/// The saved registers of the code that SIGILL interrupted, for instruction emulation.
 struct Frame<'a> {
     context: &'a mut libc::ucontext_t,
 }
@@ -128,7 +130,8 @@ impl Frame<'_> {
         self.context.uc_mcontext.gregs[libc::REG_RIP as usize] = address as i64;
     }
 
-    /// Returns the component, frame offset and length in bytes of each part of a vector register.
+    /// Returns the XSAVE component, frame offset and length in bytes of each part of a vector
+    /// register.
     fn parts(number: usize) -> impl Iterator<Item = (usize, usize, usize)> {
         let (components, index) = if number < 16 {
             ([SSE, YMM_UPPER, ZMM_UPPER].as_slice(), number)
@@ -151,7 +154,7 @@ impl Frame<'_> {
         unsafe { std::slice::from_raw_parts_mut(area, len) }
     }
 
-    /// Returns the bitmap of components in use. All other components are zero.
+    /// Returns the bitmap of XSAVE state components in use. All other components are zero.
     fn in_use(&mut self) -> &mut [u8; 8] {
         self.area()[COMPONENTS_IN_USE..].first_chunk_mut().unwrap_or_else(|| unreachable!())
     }
@@ -193,10 +196,10 @@ enum Operation {
     Broadcast,
 }
 
-/// A decoded three-operand instruction.
+/// A decoded three-operand x86 vector instruction to emulate.
 struct Instruction {
     operation: Operation,
-    /// The operand size in bytes.
+    /// The emulated instruction's operand size in bytes.
     width: usize,
     into: usize,
     first: usize,
@@ -206,9 +209,9 @@ struct Instruction {
 
 /// A decoded VEX or EVEX prefix.
 struct Prefix {
-    /// The length of the prefix in bytes.
+    /// The length of the VEX or EVEX prefix in bytes.
     len: usize,
-    /// The opcode map.
+    /// The opcode map that the VEX or EVEX prefix selects.
     table: u8,
     width: usize,
     /// The upper bits of the register numbers for the destination, the index, and the base or
@@ -309,7 +312,8 @@ impl Instruction {
     }
 }
 
-/// Returns the value of the second operand and the length of its encoding in bytes.
+/// Returns the value of the emulated instruction's second source operand and the length of its
+/// encoding in bytes.
 fn second(
     frame: &mut Frame<'_>,
     prefix: &Prefix,
@@ -380,7 +384,7 @@ fn address(
 }
 
 #[test]
-fn disabled_xsave_components_have_no_range_in_the_signal_frame() {
+fn vaes_emulation_finds_no_signal_frame_range_for_disabled_xsave_components() {
     let all = places(u64::MAX);
     let without_avx_512 = places(0b111);
     assert_eq!(without_avx_512[..3], all[..3]);

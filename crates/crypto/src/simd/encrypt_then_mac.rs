@@ -56,13 +56,13 @@ macro_rules! unrolled {
 }
 pub(super) use unrolled;
 
-/// The maximum number of packets in a batch.
+/// The maximum number of packets in a batch for the AES-CBC and HMAC kernels.
 const BATCH_MAX: usize = 64;
-/// The number of packets by which a batch grows, chosen so that equal-length packets fill all SIMD
-/// lanes.
+/// The number of packets by which an encrypt-then-MAC batch grows, chosen so that equal-length
+/// packets fill all SIMD lanes.
 const STEP: usize = 16;
-/// The size in bytes of packets and keys beyond which a batch stops growing, so that it fits the L1
-/// cache.
+/// The size in bytes of packets and keys beyond which an encrypt-then-MAC batch stops growing, so
+/// that it fits the L1 cache.
 const BATCH_LEN_MAX: usize = 24 * 1024;
 
 #[inline]
@@ -157,7 +157,8 @@ pub(crate) struct CbcHmac {
     kind: Kind,
 }
 
-/// The algorithms and kernels for a packet. Only packets of the same kind are processed together.
+/// The AES key size, hash and SIMD kernels for a packet. Only packets of the same kind are
+/// processed together.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Kind {
     composition: Composition,
@@ -231,11 +232,12 @@ impl Schedule {
     }
 }
 
-/// A key that may have been expanded for these kernels.
+/// A key that may have been expanded for the SIMD kernels for AES-CBC with HMAC.
 pub(crate) trait Vectors: Sized {
-    /// Returns the expanded keys, or `None` if the key is not for these kernels.
+    /// Returns the expanded AES-CBC and HMAC keys, or `None` if the key was not expanded for the
+    /// SIMD kernels.
     fn vectors(&self) -> Option<&CbcHmac>;
-    /// Encrypts or decrypts one packet with portable code.
+    /// Encrypts or decrypts one encrypt-then-MAC packet with portable code instead of SIMD.
     fn run_portable(packet: &mut EtmPacket<'_, Self>, seals: bool);
 }
 
@@ -328,7 +330,8 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
         }
     }
 
-    /// Wipes the packets that failed authentication and removes them from the order.
+    /// Wipes the packets that failed authentication and removes them from the list of packets to
+    /// decrypt.
     fn reject_forged(&mut self) {
         let mut kept = 0;
         for place in 0..self.count {
@@ -371,7 +374,8 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
         }
     }
 
-    /// Encrypts or decrypts all packets. Their keys must have `ROUNDS` rounds.
+    /// Encrypts or decrypts a group of packets with AES-CBC and HMAC. Their keys must have `ROUNDS`
+    /// AES rounds.
     #[target_feature(enable = "avx2,aes")]
     fn run<const ROUNDS: usize>(&mut self, seals: bool) {
         if seals {
@@ -393,7 +397,7 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
     }
 }
 
-/// Seals or opens every packet in place, in any order.
+/// Encrypts or decrypts every encrypt-then-MAC packet of a burst in place, in any order.
 pub(crate) fn run<K: Vectors>(mut packets: &mut [EtmPacket<'_, K>], seals: bool) {
     prefetch_keys(packets.get(..STEP).unwrap_or(packets), seals);
     while !packets.is_empty() {
@@ -435,7 +439,8 @@ fn prefetch_keys<K: Vectors>(packets: &[EtmPacket<'_, K>], seals: bool) {
     }
 }
 
-/// Groups a batch by [`Kind`] and processes each group.
+/// Groups a batch of encrypt-then-MAC packets by their algorithms ([`Kind`]) and processes each
+/// group.
 fn run_batch<K: Vectors>(jobs: &mut [EtmPacket<'_, K>], seals: bool) {
     let mut done = 0_u64;
     for first in 0..jobs.len() {
@@ -472,8 +477,8 @@ fn run_batch<K: Vectors>(jobs: &mut [EtmPacket<'_, K>], seals: bool) {
     }
 }
 
-/// Returns the packet's kind, or `None` if its key is not for these kernels or its length is
-/// invalid.
+/// Returns the algorithms and kernels by which an encrypt-then-MAC packet is grouped, or `None` if
+/// its key was not expanded for the SIMD kernels or its length is invalid.
 #[inline(always)]
 fn kind_of<K: Vectors>(job: &EtmPacket<'_, K>) -> Option<Kind> {
     let kind = job.key.vectors()?.kind;

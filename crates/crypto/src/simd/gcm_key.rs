@@ -21,8 +21,8 @@ enum Storage {
 }
 
 impl GcmKey {
-    /// Expands a key. Returns `None` if the algorithm is not AES-GCM, the key length is wrong, or
-    /// the CPU lacks the instructions.
+    /// Expands an AES-GCM key for the SIMD kernels. Returns `None` if the algorithm is not AES-GCM,
+    /// the key length is wrong, or the CPU lacks the instructions.
     pub(crate) fn new<W: Width>(algorithm: AeadAlgorithm, key: &[u8]) -> Option<Self> {
         if key.len() != algorithm.key_len() || !W::is_available() {
             return None;
@@ -46,8 +46,8 @@ impl GcmKey {
         }
     }
 
-    /// Returns the key for the kernels of width `W`, if it was expanded for them and has not been
-    /// halved.
+    /// Returns the AES-GCM key for the kernels of vector width `W`, if it was expanded for them and
+    /// has not been halved.
     #[inline(always)]
     pub(crate) fn of<W: Width>(&self) -> Option<Key<'_, W>> {
         match (&self.0, W::LANES) {
@@ -62,7 +62,8 @@ impl GcmKey {
         }
     }
 
-    /// Returns the key if it has been halved.
+    /// Returns the AES-GCM key schedule if it is stored at half size, without the higher powers of
+    /// the GHASH key.
     #[inline(always)]
     pub(crate) fn half(&self) -> Option<HalfKey<'_>> {
         match &self.0 {
@@ -80,7 +81,7 @@ impl GcmKey {
         }
     }
 
-    /// Returns the algorithm that the key is for.
+    /// Returns the AES-GCM variant (key size) that the key is for.
     pub(crate) const fn algorithm(&self) -> AeadAlgorithm {
         let (Storage::Wide(size, _)
         | Storage::Narrow(size, _)
@@ -127,7 +128,8 @@ impl GcmKey {
         }
     }
 
-    /// Prefetches the part of the key that a short packet needs, for use a few microseconds later.
+    /// Prefetches the part of the AES-GCM key schedule that a short packet needs, for use a few
+    /// microseconds later.
     #[inline]
     pub(crate) fn prefetch(&self) {
         let (size, half) = match &self.0 {

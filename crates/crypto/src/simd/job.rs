@@ -8,11 +8,12 @@ use super::width::{HalfKey, Key, Width};
 use crate::Level;
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
 
-/// A job's key, which may have been expanded for the kernels of one vector width.
+/// A packet's AEAD key, which may have been expanded for the kernels of one vector width.
 pub(crate) trait Expanded {
     /// Returns the AES-GCM key schedule, if the key was expanded for width `W`.
     fn vectors<W: Width>(&self) -> Option<Key<'_, W>>;
-    /// Returns the key if it is stored at half size. `vectors` returns `None` for such a key.
+    /// Returns the AES-GCM key schedule if it is stored at half size. `vectors` returns `None` for
+    /// such a key.
     fn half(&self) -> Option<HalfKey<'_>>;
     /// Returns the cipher implementation that the key was expanded for.
     fn level(&self) -> Level;
@@ -24,23 +25,23 @@ pub(crate) trait Expanded {
 pub(crate) trait Job {
     /// Whether the job encrypts rather than decrypts.
     const SEALS: bool;
-    /// The type of the job's key.
+    /// The type of the AEAD key with which the packet is encrypted or decrypted.
     type Key: Expanded;
-    /// Returns the SA's key.
+    /// Returns the SA's expanded key for this packet.
     fn key(&self) -> &Self::Key;
-    /// Returns the data length in bytes.
+    /// Returns the length in bytes of the data to encrypt or decrypt.
     fn data_len(&self) -> usize;
     /// Returns the AAD length in bytes.
     fn aad_len(&self) -> usize;
-    /// Returns the key, nonce, AAD and data.
+    /// Returns the packet's key, nonce, AAD and data.
     fn parts(&mut self) -> (&Self::Key, &[u8; NONCE_LEN], &[u8], &mut [u8]);
-    /// Returns the nonce.
+    /// Returns the packet's AEAD nonce.
     fn nonce(&self) -> &[u8; NONCE_LEN];
     /// Returns the bytes that are authenticated but not encrypted.
     fn aad(&self) -> &[u8];
     /// Returns the data to encrypt or decrypt.
     fn data(&self) -> &[u8];
-    /// Returns the data for modification in place.
+    /// Returns the data to encrypt or decrypt in place.
     fn data_mut(&mut self) -> &mut [u8];
     /// Returns the received tag, when decrypting.
     fn tag(&self) -> &[u8; TAG_LEN];
@@ -48,11 +49,11 @@ pub(crate) trait Job {
     fn tag_mut(&mut self) -> Option<&mut [u8; TAG_LEN]>;
     /// Records whether the packet's tag is valid, and wipes the data if it is not.
     fn opened(&mut self, ok: bool);
-    /// Processes the job on its own, outside the burst kernels.
+    /// Encrypts or decrypts the packet on its own, outside the SIMD kernels for bursts.
     fn run_portable(&mut self);
 }
 
-/// A job whose key reference can be held while the job is modified.
+/// An encryption or decryption job whose key reference can be held while the job is modified.
 pub(crate) trait Keyed<'k>: Job<Key: 'k> {
     /// Returns the SA's key without borrowing the job.
     fn key_ref(&self) -> &'k Self::Key;

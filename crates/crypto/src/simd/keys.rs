@@ -27,7 +27,7 @@ impl<'a, V: Copy, const SAME: bool, const B: usize> Keys<'a, V, SAME, B> {
         Self { rounds: size.round_keys() - 1, schedules, tag, aad_power }
     }
 
-    /// Returns the key schedule of a packet.
+    /// Returns the AES-GCM key schedule of one of the four packets.
     #[inline(always)]
     pub(super) fn schedule(&self, packet: usize) -> &Schedule<B> {
         self.schedules[packet % LOCKSTEP]
@@ -35,8 +35,8 @@ impl<'a, V: Copy, const SAME: bool, const B: usize> Keys<'a, V, SAME, B> {
 }
 
 impl<V: Copy> Keys<'_, V, true> {
-    /// Returns a copy whose round keys the compiler reloads from memory instead of holding them in
-    /// registers.
+    /// Returns a copy of the four packets' keys whose AES round keys the compiler reloads from
+    /// memory instead of holding them in registers.
     #[inline(always)]
     pub(super) fn force_reload(&self) -> Self {
         let [schedule, ..] = self.schedules;

@@ -12,7 +12,8 @@ use std::arch::x86_64::*;
 
 use super::wide::vector::{VECTOR, load, load_part, store, store_part};
 
-/// Returns whether packets with these step counts keep at least `least` lanes busy on average.
+/// Returns whether packets that need these numbers of processing steps keep at least `least` SIMD
+/// lanes busy on average.
 #[inline]
 pub(super) fn keep_lanes_busy(steps: impl Iterator<Item = usize>, least: usize) -> bool {
     let (all, most) = steps.fold((0, 1), |(all, most), steps| (all + steps, steps.max(most)));
@@ -32,7 +33,7 @@ pub(super) fn row(bytes: &[u8], from: usize) -> __m512i {
     }
 }
 
-/// Stores as much of `row` as fits into the slice at offset `from`.
+/// Stores as much of the 64-byte vector `row` as fits into the slice at offset `from`.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn put_row(bytes: &mut [u8], from: usize, row: __m512i) {

@@ -62,8 +62,8 @@ impl Width for Narrow {
     }
 }
 
-/// Calls `$run` with the `OWN` and `SHARED` parameters of a layout: the number of whole vectors,
-/// and the number of remaining blocks plus one.
+/// Calls `$run` with the `OWN` and `SHARED` parameters of the four-packet AES-GCM kernel for a
+/// range of data lengths: the number of whole vectors, and the number of remaining blocks plus one.
 macro_rules! for_layout {
     ($layout:expr, $run:ident::<$($type:ty),*>($($argument:expr),*)) => {
         match $layout {
@@ -81,7 +81,7 @@ macro_rules! for_layout {
 /// would not fit in the registers.
 const LAYOUTS: usize = 6;
 
-/// Runs every job, in any order.
+/// Encrypts or decrypts every packet of a burst with the 256-bit AES-GCM kernels, in any order.
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<'k, J: Keyed<'k>>(jobs: &mut [J]) {
     // SAFETY: this function enables the required target features.
@@ -170,7 +170,8 @@ fn one<const SEALS: bool>(
     tag
 }
 
-/// Processes a single packet with the kernel for its key size, and returns the computed tag.
+/// Processes a single packet with the 256-bit AES-GCM kernel for its key size, and returns the
+/// computed tag.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn dispatch<const SEALS: bool>(size: Size, packet: &mut Packet<'_>) -> __m128i {

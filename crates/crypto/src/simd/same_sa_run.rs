@@ -11,8 +11,8 @@ use super::width::{Key, Width};
 /// The first four bytes of ESP's AAD, which are the SPI.
 type AadStart = [u8; 4];
 
-/// The shared properties of a run of packets: the key, the data length, and the length and SPI of
-/// an ESP AAD.
+/// The shared properties of consecutive packets of one SA: the key, the data length, and the length
+/// and SPI of an ESP AAD.
 pub(super) struct SameSaRun<'k, K> {
     key: &'k K,
     data_len: usize,
@@ -21,8 +21,8 @@ pub(super) struct SameSaRun<'k, K> {
 }
 
 impl<'k, K: Expanded> SameSaRun<'k, K> {
-    /// Returns the properties of `job`, or `None` unless its AAD has one of ESP's lengths (8 or 12
-    /// bytes).
+    /// Returns the key, lengths and SPI of `job`, or `None` unless its AAD has one of ESP's lengths
+    /// (8 or 12 bytes).
     #[inline(always)]
     pub(super) fn of<J: Keyed<'k, Key = K>>(job: &J) -> Option<Self> {
         let (key, data_len, aad_len) = (job.key_ref(), job.data_len(), job.aad_len());
@@ -30,7 +30,7 @@ impl<'k, K: Expanded> SameSaRun<'k, K> {
         (aad_len == 8 || aad_len == 12).then_some(Self { key, data_len, aad_len, aad_start })
     }
 
-    /// Returns whether `job` has the same key, lengths and SPI.
+    /// Returns whether `job` has the same key, lengths and SPI as this run of consecutive packets.
     #[inline(always)]
     pub(super) fn has<J: Job<Key = K>>(&self, job: &J) -> bool {
         std::ptr::eq(job.key(), self.key)
@@ -39,7 +39,8 @@ impl<'k, K: Expanded> SameSaRun<'k, K> {
             && job.aad().first_chunk() == Some(&self.aad_start)
     }
 
-    /// Returns the key, if it was expanded for vector width `W`.
+    /// Returns the AES-GCM key that the run of packets shares, if it was expanded for vector width
+    /// `W`.
     #[inline(always)]
     pub(super) fn key<W: Width>(&self) -> Option<Key<'k, W>> {
         self.key.vectors()

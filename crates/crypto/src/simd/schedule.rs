@@ -18,7 +18,7 @@ pub(crate) enum Size {
 }
 
 impl Size {
-    /// The number of key sizes.
+    /// The number of AES key sizes.
     pub(super) const COUNT: usize = 3;
 
     /// Returns the number of AES round keys.
@@ -40,8 +40,8 @@ impl Size {
     }
 }
 
-/// The number of precomputed powers of H, which take eight cache lines. GHASH needs one reduction
-/// for every 512 bytes.
+/// The number of precomputed powers of the GHASH key H, which take eight cache lines. GHASH needs
+/// one reduction for every 512 bytes.
 pub(super) const POWERS: usize = 32;
 /// The number of powers of the GHASH key in a [`HalfSchedule`], enough for 96 bytes of data.
 pub(super) const HALF_POWERS: usize = 8;
@@ -49,14 +49,15 @@ pub(super) const HALF_POWERS: usize = 8;
 const ROUND_KEYS_MAX: usize = 15;
 /// The round keys for any AES key size. Shorter keys leave the last entries unused.
 pub(super) type RoundKeys = [[u8; 16]; ROUND_KEYS_MAX];
-/// The number of blocks per cache line.
+/// The number of 16-byte blocks per cache line.
 const LINE: usize = 4;
 type Line = [[u8; 16]; LINE];
-/// The number of blocks in a full schedule, which fills a whole number of cache lines.
+/// The number of 16-byte blocks in a full AES-GCM key schedule, which fills a whole number of cache
+/// lines.
 pub(super) const BLOCKS: usize = POWERS + ROUND_KEYS_MAX + 1;
 
-/// An expanded key: H^32 down to H^1, followed by the round keys. A short packet needs only the
-/// lowest powers and the round keys, which are adjacent.
+/// An expanded AES-GCM key: H^32 down to H^1, followed by the round keys. A short packet needs only
+/// the lowest powers and the round keys, which are adjacent.
 #[repr(C, align(64))]
 #[derive(Zeroize, ZeroizeOnDrop)]
 pub(super) struct Schedule<const B: usize = BLOCKS> {
@@ -70,23 +71,23 @@ pub(super) type HalfSchedule = Schedule<{ BLOCKS / 2 }>;
 const _: () = assert!(POWERS - HALF_POWERS == BLOCKS / 2 && (BLOCKS / 2).is_multiple_of(LINE));
 
 impl<const B: usize> Schedule<B> {
-    /// The number of powers of H in this schedule.
+    /// The number of powers of the GHASH key H in this key schedule.
     const POWERS: usize = B - (BLOCKS - POWERS);
 
-    /// Returns round key `round`, from 0 to 14.
+    /// Returns AES round key `round`, from 0 to 14.
     #[inline(always)]
     pub(super) fn round_key(&self, round: usize) -> &[u8; 16] {
         &self.blocks[Self::POWERS + round.min(ROUND_KEYS_MAX)]
     }
 
-    /// Returns all round keys.
+    /// Returns all AES round keys.
     #[inline(always)]
     pub(super) fn round_keys(&self) -> &RoundKeys {
         self.blocks[Self::POWERS..].first_chunk().unwrap_or_else(|| unreachable!())
     }
 
-    /// Returns `N` blocks of descending powers, starting at H^`exponent`. Any blocks after H^1 are
-    /// not powers, and must only be multiplied by zero.
+    /// Returns `N` blocks of descending powers of the GHASH key, starting at H^`exponent`. Any
+    /// blocks after H^1 are not powers, and must only be multiplied by zero.
     #[inline(always)]
     pub(super) fn powers_from<const N: usize>(&self, exponent: usize) -> &[[u8; 16]; N] {
         const { assert!(N <= B - Self::POWERS) };
@@ -95,15 +96,16 @@ impl<const B: usize> Schedule<B> {
         self.blocks[from..].first_chunk().unwrap_or_else(|| unreachable!())
     }
 
-    /// Returns H^`exponent`. The exponent must be between 1 and the number of stored powers.
+    /// Returns the power H^`exponent` of the GHASH key. The exponent must be between 1 and the
+    /// number of stored powers.
     #[inline(always)]
     pub(super) fn power(&self, exponent: usize) -> &[u8; 16] {
         let [power] = self.powers_from::<1>(exponent);
         power
     }
 
-    /// Returns this schedule in a way that makes the compiler reload its round keys instead of
-    /// holding them in registers.
+    /// Returns this AES-GCM key schedule in a way that makes the compiler reload its round keys
+    /// instead of holding them in registers.
     #[inline(always)]
     pub(super) fn force_reload(&self) -> &Self {
         force_reload(self)
@@ -111,15 +113,15 @@ impl<const B: usize> Schedule<B> {
 }
 
 impl HalfSchedule {
-    /// Copies the schedule into its own heap allocation.
+    /// Copies the half-size AES-GCM key schedule into its own heap allocation.
     pub(super) fn copy(&self) -> Box<Self> {
         let mut copy = Box::new(Self { blocks: [[0; 16]; BLOCKS / 2] });
         copy.blocks.copy_from_slice(&self.blocks);
         copy
     }
 
-    /// Prefetches the data for a short packet into the L2 cache: two cache lines of powers, and the
-    /// round keys.
+    /// Prefetches the key material for a short AES-GCM packet into the L2 cache: two cache lines of
+    /// powers, and the round keys.
     #[inline]
     pub(super) fn prefetch_l2(&self, size: Size) {
         prefetch_l2(self, 5);
@@ -128,8 +130,8 @@ impl HalfSchedule {
         }
     }
 
-    /// Prefetches all powers and the round keys for this key size into the L1 cache. This covers
-    /// packets of up to six blocks.
+    /// Prefetches all powers of the GHASH key and the AES round keys for this key size into the L1
+    /// cache. This covers packets of up to six blocks.
     #[inline(always)]
     pub(super) fn prefetch(&self, size: Size) {
         prefetch_l1(self, 5);
@@ -140,10 +142,10 @@ impl HalfSchedule {
 }
 
 impl Schedule {
-    /// An all-zero schedule.
+    /// An all-zero AES-GCM key schedule.
     pub(super) const ZERO: Self = Self { blocks: [[0; 16]; BLOCKS] };
 
-    /// Expands a key of 16, 24 or 32 bytes. The caller must check the length.
+    /// Expands an AES-GCM key of 16, 24 or 32 bytes. The caller must check the length.
     #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     pub(super) fn new(key: &[u8]) -> Box<Self> {
         // The key is written directly to the heap, because a move would leave an unwiped copy.
@@ -161,15 +163,16 @@ impl Schedule {
         schedule
     }
 
-    /// Returns the second half of the schedule.
+    /// Returns the second half of the AES-GCM key schedule: the round keys and the lowest powers of
+    /// the GHASH key.
     #[inline(always)]
     pub(super) fn half(&self) -> &HalfSchedule {
         // SAFETY: a `HalfSchedule` consists of exactly these blocks, and they are 64-byte aligned.
         unsafe { &*self.blocks[BLOCKS / 2..].as_ptr().cast() }
     }
 
-    /// Copies `half`, for a key of this size, into the second half of the schedule. The first half
-    /// is unchanged.
+    /// Copies `half`, for a key of this size, into the second half of the AES-GCM key schedule. The
+    /// first half is unchanged.
     #[inline(always)]
     pub(super) fn take_half(&mut self, half: &HalfSchedule, size: Size) {
         const LAST: usize = BLOCKS / 2 - LINE;
@@ -208,7 +211,8 @@ impl Schedule {
         _mm_xor_si128(doubled, _mm_and_si128(minus, polynomial))
     }
 
-    /// Prefetches the powers and round keys that a packet of `blocks` data blocks needs.
+    /// Prefetches the GHASH key powers and AES round keys that a packet of `blocks` data blocks
+    /// needs.
     #[inline]
     pub(super) fn prefetch(&self, blocks: usize, size: Size) {
         // The range runs from H^(`blocks` + 2), for the first GHASH block, to the last round key.
@@ -216,7 +220,8 @@ impl Schedule {
         self.lines(first, size).for_each(|line| prefetch_l1(line, 1));
     }
 
-    /// Returns the first block of each cache line, from block `first` to the last round key.
+    /// Returns the first block of each cache line of the key schedule, from block `first` to the
+    /// last round key.
     #[inline(always)]
     fn lines(&self, first: usize, size: Size) -> impl Iterator<Item = &[u8; 16]> {
         self.blocks[first..POWERS + size.round_keys()].iter().step_by(LINE)

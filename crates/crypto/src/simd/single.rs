@@ -74,7 +74,8 @@ fn one(
     tag
 }
 
-/// Runs every job, one after the other.
+/// Encrypts or decrypts the packets of a burst one after the other, with the 128-bit AES-GCM
+/// kernels.
 #[target_feature(enable = "avx,aes,pclmulqdq")]
 pub(super) fn run<J: Job>(jobs: &mut [J]) {
     for job in jobs {
@@ -92,12 +93,12 @@ pub(super) fn run<J: Job>(jobs: &mut [J]) {
     }
 }
 
-/// The key and per-packet inputs for processing one packet.
+/// The key and per-packet inputs for processing one packet with 128-bit AES-GCM.
 struct Stream<'a> {
     schedule: &'a Schedule,
     /// The number of AES rounds.
     rounds: usize,
-    /// The nonce with a zero counter, XOR-ed with the first round key.
+    /// The GCM nonce with a zero counter, XOR-ed with the first round key.
     nonce: __m128i,
     /// The byte-reversed GHASH blocks that come before and after the data.
     aad: __m128i,
@@ -120,7 +121,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Encrypts or decrypts in place, and returns the computed tag.
+    /// Encrypts or decrypts one packet in place with 128-bit AES-GCM, and returns the computed tag.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn run<const SEALS: bool>(&self, data: &mut [u8]) -> __m128i {
@@ -136,7 +137,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Processes a packet of `N` - 1 data blocks.
+    /// Runs AES-GCM on a short packet of `N` - 1 data blocks.
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn short<const SEALS: bool, const N: usize>(&self, data: &mut [u8]) -> __m128i {
         let mut states = self.counters::<N>(1);
@@ -151,7 +152,7 @@ impl<'a> Stream<'a> {
         _mm_xor_si128(hash, _mm_aesenclast_si128(states[0], last_key))
     }
 
-    /// Processes a packet of more than [`HEAD`] data blocks.
+    /// Runs AES-GCM on a long packet of more than [`HEAD`] data blocks.
     #[inline(never)]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn long<const SEALS: bool>(&self, data: &mut [u8]) -> __m128i {
@@ -264,8 +265,8 @@ impl<'a> Stream<'a> {
         reverse_block(hash.take_reduced())
     }
 
-    /// Returns `N` counter blocks XOR-ed with the first round key. `first` must be 1 or the first
-    /// counter of a group.
+    /// Returns `N` GCM counter blocks XOR-ed with the first round key. `first` must be 1 or the
+    /// first counter of a group.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn counters<const N: usize>(&self, first: usize) -> [__m128i; N] {
@@ -314,7 +315,7 @@ impl<'a> Stream<'a> {
 // The functions below XOR the data into the last round key, so that the last round also applies the
 // key stream. They produce the byte-reversed ciphertext for GHASH.
 
-/// Encrypts or decrypts a whole block.
+/// Encrypts or decrypts a whole 16-byte block of an AES-GCM packet.
 #[inline]
 #[target_feature(enable = "avx,aes,pclmulqdq")]
 fn crypt_block<const SEALS: bool>(
@@ -361,7 +362,7 @@ fn crypt<const SEALS: bool, const N: usize, const FROM: usize>(
     }
 }
 
-/// Encrypts or decrypts a single block, which may be partial.
+/// Encrypts or decrypts a single block of an AES-GCM packet, which may be partial.
 #[inline]
 #[target_feature(enable = "avx,aes,pclmulqdq")]
 fn crypt_last<const SEALS: bool>(part: &mut [u8], state: __m128i, last_key: __m128i) -> __m128i {

@@ -62,7 +62,7 @@ impl Upcoming {
         }
     }
 
-    /// Prefetches the next `lines` cache lines.
+    /// Prefetches the next `lines` cache lines of a later packet in the burst.
     #[inline(always)]
     pub(super) fn fetch(&mut self, lines: usize) {
         super::blocks::prefetch_address(self.0, lines);

@@ -52,7 +52,8 @@ impl Width for Wide {
     }
 }
 
-/// Calls `$run` with the const parameters of [`Four`] for a layout.
+/// Calls `$run` with the const parameters of the four-packet AES-GCM kernel ([`Four`]) for a range
+/// of data lengths.
 macro_rules! for_layout {
     ($layout:expr, $run:ident::<$($type:ty),*>($($argument:expr),*)) => {
         match $layout {
@@ -101,7 +102,7 @@ static LAYOUTS: [u8; 18] = {
     table
 };
 
-/// Runs every job, in any order.
+/// Encrypts or decrypts every packet of a burst with the 512-bit AES-GCM kernels, in any order.
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<'k, J: Keyed<'k>>(jobs: &mut [J]) {
     // SAFETY: this function enables the required target features.

@@ -13,21 +13,22 @@ pub(crate) enum Lanes {
     Single,
 }
 
-/// Vectors of 512 bits.
+/// The marker type for the AES-GCM kernels with 512-bit vectors.
 pub(crate) struct Wide;
 
-/// Vectors of 256 bits.
+/// The marker type for the AES-GCM kernels with 256-bit vectors.
 pub(crate) struct Narrow;
 
-/// Vectors of 128 bits.
+/// The marker type for the AES-GCM kernels with 128-bit vectors.
 pub(crate) struct Single;
 
 /// The AES-GCM kernels for one vector width.
 pub(crate) trait Width: Sized {
-    /// The width as a run-time value.
+    /// The SIMD vector width as a run-time value.
     const LANES: Lanes;
 
-    /// Returns whether the CPU has the instructions and the operating system saves the registers.
+    /// Returns whether the CPU has the instructions for this vector width and the operating system
+    /// saves the registers.
     fn is_available() -> bool;
 
     /// Encrypts in place if `seals` is set, and otherwise decrypts. Returns the computed tag.

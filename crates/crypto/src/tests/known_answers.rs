@@ -8,7 +8,7 @@ fn octets(hex: &str) -> Vec<u8> {
     hex::decode(hex).expect("a vector is hexadecimal")
 }
 
-/// Key, data, and the outputs with SHA-256, SHA-384 and SHA-512.
+/// HMAC PRF test vectors: key, data, and the outputs with SHA-256, SHA-384 and SHA-512.
 const PRF: &[[&str; 5]] = &[
     // PRF-1
     [
@@ -87,7 +87,7 @@ const PRF: &[[&str; 5]] = &[
     ],
 ];
 
-/// Key, data, the untruncated HMAC and the ICV.
+/// Integrity algorithm test vectors: key, data, the untruncated HMAC and the ICV.
 const INTEGRITY: &[(IntegrityAlgorithm, PrfAlgorithm, [&str; 4])] = &[
     // AUTH256-1
     (
@@ -462,8 +462,8 @@ fn elliptic_curve_key_exchanges_match_rfc_vectors() {
     }
 }
 
-/// Hashes of both public values and of the shared secret, for the exponents 1, 2, ... 40 and 200,
-/// 201, ... 239.
+/// MODP test vectors: hashes of both public values and of the shared secret, for the exponents 1,
+/// 2, ... 40 and 200, 201, ... 239.
 const MODP: &[(Group, [&str; 2], &str)] = &[
     (
         Group::Modp1024,

@@ -12,7 +12,7 @@ use crate::{AeadAlgorithm, AeadBurst, AeadKey, Engine, Level, OpenJob, SealJob};
 
 const DIRECTORY: &str = "/usr/lib/python3/dist-packages/cryptography_vectors/ciphers/AES/GCM";
 
-/// A test vector, as a map from field names to values.
+/// A NIST AES-GCM test vector, as a map from field names to values.
 #[derive(Default)]
 struct Vector(BTreeMap<String, String>);
 
@@ -21,7 +21,8 @@ impl Vector {
         hex::decode(self.0.get(name).map_or("", String::as_str)).expect("hexadecimal")
     }
 
-    /// Returns whether the vector has ESP's lengths: a 96-bit nonce and an untruncated tag.
+    /// Returns whether the NIST test vector has ESP's lengths: a 96-bit nonce and an untruncated
+    /// tag.
     fn is_ours(&self) -> bool {
         self.octets("IV").len() == 12 && self.octets("Tag").len() == 16
     }
@@ -50,8 +51,8 @@ fn vectors(name: &str) -> Vec<Vector> {
     vectors
 }
 
-/// Checks each vector of a file at every level, in bursts large enough for the four-packet kernels.
-/// Returns the number of vectors.
+/// Checks each NIST test vector of a file with every cipher implementation, in bursts large enough
+/// for the four-packet kernels. Returns the number of vectors.
 fn check(algorithm: AeadAlgorithm, name: &str) -> usize {
     let vectors = vectors(name);
     for &level in Level::ALL.iter().filter(|level| level.is_available()) {

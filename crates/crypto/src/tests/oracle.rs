@@ -17,9 +17,9 @@ const PACKETS: u64 = 10_000;
 /// The divisor that reduces the number of test packets for an implementation whose CPU instructions
 /// are emulated, which is much slower.
 const EMULATED_DIVISOR: u64 = 20;
-/// The maximum burst size, which exceeds that of a data plane worker.
+/// The maximum size of a random test burst, which exceeds that of a data plane worker.
 const BURST_MAX: usize = 96;
-/// The maximum number of keys in a burst.
+/// The maximum number of different keys in a random test burst.
 const KEYS: usize = 5;
 /// The number of guard bytes before and after a packet, which must not change.
 const GUARD: usize = 64;
@@ -114,8 +114,8 @@ impl Packet {
     }
 }
 
-/// Assigns most packets to the same SA as their predecessor: the same key, and an AAD with the same
-/// SPI.
+/// Assigns most test packets to the same SA as their predecessor: the same key, and an AAD with the
+/// same SPI.
 fn make_sequences(rng: &mut ChaCha8Rng, packets: &mut [Packet]) {
     for at in 1..packets.len() {
         if below(rng, 16) > 0 {
@@ -128,14 +128,14 @@ fn make_sequences(rng: &mut ChaCha8Rng, packets: &mut [Packet]) {
     }
 }
 
-/// The distribution of packet sizes in a burst.
+/// The distribution of packet sizes in a random test burst.
 #[derive(Clone, Copy)]
 enum Sizes {
-    /// A single size, which exercises the four-packet kernels.
+    /// All test packets have one size, which exercises the four-packet kernels.
     One(usize),
-    /// Random sizes below this number of bytes.
+    /// The test packets have random sizes below this number of bytes.
     UpTo(usize),
-    /// Typical Internet sizes, plus jumbo frames.
+    /// The test packets have typical Internet sizes, plus jumbo frames.
     Mixed,
 }
 
@@ -259,7 +259,8 @@ fn is_long() -> bool {
     ["HOLDFAST_LONG", "HOLDFAST_ORACLE_PACKETS"].iter().any(|name| std::env::var_os(name).is_some())
 }
 
-/// Returns whether the level's instructions are emulated on this CPU, which makes tests slow.
+/// Returns whether the cipher implementation's instructions are emulated on this CPU, which makes
+/// tests slow.
 pub(crate) fn is_emulated(level: Level) -> bool {
     #[cfg(target_arch = "x86_64")]
     let has_vaes = std::arch::is_x86_feature_detected!("vaes");

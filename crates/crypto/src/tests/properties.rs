@@ -145,7 +145,7 @@ fn open(keys: &[AeadKey; 2], packets: &mut [Packet]) -> Vec<bool> {
 
 proptest! {
     #[test]
-    fn only_forged_packets_of_a_burst_are_rejected(
+    fn aead_rejects_only_the_forged_packets_of_a_burst(
         mut packets in packets(),
         forged in prop::collection::vec(any::<Option<prop::sample::Index>>(), 20),
     ) {

@@ -32,7 +32,7 @@ struct Software {
 }
 
 impl Software {
-    /// Expands the key (FIPS 197, section 5.2).
+    /// Expands the AES key (FIPS 197, section 5.2).
     fn new(key: &[u8]) -> Self {
         let substitution: Vec<u8> = (0..=255).map(substitute).collect();
         let of = |byte: u8| substitution[usize::from(byte)];
@@ -56,7 +56,7 @@ impl Software {
         Self { round_keys: round_keys.collect(), substitution }
     }
 
-    /// Encrypts one block (FIPS 197, section 5.1).
+    /// Encrypts one block with the reference AES (FIPS 197, section 5.1).
     fn encrypt(&self, block: u128) -> u128 {
         let mut state = block.to_be_bytes();
         for (round, key) in self.round_keys.iter().enumerate() {

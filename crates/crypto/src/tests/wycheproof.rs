@@ -34,8 +34,8 @@ fn chacha20_poly1305_matches_wycheproof_vectors() {
     assert!(tried > 200, "only {tried} vectors tried");
 }
 
-/// Checks all vectors of `group` if it has a 96-bit nonce and a 128-bit tag. Returns the number of
-/// vectors checked.
+/// Checks all Wycheproof AEAD test vectors of `group` if it has a 96-bit nonce and a 128-bit tag.
+/// Returns the number of vectors checked.
 fn group_at(level: Level, algorithm: AeadAlgorithm, group: &wycheproof::aead::TestGroup) -> usize {
     if group.nonce_size != 96 || group.tag_size != 128 {
         return 0;
@@ -100,8 +100,8 @@ fn ecp_groups_match_wycheproof_vectors() {
     }
 }
 
-/// Checks one vector. Returns `false` if IKE's encoding, which has no compressed points, cannot
-/// represent the vector.
+/// Checks one Wycheproof ECDH test vector. Returns `false` if IKE's encoding, which has no
+/// compressed points, cannot represent the vector.
 fn agrees_as_expected(group: Group, test: &wycheproof::ecdh::Test) -> bool {
     let field_len = group.public_len() / 2;
     let Some((4, coordinates)) = test.public_key.split_first() else { return false };

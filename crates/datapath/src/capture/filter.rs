@@ -10,43 +10,44 @@ use std::net::IpAddr;
 /// A packet capture filter. A packet must match all fields that are set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CaptureFilter {
-    /// The side on which the packet is received or sent.
+    /// The side (outside or inside) on which a packet must be received or sent to be captured.
     pub side: Option<Side>,
-    /// A network that contains the source or destination address.
+    /// A network that must contain the source or destination address of a packet to be captured.
     pub host: Option<Prefix>,
-    /// The packet's protocol.
+    /// The protocol that a packet must have to be captured.
     pub protocol: Option<CaptureProtocol>,
-    /// The source or destination port.
+    /// The source or destination port that a packet must have to be captured.
     pub port: Option<u16>,
-    /// The SPI of an ESP packet, with or without UDP encapsulation.
+    /// The SPI that an ESP packet must have to be captured, with or without UDP encapsulation.
     pub spi: Option<u32>,
-    /// The outcome of processing the packet.
+    /// The outcome, such as a drop, that a packet must have to be captured.
     pub fate: CaptureFate,
 }
 
-/// A protocol to filter by.
+/// A protocol that a packet capture filter selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CaptureProtocol {
-    /// ARP.
+    /// The capture filter selects ARP frames.
     Arp,
-    /// An IP protocol, by its number.
+    /// The capture filter selects packets with this IP protocol number.
     Ip(u8),
 }
 
 /// A capture filter on the outcome of processing a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CaptureFate {
-    /// Any outcome.
+    /// Packets are captured whether or not they are dropped.
     #[default]
     Any,
-    /// The packet is dropped for any reason.
+    /// Only dropped packets are captured, whatever the drop reason.
     Dropped,
-    /// The packet is dropped for this reason.
+    /// Only packets that are dropped for this reason are captured.
     DroppedFor(DropReason),
 }
 
 impl CaptureFate {
-    /// Returns whether the filter matches a packet with this drop reason; `None` means not dropped.
+    /// Returns whether the capture filter matches a packet with this drop reason; `None` means not
+    /// dropped.
     pub(super) fn is(self, reason: Option<DropReason>) -> bool {
         match self {
             Self::Any => true,
@@ -57,7 +58,8 @@ impl CaptureFate {
 }
 
 impl CaptureFilter {
-    /// Returns whether a frame matches all fields of the filter except `fate`.
+    /// Returns whether a frame matches all fields of the capture filter except the packet's outcome
+    /// (`fate`).
     pub(super) fn matches(&self, side: Side, frame: &[u8]) -> bool {
         if self.side.is_some_and(|wanted| wanted != side) {
             return false;
@@ -104,7 +106,7 @@ impl CaptureFilter {
     }
 }
 
-/// The header fields of an IPv4 or IPv6 packet that a filter examines.
+/// The header fields of an IPv4 or IPv6 packet that a capture filter examines.
 struct Headers<'a> {
     protocol: u8,
     addresses: [IpAddr; 2],
@@ -159,7 +161,7 @@ impl<'a> Headers<'a> {
     }
 }
 
-/// Returns the inner headers of a packet that is GUE-encapsulated for its target.
+/// Returns the inner headers of a packet that is GUE-encapsulated for its target (backend).
 fn marked<'a>(packet: &ipv4::View<'a>) -> Option<Headers<'a>> {
     let datagram = Headers::of(packet).udp()?;
     if datagram.destination_port() != gue::PORT {

@@ -3,7 +3,8 @@
 use holdfast_ipsec::{Spd, Spi};
 use holdfast_packet::Flow;
 
-/// The affinity mode, which determines the flows that go to the same target.
+/// The load balancer's affinity mode, which determines the flows that go to the same target
+/// (backend).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Affinity {
     /// No affinity: each flow is balanced independently.
@@ -64,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_affinity_gives_all_flows_of_an_address_the_same_hash() {
+    fn peer_affinity_gives_all_flows_of_an_address_the_same_load_balancing_hash() {
         let places = |spread, of| places(spread, of, &Spd::new());
         assert_eq!(places(Affinity::Peer, ANN).len(), 1);
         assert_ne!(places(Affinity::Peer, ANN), places(Affinity::Peer, BOB));
@@ -72,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn identity_affinity_gives_all_addresses_of_a_peer_the_same_hash() {
+    fn identity_affinity_gives_all_addresses_of_a_peer_the_same_load_balancing_hash() {
         const ANNS_OTHER: [u8; 4] = [10, 78, 0, 9];
         let mut identities = Spd::new();
         for (spi, address, identity) in [(300, ANN, 1), (301, ANNS_OTHER, 1), (302, BOB, 2)] {

@@ -13,7 +13,7 @@ use std::net::{IpAddr, SocketAddr};
 /// A command for one worker. Commands take effect in the order in which they were pushed.
 #[derive(Debug)]
 pub enum WorkerCommand {
-    /// Accept packets for this SA. Replaces an SA of the same SPI.
+    /// Install this inbound SA on the worker. Replaces an SA of the same SPI.
     InstallInbound(Box<InboundSa>),
     /// Install an outbound SA for the policies that refer to `id`. Replaces an SA with the same ID.
     InstallOutbound {
@@ -22,20 +22,20 @@ pub enum WorkerCommand {
         /// The SA, with its first range of sequence numbers.
         sa: Box<OutboundSa>,
     },
-    /// Accept no more packets for this SPI.
+    /// Remove the inbound SA with this SPI from the worker.
     RemoveInbound(Spi),
-    /// Send no more packets with this SA.
+    /// Remove the outbound SA of this SA pair from the worker.
     RemoveOutbound(Spi),
     /// Let an outbound SA use a further range of sequence numbers, which the cluster has committed.
     Grant {
-        /// The ID of the SA pair.
+        /// The inbound SPI of the SA pair whose outbound SA gets the sequence numbers.
         id: Spi,
         /// The sequence numbers that the SA may use.
         range: SequenceRange,
     },
     /// Accept inbound sequence numbers up to this committed limit (the horizon).
     Horizon {
-        /// The inbound SPI.
+        /// The SPI of the inbound SA whose sequence number limit is raised.
         spi: Spi,
         /// The new highest acceptable sequence number. A value below the current limit is ignored.
         horizon: u64,
@@ -43,9 +43,9 @@ pub enum WorkerCommand {
     /// Send an SA pair's packets to a new peer address or port. Sequence numbers continue, and the
     /// tunnel keeps its IP version.
     Redirect {
-        /// The ID of the SA pair.
+        /// The inbound SPI of the SA pair whose peer has moved.
         id: Spi,
-        /// The peer's address.
+        /// The peer's new outer IP address.
         remote: IpAddr,
         /// The ESP encapsulation to use for the new address.
         encapsulation: Encapsulation,
@@ -56,7 +56,7 @@ pub enum WorkerCommand {
     /// Send this frame. Without a valid ownership lease, the worker sends only ARP and neighbour
     /// discovery queries that claim no cluster address; see [`crate::Worker`].
     Transmit {
-        /// The side to send the frame on.
+        /// The port (outside or inside) to send the frame on.
         side: Side,
         /// The whole frame with its Ethernet header.
         frame: Box<[u8]>,
@@ -65,25 +65,25 @@ pub enum WorkerCommand {
     /// position with [`WorkerEvent::Stopped`]. The worker allocates the report's lists itself,
     /// because it has no packets to process at that point.
     Suspend {
-        /// An ID that the report echoes, so that reports of different suspensions cannot be
-        /// confused.
+        /// An ID that the worker echoes in its report of final sequence numbers, so that the
+        /// reports of different switchovers cannot be confused.
         number: u64,
-        /// The MAC addresses of the member to forward to.
+        /// The MAC addresses of the member to which frames are forwarded during the switchover.
         to: PortMacs,
-        /// The time at which forwarding ends.
+        /// The time at which the worker stops forwarding frames to the next owner.
         until: Nanos,
     },
-    /// Forward frames to another member.
+    /// Forward arriving frames unprocessed to another member.
     Forward {
-        /// The MAC addresses of the member to forward to.
+        /// The MAC addresses of the member to which arriving frames are forwarded.
         to: PortMacs,
-        /// The time at which forwarding ends.
+        /// The time at which the worker stops forwarding frames to the other member.
         until: Nanos,
     },
     /// During a switchover, forward this frame to the next owner too. The worker had passed the
     /// frame to the controller before it was suspended.
     Pass {
-        /// The side on which the frame arrived and is forwarded.
+        /// The port (outside or inside) on which the frame arrived and is forwarded.
         side: Side,
         /// The whole frame with its Ethernet header.
         frame: Box<[u8]>,
@@ -91,14 +91,15 @@ pub enum WorkerCommand {
     /// Queue arriving frames instead of dropping them, because this member is about to become the
     /// owner (active node).
     Hold {
-        /// The time at which frames that are still queued are dropped.
+        /// The time at which frames that are still queued for the change of owner are dropped.
         until: Nanos,
     },
     /// Process traffic for the installed SAs. Queue other frames, space permitting, until their SA
     /// is installed, and request those SAs with [`WorkerEvent::Missing`]. This command is used
     /// while a new owner loads its SAs; [`WorkerCommand::Serve`] follows the last SA.
     Fill {
-        /// The longest time that a frame may stay queued before it is dropped.
+        /// The longest time that a frame may stay queued while a new owner loads its SAs. After
+        /// that, the frame is dropped.
         keep_ms: u64,
     },
     /// Drop the frames queued for this SPI. This is the reply to [`WorkerEvent::Missing`] if the SA
@@ -111,9 +112,9 @@ pub enum WorkerCommand {
     CountForwarded,
     /// List a part of the flow table in [`WorkerEvent::Flows`]; see [`WorkerCommand::list_flows`].
     ListFlows {
-        /// A request ID that the reply echoes.
+        /// A request ID that the worker's reply with the listed flows echoes.
         request_id: u64,
-        /// The table position to start at: 0, or `next` from the previous reply.
+        /// The flow table position to start at: 0, or `next` from the previous reply.
         from: u32,
         /// An empty list with capacity for [`FLOWS_LISTED_MAX`] flows. Flows that do not fit are
         /// omitted.
@@ -125,18 +126,20 @@ pub enum WorkerCommand {
     /// Predict how a flow's packets would be handled, and reply with [`WorkerEvent::Explained`];
     /// see [`WorkerCommand::explain`].
     Explain {
-        /// A request ID that the reply echoes.
+        /// A request ID that the worker's reply with the prediction echoes.
         request_id: u64,
-        /// The flow, from the peer to the service.
+        /// The flow whose handling is to be predicted, from the peer to the service.
         flow: Flow,
-        /// The buffer for the result. Its contents are overwritten.
+        /// The buffer for the worker's prediction of how the flow is handled. Its contents are
+        /// overwritten.
         explanation: Box<Explanation>,
     },
     /// Fill in the traffic counters of these SA pairs and return them in [`WorkerEvent::Counted`].
     CountSas {
-        /// A request ID that the reply echoes.
+        /// A request ID that the worker's reply with the SA counters echoes.
         request_id: u64,
-        /// The SA pairs. The list must be short, because packets wait while it is filled in.
+        /// The SA pairs whose traffic counters are requested. The list must be short, because
+        /// packets wait while it is filled in.
         sas: Box<[SaInfo]>,
     },
 }
@@ -157,13 +160,13 @@ impl WorkerCommand {
     }
 }
 
-/// An event that a worker reports to the controller.
+/// An event that a packet worker reports to the control thread.
 #[derive(Debug)]
 pub enum WorkerEvent {
     /// A frame for the controller to handle: IKE (UDP 500, or UDP 4500 with the non-ESP marker),
     /// ARP or neighbour discovery.
     Punt {
-        /// The side on which the frame arrived.
+        /// The port (outside or inside) on which the frame arrived.
         side: Side,
         /// The whole frame with its Ethernet header.
         frame: Box<[u8]>,
@@ -171,21 +174,21 @@ pub enum WorkerEvent {
     /// Less than half of an outbound sequence number range is left. Repeated with backoff until a
     /// new range is granted.
     RangeLow {
-        /// The ID of the SA pair.
+        /// The inbound SPI of the SA pair that is running out of outbound sequence numbers.
         id: Spi,
-        /// The lowest unused sequence number.
+        /// The lowest unused outbound sequence number.
         next: u64,
-        /// The number of sequence numbers left in the range.
+        /// The number of sequence numbers left in the outbound SA's granted range.
         remaining: u64,
-        /// The bytes of inner packets encrypted so far.
+        /// The bytes of inner packets that the outbound SA has encrypted so far.
         bytes: u64,
-        /// Estimated packets per second.
+        /// The outbound SA's estimated rate, in packets per second.
         rate_pps: u64,
     },
     /// An inbound SA has used more than half of the sequence numbers up to its committed limit (the
     /// horizon), and requests a higher limit. Repeated with backoff until the limit is raised.
     HorizonLow {
-        /// The inbound SPI.
+        /// The SPI of the inbound SA that requests a higher sequence number limit.
         spi: Spi,
         /// The highest authenticated sequence number, whether or not its packet was accepted. It
         /// exceeds the horizon if the peer kept sending during an outage.
@@ -195,16 +198,17 @@ pub enum WorkerEvent {
         /// The number of packets held until the SA's sequence number limit is raised. It has no
         /// meaning unless `right_edge` is above `horizon`.
         waiting: u32,
-        /// The bytes of inner packets accepted so far.
+        /// The bytes of inner packets that the inbound SA has accepted so far.
         bytes: u64,
-        /// Estimated packets per second.
+        /// The inbound SA's estimated rate, in packets per second.
         rate_pps: u64,
     },
     /// After a failover, an authentic packet had a sequence number that the previous owner may have
     /// accepted (the ambiguous zone). The SA should be rekeyed first. Reported once per installed
     /// SA.
     Ambiguous {
-        /// The inbound SPI.
+        /// The SPI of the inbound SA that received a packet that the previous owner may already
+        /// have accepted.
         spi: Spi,
         /// The packet's sequence number. The peer's next packets have higher numbers.
         sequence: u64,
@@ -212,24 +216,24 @@ pub enum WorkerEvent {
     /// The SA accepted its first packet, so the peer has the SA and its sequence numbers are above
     /// the replay floor. Reported once per installed SA.
     InUse {
-        /// The inbound SPI.
+        /// The SPI of the inbound SA that accepted its first packet.
         spi: Spi,
     },
     /// New packets of a UDP-encapsulated SA come from a different address or port than the SA sends
     /// to: the peer's NAT mapping has changed (RFC 7296, 2.23). Repeated at intervals until the SA
     /// is replaced.
     NatRebinding {
-        /// The inbound SPI.
+        /// The inbound SPI of the SA whose peer sends from a new address or port.
         spi: Spi,
-        /// The source of the newest packet.
+        /// The source address and port of the SA's newest authentic ESP packet.
         source: SocketAddr,
     },
     /// A packet from inside has no SA, and one should be negotiated; see
     /// [`Tables::on_demand`](crate::Tables::on_demand). This event is rate-limited.
     Acquire {
-        /// The packet's source address.
+        /// The source address of the cleartext packet that has no SA.
         source: IpAddr,
-        /// The packet's destination address.
+        /// The destination address of the cleartext packet that has no SA.
         destination: IpAddr,
     },
     /// The flow table evicted an established TCP connection, or had no room for one. This event is
@@ -237,29 +241,29 @@ pub enum WorkerEvent {
     FlowTableFull,
     /// An ESP packet has an unknown SPI. This event is rate-limited.
     UnknownSpi {
-        /// The SPI in the packet.
+        /// The unknown SPI in the ESP packet.
         spi: u32,
-        /// The packet's source address, which is not authenticated.
+        /// The source address of the ESP packet with the unknown SPI, which is not authenticated.
         source: IpAddr,
     },
     /// A frame is queued for an SA that is not installed. The controller should load that SA first,
     /// or reply that it does not exist. Usually reported once per awaited SA, but duplicates are
     /// possible.
     Missing {
-        /// The ID of the SA pair.
+        /// The inbound SPI of the SA pair that queued frames wait for.
         id: Spi,
     },
     /// An outbound SA has exhausted its sequence number space (RFC 4303, 3.3.3). Reported once per
     /// installed SA.
     SequenceEnd {
-        /// The ID of the SA pair.
+        /// The inbound SPI of the SA pair whose outbound sequence numbers are exhausted.
         id: Spi,
     },
     /// The worker needs the MAC address of a neighbour. This event is rate-limited.
     Resolve {
-        /// The side that the neighbour is on.
+        /// The network (outside or inside) that the neighbour is on.
         side: Side,
-        /// The IP address to resolve.
+        /// The neighbour's IP address, to be resolved with ARP or neighbour discovery.
         address: IpAddr,
     },
     /// Memory that the worker no longer needs. The controller only has to drop it.
@@ -267,30 +271,32 @@ pub enum WorkerEvent {
     /// The final sequence number state of SAs after [`WorkerCommand::Suspend`]. The report may span
     /// several events.
     Stopped {
-        /// The ID from the `Suspend` command.
+        /// The ID of the `Suspend` command that this report of final sequence numbers answers.
         number: u64,
-        /// SA pairs that carried packets. A pair may be reported twice, with the same values.
+        /// The final sequence number state of the SA pairs that carried packets. A pair may be
+        /// reported twice, with the same values.
         sas: Vec<StoppedSa>,
-        /// Whether this event completes the report.
+        /// Whether this event completes the worker's report of final sequence numbers.
         last: bool,
     },
     /// The answer to [`WorkerCommand::CountForwarded`].
     Forwarded {
-        /// The number of frames forwarded since the worker was last suspended.
+        /// The number of frames forwarded to the next owner since the worker was last suspended for
+        /// a switchover.
         frames: u64,
     },
     /// The answer to [`WorkerCommand::ListFlows`]: the flows of a small piece of the table.
     Flows {
-        /// The request ID from the command.
+        /// The request ID from the command to list flows.
         request_id: u64,
         /// The listed flows. The list may be empty even if more of the table follows.
         flows: Vec<FlowInfo>,
-        /// The table position to continue at, or `None` at the end.
+        /// The flow table position at which the listing continues, or `None` at the end.
         next: Option<u32>,
     },
     /// The answer to [`WorkerCommand::Explain`].
     Explained {
-        /// The request ID from the command.
+        /// The request ID from the command to predict a flow's handling.
         request_id: u64,
         /// The predicted handling of the flow's packets.
         explanation: Box<Explanation>,
@@ -298,9 +304,9 @@ pub enum WorkerEvent {
     /// The reply to [`WorkerCommand::CountSas`]. Entries for pairs that are not on this worker are
     /// unchanged.
     Counted {
-        /// The request ID from the command.
+        /// The request ID from the command to read SA counters.
         request_id: u64,
-        /// The SA pairs with their counters.
+        /// The SA pairs with their packet and byte counters.
         sas: Box<[SaInfo]>,
     },
 }
@@ -312,20 +318,22 @@ pub struct StoppedSa {
     pub id: Spi,
     /// The lowest unused sequence number, or `None` if the outbound SA is not installed.
     pub outbound_next: Option<u64>,
-    /// The replay state, or `None` if the inbound SA is not installed.
+    /// The final state of the anti-replay window, or `None` if the inbound SA is not installed.
     pub edge: Option<ReplaySnapshot>,
 }
 
-/// Memory that only the controller may free.
+/// Memory that a packet worker returns to the control thread to be freed, because workers never
+/// free memory.
 #[derive(Debug)]
 pub enum Retired {
     /// A removed, replaced or refused inbound SA.
     Inbound(Box<InboundSa>),
     /// A removed, replaced or refused outbound SA.
     Outbound(Box<OutboundSa>),
-    /// A frame that was sent or refused.
+    /// The buffer of a frame from the control thread, after the worker has sent or refused the
+    /// frame.
     Frame(Box<[u8]>),
-    /// The worker's end of a capture.
+    /// The worker's end of a packet capture that was stopped or replaced.
     Tap(Box<Tap>),
 }
 
@@ -334,28 +342,29 @@ pub enum Retired {
 pub struct SaInfo {
     /// The ID of the SA pair: its inbound SPI.
     pub id: Spi,
-    /// Packets accepted.
+    /// The number of ESP packets that the inbound SA has accepted.
     pub inbound_packets: u64,
-    /// Bytes of the inner packets accepted.
+    /// The total length in bytes of the inner packets that the inbound SA has accepted.
     pub inbound_bytes: u64,
-    /// Packets that the peer sent and that have not been accepted, or not yet.
+    /// The number of ESP packets that the peer sent, judging by their sequence numbers, and that
+    /// have not been accepted, or not yet.
     pub inbound_missing: u64,
-    /// Packets refused after their SPI was recognised.
+    /// The counts of inbound ESP packets that were rejected after their SPI was recognised.
     pub inbound_refused: Refused,
     /// Right edge of the replay window.
     pub right_edge: u64,
     /// The highest inbound sequence number that the cluster has committed as acceptable.
     pub horizon: u64,
-    /// Packets encrypted.
+    /// The number of packets that the outbound SA has encrypted.
     pub outbound_packets: u64,
-    /// Bytes of the inner packets encrypted.
+    /// The total length in bytes of the inner packets that the outbound SA has encrypted.
     pub outbound_bytes: u64,
-    /// Sequence numbers left in the committed range.
+    /// The number of outbound sequence numbers left in the range that the cluster has committed.
     pub outbound_remaining: u64,
 }
 
 impl SaInfo {
-    /// Returns zeroed counters for the pair `id`.
+    /// Returns zeroed traffic counters for the SA pair `id`.
     pub const fn of(id: Spi) -> Self {
         Self {
             id,
@@ -380,7 +389,7 @@ pub struct Refused {
     pub replayed: u32,
     /// Packets that failed the integrity check.
     pub forged: u32,
-    /// Packets rejected for any other reason.
+    /// Inbound ESP packets rejected for a reason other than replay or a failed integrity check.
     pub other: u32,
 }
 

@@ -61,7 +61,7 @@ holdfast_packet::counter_enum! {
 }
 
 impl Metric {
-    /// The packet and byte metrics for traffic sent to the target on this host.
+    /// The packet and byte metrics for traffic sent to the target (backend) on this host.
     pub(crate) const LOCAL_TX: (Self, Self) = (Self::LocalTxPackets, Self::LocalTxBytes);
 
     /// Returns the metrics for packets and bytes received on `side`.
@@ -92,7 +92,7 @@ impl Metric {
 /// The number of counters: the metrics, followed by the drop reasons.
 pub const COUNTERS_LEN: usize = Metric::ALL.len() + DropReason::ALL.len();
 
-/// The counters of one worker.
+/// The traffic and drop counters of one packet worker.
 pub struct Counters(CachePadded<[AtomicU64; COUNTERS_LEN]>);
 
 impl Default for Counters {
@@ -102,7 +102,7 @@ impl Default for Counters {
 }
 
 impl Counters {
-    /// Creates counters that are all zero.
+    /// Creates a worker's traffic and drop counters that are all zero.
     pub fn new() -> Self {
         Self::default()
     }
@@ -124,7 +124,7 @@ impl Counters {
         self.bump(Metric::ALL.len() + reason.index(), n);
     }
 
-    /// Returns the value of a metric.
+    /// Returns the value of one of the worker's traffic counters.
     pub fn metric(&self, metric: Metric) -> u64 {
         self.load(metric as usize)
     }
@@ -134,8 +134,8 @@ impl Counters {
         self.load(Metric::ALL.len() + reason.index())
     }
 
-    /// Returns all counters in layout order. The snapshot is not atomic, because the worker keeps
-    /// counting.
+    /// Returns all of the worker's counters, with the drop counters last. The snapshot is not
+    /// atomic, because the worker keeps counting.
     pub fn snapshot(&self) -> [u64; COUNTERS_LEN] {
         std::array::from_fn(|at| self.load(at))
     }
@@ -160,17 +160,18 @@ impl std::fmt::Debug for Counters {
     }
 }
 
-/// A read-only view of counters in the layout of [`Counters::snapshot`].
+/// A read-only view of a worker's traffic and drop counters in the layout of
+/// [`Counters::snapshot`].
 #[derive(Debug, Clone, Copy)]
 pub struct CountersView<'a>(&'a [u64]);
 
 impl<'a> CountersView<'a> {
-    /// Creates a view of `numbers`. Missing values read as zero.
+    /// Creates a view of the worker counter values in `numbers`. Missing values read as zero.
     pub const fn new(numbers: &'a [u64]) -> Self {
         Self(numbers)
     }
 
-    /// Returns the value of a metric.
+    /// Returns the value of one traffic counter in the snapshot.
     pub fn metric(&self, metric: Metric) -> u64 {
         self.0.get(metric as usize).copied().unwrap_or(0)
     }
@@ -180,7 +181,8 @@ impl<'a> CountersView<'a> {
         self.0.get(Metric::ALL.len() + reason.index()).copied().unwrap_or(0)
     }
 
-    /// Returns every counter with its name. Drop counters are named after their reason.
+    /// Returns every traffic and drop counter with its name. Drop counters are named after their
+    /// reason.
     pub fn named(&self) -> impl Iterator<Item = (&'static str, u64)> + use<'a> {
         let names = Metric::ALL
             .iter()
@@ -195,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_are_laid_out_in_declaration_order() {
+    fn worker_counters_are_laid_out_in_declaration_order() {
         for (at, metric) in Metric::ALL.iter().enumerate() {
             assert_eq!(*metric as usize, at);
         }
@@ -205,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn counter_names_are_unique() {
+    fn worker_counter_names_are_unique() {
         let counters = Counters::new();
         let snapshot = counters.snapshot();
         let names: std::collections::BTreeSet<_> =
@@ -214,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_view_reads_the_values_of_a_snapshot() {
+    fn view_of_worker_counters_reads_the_values_of_a_snapshot() {
         let counters = Counters::new();
         counters.add(Metric::Sealed, 3);
         counters.drop_packet(DropReason::UnknownSpi);

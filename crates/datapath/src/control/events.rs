@@ -14,14 +14,14 @@ use std::net::IpAddr;
 /// The worker takes no commands while the backlog is not empty, so a controller that does not read
 /// events only blocks its own commands.
 const BACKLOG: usize = 8;
-/// The number of addresses whose last request is remembered, to rate-limit
-/// [`WorkerEvent::Resolve`].
+/// The number of addresses whose last ARP or neighbour discovery request is remembered, to
+/// rate-limit [`WorkerEvent::Resolve`].
 const RESOLVE_SLOTS: usize = 16;
-/// The minimum time between two resolution requests for one address.
+/// The minimum time between two requests to resolve the MAC address of one IP address.
 const RESOLVE_INTERVAL_MS: u64 = 50;
 
-/// Creates the rings of one of `workers` workers, with room for `capacity` events besides punted
-/// frames.
+/// Creates the rings that carry events to the control thread from one of `workers` workers, with
+/// room for `capacity` events besides punted frames.
 #[must_use]
 pub fn event_rings(capacity: usize, workers: u32) -> (EventSender, EventReceiver) {
     let (event_sender, events) = ring(capacity);
@@ -29,14 +29,14 @@ pub fn event_rings(capacity: usize, workers: u32) -> (EventSender, EventReceiver
     (EventSender { events: event_sender, punts: punt_sender }, EventReceiver { events, punts })
 }
 
-/// The worker's end of the rings to the controller.
+/// The worker's end of the rings that carry events to the control thread.
 #[derive(Debug)]
 pub struct EventSender {
     events: RingSender<WorkerEvent>,
     punts: PuntSender,
 }
 
-/// The controller's end of the rings from a worker.
+/// The control thread's end of the rings that carry a worker's events.
 #[derive(Debug)]
 pub struct EventReceiver {
     events: RingReceiver<WorkerEvent>,
@@ -94,9 +94,9 @@ pub(crate) struct EventSink {
 /// did not poll or queued them. Counting them as a burst would overestimate their SA's packet rate.
 #[derive(Debug, Clone, Copy, Default)]
 struct PacketBacklog {
-    /// The time over which the packets arrived.
+    /// The time over which the packets of a backlog arrived, in nanoseconds.
     age_ns: u64,
-    /// The time by which all of the packets will have been processed.
+    /// The time by which all packets of the backlog will have been processed.
     until: Nanos,
 }
 
@@ -129,7 +129,8 @@ impl EventSink {
         if now < self.packet_backlog.until { self.packet_backlog.age_ns } else { 0 }
     }
 
-    /// Begins a poll.
+    /// Begins a worker's poll: notes how long packets may have accumulated, and retries the events
+    /// that wait for room in the ring to the control thread.
     #[inline]
     pub(crate) fn begin(&mut self, now: Nanos) {
         let polled = std::mem::replace(&mut self.polled, now);
@@ -158,7 +159,7 @@ impl EventSink {
         }
     }
 
-    /// Returns whether an event was pushed since [`EventSink::begin`].
+    /// Returns whether an event was sent to the controller since [`EventSink::begin`].
     pub(crate) fn pushed(&self) -> bool {
         self.pushed
     }
@@ -218,7 +219,7 @@ impl EventSink {
 
     /// Asks the controller to resolve a MAC address, at most once per interval for each IP address.
     pub(crate) fn resolve(&mut self, side: Side, address: IpAddr, now: Nanos, counters: &Counters) {
-        // The low bits tell hosts of a network apart.
+        // The low bits distinguish the hosts of a network.
         let low = match address {
             IpAddr::V4(address) => address.to_bits() as usize,
             IpAddr::V6(address) => address.to_bits() as usize,

@@ -23,9 +23,9 @@ pub struct Explanation {
     pub pair: Option<SaInfo>,
     /// The flow's entry in the flow table, if any.
     pub known: Option<FlowInfo>,
-    /// The flow's slot in the Maglev table, and the size of that table.
+    /// The flow's slot in the Maglev load-balancing table, and the size of that table.
     pub row: (usize, usize),
-    /// The target that would receive the flow's next packet.
+    /// The ID of the target (backend) that would receive the flow's next packet.
     pub target: Option<u64>,
     /// The inside next hop, if the destination is not a service address.
     pub via: Option<Ipv4Addr>,
@@ -37,7 +37,7 @@ pub struct Explanation {
 }
 
 impl Explanation {
-    /// A placeholder for the worker to overwrite.
+    /// An empty prediction of a flow's handling, for the worker to overwrite.
     pub const BLANK: Self = Self {
         sa: None,
         pair: None,

@@ -26,7 +26,8 @@ use std::sync::atomic::{AtomicU32, Ordering, fence};
 /// handed-off packets to another worker.
 pub const WORKERS_MAX: u32 = u32::BITS;
 
-/// The number of packets that one worker may have waiting in all of its outgoing rings together.
+/// The number of packets that one worker may have waiting in all of its handoff rings to other
+/// workers together.
 pub const HANDOFF_RING: usize = 1024;
 
 /// A ring between two workers may hold this many times the part of the sender's budget
@@ -49,15 +50,16 @@ type Doorbell = Arc<CachePadded<AtomicU32>>;
 /// worker continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// An unchanged ESP frame from outside.
+    /// An unchanged ESP frame from the outside port, handed to the worker that has its SA.
     Esp,
-    /// An IPv4 frame from inside, with its [`PolicyMatch`].
+    /// A cleartext IPv4 frame that the receiving worker is to encrypt, with its [`PolicyMatch`].
     ClearV4,
-    /// An IPv6 frame from inside, with its [`PolicyMatch`].
+    /// A cleartext IPv6 frame that the receiving worker is to encrypt, with its [`PolicyMatch`].
     ClearV6,
-    /// A fragment from outside that the receiver reassembles.
+    /// An IP fragment from the outside port that the receiving worker reassembles.
     OutsideFragment,
-    /// A fragment from inside that the receiver reassembles for an SA in transport mode.
+    /// An IP fragment from the inside port that the receiving worker reassembles for an SA in
+    /// transport mode.
     InsideFragment,
 }
 
@@ -65,10 +67,11 @@ impl Kind {
     pub(crate) const COUNT: usize = 5;
 }
 
-/// The result of the sender's policy lookup for a packet from inside.
+/// The result of the sending worker's SPD lookup for a cleartext packet that it hands to another
+/// worker.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PolicyMatch {
-    /// The SA that the policy names.
+    /// The ID (inbound SPI) of the SA pair that the matching security policy selects.
     pub(crate) spi: Spi,
     pub(crate) inner: InnerPacket,
 }
@@ -87,7 +90,8 @@ pub(crate) struct HandoffPacket<B> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Sent {
     pub(crate) packets: usize,
-    /// Packets that were dropped because there was no room or no such worker.
+    /// Packets that were dropped because the ring to the other worker was full or that worker does
+    /// not exist.
     pub(crate) refused: usize,
 }
 
@@ -112,20 +116,22 @@ pub struct Handoff<B> {
     doorbell: Doorbell,
     /// The rings to the other workers, indexed by worker number. A worker has no link to itself.
     links: Box<[CachePadded<Option<Link<B>>>]>,
-    /// An upper bound on the packets in all outgoing rings: the sum of [`Link::queued`].
+    /// An upper bound on the packets in all rings to other workers: the sum of [`Link::queued`].
     queued: usize,
-    /// The workers that were given packets since the last [`flush`](Self::flush), one bit each.
+    /// The workers that were handed packets by this worker since the last [`flush`](Self::flush),
+    /// one bit each.
     receivers: u32,
     has_outgoing: bool,
-    /// The numbers of packets handed off and refused since the last [`flush`](Self::flush).
+    /// The numbers of packets that were handed to other workers, and that were refused, since the
+    /// last [`flush`](Self::flush).
     sent: Sent,
-    /// The worker whose ring is read next, in round-robin order.
+    /// The worker whose ring of handed-off packets is read next, in round-robin order.
     next_sender: u32,
 }
 
 impl<B> Handoff<B> {
-    /// Connects `workers` workers (at least one, at most [`WORKERS_MAX`]), and returns their ends
-    /// in order.
+    /// Creates the packet handoff rings between `workers` workers (at least one, at most
+    /// [`WORKERS_MAX`]), and returns each worker's ends in order.
     pub fn mesh(workers: u32) -> Vec<Self> {
         let workers = workers.clamp(1, WORKERS_MAX);
         let unconnected = |own| Self {
@@ -163,12 +169,12 @@ impl<B> Handoff<B> {
         }
     }
 
-    /// Returns the number of workers.
+    /// Returns the number of packet workers.
     pub fn workers(&self) -> u32 {
         u32::try_from(self.links.len()).unwrap_or(u32::MAX)
     }
 
-    /// Returns this worker's number.
+    /// Returns the index of this packet worker.
     pub const fn own(&self) -> u32 {
         self.own
     }
@@ -209,8 +215,8 @@ impl<B> Handoff<B> {
         self.link(worker).is_some_and(|link| link.queued < RING_TO_FREE_RATIO * free)
     }
 
-    /// Recounts the packets in the outgoing rings, and returns whether another packet fits. This is
-    /// needed only once in several hundred packets.
+    /// Recounts the packets in the rings to other workers, and returns whether another packet fits.
+    /// This is needed only once in several hundred packets.
     #[inline(never)]
     fn has_room_after_recount(&mut self, worker: u32) -> bool {
         // During an overload, one recount in each poll is enough.
@@ -226,7 +232,8 @@ impl<B> Handoff<B> {
         self.has_room(worker) || self.links.len() == 2 && self.queued < HANDOFF_RING
     }
 
-    /// Returns whether [`flush`](Self::flush) has anything to do.
+    /// Returns whether packets were handed to other workers, or refused, since the last
+    /// [`flush`](Self::flush).
     #[inline]
     pub(crate) const fn has_outgoing(&self) -> bool {
         self.has_outgoing
@@ -257,8 +264,8 @@ impl<B> Handoff<B> {
         self.doorbell.load(Ordering::Relaxed) == 0
     }
 
-    /// Moves waiting packets to `taken`. The senders take turns of at most one burst, and the next
-    /// call continues with the next sender.
+    /// Moves the packets that other workers have handed off to `taken`. The senders take turns of
+    /// at most one burst, and the next call continues with the next sender.
     pub(crate) fn take(&mut self, taken: &mut Taken<B>) {
         let mut senders = self.doorbell.load(Ordering::Acquire);
         let (mut served, mut idle) = (0, 0);

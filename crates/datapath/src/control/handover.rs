@@ -49,42 +49,43 @@ use holdfast_ipsec::{DropReason, Spi};
 use holdfast_packet::{BURST, MacAddr, Nanos, PacketBuf, Port, Side, ethernet, ipv4, ipv6};
 use std::net::Ipv6Addr;
 
-/// The number of bursts of queued frames processed per poll. It drains the queue quickly without
-/// starving the ports.
+/// The number of bursts of frames, queued during a change of owner, that one poll processes. It
+/// drains the queue quickly without starving the ports.
 const RELEASED_BURSTS_PER_POLL: usize = 4;
 
-/// The number of SAs that one poll examines for the suspension report. It is small because each
-/// SA's replay window is scanned.
+/// The number of SAs that one poll examines for the report of final sequence numbers in a
+/// switchover. It is small because each SA's replay window is scanned.
 const STOPPED_SAS_PER_POLL: usize = 64;
 
-/// The number of SAs requested per poll, so that a flood of unknown SPIs cannot fill the event
-/// ring.
+/// The number of missing SAs that a new owner's worker requests from the controller per poll, so
+/// that a flood of unknown SPIs cannot fill the event ring.
 const MISSING_PER_POLL: usize = 32;
 
-/// The handover state of a worker, which determines how it handles packets.
+/// The switchover or failover state of a worker, which determines how it handles packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum HandoverState {
-    /// Packets are processed while the lease is valid, and dropped otherwise.
+    /// Packets are processed while the ownership lease is valid, and dropped otherwise.
     #[default]
     Serving,
-    /// Packets are forwarded to another member.
+    /// This member is giving up ownership, and arriving packets are forwarded to another member.
     Forwarding { to: PortMacs, until: Nanos },
-    /// Packets are queued.
+    /// Arriving packets are queued, because this member is about to become the owner (active node).
     Holding { until: Nanos },
-    /// Packets are processed while the lease is valid. Without a lease or an SA, they are queued
-    /// for up to `keep_ms`.
+    /// The new owner is loading its SAs. Packets are processed while the ownership lease is valid.
+    /// Without a lease or an SA, they are queued for up to `keep_ms`.
     Filling { keep_ms: u64 },
     /// The frames queued during the switchover are being processed, and new packets are queued
     /// behind them.
     Releasing,
 }
 
-/// The handover state with its frame queue and report progress.
+/// A worker's switchover state, with its queue of frames and the progress of its report of final
+/// sequence numbers.
 #[derive(Debug)]
 pub(crate) struct Handover<B> {
     pub(crate) handover_state: HandoverState,
     pub(crate) held: HeldFrames<B>,
-    /// Whether queued frames remain for the next poll.
+    /// Whether frames that were queued during a change of owner remain for the next poll.
     has_more_to_process: bool,
     missing_left: usize,
     /// The ID of the `Suspend` command and the next SA table position to report, while the report
@@ -105,12 +106,14 @@ impl<B> Handover<B> {
         }
     }
 
-    /// Returns the number of frames forwarded since the last suspension.
+    /// Returns the number of frames forwarded to the next owner since the worker was last suspended
+    /// for a switchover.
     pub(crate) fn forwarded(&self) -> u64 {
         self.forwarded
     }
 
-    /// Stops processing packets, and starts forwarding frames and reporting SA positions.
+    /// Stops processing packets for a switchover, and starts forwarding frames to the next owner
+    /// and reporting the SAs' final sequence numbers.
     pub(crate) fn suspend(&mut self, number: u64, to: PortMacs, until: Nanos) {
         self.forward(to, until);
         self.reporting = Some((number, 0));
@@ -125,7 +128,8 @@ impl<B> Handover<B> {
         }
     }
 
-    /// Returns whether reporting or queued frames remain, in which case the worker must not sleep.
+    /// Returns whether final sequence numbers remain to be reported or queued frames to be
+    /// processed, in which case the worker must not sleep.
     pub(crate) fn is_busy(&self) -> bool {
         self.reporting.is_some() || self.has_more_to_process
     }
@@ -154,7 +158,8 @@ impl<B> Handover<B> {
         self.handover_state = HandoverState::Holding { until };
     }
 
-    /// Starts processing traffic for installed SAs and queuing all other frames.
+    /// Starts processing traffic for installed SAs and queuing all other frames, while a new owner
+    /// loads its SAs.
     pub(crate) fn fill(&mut self, keep_ms: u64) {
         self.reporting = None;
         self.held.release_all();
@@ -162,12 +167,14 @@ impl<B> Handover<B> {
         self.handover_state = HandoverState::Filling { keep_ms };
     }
 
-    /// Records that an SA was installed.
+    /// Records that an SA was installed, so that the frames queued for missing SAs are checked
+    /// again.
     pub(crate) fn note_installed(&mut self) {
         self.held.note_installed();
     }
 
-    /// Returns to normal operation, after the queued frames have been processed.
+    /// Ends a switchover and returns the worker to normal operation, after the queued frames have
+    /// been processed.
     pub(crate) fn serve(&mut self) {
         self.reporting = None;
         self.held.release_all();
@@ -176,8 +183,8 @@ impl<B> Handover<B> {
             if self.held.is_empty() { HandoverState::Serving } else { HandoverState::Releasing };
     }
 
-    /// Returns the effective lease states for processing packets and for sending anything at all,
-    /// given the actual lease.
+    /// Returns the effective ownership lease states during a switchover, for processing packets and
+    /// for sending anything at all, given the actual lease.
     pub(crate) fn effective_lease(&self, lease: LeaseState) -> (LeaseState, LeaseState) {
         match self.handover_state {
             HandoverState::Serving => (lease, lease),
@@ -209,8 +216,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Does the handover work that is due before a poll processes packets. `context` must hold the
-    /// actual lease state.
+    /// Does the switchover work that is due before a poll processes packets. `context` must hold
+    /// the actual lease state.
     pub(crate) fn poll_handover(&mut self, context: &Context<'_>) {
         self.handover.has_more_to_process = false;
         let leased = context.lease == LeaseState::Valid;
@@ -295,7 +302,7 @@ impl<P: Port> Nodes<P> {
         context.counters.drop_packets(DropReason::HoldExpired, late);
     }
 
-    /// Drops all queued frames and returns to normal operation.
+    /// Drops all frames queued for a change of owner and returns to normal operation.
     fn drop_held(&mut self, context: &Context<'_>) {
         let late = self.handover.held.clear();
         context.counters.drop_packets(DropReason::HoldExpired, late);
@@ -414,8 +421,8 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Requests an SA from the controller. Returns false if this poll's limit is reached or the event
-/// ring is full.
+/// Requests a missing SA from the controller. Returns false if this poll's limit is reached or the
+/// event ring is full.
 fn ask(events: &mut EventSink, left: &mut usize, id: Spi, context: &Context<'_>) -> bool {
     let Some(less) = left.checked_sub(1) else { return false };
     *left = less;

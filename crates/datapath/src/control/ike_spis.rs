@@ -13,13 +13,13 @@ const SHARDS: usize = 256;
 pub struct IkeSpis(Arc<Vec<Arc<Vec<u64>>>>);
 
 impl IkeSpis {
-    /// Returns whether the set contains `spi`.
+    /// Returns whether `spi` is the local SPI of an established IKE SA.
     #[must_use]
     pub fn contains(&self, spi: u64) -> bool {
         self.0.get(shard_of(spi)).is_some_and(|shard| shard.binary_search(&spi).is_ok())
     }
 
-    /// Adds or removes an SPI, and returns whether that changed the set.
+    /// Adds or removes the SPI of an established IKE SA, and returns whether that changed the set.
     pub fn set(&mut self, spi: u64, is_established: bool) -> bool {
         if self.contains(spi) == is_established {
             return false;
@@ -48,7 +48,7 @@ impl FromIterator<u64> for IkeSpis {
     }
 }
 
-/// Returns the index of the shard that holds an SPI. Local SPIs are random, so the shards fill
+/// Returns the index of the shard that holds an IKE SPI. Local SPIs are random, so the shards fill
 /// evenly.
 const fn shard_of(spi: u64) -> usize {
     (spi % SHARDS as u64) as usize

@@ -18,16 +18,16 @@ pub struct LeaseCell(Arc<CachePadded<AtomicU64>>);
 /// The state of the ownership lease at a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseState {
-    /// This member is the owner.
+    /// This member holds a valid ownership lease, and so is the owner (active node).
     Valid,
-    /// This member was the owner; its lease ran out or was never renewed in time.
+    /// This member was the owner (active node); its lease ran out or was never renewed in time.
     Expired,
-    /// This member is not the owner.
+    /// This member holds no ownership lease, and so is not the owner (active node).
     None,
 }
 
 impl LeaseState {
-    /// Returns the reason for dropping packets, or `None` if the lease is valid.
+    /// Returns the reason for dropping packets, or `None` if the ownership lease is valid.
     #[inline]
     pub(crate) const fn refusal(self) -> Option<DropReason> {
         match self {
@@ -39,28 +39,28 @@ impl LeaseState {
 }
 
 impl LeaseCell {
-    /// Creates a cell without a lease.
+    /// Creates the shared expiry time of the ownership lease, initially without a lease.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Sets the expiry time. [`Nanos::ZERO`] means no lease.
+    /// Sets the expiry time of the ownership lease. [`Nanos::ZERO`] means no lease.
     pub fn set(&self, end: Nanos) {
         // Release ordering: a worker that sees the lease also sees everything published before it.
         self.0.store(end.0, Ordering::Release);
     }
 
-    /// Returns the expiry time, or [`Nanos::ZERO`] if there is no lease.
+    /// Returns the expiry time of the ownership lease, or [`Nanos::ZERO`] if there is no lease.
     pub fn end(&self) -> Nanos {
         Nanos(self.0.load(Ordering::Acquire))
     }
 
-    /// Returns whether `now` is strictly before the expiry time.
+    /// Returns whether `now` is strictly before the expiry time of the ownership lease.
     pub fn valid(&self, now: Nanos) -> bool {
         self.state(now) == LeaseState::Valid
     }
 
-    /// Returns the state of the lease at `now`.
+    /// Returns the state of the ownership lease at `now`.
     pub fn state(&self, now: Nanos) -> LeaseState {
         match self.end() {
             Nanos::ZERO => LeaseState::None,
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lease_is_expired_exactly_at_its_end_time() {
+    fn ownership_lease_is_expired_exactly_at_its_end_time() {
         let cell = LeaseCell::new();
         assert_eq!(cell.state(Nanos(0)), LeaseState::None);
         cell.set(Nanos(100));

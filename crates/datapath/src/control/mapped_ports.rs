@@ -11,11 +11,11 @@ use std::net::IpAddr;
 /// port, or packets would be translated twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MappedPort {
-    /// The service address, or `None` for all service addresses.
+    /// The service address that the port mapping applies to, or `None` for all service addresses.
     pub service: Option<IpAddr>,
-    /// The port that peers connect to.
+    /// The TCP or UDP port of the service, as peers address it.
     pub port: u16,
-    /// The port that the targets listen on.
+    /// The TCP or UDP port that the targets (backends) listen on.
     pub served: u16,
 }
 

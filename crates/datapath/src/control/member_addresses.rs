@@ -8,9 +8,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// each member. Workers serve nothing else on them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemberAddresses {
-    /// The outside and inside IPv4 addresses.
+    /// This member's own IPv4 addresses on the outside and inside networks.
     pub v4: [Option<Ipv4Addr>; 2],
-    /// The outside and inside IPv6 addresses.
+    /// This member's own IPv6 addresses on the outside and inside networks.
     pub v6: [Option<Ipv6Addr>; 2],
     /// For the outside and the inside port: whether packets for the member's IPv4 address go to the
     /// kernel, which then answers everything except ARP.

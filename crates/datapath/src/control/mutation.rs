@@ -3,16 +3,16 @@
 //! This is the counterpart of `holdfast_cluster::Mutation`, which this layer cannot depend on.
 //! Without the feature `testing`, [`mutated`] is the constant `false`.
 
-/// A bug that can be injected into a worker.
+/// A bug that can be injected into a packet worker, to check that the simulator detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
-    /// The worker treats every lease as valid.
+    /// The worker treats every ownership lease as valid.
     LeaseUnheeded,
     /// The worker sends packets in clear that it should have encrypted.
     SealSkipped,
 }
 
-/// Returns whether `mutation` is enabled on this thread.
+/// Returns whether the injected bug `mutation` is enabled on this thread.
 #[inline]
 pub(crate) fn mutated(mutation: Mutation) -> bool {
     #[cfg(any(test, feature = "testing"))]
@@ -26,7 +26,8 @@ pub(crate) fn mutated(mutation: Mutation) -> bool {
     }
 }
 
-/// Injects `mutation` into the workers on this thread. `None` restores correct behaviour.
+/// Injects the deliberate bug `mutation` into the workers on this thread. `None` restores correct
+/// behaviour.
 #[cfg(any(test, feature = "testing"))]
 pub fn set_mutation(mutation: Option<Mutation>) {
     active::MUTATION.set(mutation);

@@ -20,13 +20,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// still reach only one worker.
 const IKE_DIVISOR_MAX: u32 = 8;
 
-/// A class of punted frames, with a ring and a rate limit of its own.
+/// A class of frames that workers pass (punt) to the control thread, with a ring and a rate limit
+/// of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PuntClass {
     /// ARP and ND from another member, and replies from a gateway or target to this member's MAC
     /// address.
     KnownNeighbour(Side),
-    /// Replies from other hosts to this member's MAC address.
+    /// ARP and ND replies from other hosts to this member's MAC address.
     NeighbourReply(Side),
     /// ARP and ND requests and announcements from other hosts.
     NeighbourRequest(Side),
@@ -65,7 +66,7 @@ impl PuntClass {
         Self::Icmp,
     ];
 
-    /// Returns the position of the class in [`Self::ALL`].
+    /// Returns the position of this class of punted frames in [`Self::ALL`].
     #[must_use]
     pub const fn index(self) -> usize {
         match self {
@@ -81,7 +82,7 @@ impl PuntClass {
         }
     }
 
-    /// Returns the side on which frames of this class arrive.
+    /// Returns the port (outside or inside) on which punted frames of this class arrive.
     #[must_use]
     pub const fn side(self) -> Side {
         match self {
@@ -118,7 +119,8 @@ impl PuntClass {
         }
     }
 
-    /// Returns the drop reason for a frame that exceeds the rate limit.
+    /// Returns the drop reason for a frame that exceeds the rate limit for frames passed to the
+    /// control thread.
     const fn drop_reason(self) -> DropReason {
         match self {
             Self::KnownNeighbour(_) | Self::NeighbourReply(_) => DropReason::NeighbourReplyLimit,
@@ -178,7 +180,7 @@ impl PuntSender {
     }
 }
 
-/// The controller's end of the punt rings.
+/// The control thread's end of the rings that carry frames such as IKE and ARP from a worker.
 #[derive(Debug)]
 pub(crate) struct PuntReceiver {
     rings: Vec<RingReceiver<Box<[u8]>>>,
@@ -205,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_punt_class_has_its_own_index() {
+    fn each_class_of_frames_for_the_controller_has_its_own_index() {
         assert!(PuntClass::ALL.into_iter().map(PuntClass::index).eq(0..PuntClass::ALL.len()));
     }
 }

@@ -25,7 +25,8 @@ pub const COMMAND_RING: usize = 4096;
 /// The capacity of a worker's event ring. Punted frames have separate rings.
 pub const EVENT_RING: usize = 4096;
 
-/// Creates a ring for `capacity` elements (at least 1), and returns its two ends.
+/// Creates a single-producer, single-consumer ring for `capacity` elements (at least 1), and
+/// returns its two ends.
 pub fn ring<T>(capacity: usize) -> (RingSender<T>, RingReceiver<T>) {
     let shared = Arc::new(Shared {
         queue: ArrayQueue::new(capacity.max(1)),
@@ -38,9 +39,9 @@ pub fn ring<T>(capacity: usize) -> (RingSender<T>, RingReceiver<T>) {
 
 struct Shared<T> {
     queue: ArrayQueue<T>,
-    /// The number of completed pushes. Only the sender writes it.
+    /// The number of completed pushes to the ring. Only the sender writes it.
     pushed: CachePadded<AtomicUsize>,
-    /// The number of completed pops. Only the receiver writes it.
+    /// The number of completed pops from the ring. Only the receiver writes it.
     popped: CachePadded<AtomicUsize>,
 }
 
@@ -76,7 +77,7 @@ impl<T> RingSender<T> {
         Ok(())
     }
 
-    /// Returns the number of free slots.
+    /// Returns the number of free slots in the ring.
     pub fn room(&self) -> usize {
         self.shared.queue.capacity().saturating_sub(self.shared.len())
     }
@@ -91,7 +92,7 @@ impl<T> RingSender<T> {
         self.shared.len() == 0
     }
 
-    /// Returns whether the receiver has been dropped.
+    /// Returns whether the ring's receiving end has been dropped.
     pub fn is_abandoned(&self) -> bool {
         Arc::strong_count(&self.shared) == 1
     }
@@ -105,7 +106,7 @@ pub struct RingReceiver<T> {
 }
 
 impl<T> RingReceiver<T> {
-    /// Removes the oldest completely pushed element without blocking.
+    /// Removes the oldest completely pushed element from the ring without blocking.
     pub fn pop(&self) -> Option<T> {
         let shared = &*self.shared;
         let popped = shared.popped.load(Ordering::Relaxed);

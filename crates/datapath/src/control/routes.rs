@@ -10,16 +10,18 @@ use std::net::{IpAddr, Ipv4Addr};
 /// The inside destinations that peers may reach besides the services. The default allows none.
 #[derive(Debug, Clone, Default)]
 pub struct InsideRoutes {
-    /// The inside network, if peers may reach its hosts directly.
+    /// The inside (protected) network, if peers may reach its hosts directly.
     pub hosts: Option<Prefix>,
-    /// The next hop for all other destinations, including all IPv6 destinations.
+    /// The inside router for all destinations beyond the inside network, including all IPv6
+    /// destinations.
     pub gateway: Option<Ipv4Addr>,
     /// The known MAC addresses on the inside network.
     pub neighbours: BTreeMap<IpAddr, MacAddr>,
 }
 
 impl InsideRoutes {
-    /// Returns whether peers can reach only the services.
+    /// Returns whether peers can reach only the load-balanced service addresses, and no other
+    /// inside hosts.
     pub(crate) const fn are_closed(&self) -> bool {
         self.hosts.is_none() && self.gateway.is_none()
     }
@@ -55,7 +57,8 @@ impl Tables {
         self.more_services.contains(&address)
     }
 
-    /// Returns whether `address` is a service address.
+    /// Returns whether `address` is a service address, whose traffic is load-balanced over the
+    /// targets (backends).
     pub(crate) fn serves(&self, address: IpAddr) -> bool {
         let is_first = match address {
             IpAddr::V4(address) => address == self.service,

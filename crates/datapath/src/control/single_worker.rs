@@ -21,13 +21,14 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-/// The controller's handles to one worker.
+/// The control thread's handles to one packet worker: commands, events, tables and the ownership
+/// lease.
 pub struct Controls {
     /// The ring of commands to the worker.
     pub commands: RingSender<WorkerCommand>,
     /// The rings of events from the worker.
     pub events: EventReceiver,
-    /// The publisher of the worker's tables, which are initially empty.
+    /// The publisher of the worker's lookup tables, which are initially empty.
     pub publisher: TablesPublisher,
     /// The ownership lease, initially unset.
     pub lease: LeaseCell,

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The location of a policy's outbound SA.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SaRef {
-    /// The worker that keeps the SA.
+    /// The index of the packet worker on which the SA is installed.
     pub worker: u32,
     /// The ID of the SA pair: its inbound SPI.
     pub spi: Spi,
@@ -46,7 +46,7 @@ pub struct TargetEntry {
     pub draining: bool,
     /// The kinds of existing flows that stay with this target instead of being load-balanced again.
     pub keeps: Keeps,
-    /// The method of delivering packets to the target.
+    /// The method of delivering packets to the target (backend).
     pub delivery: TargetDelivery,
     /// The number of flows assigned to the target. All versions of the lookup tables share this
     /// counter.
@@ -57,17 +57,18 @@ pub struct TargetEntry {
 /// target with their next packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keeps {
-    /// Every flow stays.
+    /// Every existing flow stays with its target (backend).
     All,
-    /// Only TCP connections stay, because the service is down. Another target would reset them,
-    /// whereas it can take datagrams over.
+    /// Only TCP connections stay with their target (backend), because its service is down. Another
+    /// target would reset them, whereas it can take datagrams over.
     Tcp,
-    /// No flow stays, because the host is gone or the deadline of its drain has passed.
+    /// No flow stays with the target (backend), because its host is gone or the deadline of its
+    /// drain has passed.
     Nothing,
 }
 
 impl Keeps {
-    /// Returns whether a flow of this IP protocol stays.
+    /// Returns whether a flow of this IP protocol stays with its target (backend).
     #[must_use]
     pub const fn includes(self, protocol: u8) -> bool {
         match self {
@@ -84,7 +85,7 @@ impl Keeps {
 pub struct ConnectionCount(Arc<AtomicU64>);
 
 impl ConnectionCount {
-    /// Returns the number of flows assigned so far.
+    /// Returns the number of flows assigned to the target (backend) so far.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
@@ -95,7 +96,7 @@ impl ConnectionCount {
     }
 }
 
-/// The method of delivering packets to a target.
+/// The method of delivering packets to a target (backend): unencapsulated, in GUE, or on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum TargetDelivery {
     /// Packets are sent unencapsulated to the target's MAC address. The inside network is trusted.
@@ -110,7 +111,7 @@ pub enum TargetDelivery {
     KeyMissing,
 }
 
-/// The targets and the distribution of new flows among them.
+/// The load balancer's targets (backends) and the distribution of new flows among them.
 #[derive(Debug, Clone)]
 pub struct TargetTable {
     /// The Maglev table of the targets that accept new flows. Versions of the lookup tables share
@@ -127,12 +128,13 @@ pub struct TargetTable {
 }
 
 impl TargetTable {
-    /// Returns whether any target has this address.
+    /// Returns whether any target (backend) has this address.
     pub(crate) fn has_address(&self, address: IpAddr) -> bool {
         self.by_id.values().any(|target| target.address == address)
     }
 
-    /// Returns the target with this id, unless flows of this IP protocol must leave it.
+    /// Returns the target (backend) with this ID, unless its existing flows of this IP protocol
+    /// must move to another target.
     #[inline]
     pub(crate) fn keeping(&self, id: u64, protocol: u8) -> Option<&TargetEntry> {
         self.by_id.get(&id).filter(|target| target.keeps.includes(protocol))
@@ -186,7 +188,7 @@ pub struct VirtualRouter {
 }
 
 impl VirtualRouter {
-    /// Returns the IPv4 and IPv6 virtual MAC addresses of router `id`.
+    /// Returns the IPv4 and IPv6 virtual MAC addresses of the VRRP virtual router `id`.
     #[must_use]
     pub const fn macs(id: u8) -> [MacAddr; 2] {
         [MacAddr([0, 0, 0x5e, 0, 1, id]), MacAddr([0, 0, 0x5e, 0, 2, id])]
@@ -236,11 +238,11 @@ impl Default for TunnelRules {
 /// The policy for the Don't Fragment (DF) bit of outer headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DontFragment {
-    /// Copy the bit from the inner header.
+    /// Copy the Don't Fragment bit from the inner to the outer header.
     Copy,
-    /// Always set the bit.
+    /// Always set the Don't Fragment bit in the outer header.
     Set,
-    /// Never set the bit.
+    /// Never set the Don't Fragment bit in the outer header.
     Clear,
 }
 
@@ -248,34 +250,34 @@ pub enum DontFragment {
 /// multipath load balancing (RFC 6438).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FlowLabel {
-    /// Use one label per SA. Its packets stay in order, and the label reveals nothing about the
-    /// inner flows.
+    /// Use one outer IPv6 flow label per SA. Its packets stay in order, and the label reveals
+    /// nothing about the inner flows.
     Sa,
-    /// Copy the label from the inner header. Inner IPv4 packets have none.
+    /// Copy the flow label from the inner to the outer IPv6 header. Inner IPv4 packets have none.
     Copy,
-    /// Set the label to zero.
+    /// Set the outer IPv6 flow label to zero.
     Zero,
 }
 
 /// The cluster's outside IPv6 configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OutsideV6 {
-    /// The common address (cluster VIP).
+    /// The common IPv6 address (cluster VIP).
     pub common: Ipv6Addr,
-    /// The outside network: peers in it are reached directly.
+    /// The prefix of the outside IPv6 network: peers in it are reached directly.
     pub prefix: Prefix,
-    /// The gateway to all other peers, if any.
+    /// The IPv6 router to peers beyond the outside network, if any.
     pub gateway: Option<Ipv6Addr>,
 }
 
 /// An additional common address (cluster VIP), in its own subnet on the same link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FurtherCommon {
-    /// The address that peers connect to.
+    /// The additional cluster VIP that peers connect to.
     pub address: IpAddr,
-    /// The network: peers in it are reached directly.
+    /// The subnet of the additional cluster VIP: peers in it are reached directly.
     pub prefix: Prefix,
-    /// The gateway to all other peers that use this address, if any.
+    /// The router to peers that use this cluster VIP from beyond its subnet, if any.
     pub gateway: Option<IpAddr>,
 }
 
@@ -283,22 +285,24 @@ pub struct FurtherCommon {
 /// reached at the MAC address resolved for its IPv4 address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AddressesV6 {
-    /// The address targets send their replies through.
+    /// The cluster's inside IPv6 address, which targets (backends) use as the next hop for replies.
     pub inside: Ipv6Addr,
-    /// The first address that the targets serve.
+    /// The primary IPv6 service address, whose traffic is load-balanced over the targets
+    /// (backends).
     pub service: Ipv6Addr,
 }
 
 /// One immutable version (generation) of the configuration and lookup tables that workers read.
 #[derive(Debug, Clone)]
 pub struct Tables {
-    /// The generation number, which increases with every publication.
+    /// The version number of the workers' lookup tables, which increases with every publication.
     pub generation: u64,
     /// The common address (cluster VIP) that peers connect to.
     pub common: Ipv4Addr,
-    /// The address targets send their replies through.
+    /// The cluster's inside IPv4 address, which targets (backends) use as the next hop for replies.
     pub inside: Ipv4Addr,
-    /// The first address that the targets serve, often the common one.
+    /// The primary IPv4 service address, whose traffic is load-balanced over the targets
+    /// (backends). It is often the common address (cluster VIP).
     pub service: Ipv4Addr,
     /// The addresses for IPv6 traffic inside tunnels, if configured.
     pub v6: Option<AddressesV6>,
@@ -308,7 +312,7 @@ pub struct Tables {
     pub mapped_ports: Arc<[MappedPort]>,
     /// The inside destinations that peers may reach besides the services.
     pub inside_routes: InsideRoutes,
-    /// The MAC address for the common address while this member is the owner.
+    /// The MAC address for the common address (cluster VIP) while this member is the owner.
     pub outside_mac: MacAddr,
     /// The MAC address for the inside address while this member is the owner.
     pub inside_mac: MacAddr,
@@ -321,7 +325,8 @@ pub struct Tables {
     pub gateway: Option<Ipv4Addr>,
     /// The outside IPv6 configuration, or `None` if there is no common IPv6 address.
     pub outside_v6: Option<OutsideV6>,
-    /// Additional common addresses. The list is searched linearly, so it should be short.
+    /// Additional common addresses (cluster VIPs). The list is searched linearly, so it should be
+    /// short.
     pub further_commons: Arc<[FurtherCommon]>,
     /// The local UDP port for NAT-T (RFC 3948), on every common address.
     pub nat_traversal_port: u16,
@@ -338,7 +343,7 @@ pub struct Tables {
     /// The pairs of SAs of one peer whose address ranges are nested, which the source address check
     /// must not treat as different peers.
     pub nested: Nested,
-    /// The targets that receive packets from peers.
+    /// The load balancer's targets (backends) that receive packets from peers.
     pub targets: TargetTable,
     /// The known MAC addresses on the outside network.
     pub neighbours: BTreeMap<IpAddr, MacAddr>,
@@ -350,14 +355,14 @@ pub struct Tables {
     pub tunnel: TunnelRules,
     /// The known MAC addresses of the other members' ports.
     pub members: Vec<PortMacs>,
-    /// This member's own addresses.
+    /// This member's own IP addresses, as opposed to the cluster's addresses.
     pub member: MemberAddresses,
     /// The SPIs of the established IKE SAs, whose messages have a rate limit of their own.
     pub ike_spis: IkeSpis,
 }
 
 impl Tables {
-    /// Returns empty tables, with which a worker drops every packet.
+    /// Returns empty lookup tables, with which a worker drops every packet.
     pub fn empty() -> Self {
         Self {
             generation: 0,
@@ -507,7 +512,7 @@ pub struct TablesPublisher {
     /// each reader accounts for at most its current version and [`GENERATIONS_WAITING_MAX`] queued
     /// ones.
     held: Vec<Arc<Tables>>,
-    /// Whether some worker has not been sent the newest tables because its ring was full.
+    /// Whether some worker has not been sent the newest lookup tables because its ring was full.
     behind: bool,
 }
 
@@ -517,12 +522,13 @@ pub struct TablesPublisher {
 const GENERATIONS_WAITING_MAX: usize = 8;
 
 impl TablesPublisher {
-    /// Creates a publisher with no readers and [`Tables::empty`] as its first generation.
+    /// Creates a publisher of the workers' lookup tables with no readers and [`Tables::empty`] as
+    /// its first generation.
     pub fn new() -> Self {
         Self { rings: Vec::new(), held: vec![Arc::new(Tables::empty())], behind: false }
     }
 
-    /// Creates a worker's reader, which starts with the newest tables.
+    /// Creates a worker's reader, which starts with the newest lookup tables.
     pub fn reader(&mut self) -> TablesReader {
         let (sender, receiver) = ring(GENERATIONS_WAITING_MAX);
         self.rings.push(sender);
@@ -537,7 +543,7 @@ impl TablesPublisher {
         self.reclaim();
     }
 
-    /// Sends the newest tables to each worker whose ring has room.
+    /// Sends the newest lookup tables to each worker whose ring has room.
     fn deliver(&mut self) {
         let newest = self.newest();
         let full = |ring: &RingSender<_>| ring.push(Arc::clone(&newest)).is_err();
@@ -545,7 +551,7 @@ impl TablesPublisher {
         self.behind = self.rings.iter().filter(|ring| full(ring)).count() > 0;
     }
 
-    /// Sends the newest tables to the workers whose rings were full earlier. Call this
+    /// Sends the newest lookup tables to the workers whose rings were full earlier. Call this
     /// periodically.
     pub fn catch_up(&mut self) {
         if self.behind {
@@ -553,7 +559,7 @@ impl TablesPublisher {
         }
     }
 
-    /// Frees the versions of the tables that no worker reads any more, and returns how many
+    /// Frees the versions of the lookup tables that no worker reads any more, and returns how many
     /// versions are left.
     pub fn reclaim(&mut self) -> usize {
         let newest = self.held.pop();
@@ -567,7 +573,7 @@ impl TablesPublisher {
     }
 }
 
-/// A worker's handle for reading the tables. It never blocks and never frees memory.
+/// A worker's handle for reading the shared lookup tables. It never blocks and never frees memory.
 #[derive(Debug)]
 pub struct TablesReader {
     ring: RingReceiver<Arc<Tables>>,
@@ -575,8 +581,8 @@ pub struct TablesReader {
 }
 
 impl TablesReader {
-    /// Switches to the newest version of the tables, and returns whether there was a newer one. The
-    /// previous version is not freed here, because the publisher holds it too.
+    /// Switches to the newest version of the lookup tables, and returns whether there was a newer
+    /// one. The previous version is not freed here, because the publisher holds it too.
     #[inline]
     pub fn refresh(&mut self) -> bool {
         let is_outdated = !self.ring.is_empty();
@@ -593,12 +599,12 @@ impl TablesReader {
         }
     }
 
-    /// Returns the tables as of the last refresh.
+    /// Returns the worker's lookup tables as of the last refresh.
     pub fn current(&self) -> &Tables {
         &self.current
     }
 
-    /// Returns a shared reference to the current tables, to keep during a poll.
+    /// Returns a shared reference to the current lookup tables, to keep during a poll.
     pub fn hold(&self) -> Arc<Tables> {
         Arc::clone(&self.current)
     }
@@ -630,7 +636,7 @@ mod tests {
     }
 
     #[test]
-    fn table_readers_see_the_newest_generation_after_a_refresh() {
+    fn workers_see_the_newest_lookup_tables_after_a_refresh() {
         let mut publisher = TablesPublisher::new();
         let mut reader = publisher.reader();
         publisher.publish(generation(1));
@@ -642,7 +648,7 @@ mod tests {
     }
 
     #[test]
-    fn old_table_generations_are_freed_by_the_publisher_not_the_reader() {
+    fn old_lookup_tables_are_freed_by_the_publisher_not_by_a_worker() {
         let mut publisher = TablesPublisher::new();
         let mut reader = publisher.reader();
         for n in 1..20 {
@@ -685,7 +691,7 @@ mod tests {
     }
 
     #[test]
-    fn each_common_address_uses_its_own_subnet_and_gateway() {
+    fn each_cluster_vip_uses_its_own_subnet_and_gateway() {
         let further = |last: u8, gateway: Option<[u8; 4]>| FurtherCommon {
             address: [203, 0, last, 100].into(),
             prefix: Prefix { address: [203, 0, last, 0].into(), length: 24 },

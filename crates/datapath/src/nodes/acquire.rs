@@ -8,7 +8,8 @@ use holdfast_ipsec::DropReason;
 use holdfast_packet::{FlowKey, FlowKeyV6, PacketBuf, Port, Side, ethernet};
 use std::net::IpAddr;
 
-/// Time between two reports of traffic that waits for an SA.
+/// The minimum time between two reports to the controller of traffic that needs an SA to be
+/// negotiated.
 const ACQUIRE_INTERVAL_MS: u64 = 20;
 
 impl<P: Port> Nodes<P> {

@@ -45,7 +45,7 @@ const FURTHER_BURSTS_MAX: usize = 8;
 pub(crate) struct Backlog {
     /// The time at which the worker began to release the held packets.
     since: Option<Nanos>,
-    /// The last time at which the ports accepted all frames.
+    /// The last time at which the ports accepted all frames while held packets were being released.
     sent_at: Nanos,
     /// The smallest number of held packets since their release began.
     shortest: usize,
@@ -96,7 +96,7 @@ impl<P: Port> Nodes<P> {
     }
 
     /// Flushes the transmit queues, and returns whether the ports have room for the next portion of
-    /// a backlog.
+    /// the held packets that are being released.
     pub(crate) fn may_release(&mut self, context: &Context<'_>) -> bool {
         self.io.flush();
         let is_sent = !self.io.has_unsent();
@@ -106,8 +106,8 @@ impl<P: Port> Nodes<P> {
         is_sent
     }
 
-    /// Empties a receive ring while a backlog is being released, and returns the number of frames.
-    /// `received` is the length of the port's previous burst.
+    /// Empties a receive ring while held packets are being released, and returns the number of
+    /// frames. `received` is the length of the port's previous burst.
     #[inline(never)]
     pub(crate) fn receive_behind_backlog(
         &mut self,

@@ -57,7 +57,7 @@ impl EspAt {
 /// The metadata of a packet from inside that outbound processing needs in addition to its flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct InnerPacket {
-    /// The packet's length in bytes, without the Ethernet header.
+    /// The cleartext packet's length in bytes, without the Ethernet header.
     pub(crate) len: u16,
     /// Whether the packet may open a TCP connection.
     pub(crate) opens: bool,
@@ -96,7 +96,7 @@ impl InnerPacket {
     }
 }
 
-/// The classification of a frame from outside.
+/// The classification of a frame received on the outside (peer-facing) port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FromOutside {
     /// An ESP packet and its SPI.
@@ -107,7 +107,7 @@ pub(crate) enum FromOutside {
     PacketTooBig,
     Ike,
     Arp,
-    /// Another member's health probe, or its reply to ours.
+    /// Another member's link health probe on the outside port, or its reply to ours.
     Probe,
     Echo,
     /// An IPv6 frame, which `outside_v6` classifies.
@@ -136,14 +136,14 @@ pub(crate) fn ends_of(frame: &[u8]) -> (IpAddr, IpAddr) {
     ends.unwrap_or((nobody, nobody))
 }
 
-/// The classification of a frame from inside.
+/// The classification of a frame received on the inside (backend-facing) port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FromInside {
     Outbound(PackedFlow, InnerPacket),
     /// An IPv6 frame, which `inside_v6` classifies, and our IPv6 addresses.
     Ipv6(AddressesV6),
     Arp,
-    /// Another member's health probe, or its reply to ours.
+    /// Another member's link health probe on the inside port, or its reply to ours.
     Probe,
     Echo,
     /// The frame is not processed now, because this member has no valid ownership lease or is in a
@@ -247,7 +247,7 @@ pub(crate) fn esp_in_udp(frame: &[u8], packet: &FastPathHeader, port: u16) -> Op
     is_esp.then_some((spi, EspAt { start: START as u16, len, ecn: packet.ecn() }))
 }
 
-/// Classifies a frame received outside.
+/// Classifies a frame received on the outside (peer-facing) port.
 #[inline]
 pub(crate) fn from_outside(frame: &[u8], tables: &Tables, lease: LeaseState) -> FromOutside {
     if tables.outside_v6.is_some()
@@ -311,7 +311,7 @@ pub(crate) fn fast_path_packet_v6(
     Some((flow, InnerPacket { len, opens, hops: hop_limit, was_reassembled: false }))
 }
 
-/// Classifies a frame received inside.
+/// Classifies a frame received on the inside (backend-facing) port.
 #[inline]
 pub(crate) fn from_inside(frame: &[u8], tables: &Tables, lease: LeaseState) -> FromInside {
     if let Some(own) = tables.v6
@@ -460,7 +460,7 @@ fn outside_protocol(packet: &ipv4::View<'_>, esp_port: u16) -> Result<FromOutsid
     }
 }
 
-/// The payload of a UDP datagram to the common address.
+/// The payload of a UDP datagram to the common address (cluster VIP), classified as IKE or ESP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UdpPayload<'a> {
     Ike,

@@ -25,11 +25,12 @@ use std::net::IpAddr;
 /// Time between two reports that the flow table has no room for established connections.
 const OVERFLOW_INTERVAL_MS: u64 = 1_000;
 
-/// The outcome of preparing a packet for its target.
+/// The outcome of preparing a decrypted packet for its target (backend).
 enum Delivery<B> {
-    /// The packet is now a frame for the inside network.
+    /// The decrypted packet is now an Ethernet frame that is ready to be sent on the inside
+    /// network.
     Frame(B),
-    /// The packet was queued for the target on this host.
+    /// The packet was queued for the target (backend) on this host.
     Delivered,
     /// The packet was set aside for fragmentation.
     Aside,
@@ -46,7 +47,7 @@ pub(crate) struct Passed<B, K = PackedFlow> {
 }
 
 impl<B: PacketBuf> Passed<B> {
-    /// Wraps the unfragmented packet in `buf`.
+    /// Creates the slow path entry for the decrypted, unfragmented packet in `buf`.
     pub(crate) fn whole(buf: B, flow: FlowKey) -> Self {
         let is_icmp = flow.protocol == ipv4::PROTOCOL_ICMP;
         let icmp = if is_icmp { ipv4::View::parse(buf.bytes()).ok() } else { None };
@@ -55,7 +56,7 @@ impl<B: PacketBuf> Passed<B> {
     }
 }
 
-/// The key that determines where a packet is forwarded.
+/// The key that determines where a decrypted packet is forwarded on the inside network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ForwardingKey<K> {
     connection: K,
@@ -101,7 +102,7 @@ impl<B, K: Inner> DecryptedPackets<B, K> {
         }
     }
 
-    /// Adds a packet of the same flow as the previous packet.
+    /// Adds a decrypted packet to the burst, in the same flow as the previous packet.
     #[inline]
     pub(crate) fn push_same_flow(&mut self, buf: B) {
         self.packets.push(buf);
@@ -121,7 +122,7 @@ impl<B, K: Inner> DecryptedPackets<B, K> {
         self.hashes.push(connection.quick_hash(seed));
     }
 
-    /// Returns the packets in the order in which they were added.
+    /// Returns the decrypted packets in the order in which they were added.
     pub(crate) fn inner_packets(&mut self) -> &mut [B] {
         &mut self.packets
     }
@@ -204,8 +205,9 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Appends each connection's known target, if any, to `known`. Each step is a separate loop, so
-    /// that the CPU works on the next connections while it waits for memory.
+    /// Appends each connection's known target (backend) from the flow table, if any, to `known`.
+    /// Each step is a separate loop, so that the CPU works on the next connections while it waits
+    /// for memory.
     #[inline]
     fn find_targets<K: Inner>(
         &mut self,
@@ -224,7 +226,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Forwards a run of packets with the same `ForwardingKey`, and returns the number sent.
+    /// Forwards consecutive decrypted packets that go to the same place (`ForwardingKey`), and
+    /// returns the number sent.
     #[inline]
     fn forward_run<K: Inner>(
         &mut self,
@@ -505,7 +508,8 @@ impl<P: Port> Nodes<P> {
         Some(entry)
     }
 
-    /// Returns the longest packet that can be forwarded to a target without fragmenting it here.
+    /// Returns the longest packet that can be forwarded to a target (backend) without fragmenting
+    /// it here.
     pub(crate) fn largest_to<K: Inner>(&self, target: &TargetEntry) -> usize {
         match target.delivery {
             // `Io::send_local` fragments these packets.

@@ -51,7 +51,8 @@ impl IpFragment for fragment_v6::FragmentRef<'_> {
     }
 }
 
-/// The maximum number of packets that one call of a node may set aside: a whole burst.
+/// The maximum number of packets that one processing stage may set aside for fragmentation: a whole
+/// burst.
 const SET_ASIDE_MAX: usize = BURST;
 
 /// Packets set aside for fragmentation, in order.
@@ -60,9 +61,10 @@ pub(crate) type SetAside<B> = ArrayVec<TooLong<B>, SET_ASIDE_MAX>;
 /// A packet that is to be fragmented.
 #[derive(Debug)]
 pub(crate) struct TooLong<B> {
-    /// The packet, preceded by [`FragmentDestination::link_len`] bytes of link header.
+    /// The packet to fragment, preceded by [`FragmentDestination::link_len`] bytes of link header.
     buf: B,
-    /// The length in bytes of the longest packet that fits.
+    /// The length in bytes of the longest packet that needs no fragmentation, which limits the size
+    /// of the fragments.
     largest: usize,
     fragment_destination: FragmentDestination,
 }
@@ -92,7 +94,8 @@ pub(crate) enum FragmentDestination {
 }
 
 impl FragmentDestination {
-    /// Returns the length of the link header in front of the packet, which the next node removes.
+    /// Returns the length of the link header in front of the packet, which the next processing
+    /// stage removes.
     const fn link_len(&self) -> usize {
         match self {
             Self::Tunnel(..) => ethernet::HEADER_LEN,

@@ -20,13 +20,13 @@ use holdfast_ipsec::DropReason;
 use holdfast_packet::{BURST, Nanos, PackedFlow, PackedFlowV6, PacketBuf, Port};
 use std::collections::VecDeque;
 
-/// The number of sets in the datagram cache. With [`WAYS`] entries each, a worker tracks 1024
-/// datagrams at once across all peers.
+/// The number of sets in the cache that maps fragmented datagrams to their connections. With
+/// [`WAYS`] entries each, a worker tracks 1024 datagrams at once across all peers.
 const SETS: usize = 256;
-/// The number of entries per set of the set-associative datagram cache.
+/// The number of entries per set of the set-associative cache of fragmented datagrams.
 const WAYS: usize = 4;
-/// The idle time after which a datagram is forgotten. Identifications wrap after 2^16 datagrams,
-/// which takes two seconds at 30000 per second.
+/// The idle time after which the connection of a fragmented datagram is forgotten. Identifications
+/// wrap after 2^16 datagrams, which takes two seconds at 30000 per second.
 const IDLE_TIMEOUT_MS: u64 = 2_000;
 /// The maximum number of fragments that wait for their first fragment. Each occupies a packet
 /// buffer.
@@ -61,7 +61,7 @@ pub(crate) struct FragmentTable<B, K> {
 }
 
 impl<B, K: Key> FragmentTable<B, K> {
-    /// Creates an empty table and allocates all of its memory.
+    /// Creates an empty fragment tracking table and allocates all of its memory.
     pub(crate) fn new() -> Self {
         Self {
             known: vec![[None; WAYS]; SETS].into_boxed_slice(),

@@ -3,9 +3,10 @@
 //!
 //! ```text
 //!   outside --SPI of another worker-----------------> ring --> outside, from the start
-//!   inside --> policy --other worker's SA, finding--> ring --> that SA: `outbound`
-//!                                                       '--tables changed, no lease, or capture--> inside, from the start
-//!   fragment --another worker reassembles it--------> ring --> as if that worker's port had delivered it
+//!   inside --> policy --other worker's SA and match-> ring --> that SA: `outbound`
+//!                                                       '--tables changed, no lease, or capture
+//!                                                            --> inside, from the start
+//!   fragment --another worker reassembles it--------> ring --> as if from that worker's port
 //! ```
 //!
 //! A handoff costs a slot in a ring, two half bursts instead of one, and for ESP a second parse of
@@ -25,13 +26,13 @@ use arrayvec::ArrayVec;
 use holdfast_ipsec::DropReason;
 use holdfast_packet::{BURST, PackedFlow, PackedFlowV6, PacketBuf, Port, Side, ethernet};
 
-/// A burst of packets of one kind that other workers handed off to this worker.
+/// A burst of packets of one kind, such as ESP, that other workers handed off to this worker.
 struct HandoffBurst<B> {
     kind: Kind,
     /// The version of the lookup tables that the sending workers used.
     generation: u64,
     packets: ArrayVec<B, BURST>,
-    /// The sender's policy lookup result for each packet, for the kinds that have one.
+    /// The sending worker's SPD lookup result for each packet, for the kinds that have one.
     policy_matches: ArrayVec<PolicyMatch, BURST>,
 }
 

@@ -2,7 +2,7 @@
 //! that the cluster has committed to accepting.
 //!
 //! ```text
-//!   authentic, number above the horizon --> held --the horizon is committed--> accepted, distributed
+//!   authentic, number above the horizon --> held --horizon committed--> accepted, distributed
 //!                                            '--timeout, SA removed or lease lost--> dropped
 //! ```
 //!
@@ -47,15 +47,15 @@ const RELEASED_BURSTS_PER_POLL: usize = 4;
 /// remains for other traffic.
 const RELEASED_TOGETHER: usize = BURST / 2;
 
-/// The maximum number of discarded held packets that one poll frees.
+/// The maximum number of held ESP packets, discarded with their SA's queue, that one poll frees.
 const FREED_PER_POLL: usize = 1_024;
 
 /// The number of per-SA queues of held packets that one poll checks for expired packets and
 /// unanswered requests.
 const QUEUES_VISITED_PER_POLL: usize = 32;
 
-/// The maximum time for which a packet is held. After that, its sender has given up or
-/// retransmitted.
+/// The maximum time for which an ESP packet is held for a higher sequence number limit. After that,
+/// its sender has given up or retransmitted.
 const HOLD_TIMEOUT_MS: u64 = 100;
 
 #[derive(Debug)]
@@ -85,12 +85,14 @@ pub(crate) struct HorizonQueue<B> {
 }
 
 impl<B: PacketBuf> HorizonQueue<B> {
-    /// Allocates room for `packets` packets of `sas` SAs.
+    /// Allocates room for holding ESP packets that await a higher sequence number limit: `packets`
+    /// packets of `sas` SAs.
     pub(crate) fn new(packets: usize, sas: usize, worker_bits: u32) -> Self {
         Self { queues: Queues::new(packets, sas, worker_bits) }
     }
 
-    /// Pre-faults the memory of the queues, so that the first held packets cause no page faults.
+    /// Pre-faults the memory of the queues of ESP packets that await a higher sequence number
+    /// limit, so that the first held packets cause no page faults.
     pub(crate) fn prefault(&mut self) {
         self.queues.prefault();
     }
@@ -117,8 +119,8 @@ impl<B: PacketBuf> HorizonQueue<B> {
         self.queues.iter_mut().filter_map(|early| early.copy.take())
     }
 
-    /// Drops the packets of an SA that arrived before `oldest`, passes their copies to `end`, and
-    /// returns their number.
+    /// Drops the held packets of an SA that arrived before `oldest`, passes their capture copies to
+    /// `end`, and returns their number.
     fn expire(&mut self, spi: Spi, oldest: Nanos, mut end: impl FnMut(Box<Captured>)) -> u64 {
         self.queues.pop_while(spi, |slot| {
             slot.take_if(|early| early.since < oldest)
@@ -128,7 +130,8 @@ impl<B: PacketBuf> HorizonQueue<B> {
         }) as u64
     }
 
-    /// Frees the next portion of the discarded packets, and passes their copies to `end`.
+    /// Frees the next portion of the discarded held packets, and passes their capture copies to
+    /// `end`.
     fn free_discarded(&mut self, mut end: impl FnMut(Box<Captured>)) {
         self.queues
             .free_discarded(FREED_PER_POLL, |early| early.copy.into_iter().for_each(&mut end));

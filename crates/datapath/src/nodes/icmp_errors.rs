@@ -14,8 +14,8 @@ use holdfast_packet::{
 };
 use std::net::{IpAddr, Ipv4Addr};
 
-/// The maximum number of errors of each kind per poll, so that a sender that ignores them cannot
-/// cause a flood (RFC 1812, 4.3.2.8; RFC 4443, 2.4 (f)).
+/// The maximum number of ICMP errors of each kind per poll, so that a sender that ignores them
+/// cannot cause a flood (RFC 1812, 4.3.2.8; RFC 4443, 2.4 (f)).
 const REPORTS_PER_POLL: usize = 8;
 /// The maximum number of bytes quoted in an ICMP error, which is at most 576 bytes long (RFC 1812,
 /// 4.3.2.3).
@@ -24,10 +24,10 @@ const QUOTED_LEN_MAX: usize = 576 - ipv4::HEADER_LEN - icmp::HEADER_LEN;
 /// (RFC 4443, 2.4).
 const QUOTED_LEN_MAX_V6: usize = ipv6::MIN_MTU - ipv6::HEADER_LEN - icmpv6::HEADER_LEN;
 
-/// The reason why a packet cannot be forwarded.
+/// The reason why a packet cannot be forwarded, which selects the ICMP error to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IcmpErrorKind {
-    /// The packet is longer than this many bytes.
+    /// The packet exceeds this MTU in bytes, which causes Fragmentation Needed or Packet Too Big.
     TooBig(usize),
     /// The packet's TTL or hop limit has expired.
     Expired,
@@ -49,8 +49,8 @@ impl IcmpErrorKind {
     }
 }
 
-/// The number of errors that may still be sent in this poll. Each kind has its own budget, so that
-/// a flood of expired packets cannot block path MTU discovery.
+/// The number of ICMP errors that may still be sent in this poll. Each kind has its own budget, so
+/// that a flood of expired packets cannot block path MTU discovery.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReportsLeft {
     too_big: usize,
@@ -64,7 +64,8 @@ impl ReportsLeft {
         Self { too_big, expired, unreachable }
     }
 
-    /// Uses up one error of this kind. Returns `None` if the budget is exhausted.
+    /// Uses up one ICMP error of this kind from the poll's budget. Returns `None` if the budget is
+    /// exhausted.
     fn take(&mut self, error_kind: IcmpErrorKind) -> Option<()> {
         let left = match error_kind {
             IcmpErrorKind::TooBig(_) => &mut self.too_big,

@@ -41,7 +41,7 @@ use holdfast_packet::{BURST, Flow, FlowKeyV6, PacketBuf, Port, Side, ipv4};
 use std::cell::OnceCell;
 use std::net::IpAddr;
 
-/// Time between two reports of unknown SPIs.
+/// The minimum time between two reports to the controller of ESP packets with unknown SPIs.
 const UNKNOWN_SPI_INTERVAL_MS: u64 = 10;
 
 /// An inbound ESP packet in the pipeline. `buf` is `None` once the packet has left the pipeline.
@@ -72,7 +72,8 @@ impl<B> InboundPacket<B> {
 }
 
 impl<B: PacketBuf> InboundPacket<Parked<B>> {
-    /// Converts a held packet back into a packet that can be processed; see [`Parking::resume`].
+    /// Converts an ESP packet that was held, possibly as a compact copy, back into a packet that
+    /// can be processed; see [`Parking::resume`].
     #[inline(always)]
     pub(crate) fn resume(
         self,
@@ -111,8 +112,8 @@ impl<B: PacketBuf> InboundPacket<B> {
         self.start.into()
     }
 
-    /// Takes the packet out of the pipeline to be held in a queue that already has `waiting`
-    /// packets.
+    /// Takes the ESP packet out of inbound processing to be held in a queue that already has
+    /// `waiting` packets.
     #[inline(always)]
     pub(crate) fn park(
         &mut self,
@@ -124,7 +125,7 @@ impl<B: PacketBuf> InboundPacket<B> {
         InboundPacket { buf, start, ecn, opening, authentic }
     }
 
-    /// Moves the packet out of the pipeline and leaves an empty placeholder.
+    /// Moves the ESP packet out of the burst being processed and leaves an empty placeholder.
     pub(crate) fn take(&mut self) -> Self {
         let gone = Err(DropReason::EspMalformed);
         let left = Self { buf: None, opening: gone, authentic: false, ..*self };
@@ -248,7 +249,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Finds the SA of each packet.
+    /// Finds the inbound SA of each ESP packet of a burst.
     #[inline(never)]
     fn find_inbound(
         &mut self,
@@ -622,7 +623,7 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// An accepted IPv4 or IPv6 packet.
+/// A decrypted IPv4 or IPv6 packet that has passed its SA's checks.
 enum Finished {
     V4(Opened),
     V6(Opened<FlowKeyV6>),

@@ -22,7 +22,7 @@ use holdfast_packet::{
 
 /// The offset of the flags in a TCP header.
 const TCP_FLAGS_AT: usize = 13;
-/// The flags that the flow table tracks.
+/// The TCP flags (SYN, FIN and RST) that the flow table tracks.
 const OPENS_OR_CLOSES: u8 = tcp::FLAG_SYN | tcp::FLAG_FIN | tcp::FLAG_RST;
 
 /// A worker's flow state for one IP version.
@@ -37,7 +37,7 @@ pub(crate) struct Connections<B, K: Key> {
 }
 
 impl<B, K: Key> Connections<B, K> {
-    /// Creates empty tables for `flows` flows and allocates all of their memory.
+    /// Creates empty flow and fragment tables for `flows` flows and allocates all of their memory.
     pub(crate) fn new(flows: usize) -> Self {
         Self {
             flows: FlowTable::new(flows),
@@ -48,7 +48,7 @@ impl<B, K: Key> Connections<B, K> {
     }
 }
 
-/// The parts of a worker that a node borrows mutably at the same time.
+/// The parts of a worker that a packet processing stage borrows mutably at the same time.
 pub(crate) struct Parts<'a, P: Port, K: Key> {
     pub(crate) connections: &'a mut Connections<P::Buf, K>,
     pub(crate) io: &'a mut Io<P>,
@@ -56,13 +56,13 @@ pub(crate) struct Parts<'a, P: Port, K: Key> {
     pub(crate) events: &'a mut EventSink,
 }
 
-/// The flow key of one IP version, with the operations that the nodes need on packets of that
-/// version.
+/// The flow key of one IP version, with the operations that the packet processing stages need on
+/// packets of that version.
 pub(crate) trait Inner: Key {
     const ETHER_TYPE: u16;
     /// Whether the gateway may fragment oversized packets (IPv4), or only their senders may (IPv6).
     const ROUTERS_MAY_FRAGMENT: bool;
-    /// The flow key with separate fields.
+    /// The flow key in unpacked form, with separate address, port and protocol fields.
     type Unpacked: IpFlow<Packed = Self>;
 
     fn parts<P: Port>(nodes: &mut Nodes<P>) -> Parts<'_, P, Self>;

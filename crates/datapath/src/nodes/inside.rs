@@ -8,8 +8,8 @@ use arrayvec::ArrayVec;
 use holdfast_packet::{BURST, PackedFlowV6, PackedMac, PacketBuf, Port, Side, ethernet};
 
 impl<P: Port> Nodes<P> {
-    /// Passes the packets to be encrypted on as a burst and handles all other frames here. Leaves
-    /// `burst` empty.
+    /// Processes a burst from the inside port: passes the packets to be encrypted on as a burst,
+    /// and handles all other frames here. Leaves `burst` empty.
     pub(crate) fn inside(
         &mut self,
         context: &Context<'_>,

@@ -33,7 +33,8 @@ pub(crate) struct Guard {
     clock: fn() -> Nanos,
     /// Whether the queued frames may be sent only with a valid ownership lease.
     leased: bool,
-    /// The last reading of the clock in this poll.
+    /// The last reading of the clock in this poll, taken to check the ownership lease before
+    /// sending.
     read_at: Cell<Option<Nanos>>,
 }
 
@@ -152,7 +153,7 @@ struct LocalQueue<P: Port> {
     mac_address: MacAddr,
 }
 
-/// The ports of a worker.
+/// A worker's network ports, with their transmit queues.
 pub(crate) struct Io<P: Port> {
     outside: Queue<P>,
     inside: Queue<P>,
@@ -306,7 +307,7 @@ impl<P: Port> Io<P> {
         self.guard.leased = true;
     }
 
-    /// Receives one burst.
+    /// Receives one burst of frames from the outside or the inside port.
     pub(crate) fn rx(&mut self, side: Side, into: &mut ArrayVec<P::Buf, BURST>) -> usize {
         let received = self.queue(side).port.rx(into);
         let (packets, bytes) = Metric::rx(side);
@@ -347,7 +348,7 @@ impl<P: Port> Io<P> {
         }
     }
 
-    /// Copies `frame` into a new buffer.
+    /// Copies `frame` into a new packet buffer.
     pub(crate) fn copy_of(&mut self, side: Side, frame: &[u8]) -> Option<P::Buf> {
         let mut buf = self.queue(side).port.alloc(frame.len())?;
         let bytes = buf.bytes_mut().get_mut(..frame.len())?;

@@ -2,8 +2,9 @@
 //! 2.23).
 //!
 //! ```text
-//!   first packet of a rate window --> ESP in UDP, check due? --> accepted, highest sequence number?
-//!     --> source differs from the SA's destination? --> Moved, at every check until the SA is redirected
+//!   first packet of a rate window --> ESP in UDP, check due? --> accepted?
+//!     --> highest sequence number? --> source differs from the SA's destination?
+//!     --> `NatRebinding`, at every check until the SA is redirected
 //! ```
 //!
 //! Only the highest sequence number counts, so that an attacker cannot redirect a peer by sending

@@ -133,7 +133,8 @@ impl<P: Port> Nodes<P> {
         self.protect::<K>(context, &named, outgoing, origin);
     }
 
-    /// Encrypts and sends packets with the SAs in `named`, and leaves `outgoing` empty.
+    /// Encrypts and sends packets with the SAs in `named`, which their policies selected, and
+    /// leaves `outgoing` empty.
     #[inline]
     pub(crate) fn protect<K: Inner>(
         &mut self,
@@ -179,7 +180,7 @@ impl<P: Port> Nodes<P> {
         })
     }
 
-    /// Looks up the table slot of the SA that each packet's policy selected.
+    /// Looks up the SA table slot of the SA that each packet's policy selected.
     #[inline(never)]
     fn find_outbound(
         &mut self,
@@ -414,8 +415,9 @@ impl<P: Port> Nodes<P> {
         });
     }
 
-    /// Encapsulates packets with `enclose` and encrypts them in one call. `enclose` returns the
-    /// unencrypted ESP packet and its encryption parameters, or `None` if the buffer has no room.
+    /// Encapsulates packets in ESP with `enclose` and encrypts them in one call. `enclose` returns
+    /// the unencrypted ESP packet and its encryption parameters, or `None` if the buffer has no
+    /// room.
     #[inline(always)]
     pub(crate) fn seal_by(
         &self,
@@ -487,7 +489,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Sends the encrypted packets and drops all others.
+    /// Sends the encrypted packets and drops the packets of the burst that could not be encrypted.
     #[inline(never)]
     fn send_sealed(
         &mut self,

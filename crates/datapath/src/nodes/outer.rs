@@ -7,9 +7,9 @@ use holdfast_packet::ipv4::ECN_CE;
 use holdfast_packet::{MacAddr, checksum, ethernet, ipv4, ipv6, udp};
 use std::net::IpAddr;
 
-/// The length of the Ethernet, IPv4 and UDP headers.
+/// The length of the outer Ethernet, IPv4 and UDP headers.
 const LEN_MAX: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN + udp::HEADER_LEN;
-/// The length of the Ethernet and IPv4 headers.
+/// The length of the outer Ethernet and IPv4 headers.
 const LEN: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN;
 /// The DF bit in the flags byte of the IPv4 header.
 const DONT_FRAGMENT: u8 = 0x40;
@@ -32,15 +32,15 @@ impl TosAndDf {
         Self(u64::from_ne_bytes([0, service, 0, 0, 0, 0, flags, 0]))
     }
 
-    /// Reads the fields from an IPv4 packet. The other bytes are not cleared, because the
-    /// [rules](OuterRules) mask them out.
+    /// Reads the type of service and the DF bit from an IPv4 packet. The other bytes are not
+    /// cleared, because the [rules](OuterRules) mask them out.
     #[inline]
     pub(crate) fn of_v4(packet: &[u8]) -> Self {
         Self(packet.first_chunk().copied().map_or(0, u64::from_ne_bytes))
     }
 
-    /// Reads the fields from an IPv6 packet. DF counts as set, because IPv6 routers never fragment
-    /// (RFC 4301, 8.1).
+    /// Reads the traffic class from an IPv6 packet. DF counts as set, because IPv6 routers never
+    /// fragment (RFC 4301, 8.1).
     #[inline]
     pub(crate) fn of_v6(packet: &[u8]) -> Self {
         // The traffic class lies between the version and the flow label, so it is shifted by 4
@@ -60,12 +60,13 @@ impl TosAndDf {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PerPacket {
     tos_and_df: TosAndDf,
-    /// The low 16 bits of the sequence number.
+    /// The low 16 bits of the ESP sequence number, from which the outer IPv4 identification is
+    /// derived.
     number: u16,
 }
 
 impl PerPacket {
-    /// Sets or clears the DF bit.
+    /// Sets or clears the DF bit of the outer header.
     pub(crate) const fn with_dont_fragment(self, dont_fragment: bool) -> Self {
         Self { tos_and_df: TosAndDf::new(self.tos_and_df.tos(), dont_fragment), ..self }
     }
@@ -140,8 +141,8 @@ const fn protocol_of(encapsulation: Encapsulation) -> u8 {
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub(crate) struct Outer {
-    /// The version of the lookup tables for which the template is valid; `u64::MAX` until the next
-    /// hop is resolved.
+    /// The version of the lookup tables for which the outer header template is valid; `u64::MAX`
+    /// until the next hop is resolved.
     generation: u64,
     /// The partial checksum of the IPv4 header without its first eight bytes, which vary between
     /// packets. It is in wire order.
@@ -158,8 +159,8 @@ pub(crate) struct Outer {
 }
 
 impl Outer {
-    /// Creates the template for the SA pair `id` before the next hop is resolved. Its length is
-    /// already correct.
+    /// Creates the outer header template for the SA pair `id` before the next hop is resolved. Its
+    /// length is already correct.
     pub(crate) fn unknown(id: Spi, sa: &OutboundSa) -> Self {
         let mut bytes = [0; LEN_MAX];
         bytes[PROTOCOL_AT] = protocol_of(sa.encapsulation());
@@ -176,7 +177,7 @@ impl Outer {
         self.id
     }
 
-    /// Returns whether the header template was built from this version of the lookup tables.
+    /// Returns whether the outer header template was built from this version of the lookup tables.
     #[inline]
     pub(crate) const fn is_of(&self, generation: u64) -> bool {
         self.generation == generation
@@ -247,8 +248,8 @@ impl Outer {
         self.sum = (!checksum::checksum(constant)).to_be_bytes();
     }
 
-    /// Writes the headers over the first [`len`](Self::len) bytes of a frame, in front of its ESP
-    /// packet.
+    /// Writes the outer headers over the first [`len`](Self::len) bytes of a frame, in front of its
+    /// ESP packet.
     #[inline]
     pub(crate) fn write(&self, frame: &mut [u8], packet: PerPacket) {
         // The cast is safe: no port sends packets longer than `u16::MAX`.

@@ -12,8 +12,8 @@ use arrayvec::ArrayVec;
 use holdfast_packet::{BURST, PackedMac, PacketBuf, Port, Side, ethernet};
 
 impl<P: Port> Nodes<P> {
-    /// Passes the ESP packets on as one burst and handles all other frames here. Leaves `burst`
-    /// empty.
+    /// Processes a burst from the outside port: passes the ESP packets on as one burst, and handles
+    /// all other frames here. Leaves `burst` empty.
     pub(crate) fn outside(
         &mut self,
         context: &Context<'_>,

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!            solicitation for the common address -----> answered under a lease (RFC 4861, 7.2.4)
-//!   frame -> a neighbour's MAC address ---------------> to the controller, with and without a lease
+//!   frame -> a neighbour's MAC address ---------------> to the controller, even without a lease
 //!            no valid lease --------------------------> dropped, forwarded or held
 //!            to the common address -------------------> Esp | Ike | Echo | Fragment | PacketTooBig
 //! ```
@@ -26,7 +26,7 @@ use holdfast_packet::{PacketBuf, Port, Side, ethernet, icmpv6, ipv4, ndp, udp};
 enum FromOutsideV6 {
     /// An ESP packet and its SPI.
     Esp(u32, EspAt),
-    /// A fragment addressed to the common address.
+    /// An IPv6 fragment addressed to the common address (cluster VIP).
     Fragment,
     /// An ICMPv6 Packet Too Big error about one of our packets.
     PacketTooBig,

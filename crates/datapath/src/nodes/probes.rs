@@ -7,8 +7,8 @@ use holdfast_packet::{PacketBuf, Port, Side, ethernet, probe};
 use std::net::Ipv4Addr;
 
 impl<P: Port> Nodes<P> {
-    /// Echoes a probe request to its sender at full length, so that both directions are tested at
-    /// that length. Punts a probe reply to the controller.
+    /// Echoes another member's link health probe to its sender at full length, so that both
+    /// directions are tested at that length. Punts a probe reply to the controller.
     pub(crate) fn probe(&mut self, context: &Context<'_>, side: Side, mut buf: P::Buf) {
         let frame = buf.bytes();
         let (Some(probe), Ok(link)) = (probe::Repr::of_frame(frame), ethernet::View::parse(frame))
@@ -30,7 +30,7 @@ impl<P: Port> Nodes<P> {
     }
 
     /// Copies a frame from the controller into a buffer, and pads it to the port's MTU if it is a
-    /// large probe.
+    /// full-size link health probe.
     pub(crate) fn copy_padded(&mut self, side: Side, frame: &[u8]) -> Option<P::Buf> {
         if probe::Repr::of_frame(frame).is_none_or(|probe| probe.kind != probe::Kind::Large) {
             return self.io.copy_of(side, frame);

@@ -98,7 +98,7 @@ impl<P: Port> Nodes<P> {
 #[derive(Debug, Default)]
 struct IkeHeader {
     source_port: u16,
-    /// The SPI that this side chose; 0 in an IKE_SA_INIT request.
+    /// The IKE SPI that this side chose; 0 in an IKE_SA_INIT request.
     own_spi: u64,
     exchange: u8,
 }
@@ -156,8 +156,8 @@ fn is_next_hop(tables: &Tables, side: Side, address: IpAddr) -> bool {
     }
 }
 
-/// Returns whether packets for a target are sent to `mac`, which may be a router in front of the
-/// target.
+/// Returns whether packets for a target (backend) are sent to `mac`, which may be a router in front
+/// of the target.
 fn leads_to_target(tables: &Tables, mac: MacAddr) -> bool {
     tables.targets.by_id.values().any(|target| target.mac == Some(mac))
 }

@@ -1,7 +1,7 @@
 //! Reassembly of outer fragments, which must precede ESP decryption (RFC 4303, 3.4.1).
 //!
 //! ```text
-//!   fragment from outside --> its datagram --complete?--> one packet in a fresh buffer --> classify
+//!   fragment from outside --> its datagram --complete?--> one packet in a new buffer --> classify
 //!                                  |no
 //!                                  +--> waits, for [`TIMEOUT_MS`] at most
 //! ```
@@ -46,15 +46,15 @@ pub(crate) const TIMEOUT_MS: u64 = 1_000;
 #[derive(Debug)]
 struct HeldFragment<B> {
     buf: B,
-    /// The offset of the payload in the frame.
+    /// The offset of the fragment's payload in its Ethernet frame.
     start: usize,
-    /// The offset of the payload in the datagram.
+    /// The offset of the fragment's payload in the reassembled datagram.
     offset: usize,
     len: usize,
     is_last: bool,
 }
 
-/// An incomplete datagram.
+/// An IP datagram in reassembly, some of whose fragments are missing.
 #[derive(Debug)]
 struct Partial<B> {
     name: Flow,
@@ -123,7 +123,7 @@ pub(crate) struct Reassembly<B> {
 }
 
 impl<B> Reassembly<B> {
-    /// Creates an empty table and allocates all of its memory.
+    /// Creates an empty IP reassembly table and allocates all of its memory.
     pub(crate) fn new() -> Self {
         Self { partials: Vec::with_capacity(DATAGRAMS_MAX), buffers: 0 }
     }
@@ -134,7 +134,7 @@ impl<B> Reassembly<B> {
         Some(partial)
     }
 
-    /// Returns the index of a datagram, adding the datagram if it is new.
+    /// Returns the index of a datagram in the reassembly table, adding the datagram if it is new.
     fn place(&mut self, name: Flow, now: Nanos) -> usize {
         if let Some(at) = self.partials.iter().position(|partial| partial.name == name) {
             return at;
@@ -179,8 +179,8 @@ impl<P: Port> Nodes<P> {
         self.reassemble_at(context, buf, Kind::InsideFragment, worker_of)
     }
 
-    /// Reassembles at the worker that `worker_of` selects for the datagram, or here if it selects
-    /// none.
+    /// Adds a fragment to its datagram at the worker that `worker_of` selects for the datagram, or
+    /// here if it selects none.
     fn reassemble_at(
         &mut self,
         context: &Context<'_>,
@@ -226,7 +226,7 @@ impl<P: Port> Nodes<P> {
         None
     }
 
-    /// Makes room for one more datagram, if this fragment begins one.
+    /// Makes room in the reassembly table for one more datagram, if this fragment begins one.
     fn make_room(&mut self, context: &Context<'_>, name: &Flow) {
         let reassembly = &self.reassembly;
         let is_new = reassembly.partials.iter().all(|partial| partial.name != *name);

@@ -44,8 +44,8 @@ impl UnreachableLimiter {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Routes the packets of one flow that is not addressed to a service, and returns the number
-    /// sent.
+    /// Routes the packets of one flow to an inside host or router, without load balancing, and
+    /// returns the number sent.
     #[inline(never)]
     pub(crate) fn route_inside<K: Inner>(
         &mut self,

@@ -4,7 +4,8 @@
 //!
 //! ```text
 //!   fragment in transport mode -> reassemble, start again
-//!   check TTL and MTU -> sequence number, headers, trailer -> encrypt as a batch -> fragment if needed, out
+//!   check TTL and MTU -> sequence number, headers, trailer -> encrypt as a batch
+//!     -> fragment if needed -> send
 //! ```
 
 use crate::control::counters::Metric;
@@ -34,7 +35,7 @@ enum Fit {
     Whole,
     /// The ESP packet exceeds the path MTU and is fragmented here or by IPv4 routers.
     Fragmented,
-    /// The packet does not fit. The value is the longest length that does.
+    /// The packet does not fit the tunnel's MTU. The value is the longest length that does.
     TooLong(usize),
 }
 
@@ -95,7 +96,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Assigns a sequence number to a packet and writes its headers.
+    /// Assigns a sequence number to a packet and writes its ESP and outer headers.
     #[inline(never)]
     fn number_one<K: Inner>(
         &mut self,

@@ -19,7 +19,7 @@ impl Nested {
         Arc::make_mut(&mut self.0).insert((wide, narrow));
     }
 
-    /// Removes all pairs that contain an SA in `gone`.
+    /// Removes the records of nested address ranges that involve an SA in `gone`.
     pub fn remove(&mut self, gone: &BTreeSet<Spi>) {
         let is_gone = |(wide, narrow): &(Spi, Spi)| gone.contains(wide) || gone.contains(narrow);
         if self.0.iter().any(is_gone) {
@@ -45,7 +45,7 @@ pub(crate) fn belongs_to_other_peer<K: Inner>(
     owner.is_some_and(|owner| owner.spi != spi && !tables.nested.contains(spi, owner.spi))
 }
 
-/// Rejects a packet whose source address belongs to another peer.
+/// Rejects a decrypted packet whose inner source address belongs to another peer.
 pub(crate) fn check_source(tables: &Tables, sa: &InboundSa, flow: &Flow) -> Result<(), DropReason> {
     let source = match flow {
         Flow::V4(flow) => flow.src.into(),

@@ -15,14 +15,15 @@ pub(crate) struct TargetHeaders {
 }
 
 impl TargetHeaders {
-    /// Creates an empty cache with capacity for the maximum number of targets.
+    /// Creates an empty cache of per-target Ethernet headers with capacity for the maximum number
+    /// of targets.
     pub(crate) fn new() -> Self {
         let headers = Vec::with_capacity(TARGETS_MAX);
         Self { generation: u64::MAX, version: u64::MAX, headers }
     }
 
-    /// Rebuilds the cache if the flow table's targets or the shared tables have changed. Call this
-    /// before a burst and after a connection gets a new target.
+    /// Rebuilds the cache of per-target Ethernet headers if the flow table's targets or the shared
+    /// tables have changed. Call this before a burst and after a connection gets a new target.
     #[inline]
     pub(crate) fn refresh<K: Inner>(&mut self, flows: &FlowTable<K>, tables: &Tables) {
         if self.generation != tables.generation || self.version != flows.version() {

@@ -15,7 +15,7 @@ const ALIGNMENT: usize = 4;
 /// The longest inner packet whose ESP packet fits into the port's MTU.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TunnelMtu {
-    /// The limit without UDP encapsulation.
+    /// The length of the longest inner packet that fits the tunnel without UDP encapsulation.
     bare: usize,
     in_udp: usize,
     /// The MTU of the outside port.

@@ -5,7 +5,7 @@
 //!   outside  | IP | [UDP] | ESP | segment |          the sender's header, or what a NAT made of it
 //!                 |                 ^
 //!                 v                 |
-//!   inside   | IP | segment |       |                goes to a target as if it came out of a tunnel
+//!   inside   | IP | segment |       |                goes to a target like a tunnelled packet
 //! ```
 //!
 //! The DSCP, ECN and DF fields therefore keep the sender's values, regardless of the tunnel rules.
@@ -18,7 +18,8 @@
 use crate::control::tables::{DontFragment, FlowLabel, TunnelRules};
 use holdfast_packet::{PacketBuf, ethernet, ipv4, ipv6};
 
-/// Returns `rules` modified to preserve the packet's own DSCP, ECN, DF and flow label.
+/// Returns the outer header `rules`, modified for transport mode to preserve the packet's own DSCP,
+/// ECN, DF and flow label.
 pub(crate) const fn header_kept(rules: TunnelRules) -> TunnelRules {
     TunnelRules {
         dscp: None,

@@ -24,13 +24,16 @@ const COUNTERS: usize = 4_096;
 /// The rate limits of one class of frames for the controller.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Allowance {
-    /// The sustained rate of all sources together, in frames.
+    /// The sustained rate at which all sources together may send frames to the controller, per
+    /// second.
     pub(crate) per_second: u32,
-    /// The sustained rate of a source that has used up its burst; at most `per_second`.
+    /// The sustained rate, in frames per second to the controller, of a source that has used up its
+    /// burst; at most `per_second`.
     pub(crate) source_per_second: u32,
-    /// The number of frames that all sources together may send at once.
+    /// The number of frames that all sources together may send to the controller at once.
     pub(crate) burst: u32,
-    /// The number of frames that one source may send at once while no other source sends.
+    /// The number of frames that one source may send to the controller at once while no other
+    /// source sends.
     pub(crate) source_burst: u32,
 }
 
@@ -51,7 +54,8 @@ impl Source {
     }
 }
 
-/// The state of one rate limit. All of its memory is allocated at the start.
+/// The state of one rate limit on frames for the controller, shared fairly among their senders. All
+/// of its memory is allocated at the start.
 #[derive(Debug)]
 pub(crate) struct FairShare {
     allowance: Allowance,

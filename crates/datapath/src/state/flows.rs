@@ -28,8 +28,8 @@ pub const FLOWS: usize = 1 << 18;
 pub const TCP_IDLE_S: u64 = 7_440;
 /// The idle timeout of all other flows (RFC 4787 recommends five minutes).
 pub const OTHER_IDLE_S: u64 = 300;
-/// The number of targets that a table can distinguish. One more target clears the table. Target IDs
-/// are not reused, so removed targets count too.
+/// The number of targets that a flow table can distinguish. One more target clears the table.
+/// Target IDs are not reused, so removed targets count too.
 pub(crate) const TARGETS_MAX: usize = 1 << 16;
 
 /// The idle time in seconds after which a UDP stream or a half-closed TCP connection is evicted as
@@ -50,7 +50,8 @@ const REPEATED: u32 = 1;
 /// two seconds.
 const CLOSE_TICKS_LOG: u32 = 12;
 
-/// The number of sets listed per request: 24 KiB, which the worker reads in a few microseconds.
+/// The number of flow table sets listed per request: 24 KiB, which the worker reads in a few
+/// microseconds.
 const LISTED_SETS: usize = 128;
 /// The maximum number of flows listed per request.
 pub const FLOWS_LISTED_MAX: usize = LISTED_SETS * WAYS;
@@ -65,12 +66,12 @@ const fn close_time(ticks: u32) -> u8 {
     (ticks >> CLOSE_TICKS_LOG << 1) as u8 | 1
 }
 
-/// Converts an idle time from seconds to ticks.
+/// Converts a flow's idle time from seconds to the flow table's clock ticks.
 const fn idle_ticks(idle_s: u64) -> u32 {
     ((idle_s * 1_000_000_000) >> TICK_NS_LOG) as u32
 }
 
-/// The number of IPv4 keys in one cache line.
+/// The number of IPv4 flow keys in one cache line.
 const WAYS_PER_LINE: usize = WAYS / 2;
 
 /// Returns the first of the slots that a flow prefers within its set, whose keys share a cache
@@ -81,16 +82,17 @@ const fn preferred(hash: u64) -> usize {
     (hash >> 55) as usize % 2 * WAYS_PER_LINE
 }
 
-/// Returns the slot tag for a hash: its top byte, but never 0, which marks a free slot.
+/// Returns the one-byte tag of a flow table slot for a flow's hash: its top byte, but never 0,
+/// which marks a free slot.
 #[inline]
 const fn tag_of(hash: u64) -> u8 {
     let tag = (hash >> 56) as u8;
     if tag == 0 { 1 } else { tag }
 }
 
-/// The lowest bit of every byte.
+/// A word with the lowest bit of every byte set, for comparing eight flow table tags at once.
 const ONES: u64 = 0x0101_0101_0101_0101;
-/// The highest bit of every byte.
+/// A word with the highest bit of every byte set, for comparing eight flow table tags at once.
 const TOPS: u64 = 0x8080_8080_8080_8080;
 
 /// The slots of a set whose tag may match, as the top bit of each byte. The lowest match is exact,
@@ -119,7 +121,7 @@ struct Set<K: Key> {
     targets: [u16; WAYS],
     /// The [`close_time`] of the peer's last FIN or RST, or 0.
     closed: [u8; WAYS],
-    /// Keys as [`Key::words`].
+    /// The 5-tuple of each flow in the set, as [`Key::words`].
     keys: [K::Words; WAYS],
 }
 
@@ -141,7 +143,7 @@ impl<K: Key> Set<K> {
         Ways(differing.wrapping_sub(ONES) & !differing & TOPS)
     }
 
-    /// Returns the slot of a flow, even if the flow has expired.
+    /// Returns the slot of a flow within its flow table set, even if the flow has expired.
     #[inline]
     fn find(&self, tag: u8, key: K::Words) -> Option<usize> {
         self.ways(tag)
@@ -180,7 +182,8 @@ impl<K: Key> Set<K> {
         }
     }
 
-    /// Returns a slot that is empty or holds an expired flow. The search starts at `preferred`.
+    /// Returns a flow table slot that is empty or holds an expired flow. The search starts at
+    /// `preferred`.
     fn free(&self, preferred: usize, now: Nanos) -> Option<usize> {
         let ways = || (0..WAYS).map(|way| (way + preferred) % WAYS);
         let empty = ways().find(|way| self.tags.get(*way) == Some(&0));
@@ -206,7 +209,7 @@ pub(crate) enum Role {
 pub struct FlowInfo {
     /// The flow's addresses, ports and protocol, in the direction from the peer to the service.
     pub key: Flow,
-    /// The target's id.
+    /// The ID of the target (backend) that the flow is assigned to.
     pub target: u64,
     /// The time since the flow's last packet from the peer, in milliseconds.
     pub idle_ms: u64,
@@ -218,13 +221,13 @@ pub struct FlowInfo {
 /// The outcome of [`FlowTable::insert`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Inserted {
-    /// No eviction was needed: a slot was free or held an expired flow.
+    /// No eviction was needed: a flow table slot was free or held an expired flow.
     Room,
-    /// An unexpired flow was evicted because the set was full.
+    /// An unexpired flow was evicted because the flow table set was full.
     Evicted,
     /// The evicted flow was an established TCP connection.
     EvictedEstablished,
-    /// The new flow was not remembered, because it may evict no flow of its set.
+    /// The new flow was not remembered, because it may evict no flow of its flow table set.
     Refused,
 }
 
@@ -242,12 +245,14 @@ impl TargetNumber {
 #[derive(Debug)]
 pub(crate) struct FlowTable<K: Key = PackedFlow> {
     sets: Vec<Set<K>>,
-    /// The peer of each slot's flow. It is kept apart from the sets, because no lookup reads it.
+    /// The peer of the flow in each flow table slot. It is kept apart from the sets, because no
+    /// lookup reads it.
     peers: Vec<[u32; WAYS]>,
     shares: Shares,
     /// The target IDs, indexed by [`TargetNumber`]. The full capacity is preallocated.
     targets: Vec<u64>,
-    /// The number of changes to `targets`.
+    /// The number of changes to the flow table's list of target IDs, which invalidate the cached
+    /// Ethernet headers.
     version: u64,
 }
 
@@ -256,7 +261,8 @@ impl<K: Key> FlowTable<K> {
     /// because a flow's preferred keys span more than one cache line.
     pub(crate) const NEEDS_TWO_STEPS: bool = size_of::<[K::Words; WAYS_PER_LINE]>() > 64;
 
-    /// Creates a table for `flows` flows, rounded up to a power of two and to at least one set.
+    /// Creates a flow table for `flows` flows, rounded up to a power of two and to at least one
+    /// set.
     pub(crate) fn new(flows: usize) -> Self {
         let sets = flows.div_ceil(WAYS).next_power_of_two();
         Self {
@@ -269,7 +275,7 @@ impl<K: Key> FlowTable<K> {
         }
     }
 
-    /// Prefetches a flow's set, so that the cache misses of many flows overlap.
+    /// Prefetches a flow's set of the flow table, so that the cache misses of many flows overlap.
     #[inline]
     pub(crate) fn prefetch_set(&self, hash: u64) {
         if let Some(set) = self.sets.get(self.index(hash)) {
@@ -282,7 +288,7 @@ impl<K: Key> FlowTable<K> {
         }
     }
 
-    /// Prefetches a flow's key. Call this once its set is in the cache.
+    /// Prefetches a flow's key in the flow table. Call this once its set is in the cache.
     #[inline]
     pub(crate) fn prefetch_flow(&self, hash: u64) {
         let set = self.sets.get(self.index(hash));
@@ -295,7 +301,8 @@ impl<K: Key> FlowTable<K> {
         }
     }
 
-    /// Returns the target number of an unexpired flow, and updates its last-seen time.
+    /// Returns the compact index of the target (backend) of an unexpired flow, and updates its
+    /// last-seen time.
     #[inline]
     pub(crate) fn lookup(&mut self, hash: u64, key: &K::Words, now: Nanos) -> Option<TargetNumber> {
         let at = self.index(hash);
@@ -308,14 +315,14 @@ impl<K: Key> FlowTable<K> {
         set.targets.get(way).copied().map(TargetNumber)
     }
 
-    /// Returns the entry of an unexpired flow without updating its last-seen time.
+    /// Returns the flow table entry of an unexpired flow without updating its last-seen time.
     pub(crate) fn peek(&self, hash: u64, key: &K, now: Nanos) -> Option<FlowInfo> {
         let set = self.sets.get(self.index(hash))?;
         let way = set.find(tag_of(hash), key.words())?;
         self.info(set, way, now)
     }
 
-    /// Returns the entry in a slot, unless the slot is empty or the flow has expired.
+    /// Returns the entry in a flow table slot, unless the slot is empty or the flow has expired.
     fn info(&self, set: &Set<K>, way: usize, now: Nanos) -> Option<FlowInfo> {
         if set.tags.get(way) == Some(&0) || set.is_expired(way, now) {
             return None;
@@ -328,7 +335,7 @@ impl<K: Key> FlowTable<K> {
         })
     }
 
-    /// Returns the target ID for a target number.
+    /// Returns the ID of the target (backend) for the flow table's compact target index.
     #[inline]
     pub(crate) fn target(&self, number: TargetNumber) -> Option<u64> {
         self.targets.get(usize::from(number.0)).copied()
@@ -340,7 +347,7 @@ impl<K: Key> FlowTable<K> {
         self.version
     }
 
-    /// Returns the target IDs, indexed by target number.
+    /// Returns the IDs of the targets (backends), in the order of the flow table's compact indices.
     pub(crate) fn targets(&self) -> &[u64] {
         &self.targets
     }
@@ -403,7 +410,7 @@ impl<K: Key> FlowTable<K> {
         inserted
     }
 
-    /// Gives a known flow another target.
+    /// Assigns a flow that is in the flow table to another target (backend).
     pub(crate) fn redirect(&mut self, key: &K, hash: u64, target: u64) {
         let (number, at) = (self.number_of(target), self.index(hash));
         if let Some(set) = self.sets.get_mut(at)
@@ -433,7 +440,7 @@ impl<K: Key> FlowTable<K> {
         true
     }
 
-    /// Removes all flows.
+    /// Removes all flows from the flow table.
     pub(crate) fn clear(&mut self) {
         if self.targets.is_empty() {
             // The table is already empty. A new owner must clear it before serving, and writing
@@ -461,7 +468,8 @@ impl<K: Key> FlowTable<K> {
         u32::try_from(next).ok().filter(|_| next < self.sets.len())
     }
 
-    /// Returns the number of a target, and assigns one if the target is new.
+    /// Returns the flow table's compact index for a target (backend), and assigns one if the target
+    /// is new.
     fn number_of(&mut self, target: u64) -> u16 {
         if let Some(known) = self.targets.iter().position(|id| *id == target) {
             return u16::try_from(known).unwrap_or(u16::MAX);

@@ -61,32 +61,32 @@ pub(crate) fn share_of(secret: u64, peer: IpAddr) -> usize {
     (siphash_2_4(secret, 0, words) % SHARES as u64) as usize
 }
 
-/// A place for one packet, linked into the queue of an SA or into the list of free slots.
+/// A place for one held packet, linked into the queue of an SA or into the list of free slots.
 #[derive(Debug)]
 struct Slot<T> {
     packet: Option<T>,
     next: Option<usize>,
 }
 
-/// Prefetches the slot that a long queue probably uses half a burst after this one.
+/// Prefetches the slot that a long queue of held packets probably uses half a burst after this one.
 #[inline(always)]
 fn prefetch_later_slot<T>(slot: &Slot<T>) {
     let distance = (BURST / 2 * size_of::<Slot<T>>()) as isize;
     prefetch_to_write(slot, distance);
 }
 
-/// The first and the last slot of a list, unless it is empty.
+/// The first and the last slot of a linked list of held packets, unless it is empty.
 type Ends = Option<(usize, usize)>;
 
-/// Links two lists into one.
+/// Links two lists of held-packet slots into one.
 fn join<T>(slots: &mut [Slot<T>], front: Ends, back: Ends) -> Ends {
     let (Some((first, before)), Some((after, last))) = (front, back) else { return front.or(back) };
     slots.get_mut(before)?.next = Some(after);
     Some((first, last))
 }
 
-/// Moves slots from the front of a list to the back of the `free` list as long as `take` empties
-/// them, and returns their number.
+/// Moves held-packet slots from the front of a list to the back of the `free` list as long as
+/// `take` empties them, and returns their number.
 #[inline]
 fn pop_while<T>(
     slots: &mut [Slot<T>],
@@ -114,16 +114,16 @@ fn pop_while<T>(
     count
 }
 
-/// The held packets of one SA.
+/// The held packets of one inbound SA, which wait for a higher sequence number limit.
 #[derive(Debug, Default)]
 struct Queue {
-    /// The slots of the oldest and the newest packet.
+    /// The slots of the oldest and the newest held packet of an SA.
     ends: Ends,
     len: usize,
     /// Whether some packet in the queue arrived after a packet with a higher sequence number.
     is_reordered: bool,
-    /// The number of searches of this queue that found few releasable packets; see
-    /// [`POOR_SEARCHES_MAX`].
+    /// The number of searches of this SA's queue of held packets that found few releasable packets;
+    /// see [`POOR_SEARCHES_MAX`].
     poor_searches: u8,
     share: usize,
     /// The committed sequence number limit up to which the queue is being released, while the SA is
@@ -136,15 +136,15 @@ struct Queue {
 pub(crate) struct Queues<T> {
     slots: Vec<Slot<T>>,
     free: Ends,
-    /// The index of the first slot that has never been used. Such slots are free, but are not in
-    /// the free list.
+    /// The index of the first slot for a held packet that has never been used. Such slots are free,
+    /// but are not in the free list.
     unused_from: usize,
-    /// The packets that are dropped but not freed yet. They count in `len`.
+    /// The held packets that are dropped but not freed yet. They count in `len`.
     discarded: Ends,
     len: usize,
     queues: SpiTable<Queue>,
-    /// The order in which the queues are checked for expiry. It has every SA in `queues` once. Only
-    /// [`Self::visit_next`] removes a queue.
+    /// The order in which the per-SA queues of held packets are checked for expiry. It has every SA
+    /// in `queues` once. Only [`Self::visit_next`] removes a queue.
     rotation: VecDeque<Spi>,
     /// The SAs whose sequence number limit was raised and whose held packets have not been released
     /// up to that limit, each once.
@@ -172,24 +172,24 @@ impl<T> Queues<T> {
         }
     }
 
-    /// Returns the number of packets in all queues.
+    /// Returns the number of held packets in the queues of all SAs.
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
 
-    /// Returns the number of packets in the queue of an SA.
+    /// Returns the number of held packets in the queue of an SA.
     pub(crate) fn len_of(&self, spi: Spi) -> u32 {
         self.queues.get(spi).map_or(0, |queue| queue.len as u32)
     }
 
-    /// Returns the number of queues, including empty ones that were not removed yet. It is not 0
-    /// while any packet is queued or discarded.
+    /// Returns the number of per-SA queues of held packets, including empty ones that were not
+    /// removed yet. It is not 0 while any packet is queued or discarded.
     #[inline]
     pub(crate) fn count(&self) -> usize {
         self.rotation.len()
     }
 
-    /// Pre-faults the memory of all slots; see [`prefault`].
+    /// Pre-faults the memory of all slots for held packets; see [`prefault`].
     pub(crate) fn prefault(&mut self) {
         prefault(&mut self.slots);
     }
@@ -211,7 +211,8 @@ impl<T> Queues<T> {
         room
     }
 
-    /// Appends packets that were [admitted](Self::admit), and returns their number.
+    /// Appends [admitted](Self::admit) packets to an SA's queue of held packets, and returns their
+    /// number.
     #[inline]
     pub(crate) fn extend(&mut self, spi: Spi, packets: impl Iterator<Item = T>) -> usize {
         let Some(queue) = self.queues.get_mut(spi) else { return 0 };
@@ -244,7 +245,8 @@ impl<T> Queues<T> {
         count
     }
 
-    /// Notes that the packets in the queue of an SA are not in the order of their numbers.
+    /// Notes that the packets in the queue of an SA are not in the order of their ESP sequence
+    /// numbers.
     pub(crate) fn note_reordered(&mut self, spi: Spi) {
         if let Some(queue) = self.queues.get_mut(spi) {
             queue.is_reordered = true;
@@ -280,7 +282,7 @@ impl<T> Queues<T> {
         ready.is_some()
     }
 
-    /// Returns the packets of an SA, oldest first.
+    /// Returns the held packets of an SA, oldest first.
     #[inline]
     pub(crate) fn packets(&self, spi: Spi) -> impl Iterator<Item = &T> {
         let first = self.queues.get(spi).and_then(|queue| self.slots.get(queue.ends?.0));
@@ -288,8 +290,8 @@ impl<T> Queues<T> {
             .filter_map(|slot| slot.packet.as_ref())
     }
 
-    /// Removes the oldest packets of an SA as long as `take` takes them out of their slots, and
-    /// returns their number.
+    /// Removes the oldest held packets of an SA as long as `take` takes them out of their slots,
+    /// and returns their number.
     #[inline]
     pub(crate) fn pop_while(&mut self, spi: Spi, mut take: impl FnMut(&mut Option<T>)) -> usize {
         let Some(queue) = self.queues.get_mut(spi) else { return 0 };
@@ -313,7 +315,7 @@ impl<T> Queues<T> {
         std::mem::take(&mut queue.len)
     }
 
-    /// Passes at most `most` discarded packets to `end`.
+    /// Frees at most `most` held packets whose queue was discarded, by passing them to `end`.
     pub(crate) fn free_discarded(&mut self, most: usize, mut end: impl FnMut(T)) {
         let mut left = 0..most;
         let take = |packet: &mut Option<T>| {
@@ -322,18 +324,18 @@ impl<T> Queues<T> {
         self.len -= pop_while(&mut self.slots, &mut self.discarded, &mut self.free, take);
     }
 
-    /// Returns the packet that was appended last.
+    /// Returns the held packet that was queued last.
     pub(crate) fn newest_mut(&mut self) -> Option<&mut T> {
         self.slots.get_mut(self.newest?)?.packet.as_mut()
     }
 
-    /// Returns all packets, in no particular order.
+    /// Returns the held packets of all SAs, in no particular order.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.slots.iter_mut().filter_map(|slot| slot.packet.as_mut())
     }
 
-    /// Moves on to the next queue in rotation and returns its SA, or removes the queue if it is no
-    /// longer needed.
+    /// Moves on to the next queue of held packets in rotation and returns its SA, or removes the
+    /// queue if it is no longer needed.
     pub(crate) fn visit_next(&mut self) -> Option<Spi> {
         let spi = self.rotation.pop_front()?;
         let queue = self.queues.get(spi)?;
@@ -409,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_gets_half_of_the_free_holding_buffers_however_many_sas_it_has() {
+    fn peer_may_queue_packets_in_half_of_the_free_buffers_however_many_sas_it_has() {
         let mut queues = Queues::new(BUDGET, 16, 0);
         let greedy: usize = (256..266).map(|value| fill(&mut queues, spi(value), 1)).sum();
         assert_eq!(greedy, BUDGET / 2);

@@ -6,9 +6,9 @@ use std::fmt::Debug;
 
 /// A flow key of one IP version.
 pub(crate) trait Key: Copy + Eq + Debug {
-    /// The key as 64-bit words. Different keys have different words.
+    /// The flow key as 64-bit words. Different keys have different words.
     type Words: Copy + Eq + Debug + AsRef<[u64]>;
-    /// The value stored in an empty slot.
+    /// The value stored in an empty flow table slot in place of a key.
     const NO_WORDS: Self::Words;
 
     fn words(&self) -> Self::Words;

@@ -18,7 +18,7 @@ const SHORT_BURST: usize = 32;
 /// [`SHORT_BURST`] because a window begins and ends in the middle of a poll.
 const BUSY_PACKETS_PER_POLL: u64 = 24;
 
-/// The counters of a worker at one moment.
+/// A worker's poll and packet counts at one moment, from which its load is computed.
 #[derive(Debug, Clone, Copy, Default)]
 struct Sample {
     polls: u64,
@@ -48,7 +48,8 @@ impl Sample {
 pub(crate) struct Load {
     window_start: Sample,
     is_busy: bool,
-    /// The number of the poll in which `packets` were counted.
+    /// The serial number of the worker's latest poll in which packets were counted for the load
+    /// measurement.
     poll: u64,
     /// The number of packets in the observed bursts of the latest poll, for each side.
     packets: [usize; 2],

@@ -27,7 +27,7 @@ use holdfast_packet::{PacketBuf, gue, ipv4, ipv6, siphash_2_4, udp};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The length of a [`MarkKey`] in bytes.
+/// The length of a GUE authentication key ([`MarkKey`]) in bytes.
 pub const MARK_KEY_LEN: usize = 16;
 
 /// The bytes that GUE encapsulation over IPv4 adds, excluding the Ethernet header.
@@ -44,8 +44,8 @@ pub const fn mark_overhead(target: IpAddr) -> usize {
     if target.is_ipv6() { MARK_OVERHEAD_V6 } else { MARK_OVERHEAD }
 }
 
-/// The number of 64-bit words of an inner IPv6 packet that the tag covers, enough for the IPv6 and
-/// TCP headers. For IPv4 it covers one word less.
+/// The number of 64-bit words of an inner IPv6 packet that the GUE authentication tag covers,
+/// enough for the IPv6 and TCP headers. For IPv4 it covers one word less.
 const WORDS: usize = 8;
 
 /// Source ports are chosen among the dynamic ones (RFC 6335) by the flow's hash, so that a target's
@@ -58,20 +58,20 @@ const DYNAMIC_PORTS: u16 = 0xc000;
 pub struct MarkKey(SecretBytes);
 
 impl MarkKey {
-    /// Creates a key from the first [`MARK_KEY_LEN`] bytes of `secret`. Returns `None` if the
-    /// secret is too short.
+    /// Creates a GUE authentication key from the first [`MARK_KEY_LEN`] bytes of `secret`. Returns
+    /// `None` if the secret is too short.
     #[must_use]
     pub fn new(secret: &[u8]) -> Option<Self> {
         secret.get(..MARK_KEY_LEN).map(|key| Self(SecretBytes::from(key)))
     }
 
-    /// Returns the secret key bytes, for sharing with the other party.
+    /// Returns the bytes of the GUE authentication key, for sharing with the other party.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
 
-    /// Computes the authentication tag of the packet `inner` for `epoch`.
+    /// Computes the GUE authentication tag of the packet `inner` for `epoch`.
     #[must_use]
     pub fn tag(&self, epoch: u64, inner: &[u8]) -> u64 {
         let [k0, k1] = words(self.as_bytes());
@@ -90,7 +90,7 @@ impl fmt::Debug for MarkKey {
     }
 }
 
-/// Returns the first `N` little-endian words, padded with zeros.
+/// Returns the first `N` little-endian 64-bit words of a packet, padded with zeros.
 fn words<const N: usize>(bytes: &[u8]) -> [u64; N] {
     let mut words = [0; N];
     for (word, chunk) in words.iter_mut().zip(bytes.chunks(8)) {
@@ -103,23 +103,24 @@ fn words<const N: usize>(bytes: &[u8]) -> [u64; N] {
     words
 }
 
-/// The parameters for encapsulating and authenticating packets to one target.
+/// The parameters for encapsulating and authenticating GUE packets to one target (backend).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Marker {
-    /// The ownership epoch that packets carry.
+    /// The ownership epoch that GUE packets carry, which identifies the current active node's
+    /// tenure.
     pub epoch: u64,
-    /// The key shared with the target for this epoch.
+    /// The GUE authentication key shared with the target (backend) for this ownership epoch.
     pub key: MarkKey,
-    /// The source and destination of the outer header.
+    /// The source and destination of the GUE packets' outer IP header.
     pub ends: MarkEnds,
 }
 
 /// The outer source and destination addresses of GUE packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MarkEnds {
-    /// The inside IPv4 address and the target's address.
+    /// GUE over IPv4, from the cluster's inside address to the target's address.
     V4(Ipv4Addr, Ipv4Addr),
-    /// The inside IPv6 address and the target's address.
+    /// GUE over IPv6, from the cluster's inside address to the target's address.
     V6(Ipv6Addr, Ipv6Addr),
 }
 

@@ -29,14 +29,15 @@ const CELLS_MAX: usize = 1 << 20;
 /// poll releases.
 const SPARE_BUFFERS_MAX: usize = 4 * BURST;
 
-/// The distance in bytes at which unused cells are prefetched.
+/// The distance in bytes at which unused storage cells for copies of held packets are prefetched.
 const PREFETCH_BYTES: isize = 16 * CELL_BYTES as isize;
 
 /// A packet that the worker holds for later processing, either in its buffer or as a compact copy.
 #[derive(Debug)]
 pub(crate) enum Parked<B> {
     Buffer(B),
-    /// The packet is the `len` bytes that follow `headers` bytes of outer headers in a cell.
+    /// The held packet was copied out of its buffer. It is the `len` bytes that follow `headers`
+    /// bytes of outer headers in a cell.
     Copied {
         cell: u32,
         headers: u8,
@@ -45,7 +46,7 @@ pub(crate) enum Parked<B> {
 }
 
 impl<B> Parked<B> {
-    /// Returns the packet's buffer, unless the packet was copied.
+    /// Returns the held packet's buffer, unless the packet was copied into compact storage.
     #[inline]
     pub(crate) const fn buffer(&self) -> Option<&B> {
         match self {
@@ -64,7 +65,7 @@ struct Cell([u8; CELL_BYTES]);
 #[derive(Debug)]
 pub(crate) struct Parking<B> {
     cells: Vec<Cell>,
-    /// The cells whose packets were released, with the most recent one last.
+    /// The storage cells whose held packets were released, with the most recent one last.
     free: Vec<u32>,
     spare: Vec<B>,
 }
@@ -80,13 +81,14 @@ impl<B: PacketBuf> Parking<B> {
         }
     }
 
-    /// Pre-faults the memory of all cells; see [`prefault`].
+    /// Pre-faults the memory of all storage cells for copies of held packets; see [`prefault`].
     pub(crate) fn prefault(&mut self) {
         prefault(&mut self.cells);
         prefault(&mut self.free);
     }
 
-    /// Frees all cells and spare buffers. No packet may be waiting.
+    /// Frees the spare buffers and all storage cells for copies of held packets. No packet may be
+    /// waiting.
     pub(crate) fn reset(&mut self) {
         self.cells.clear();
         self.free.clear();
@@ -129,7 +131,7 @@ impl<B: PacketBuf> Parking<B> {
         self.cells.extend(std::iter::once(bytes).map(|bytes| Cell(*bytes)));
     }
 
-    /// Prefetches the copy of a packet that will be released soon.
+    /// Prefetches the copy of a held packet that will be released soon.
     #[inline(always)]
     pub(crate) fn prefetch(&self, packet: &Parked<B>) {
         if let Parked::Copied { cell, .. } = packet

@@ -8,7 +8,7 @@ use holdfast_maglev::Table;
 use holdfast_packet::Flow;
 use std::sync::Arc;
 
-/// A snapshot of the assignment of flows to targets.
+/// A snapshot of the assignment of flows to targets (backends), which a new owner inherits.
 #[derive(Debug, Clone)]
 pub struct Placement {
     table: Arc<Table>,
@@ -28,8 +28,8 @@ pub(crate) struct Arrival {
 }
 
 impl Placement {
-    /// Creates a snapshot from a Maglev table and its exceptions, which are pairs of flow and
-    /// target ID.
+    /// Creates a snapshot of the assignment of flows to targets from a Maglev table and its
+    /// exceptions, which are pairs of flow and target ID.
     #[must_use]
     pub fn new(table: Arc<Table>, mut exceptions: Vec<(Flow, u64)>) -> Self {
         exceptions.sort_unstable();

@@ -3,11 +3,12 @@
 use crate::control::aggregation::without_newest_burst;
 use holdfast_packet::Nanos;
 
-/// The time over which packets are counted before the estimate moves.
+/// The time over which packets are counted before an SA's packet rate estimate is updated.
 const WINDOW_MS: u64 = 10;
-/// The shortest time a rate is computed over, so that one burst does not look like a flood.
+/// The shortest time an SA's packet rate is computed over, so that one burst does not look like a
+/// flood.
 const SHORTEST_MS: u64 = 5;
-/// The idle time after which the previous estimate is discarded.
+/// The idle time after which the previous estimate of an SA's packet rate is discarded.
 const FORGET_MS: u64 = 1_000;
 
 /// A moving average of the packet rate, in which the last window has half of the weight.
@@ -19,7 +20,7 @@ pub(crate) struct RateMeter {
 }
 
 impl RateMeter {
-    /// Counts packets, starting a new window if the current one is over.
+    /// Counts packets towards the rate estimate, starting a new window if the current one is over.
     #[inline]
     pub(crate) fn add(&mut self, packets: u32, now: Nanos) {
         if self.window_is_over(now) {
@@ -28,19 +29,19 @@ impl RateMeter {
         self.add_to_window(packets);
     }
 
-    /// Returns whether the current window has ended.
+    /// Returns whether the current measurement window of the packet rate has ended.
     #[inline]
     pub(crate) const fn window_is_over(&self, now: Nanos) -> bool {
         now.since(self.window_start) >= WINDOW_MS * 1_000_000
     }
 
-    /// Adds packets to the current window.
+    /// Adds packets to the current measurement window of the packet rate.
     #[inline]
     pub(crate) const fn add_to_window(&mut self, packets: u32) {
         self.packets = self.packets.saturating_add(packets);
     }
 
-    /// Returns the start time of the current window.
+    /// Returns the start time of the current measurement window of the packet rate.
     pub(crate) const fn window_start(&self) -> Nanos {
         self.window_start
     }
@@ -71,17 +72,20 @@ impl RateMeter {
     }
 }
 
-/// The delay before the first retry of a request.
+/// The delay before a worker first repeats an unanswered request for sequence numbers.
 const RESEND_MS: u8 = 2;
-/// The longest delay between retries.
+/// The longest delay between a worker's repeats of an unanswered request for sequence numbers.
 const RESEND_LIMIT_MS: u8 = 64;
 
-/// The retry timer of a request, with exponential backoff from 2 ms to 64 ms.
+/// The retry timer of a worker's request for sequence numbers, with exponential backoff from 2 ms
+/// to 64 ms.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RequestBackoff {
-    /// The time at which the next request is due, or zero if none is outstanding.
+    /// The time at which the next request for sequence numbers is due, or zero if none is
+    /// outstanding.
     next: Nanos,
-    /// The current retry delay, or 0 if no request is outstanding.
+    /// The current delay before a request for sequence numbers is repeated, or 0 if no request is
+    /// outstanding.
     wait_ms: u8,
     /// The number of packets that were held for a higher sequence number limit when the SA's queue
     /// was last extended or checked. An inbound SA reports this number with its request, and has no
@@ -90,25 +94,27 @@ pub(crate) struct RequestBackoff {
 }
 
 impl RequestBackoff {
-    /// Returns whether a request may be sent now.
+    /// Returns whether a request for sequence numbers may be sent now.
     #[inline]
     pub(crate) fn is_due(&self, now: Nanos) -> bool {
         now >= self.next
     }
 
-    /// Returns whether a request is outstanding and too young to be presumed lost.
+    /// Returns whether a request for sequence numbers is outstanding and too young to be presumed
+    /// lost.
     pub(crate) fn is_recent(&self) -> bool {
         (1..RESEND_LIMIT_MS / 2).contains(&self.wait_ms)
     }
 
-    /// Records that a request was sent, and schedules the retry.
+    /// Records that a request for sequence numbers was sent, and schedules the retry.
     pub(crate) fn asked(&mut self, now: Nanos) {
         let longer_ms = self.wait_ms.saturating_mul(2).min(RESEND_LIMIT_MS);
         self.wait_ms = longer_ms.max(RESEND_MS);
         self.next = now.plus_ms(u64::from(self.wait_ms));
     }
 
-    /// Records the reply, so that the next request may be sent at once.
+    /// Records the reply to a request for sequence numbers, so that the next request may be sent at
+    /// once.
     pub(crate) fn answered(&mut self) {
         *self = Self { waiting: self.waiting, ..Self::default() };
     }

@@ -11,7 +11,8 @@
 use arrayvec::ArrayVec;
 use holdfast_packet::BURST;
 
-/// The runs of a burst in order, each as a key and a packet count.
+/// A burst grouped into runs of consecutive packets with the same key, such as an SPI, each as the
+/// key and a packet count.
 #[derive(Debug)]
 pub(crate) struct Runs<K>(ArrayVec<(K, u32), BURST>);
 
@@ -21,7 +22,8 @@ impl<K: Copy + PartialEq> Runs<K> {
         Self(ArrayVec::new())
     }
 
-    /// Appends `packets` packets with this key, and returns whether they start a new run.
+    /// Appends `packets` packets with this key, and returns whether they start a new run of
+    /// consecutive packets with equal keys.
     #[inline]
     pub(crate) fn extend(&mut self, key: K, packets: usize) -> bool {
         // The size of a burst always fits in a `u32`.
@@ -38,7 +40,7 @@ impl<K: Copy + PartialEq> Runs<K> {
         }
     }
 
-    /// Adds one packet to the last run.
+    /// Adds one packet to the burst's last run of consecutive packets with equal keys.
     #[inline]
     pub(crate) fn lengthen(&mut self) {
         if let Some((_, count)) = self.0.last_mut() {
@@ -46,25 +48,25 @@ impl<K: Copy + PartialEq> Runs<K> {
         }
     }
 
-    /// Starts a new run of one packet, even if the last run has the same key.
+    /// Adds one packet to the burst as a new run of packets, even if the last run has the same key.
     pub(crate) fn add(&mut self, key: K) {
         self.0.push((key, 1));
     }
 
-    /// Returns the key and packet count of each run.
+    /// Returns the key and packet count of each run of consecutive packets in the burst.
     #[inline]
     pub(crate) fn iter(&self) -> impl Iterator<Item = (K, usize)> {
         self.0.iter().map(|(key, count)| (*key, *count as usize))
     }
 
-    /// Returns the key of each run.
+    /// Returns the key, such as the SPI, of each run of consecutive packets in the burst.
     #[inline]
     pub(crate) fn keys(&self) -> impl Iterator<Item = K> {
         self.0.iter().map(|(key, _)| *key)
     }
 
-    /// Returns each run's key with its slice of `packets`, which must be the packets that were
-    /// counted.
+    /// Returns the key of each run of consecutive packets with its slice of `packets`, which must
+    /// be the packets that were counted.
     #[inline]
     pub(crate) fn over<'a, T>(
         &'a self,
@@ -91,7 +93,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn burst_grouping_puts_every_packet_in_a_run_with_its_key(keys in prop::collection::vec(0u8..3, 0..BURST)) {
+        fn grouping_a_burst_by_key_puts_every_packet_in_a_run_of_equal_keys(
+            keys in prop::collection::vec(0u8..3, 0..BURST),
+        ) {
             let mut runs = Runs::new();
             let begun = keys.iter().filter(|key| runs.extend(**key, 1)).count();
             prop_assert_eq!(begun, runs.keys().count());

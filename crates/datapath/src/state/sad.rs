@@ -157,7 +157,8 @@ impl Inbound {
         }
     }
 
-    /// Starts a new rate window, and reports if the peer's address or port has changed.
+    /// Starts a new measurement window for the SA's packet rate, and reports if the peer's address
+    /// or port has changed.
     #[cold]
     #[inline(never)]
     fn begin_window(
@@ -371,7 +372,7 @@ fn outbound_request_threshold(sa: &OutboundSa) -> u64 {
     sa.range().next().saturating_add(ordinary.div_ceil(2))
 }
 
-/// The next positions to clear in the inbound and outbound tables.
+/// The next positions to clear in the inbound and outbound SA tables.
 #[derive(Debug, Clone, Copy, Default)]
 struct Cursors {
     inbound: usize,
@@ -384,12 +385,13 @@ struct Cursors {
 pub(crate) struct Sad {
     inbound: SpiTable<Inbound>,
     outbound: SpiTable<Outbound>,
-    /// The progress of clearing the tables. While this is set, lookups find no SA.
+    /// The progress of clearing the SA tables. While this is set, lookups find no SA.
     clearing: Option<Cursors>,
 }
 
 impl Sad {
-    /// Creates a database for `pairs` SA pairs whose SPIs have `worker_bits` low bits in common.
+    /// Creates an SA database for `pairs` SA pairs whose SPIs have `worker_bits` low bits in
+    /// common.
     pub(crate) fn new(pairs: usize, worker_bits: u32) -> Self {
         Self {
             inbound: SpiTable::new(pairs, worker_bits),
@@ -412,8 +414,8 @@ impl Sad {
         self.outbound.prefetch_index(id.get());
     }
 
-    /// Returns the position of the inbound SA for `spi`. The position is valid until the next
-    /// command.
+    /// Returns the SA table position of the inbound SA for `spi`. The position is valid until the
+    /// next command.
     #[inline]
     pub(crate) fn find_inbound(&self, spi: u32) -> Option<Place> {
         let place = if self.clearing.is_some() { None } else { self.inbound.find(spi) };
@@ -431,7 +433,8 @@ impl Sad {
         self.inbound.at_mut(place)
     }
 
-    /// Returns the position of a pair's outbound SA. The position is valid until the next command.
+    /// Returns the SA table position of an SA pair's outbound SA. The position is valid until the
+    /// next command.
     #[inline]
     pub(crate) fn find_outbound(&self, id: Spi) -> Option<Place> {
         let place = if self.clearing.is_some() { None } else { self.outbound.find(id.get()) };
@@ -501,8 +504,8 @@ impl Sad {
         self.clearing.is_some()
     }
 
-    /// Removes one SA while clearing. Returns `None` once the tables are empty, which re-enables
-    /// lookups.
+    /// Removes one SA while the SA database is being cleared. Returns `None` once the tables are
+    /// empty, which re-enables lookups.
     pub(crate) fn clear_step(&mut self) -> Option<Retired> {
         let cursors = self.clearing.as_mut()?;
         if let Some(old) = self.inbound.pop_from(&mut cursors.inbound) {
@@ -515,8 +518,8 @@ impl Sad {
         None
     }
 
-    /// Skips empty positions from `first` and examines the next `count`. Returns the SA pairs that
-    /// carried packets, and the position to continue at (`None` at the end).
+    /// Skips empty SA table positions from `first` and examines the next `count`. Returns the SA
+    /// pairs that carried packets, and the position to continue at (`None` at the end).
     pub(crate) fn stopped(&self, first: usize, count: usize) -> (Vec<StoppedSa>, Option<usize>) {
         let end = first.saturating_add(SCANNED_PLACES_MAX);
         let occupied = [self.inbound.first_in(first..end), self.outbound.first_in(first..end)];
@@ -540,8 +543,8 @@ impl Sad {
         (stopped, Some(next).filter(|next| *next < self.inbound.places()))
     }
 
-    /// Returns the pair at position `slot` of the inbound table, and the SA at the same position of
-    /// the outbound table if it has no inbound SA.
+    /// Returns the SA pair at position `slot` of the inbound SA table, and the SA at the same
+    /// position of the outbound table if it has no inbound SA.
     fn pairs_at(
         &self,
         slot: usize,

@@ -4,13 +4,14 @@ use holdfast_ipsec::Spi;
 use std::num::NonZeroU32;
 use std::ops::Range;
 
-/// The position of a value. It is stable until the value is removed, so a burst looks up each SPI
-/// only once.
+/// The position of an SA in a worker's table indexed by SPI. It is stable until the value is
+/// removed, so a burst looks up each SPI only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place(NonZeroU32);
 
 impl Place {
-    /// Stores the index plus one, so that `Option<Place>` takes four bytes.
+    /// Creates an SA table position. It stores the index plus one, so that `Option<Place>` takes
+    /// four bytes.
     const fn of(index: u32) -> Self {
         Self(NonZeroU32::MIN.saturating_add(index))
     }
@@ -21,7 +22,7 @@ impl Place {
     }
 }
 
-/// An entry of the hash index. SPI 0, which no SA has, marks a free slot.
+/// An entry of the SA table's hash index. SPI 0, which no SA has, marks a free slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Slot {
     spi: u32,
@@ -41,7 +42,8 @@ const FREE: Slot = Slot { spi: 0, place: Place(NonZeroU32::MAX) };
 pub(crate) struct SpiTable<T> {
     index: Vec<Slot>,
     values: Vec<Option<T>>,
-    /// The SPI of each value, stored separately so that values fill whole cache lines.
+    /// The SPI of each entry in the SA table, stored separately so that values fill whole cache
+    /// lines.
     spis: Vec<Option<Spi>>,
     free: Vec<Place>,
     /// The number of low SPI bits that identify the worker, and are therefore equal for all
@@ -50,7 +52,7 @@ pub(crate) struct SpiTable<T> {
 }
 
 impl<T> SpiTable<T> {
-    /// Creates a table for `entries` values whose SPIs have `worker_bits` low bits in common.
+    /// Creates an SA table for `entries` values whose SPIs have `worker_bits` low bits in common.
     pub(crate) fn new(entries: usize, worker_bits: u32) -> Self {
         let entries = u32::try_from(entries.max(1)).unwrap_or(u32::MAX);
         let size = (entries as usize).saturating_mul(2).next_power_of_two();
@@ -71,14 +73,14 @@ impl<T> SpiTable<T> {
         }
     }
 
-    /// Returns the position of the value for `spi`.
+    /// Returns the SA table position of the entry for `spi`.
     #[inline]
     pub(crate) fn find(&self, spi: u32) -> Option<Place> {
         let at = self.slot_of(spi).ok()?;
         self.index.get(at).map(|slot| slot.place)
     }
 
-    /// Prefetches the value at `place`.
+    /// Prefetches the SA table entry at `place`.
     #[inline]
     pub(crate) fn prefetch(&self, place: Place) {
         if let Some(value) = self.values.get(place.index()) {
@@ -138,8 +140,8 @@ impl<T> SpiTable<T> {
         self.values.get_mut(place.index())?.take()
     }
 
-    /// Removes the next entry, to empty the table incrementally. Start with a cursor of 0 and call
-    /// this until it returns `None`; the table is scanned only once.
+    /// Removes the next SA table entry, to empty the table incrementally. Start with a cursor of 0
+    /// and call this until it returns `None`; the table is scanned only once.
     pub(crate) fn pop_from(&mut self, cursor: &mut usize) -> Option<T> {
         if self.free.len() == self.values.len() {
             // Scanning an empty table would take milliseconds.
@@ -153,25 +155,25 @@ impl<T> SpiTable<T> {
         }
     }
 
-    /// Returns the capacity of the table.
+    /// Returns the capacity of the SA table.
     pub(crate) fn places(&self) -> usize {
         self.values.len()
     }
 
-    /// Returns the first occupied position in a range.
+    /// Returns the first occupied position in a range of the SA table.
     pub(crate) fn first_in(&self, places: Range<usize>) -> Option<usize> {
         let spis = self.spis.get(places.start..places.end.min(self.spis.len()))?;
         spis.iter().position(Option::is_some).map(|offset| places.start + offset)
     }
 
-    /// Returns the SPI and value at a position, if it is occupied.
+    /// Returns the SPI and entry at an SA table position, if it is occupied.
     pub(crate) fn entry(&self, place: usize) -> Option<(Spi, &T)> {
         // Check `spis` first, because scanning all values would read megabytes.
         let spi = (*self.spis.get(place)?)?;
         Some((spi, self.values.get(place)?.as_ref()?))
     }
 
-    /// Frees an index slot and shifts the following entries back to close the gap.
+    /// Frees a slot of the SPI hash index and shifts the following entries back to close the gap.
     fn close(&mut self, mut gap: usize) {
         let mask = self.mask();
         let mut at = (gap + 1) & mask;

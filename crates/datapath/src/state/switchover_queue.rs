@@ -35,10 +35,11 @@ const AWAITING_FRAMES_MAX: usize = 4_096;
 /// loaded.
 const UNKNOWN_SA_FRAMES_MAX: usize = 64;
 
-/// The size of the cache of requested SAs. A collision only causes a repeated request.
+/// The size of the cache of missing SAs that the worker has requested from the controller. A
+/// collision only causes a repeated request.
 const ASKED_SLOTS: usize = 256;
 
-/// The SA a frame waits for.
+/// The SA, not yet installed on a new owner, that a queued frame waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Missing {
     /// The inbound SA for an ESP packet from `source`.
@@ -48,7 +49,7 @@ pub(crate) enum Missing {
 }
 
 impl Missing {
-    /// Returns the ID of the SA pair.
+    /// Returns the ID of the SA pair that the queued frame waits for.
     pub(crate) const fn id(self) -> Spi {
         match self {
             Self::Inbound { spi, .. } => spi,
@@ -75,7 +76,7 @@ struct Frame<B> {
 struct Waiting<B> {
     frame: Frame<B>,
     missing: Missing,
-    /// Whether the SA was requested from the controller.
+    /// Whether the SA that this queued frame waits for was requested from the controller.
     asked: bool,
 }
 
@@ -84,9 +85,9 @@ struct Waiting<B> {
 pub(crate) struct HeldFrames<B> {
     arrived: VecDeque<Frame<B>>,
     waiting: VecDeque<Waiting<B>>,
-    /// Whether SAs were installed since `waiting` was last scanned.
+    /// Whether SAs were installed since the frames that wait for an SA were last scanned.
     installed: bool,
-    /// Whether some frames in `waiting` need an SA that has not been requested.
+    /// Whether some queued frames need an SA that has not been requested from the controller.
     unasked: bool,
     asked: [Option<Spi>; ASKED_SLOTS],
     /// Whether the frames are held for a planned switchover, which must not lose any, rather than
@@ -126,22 +127,25 @@ impl<B> HeldFrames<B> {
         self.len() == 0
     }
 
-    /// Returns whether queued frames must be processed before new frames from a port.
+    /// Returns whether frames queued during a change of owner must be processed before new frames
+    /// from a port.
     pub(crate) fn has_arrived(&self) -> bool {
         !self.arrived.is_empty()
     }
 
-    /// Returns whether no further frame may be kept while `free` holding buffers are free.
+    /// Returns whether no further frame may be queued for a change of owner while `free` holding
+    /// buffers are free.
     pub(crate) fn is_full(&self, free: usize) -> bool {
         self.room(free) == 0
     }
 
-    /// Returns how many further frames may be kept while `free` holding buffers are free.
+    /// Returns how many further frames may be queued for a change of owner while `free` holding
+    /// buffers are free.
     pub(crate) fn room(&self, free: usize) -> usize {
         if self.is_planned { free.saturating_sub(self.spared) } else { room(self.len(), free) }
     }
 
-    /// Pre-faults the memory for the frames; see [`prefault`].
+    /// Pre-faults the memory for the frames queued during a change of owner; see [`prefault`].
     pub(crate) fn prefault(&mut self) {
         let mut arrived = Vec::from(std::mem::take(&mut self.arrived));
         prefault(&mut arrived);
@@ -165,13 +169,15 @@ impl<B> HeldFrames<B> {
             && self.waiting.len() * frame_packets() >= AWAITING_FRAMES_MAX / 2
     }
 
-    /// Forgets which SAs were requested, and resets the count of frames for nonexistent SAs.
+    /// Forgets which missing SAs were requested from the controller, and resets the count of frames
+    /// for nonexistent SAs.
     pub(crate) fn reset_requests(&mut self) {
         self.asked = [None; ASKED_SLOTS];
         self.unknown_sa_frames = 0;
     }
 
-    /// Queues a frame without examining it. The caller must check [`Self::is_full`] first.
+    /// Queues a frame during a change of owner, without examining it. The caller must check
+    /// [`Self::is_full`] first.
     #[inline]
     pub(crate) fn push(&mut self, side: Side, since: Nanos, buf: B, parking: &mut Parking<B>)
     where
@@ -196,12 +202,12 @@ impl<B> HeldFrames<B> {
         self.waiting.push_back(Waiting { frame, missing, asked });
     }
 
-    /// Returns whether the SA was requested recently.
+    /// Returns whether a missing SA was requested from the controller recently.
     pub(crate) fn was_asked(&self, id: Spi) -> bool {
         self.asked.get(asked_slot(id)).is_some_and(|asked| *asked == Some(id))
     }
 
-    /// Records that the SA was requested.
+    /// Records that a missing SA was requested from the controller.
     pub(crate) fn note_asked(&mut self, id: Spi) {
         if let Some(slot) = self.asked.get_mut(asked_slot(id)) {
             *slot = Some(id);
@@ -228,26 +234,26 @@ impl<B> HeldFrames<B> {
         }
     }
 
-    /// Records that an SA was installed.
+    /// Records that an SA was installed, so that the frames that wait for an SA are checked again.
     pub(crate) fn note_installed(&mut self) {
         self.installed = true;
     }
 
-    /// Moves the frames whose SA is now installed to the front of `arrived`.
+    /// Moves the frames whose SA is now installed to the front of the queue of frames to process.
     pub(crate) fn release_ready(&mut self, sad: &Sad) {
         if std::mem::take(&mut self.installed) {
             self.release(|missing| missing.is_there(sad));
         }
     }
 
-    /// Moves all waiting frames to the front of `arrived`.
+    /// Moves all frames that wait for an SA to the front of the queue of frames to process.
     pub(crate) fn release_all(&mut self) {
         self.unasked = false;
         self.release(|_| true);
     }
 
-    /// Moves ready frames to `arrived`, working from back to front to preserve the order of both
-    /// queues.
+    /// Moves the frames that no longer wait for an SA to the queue of frames to process, working
+    /// from back to front to preserve the order of both queues.
     fn release(&mut self, is_ready: impl Fn(Missing) -> bool) {
         for _ in 0..self.waiting.len() {
             let Some(last) = self.waiting.pop_back() else { return };
@@ -286,7 +292,7 @@ impl<B> HeldFrames<B> {
         before.saturating_sub(self.len()) as u64
     }
 
-    /// Drops all frames and returns their number.
+    /// Drops all frames queued for a change of owner, and returns their number.
     pub(crate) fn clear(&mut self) -> u64 {
         let count = self.len() as u64;
         self.arrived.clear();

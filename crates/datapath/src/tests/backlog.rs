@@ -39,14 +39,14 @@ fn assert_delivered(bench: &mut Bench, ports: Range<u16>) {
 }
 
 #[test]
-fn held_frames_wait_for_room_in_the_transmit_ring() {
+fn frames_held_during_switchover_wait_for_room_in_the_transmit_ring() {
     let mut bench = new_owner();
     bench.worker.port_mut(Side::Outside).limit_tx(50);
     assert_delivered(&mut bench, 0..KEPT);
 }
 
 #[test]
-fn held_frames_are_dropped_when_the_port_stays_blocked() {
+fn frames_held_during_switchover_are_dropped_when_the_port_stays_blocked() {
     let mut bench = new_owner();
     bench.worker.port_mut(Side::Outside).limit_tx(0);
     bench.poll();
@@ -59,7 +59,7 @@ fn held_frames_are_dropped_when_the_port_stays_blocked() {
 }
 
 #[test]
-fn poll_receives_as_many_frames_as_it_releases_even_with_short_rx_bursts() {
+fn worker_receives_as_many_frames_as_it_releases_after_switchover_even_with_short_rx_bursts() {
     let mut bench = new_owner();
     bench.worker.port_mut(Side::Inside).limit_rx(32);
     deliver(&mut bench, KEPT..KEPT + 256);
@@ -95,7 +95,7 @@ fn switchover_delivers_more_held_frames_than_fit_the_queue_for_missing_sas() {
 }
 
 #[test]
-fn held_frames_of_alternating_directions_are_released_at_full_rate() {
+fn frames_held_during_switchover_are_released_at_full_rate_if_directions_alternate() {
     let mut bench = Bench::new();
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
     for port in 0..200 {

@@ -70,7 +70,7 @@ pub(super) fn target(id: u64) -> TargetEntry {
     }
 }
 
-/// Returns a table of the targets `ids`, all of which accept new flows.
+/// Returns a load-balancing table of the test targets `ids`, all of which accept new flows.
 pub(super) fn targets(ids: &[u64]) -> TargetTable {
     let weights: Vec<(u64, u32)> = ids.iter().map(|id| (*id, 1)).collect();
     TargetTable {
@@ -138,7 +138,7 @@ fn mirrored(parameters: &ChildSaParameters) -> ChildSaParameters {
     }
 }
 
-/// The remote end of one SA pair.
+/// A test peer that encrypts and decrypts as the remote end of one SA pair.
 pub(super) struct Peer {
     parameters: ChildSaParameters,
     sender: OutboundSa,
@@ -286,7 +286,7 @@ impl Bench {
         Self::with_sas(&parameters(0, encapsulation))
     }
 
-    /// Returns an owner with the given SA pair.
+    /// Returns a test worker on the owner (active node) with the given SA pair.
     pub(super) fn with_sas(parameters: &ChildSaParameters) -> Self {
         let mut handoffs = Handoff::mesh(1);
         let mut bench = Self::bare(handoffs.remove(0), 4096);
@@ -296,7 +296,8 @@ impl Bench {
         bench
     }
 
-    /// Returns an owner with one SA pair that checks its lease against `clock` before it sends.
+    /// Returns a test worker with one SA pair that checks its lease against `clock` before it
+    /// sends.
     pub(super) fn with_clock(clock: fn() -> Nanos) -> Self {
         let mut bench = Self::assemble(Handoff::mesh(1).remove(0), 4096, clock);
         bench.install(&parameters(0, Encapsulation::Esp));
@@ -304,12 +305,12 @@ impl Bench {
         bench
     }
 
-    /// Returns an owner without SAs, connected to the other workers through `handoff`.
+    /// Returns a test worker without SAs, connected to the other workers through `handoff`.
     pub(super) fn bare(handoff: Handoff<HeapBuf>, event_ring: usize) -> Self {
         Self::assemble(handoff, event_ring, || Nanos::ZERO)
     }
 
-    /// Returns an owner without SAs that has `held` holding buffers.
+    /// Returns a test worker without SAs that has `held` buffers for holding packets.
     pub(super) fn with_holding_buffers(held: usize) -> Self {
         Self::assemble_with(Handoff::mesh(1).remove(0), 256, || Nanos::ZERO, held)
     }
@@ -481,7 +482,7 @@ impl Bench {
         self.worker.counters().dropped(reason)
     }
 
-    /// Returns all nonzero drop counters.
+    /// Returns the test worker's nonzero drop counters.
     pub(super) fn drops(&self) -> BTreeMap<DropReason, u64> {
         let all = DropReason::ALL.iter().map(|reason| (*reason, self.dropped(*reason)));
         all.filter(|(_, count)| *count > 0).collect()

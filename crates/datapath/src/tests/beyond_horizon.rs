@@ -44,7 +44,7 @@ fn arrive(bench: &mut Bench, frames: &[Vec<u8>]) -> Vec<u16> {
 }
 
 #[test]
-fn initial_burst_beyond_the_horizon_is_delivered_completely_and_in_order() {
+fn initial_esp_burst_above_the_committed_sequence_limit_is_delivered_completely_and_in_order() {
     let mut bench = begun();
     let burst = requests(&mut bench, 0..500);
     assert_eq!(arrive(&mut bench, &burst), Vec::from_iter(0..64));
@@ -76,7 +76,7 @@ fn held_packets_are_checked_against_replay_window_and_selectors() {
 }
 
 #[test]
-fn forged_packet_beyond_the_horizon_is_not_held() {
+fn forged_esp_packet_above_the_committed_sequence_limit_is_not_held() {
     let mut bench = begun();
     bench.peer.jump_to(HORIZON + 1);
     let mut forged = bench.peer.seal(&request(1));
@@ -86,7 +86,7 @@ fn forged_packet_beyond_the_horizon_is_not_held() {
 }
 
 #[test]
-fn packets_held_beyond_the_horizon_are_bounded() {
+fn number_of_esp_packets_held_above_the_committed_sequence_limit_is_bounded() {
     let mut bench = begun();
     bench.peer.jump_to(HORIZON + 1);
     let room = HELD_PER_PEER_MAX as u16;
@@ -155,7 +155,7 @@ fn many_held_packets_are_released_over_several_polls_and_before_newer_packets() 
 }
 
 #[test]
-fn packets_within_the_committed_horizon_are_released_before_suspend() {
+fn held_esp_packets_within_the_committed_sequence_limit_are_released_before_switchover() {
     let mut bench = long_backlog();
     commit(&mut bench, 10_000);
     let until = bench.now.plus_ms(50);
@@ -175,7 +175,7 @@ fn drain(bench: &mut Bench) -> Vec<u16> {
     released
 }
 
-/// Returns a worker that has begun to release 500 packets into a transmit ring of 10 frames.
+/// Returns a worker that has begun to release 500 held packets into a transmit ring of 10 frames.
 fn blocked_release() -> Bench {
     let mut bench = begun();
     bench.peer.jump_to(HORIZON + 1);
@@ -195,7 +195,7 @@ fn release_of_held_packets_waits_for_room_in_the_transmit_ring() {
 }
 
 #[test]
-fn released_packets_are_dropped_when_the_port_stays_blocked() {
+fn held_esp_packets_are_dropped_on_release_when_the_port_stays_blocked() {
     let mut bench = blocked_release();
     bench.now = bench.now.plus_ms(50);
     bench.poll();
@@ -212,7 +212,7 @@ fn frames_that_wait_for_the_transmit_ring_do_not_leave_without_the_lease() {
 }
 
 #[test]
-fn packet_far_ahead_does_not_block_packets_within_the_horizon() {
+fn esp_packet_far_ahead_does_not_block_packets_within_the_committed_sequence_limit() {
     let mut bench = begun();
     bench.peer.jump_to(HORIZON + 1);
     let mut burst = requests(&mut bench, 0..100);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// A packet count that is not a multiple of the burst size or of any crypto kernel's batch size.
 const PACKETS: u16 = 257;
-/// The environment variable that selects the CPU feature level in a child process.
+/// The environment variable that selects the cipher implementation in a child test process.
 const LEVEL: &str = "HOLDFAST_TEST_LEVEL";
 
 fn parameters_of(algorithm: AeadAlgorithm, encapsulation: Encapsulation) -> ChildSaParameters {
@@ -30,7 +30,7 @@ fn parameters_of(algorithm: AeadAlgorithm, encapsulation: Encapsulation) -> Chil
     }
 }
 
-/// Returns an owner whose worker uses the production crypto engine, which processes whole bursts.
+/// Returns a test worker that uses the production crypto engine, which processes whole bursts.
 fn bench(parameters: &ChildSaParameters) -> Bench {
     let mut bench = Bench::with_sas(parameters);
     let (outside, inside) = (MemoryPort::new(OUTSIDE_MAC, MTU), MemoryPort::new(INSIDE_MAC, MTU));
@@ -60,8 +60,8 @@ fn through(bench: &mut Bench, from: Side, frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
     bench.sent(if from == Side::Outside { Side::Inside } else { Side::Outside })
 }
 
-/// Returns payload number `n`. The lengths range from 0 to nearly the MTU and cover every block
-/// alignment.
+/// Returns test payload number `n`. The lengths range from 0 to nearly the MTU and cover every
+/// block alignment.
 fn payload(n: u16) -> Vec<u8> {
     (0..n * 131 % 1_300).map(|at| (at ^ n) as u8).collect()
 }
@@ -99,8 +99,8 @@ fn bursts_pass_both_ways(algorithm: AeadAlgorithm, encapsulation: Encapsulation)
     assert_eq!((bench.metric(Metric::Opened), bench.metric(Metric::Sealed)), (257, 257), "{what}");
 }
 
-/// A process expands keys for only one CPU feature level, so each level runs in its own child
-/// process.
+/// A process expands keys for only one cipher implementation, so each implementation runs in its
+/// own child process.
 #[test]
 fn bursts_of_every_algorithm_pass_both_ways_with_every_cipher_implementation() {
     const TEST: &str =

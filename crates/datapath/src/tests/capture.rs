@@ -203,7 +203,7 @@ fn handed_off_packet_is_captured_once_on_the_receiving_worker() {
 }
 
 #[test]
-fn packets_waiting_for_a_horizon_are_captured_with_their_final_outcome() {
+fn packets_held_for_a_higher_sequence_limit_are_captured_with_their_final_outcome() {
     let mut bench = Bench::new();
     bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, 1);
     let filter = CaptureFilter { side: Some(Side::Outside), ..CaptureFilter::default() };

@@ -6,7 +6,7 @@ use holdfast_packet::frame;
 use std::net::Ipv4Addr;
 
 #[test]
-fn packets_bytes_and_gaps_are_counted_exactly_for_each_sa_of_a_burst() {
+fn packets_bytes_and_sequence_gaps_are_counted_exactly_for_each_sa_of_a_burst() {
     let mut bench = Bench::new();
     let pairs = [0, 1].map(|n| parameters(n, Encapsulation::Esp));
     bench.install(&pairs[1]);

@@ -87,7 +87,7 @@ fn sequence_number_exhaustion_is_reported_once_and_stops_sending() {
 }
 
 #[test]
-fn horizon_is_requested_when_half_used_and_advances_when_committed() {
+fn inbound_sequence_limit_is_requested_when_half_used_and_advances_when_committed() {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 0, 100);
     let frames: Vec<Vec<u8>> = (0..60).map(|_| bench.peer.seal(&request(1))).collect();
@@ -102,7 +102,7 @@ fn horizon_is_requested_when_half_used_and_advances_when_committed() {
 }
 
 #[test]
-fn sequence_number_far_beyond_the_horizon_triggers_one_horizon_request() {
+fn sequence_number_far_above_the_committed_limit_triggers_one_request_to_raise_it() {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 100, 228);
     bench.peer.jump_to(7_000);
@@ -112,7 +112,7 @@ fn sequence_number_far_beyond_the_horizon_triggers_one_horizon_request() {
 }
 
 #[test]
-fn forged_sequence_number_triggers_no_horizon_request() {
+fn forged_sequence_number_triggers_no_request_for_a_higher_sequence_limit() {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 0, 128);
     bench.peer.jump_to(7_000);
@@ -184,14 +184,14 @@ fn rate_after_pause(pause_ms: u64, had_lease: bool) -> u64 {
 }
 
 #[test]
-fn standby_sleep_does_not_lower_the_rate_estimate() {
+fn worker_sleep_on_a_standby_does_not_lower_an_sas_packet_rate_estimate() {
     let at_once = rate_after_pause(0, true);
     assert!(rate_after_pause(20, true) <= at_once / 4, "an owner's had piled up");
     assert_eq!(rate_after_pause(20, false), at_once);
 }
 
 #[test]
-fn sleep_ended_by_a_packet_does_not_lower_the_rate_estimate() {
+fn worker_sleep_ended_by_a_packet_does_not_lower_an_sas_packet_rate_estimate() {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 0, 4);
     bench.poll();
@@ -262,7 +262,7 @@ fn ike_reaches_the_controller_as_whole_frames() {
 }
 
 #[test]
-fn full_event_ring_defers_requests_and_leaks_no_memory() {
+fn worker_with_a_full_event_ring_defers_requests_and_leaks_no_memory() {
     let mut handoffs = crate::Handoff::mesh(1);
     let mut bench = Bench::bare(handoffs.remove(0), 1);
     bench.install(&parameters(0, Encapsulation::Esp));

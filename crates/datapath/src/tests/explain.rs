@@ -26,7 +26,7 @@ fn explain(bench: &mut Bench, flow: FlowKey) -> Explanation {
     answers.last().expect("an explanation")
 }
 
-/// Returns a packet of `len` bytes to or from the client.
+/// Returns a test packet of `len` bytes to or from the client.
 fn packet(len: usize, to_client: bool) -> Vec<u8> {
     let payload = vec![0; len - ipv4::HEADER_LEN - udp::HEADER_LEN];
     if to_client {
@@ -58,8 +58,8 @@ fn assert_as_explained(
     }
 }
 
-/// Requests an explanation of the flow, checks it against packets in both directions, and returns
-/// it.
+/// Requests the worker's prediction of how the flow is handled, checks it against packets in both
+/// directions, and returns it.
 fn predicted(bench: &mut Bench) -> Explanation {
     let explanation = explain(bench, flow(PORT));
     assert_eq!(explain(bench, flow(PORT)), explanation, "asking changes nothing");
@@ -79,7 +79,7 @@ fn predicted(bench: &mut Bench) -> Explanation {
 }
 
 #[test]
-fn explain_reports_sa_maglev_row_and_target() {
+fn flow_explanation_reports_sa_maglev_row_and_target() {
     let mut bench = Bench::new();
     let new = predicted(&mut bench);
     assert_eq!(new.sa, Some(SaRef { worker: 0, spi: bench.spi() }));

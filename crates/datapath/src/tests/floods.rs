@@ -17,10 +17,10 @@ const INFORMATIONAL: u8 = 37;
 const ESTABLISHED: u64 = 0x1122_3344_5566_7788;
 const INITIATOR: u8 = 0x08;
 
-/// The number of polls in one flood. Each takes half a millisecond, so the flood has 126000 frames
-/// per second.
+/// The number of polls in one test flood. Each takes half a millisecond, so the flood has 126000
+/// frames per second.
 const POLLS: u32 = 200;
-/// The poll from which a legitimate frame is mixed into the flood, once in twenty polls. The
+/// The poll from which a legitimate frame is mixed into the test flood, once in twenty polls. The
 /// earlier polls exhaust the rate limit.
 const LEGITIMATE_FROM: u32 = 100;
 
@@ -126,7 +126,7 @@ fn ike_flood_from_a_whole_ipv6_network_does_not_block_a_new_client() {
 }
 
 #[test]
-fn ike_floods_with_forged_addresses_and_spis_do_not_affect_other_classes() {
+fn ike_floods_with_forged_addresses_and_spis_do_not_block_other_ike_messages_or_arp() {
     let made_up = |n| ike(forged(n), 500, u64::from(n) + 1, INFORMATIONAL);
     let init = |n| ike(forged(n), 500, 0, IKE_SA_INIT);
     let limit = DropReason::NewIkeLimit;
@@ -142,7 +142,7 @@ fn ike_floods_with_forged_addresses_and_spis_do_not_affect_other_classes() {
 }
 
 #[test]
-fn a_flood_with_the_spi_of_one_established_peer_does_not_affect_another_peer() {
+fn ike_flood_with_the_spi_of_one_established_peer_does_not_affect_another_peer() {
     let mut bench = bench();
     bench.tables.ike_spis.set(99, true);
     bench.publish();
@@ -194,7 +194,7 @@ fn arp_floods_do_not_affect_members_gateways_and_targets() {
 }
 
 #[test]
-fn an_arp_flood_from_one_host_leaves_room_for_other_hosts() {
+fn arp_flood_from_one_host_does_not_block_arp_from_other_hosts() {
     let flood = |n| arp_reply(NOISY_MAC, forged(n), OUTSIDE_MAC);
     let reply = arp_reply(PEER_MAC, PEER, OUTSIDE_MAC);
     assert_survives(bench(), Side::Outside, flood, &reply, DropReason::NeighbourReplyLimit);
@@ -208,7 +208,7 @@ fn a_flood_to_the_kernel_port_does_not_affect_bfd() {
 }
 
 #[test]
-fn a_flood_of_icmp_errors_leaves_room_for_another_router() {
+fn icmp_error_flood_does_not_block_errors_from_another_router() {
     let quoted = frame::ipv4_packet(&ipv4::Repr::new(COMMON, PEER, 50, 0), &[0; 8]);
     let message = icmp::Repr::FragmentationNeeded { mtu: 1400, packet: &quoted };
     let report = |router| from_peer(&frame::icmp_packet(router, COMMON, &message));

@@ -9,7 +9,7 @@ use holdfast_packet::{HeapBuf, Side, frame, icmp, ipv4};
 use proptest::prelude::*;
 
 #[test]
-fn request_reaches_a_target_with_only_its_ttl_decremented() {
+fn decrypted_packet_reaches_a_target_with_only_its_ttl_decremented() {
     for encapsulation in [Encapsulation::Esp, NAT] {
         let mut bench = Bench::with_encapsulation(encapsulation);
         let sealed = bench.peer.seal(&request(4000));

@@ -8,8 +8,8 @@ use holdfast_packet::{MacAddr, frame, ipv4};
 use std::net::Ipv4Addr;
 use std::ops::Range;
 
-/// The ports of the idle connections: few enough that they fit into the bench's table of 1024
-/// flows.
+/// The source ports of the test's idle TCP connections: few enough that they fit into the bench's
+/// table of 1024 flows.
 const IDLE: Range<u16> = 1..201;
 /// The source ports of enough connections to fill the flow table several times.
 const FLOOD: Range<u16> = 10_000..14_000;
@@ -33,7 +33,8 @@ impl Tunnel {
         Self { number, peer: Peer::new(&parameters) }
     }
 
-    /// Sends segments with these flags in one burst, and returns the target of the last segment.
+    /// Sends TCP segments with these flags in one burst, and returns the target of the last
+    /// segment.
     fn send(&mut self, bench: &mut Bench, port: u16, flags: &[u8]) -> MacAddr {
         // Each connection comes from another host, so that no peer is recognized by its address.
         let source = Ipv4Addr::new(10, 77, self.number, port as u8);

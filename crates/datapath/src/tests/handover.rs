@@ -18,8 +18,8 @@ fn poll_some(bench: &mut Bench) {
     }
 }
 
-/// Returns the SAs in the worker's `Stopped` events, and whether the last of these events has
-/// arrived.
+/// Returns the SAs in the worker's `Stopped` events, which report final sequence numbers, and
+/// whether the last of these events has arrived.
 fn report(bench: &Bench) -> (Vec<StoppedSa>, bool) {
     let mut all = Vec::new();
     let mut ended = false;
@@ -39,7 +39,7 @@ fn addresses(frame: &[u8]) -> (MacAddr, MacAddr) {
 }
 
 #[test]
-fn suspended_worker_forwards_frames_unchanged_to_the_successor() {
+fn worker_suspended_for_switchover_forwards_frames_unchanged_to_the_next_owner() {
     let mut bench = Bench::new();
     suspend(&bench);
     let sealed = bench.peer.seal(&request(1));
@@ -63,7 +63,7 @@ fn suspended_worker_forwards_frames_unchanged_to_the_successor() {
 }
 
 #[test]
-fn suspended_worker_sends_no_arp_for_the_common_address() {
+fn worker_suspended_for_switchover_sends_no_arp_for_the_cluster_vip() {
     let mut bench = Bench::new();
     suspend(&bench);
     let question = arp::Repr::request(PEER_MAC, PEER, COMMON).frame(MacAddr::BROADCAST);
@@ -76,7 +76,7 @@ fn suspended_worker_sends_no_arp_for_the_common_address() {
 }
 
 #[test]
-fn suspend_reports_exact_sequence_number_and_replay_window() {
+fn worker_suspended_for_switchover_reports_exact_sequence_number_and_replay_window() {
     let mut bench = Bench::new();
     bench.outbound(&[reply(1), reply(1), reply(1)]);
     let sealed: Vec<_> = (0..5).map(|_| bench.peer.seal(&request(1))).collect();
@@ -95,7 +95,7 @@ fn suspend_reports_exact_sequence_number_and_replay_window() {
 }
 
 #[test]
-fn suspend_report_includes_sas_relocated_by_a_concurrent_removal() {
+fn switchover_sequence_report_includes_sas_relocated_by_a_concurrent_removal() {
     // An SA's slot in the table depends on its SPI. In some of these sets, a removal moves an SA to
     // a slot that the report has already passed.
     for first in (0..1_000).step_by(50) {
@@ -126,7 +126,7 @@ fn suspend_report_includes_sas_relocated_by_a_concurrent_removal() {
 }
 
 #[test]
-fn suspend_report_omits_unused_sas() {
+fn switchover_sequence_report_omits_unused_sas() {
     let mut bench = Bench::new();
     suspend(&bench);
     poll_some(&mut bench);
@@ -145,7 +145,7 @@ fn resumed_worker_continues_with_the_next_sequence_number() {
 }
 
 #[test]
-fn forwarding_to_the_successor_stops_at_its_deadline() {
+fn switchover_forwarding_to_the_next_owner_stops_at_its_deadline() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
     bench.command(WorkerCommand::Forward { to: OTHER, until: bench.now.plus_ms(1) });
@@ -161,7 +161,7 @@ fn forwarding_to_the_successor_stops_at_its_deadline() {
 }
 
 #[test]
-fn expired_suspension_removes_all_sas_even_with_a_valid_lease() {
+fn worker_suspended_past_the_switchover_deadline_removes_all_sas_even_with_a_valid_lease() {
     let mut bench = Bench::new();
     bench.outbound(&[reply(1)]);
     let until = bench.now.plus_ms(1);
@@ -180,7 +180,7 @@ fn expired_suspension_removes_all_sas_even_with_a_valid_lease() {
 }
 
 #[test]
-fn frame_from_another_member_is_not_forwarded_again() {
+fn switchover_does_not_forward_a_frame_from_another_member_again() {
     let mut bench = Bench::new();
     bench.tables.members = vec![OTHER];
     bench.publish();
@@ -192,7 +192,7 @@ fn frame_from_another_member_is_not_forwarded_again() {
 }
 
 #[test]
-fn frame_returned_by_the_controller_is_forwarded_to_the_successor() {
+fn switchover_forwards_a_frame_returned_by_the_controller_to_the_next_owner() {
     let mut bench = Bench::new();
     suspend(&bench);
     let ike = from_peer(&frame::ike_packet(PEER, 500, COMMON, 500, &[0; 40]));
@@ -251,7 +251,7 @@ fn poll_reports_the_worker_as_active_with_a_lease_and_during_switchover() {
 }
 
 #[test]
-fn held_frames_are_bounded_in_number_and_time() {
+fn frames_held_during_switchover_are_bounded_in_number_and_time() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
     bench.command(WorkerCommand::Hold { until: bench.now.plus_ms(50) });
@@ -283,7 +283,7 @@ fn worker_sends_nothing_if_its_lease_expires_during_a_poll() {
 }
 
 #[test]
-fn suspend_report_skips_the_empty_part_of_a_full_size_table_in_few_polls() {
+fn switchover_sequence_report_skips_the_empty_part_of_a_full_size_sa_table_in_few_polls() {
     let sad = Sad::new(SAS_PER_WORKER, 0);
     let polls = std::iter::successors(Some(0), |slot| sad.stopped(*slot, 64).1).count();
     assert_eq!(polls, 32);

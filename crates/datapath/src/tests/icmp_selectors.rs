@@ -73,7 +73,7 @@ fn too_big(from: IpAddr, to: IpAddr, packet: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Returns an owner whose SA covers all clients, but only the given protocol and ports of the
+/// Returns a test worker whose SA covers all clients, but only the given protocol and ports of the
 /// service.
 fn bench(protocol: u8, ports: (u16, u16)) -> Bench {
     let service = |ends: Ends| {

@@ -30,12 +30,12 @@ pub(super) fn parameters_v6(encapsulation: Encapsulation) -> ChildSaParameters {
     parameters
 }
 
-/// Returns an owner whose SA carries both IPv4 and IPv6.
+/// Returns a test worker whose SA carries both IPv4 and IPv6.
 fn bench_of(encapsulation: Encapsulation) -> Bench {
     bench_with(&parameters_v6(encapsulation))
 }
 
-/// Returns an owner whose client sends all its IPv6 traffic through the tunnel.
+/// Returns a test worker whose client sends all its IPv6 traffic through the tunnel.
 pub(super) fn full_tunnel_bench() -> Bench {
     let mut parameters = parameters_v6(Encapsulation::Esp);
     let everything = AddressRange::prefix_v6(Ipv6Addr::UNSPECIFIED, 0);
@@ -105,7 +105,7 @@ fn ipv6_and_ipv4_packets_share_a_burst_in_both_directions() {
 }
 
 #[test]
-fn flows_are_load_balanced_and_keep_their_target_when_one_is_added() {
+fn ipv6_flows_are_load_balanced_and_keep_their_target_when_one_is_added() {
     let mut bench = bench();
     bench.tables.targets = targets(&[1, 2]);
     bench.publish();
@@ -173,7 +173,7 @@ fn ipv6_is_served_only_on_a_configured_service_address() {
 }
 
 #[test]
-fn packets_without_a_matching_policy_are_dropped() {
+fn ipv6_packets_without_a_matching_ipsec_policy_are_dropped() {
     let mut bench = bench();
     let elsewhere = frame::udp_packet_v6(OWN.service, 80, TARGET, 1, b"");
     let foreign = frame::udp_packet_v6(TARGET, 80, CLIENT, 1, b"");
@@ -479,7 +479,7 @@ fn switchover_forwards_ipv6_packets_unchanged() {
 }
 
 #[test]
-fn explain_matches_the_handling_of_an_ipv6_flow() {
+fn flow_explanation_matches_the_handling_of_an_ipv6_flow() {
     let mut bench = bench();
     let flow = Flow::V6(FlowKeyV6::parse(&request_v6(7)).unwrap());
     let explain = |bench: &mut Bench| {

@@ -25,7 +25,7 @@ fn queue_all_packet_kinds(bench: &mut Bench) {
 }
 
 #[test]
-fn owner_with_a_valid_lease_answers_and_forwards() {
+fn worker_with_a_valid_ownership_lease_answers_and_forwards_packets() {
     let mut bench = Bench::new();
     queue_all_packet_kinds(&mut bench);
     bench.poll();
@@ -60,7 +60,7 @@ fn standby_sends_nothing_and_uses_no_sequence_numbers() {
 }
 
 #[test]
-fn standby_sends_arp_probes_and_punts_the_replies() {
+fn standby_sends_arp_probes_and_passes_the_replies_to_the_controller() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
     let probe = arp::Repr::probe(INSIDE_MAC, target_address(1)).frame(MacAddr::BROADCAST);

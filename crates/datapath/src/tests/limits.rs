@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 /// The longest burst of the ixgbe driver.
 const SHORT_BURST: usize = 32;
 
-/// Returns an owner whose SA pair has the given limits.
+/// Returns a test worker whose SA pair has the given rate limits.
 fn limited(limits: Limits) -> Bench {
     limit(Bench::new(), limits)
 }
@@ -41,7 +41,7 @@ fn passed(bench: &mut Bench) -> [usize; 2] {
 }
 
 #[test]
-fn rate_limit_applies_in_both_directions() {
+fn sa_rate_limit_applies_in_both_directions() {
     let packet_bytes = request(1).len() as u64;
     let burst_bytes = 9 * packet_bytes;
     let mut bench = limited(Limits { bytes_per_s: burst_bytes, burst_bytes, share_percent: 0 });
@@ -55,7 +55,7 @@ fn rate_limit_applies_in_both_directions() {
 }
 
 #[test]
-fn worker_share_limits_a_peer_only_while_the_worker_is_busy() {
+fn limit_on_a_peers_share_of_a_worker_applies_only_while_the_worker_is_busy() {
     let mut bench = limited(Limits { share_percent: 50, ..Limits::default() });
     assert_eq!(passed(&mut bench), [BURST / 2; 2]);
     let sealed = bench.peer.seal(&request(1));
@@ -93,7 +93,7 @@ fn passed_per_poll(bench: &mut Bench, side: Side, offered: usize) -> Vec<usize> 
 }
 
 #[test]
-fn the_worker_share_applies_with_a_driver_that_delivers_32_frames() {
+fn limit_on_a_peers_share_of_a_worker_applies_with_rx_bursts_of_32_frames() {
     for side in Side::ALL {
         let mut bench = limited(Limits { share_percent: 25, ..Limits::default() });
         assert_eq!(passed_per_poll(&mut bench, side, 16), [16; 20], "the worker keeps up");
@@ -109,7 +109,7 @@ fn the_worker_share_applies_with_a_driver_that_delivers_32_frames() {
 }
 
 #[test]
-fn the_worker_share_applies_to_bursts_that_are_split_among_workers() {
+fn limit_on_a_peers_share_of_a_worker_applies_to_bursts_split_among_workers() {
     let mut mesh = Handoff::mesh(2).into_iter().map(|handoff| Bench::bare(handoff, 4_096));
     let mut benches = [mesh.next().unwrap(), mesh.next().unwrap()];
     for (worker, bench) in (0..).zip(&mut benches) {

@@ -28,7 +28,7 @@ fn arp_is_answered_for_the_common_address_outside_and_the_inside_address_inside(
 }
 
 #[test]
-fn arp_for_others_and_announcements_are_not_answered() {
+fn arp_requests_for_other_hosts_and_gratuitous_arp_are_not_answered() {
     let mut bench = Bench::new();
     let other = Ipv4Addr::new(198, 51, 100, 77);
     assert!(ask(&mut bench, Side::Outside, arp::Repr::request(PEER_MAC, PEER, other)).is_empty());
@@ -42,7 +42,7 @@ fn arp_for_others_and_announcements_are_not_answered() {
 }
 
 #[test]
-fn arp_probe_for_the_common_address_is_answered_but_not_punted() {
+fn arp_probe_for_the_cluster_vip_is_answered_but_not_passed_to_the_controller() {
     let mut bench = Bench::new();
     assert_eq!(ask(&mut bench, Side::Outside, arp::Repr::probe(PEER_MAC, COMMON)).len(), 1);
     assert!(bench.events().is_empty());
@@ -71,7 +71,7 @@ fn icmp_echo_is_answered_for_the_common_and_inside_addresses() {
 }
 
 #[test]
-fn an_echo_through_the_tunnel_goes_to_a_target() {
+fn icmp_echo_through_the_tunnel_is_forwarded_to_a_target() {
     let mut bench = Bench::new();
     let echo = icmp::Repr::EchoRequest { identifier: 7, sequence: 9, data: b"ping" };
     let sealed = bench.peer.seal(&frame::icmp_packet(CLIENT, COMMON, &echo));

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 const CHOSEN: u16 = 4501;
 
-/// Returns an owner whose NAT-T port is 4501.
+/// Returns a test worker whose NAT-T port is 4501.
 fn bench() -> Bench {
     let encapsulation = Encapsulation::Udp { local_port: CHOSEN, remote_port: 31_000 };
     let mut bench = Bench::with_encapsulation(encapsulation);

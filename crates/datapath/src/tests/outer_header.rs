@@ -18,7 +18,7 @@ struct Header {
     hops: u8,
 }
 
-/// Returns an owner whose tunnel runs over IPv6 or IPv4 and carries both versions.
+/// Returns a test worker whose tunnel runs over IPv6 or IPv4 and carries both versions.
 fn bench(over_v6: bool, encapsulation: Encapsulation, rules: TunnelRules) -> Bench {
     let only = |address: Ipv6Addr| TrafficSelector::any_of(AddressRange::only(address.into()));
     let mut parameters = parameters(0, encapsulation);

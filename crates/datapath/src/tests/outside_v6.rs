@@ -29,7 +29,7 @@ fn outside() -> OutsideV6 {
     }
 }
 
-/// Returns an owner with the given SA pair that is also reachable over IPv6.
+/// Returns a test worker with the given SA pair that is also reachable over IPv6.
 fn bench_with(parameters: &ChildSaParameters) -> Bench {
     let mut bench = Bench::bare(Handoff::mesh(1).remove(0), 4096);
     bench.peer = Peer::new(parameters);
@@ -40,7 +40,7 @@ fn bench_with(parameters: &ChildSaParameters) -> Bench {
     bench
 }
 
-/// Returns an owner with an SA over IPv6 that carries both IPv4 and IPv6.
+/// Returns a test worker with an SA over IPv6 that carries both IPv4 and IPv6.
 fn bench_of(encapsulation: Encapsulation) -> Bench {
     let only = |address: Ipv6Addr| TrafficSelector::any_of(AddressRange::only(address.into()));
     let mut parameters = over_ipv6(parameters(0, encapsulation));
@@ -106,8 +106,8 @@ fn ipv6_tunnel_carries_ipv4_and_ipv6_in_both_directions() {
     }
 }
 
-/// Returns an owner with a transport mode SA whose peer talks to the common address (cluster VIP)
-/// itself.
+/// Returns a test worker with a transport mode SA whose peer talks to the common address (cluster
+/// VIP) itself.
 fn bench_in_transport_mode() -> Bench {
     let only =
         |address: Ipv6Addr| vec![TrafficSelector::any_of(AddressRange::only(address.into()))];
@@ -145,7 +145,7 @@ fn transport_mode_preserves_the_ipv6_header() {
 
 /// Transport mode protects whole packets, so both ends fragment after encryption (RFC 4303, 3.3.4).
 #[test]
-fn long_packets_go_both_ways_in_transport_mode() {
+fn oversized_packets_pass_in_both_directions_in_ipv6_transport_mode() {
     let mut bench = bench_in_transport_mode();
     for len in [1_300, 1_453, 3_000, 9_000] {
         let packet = frame::udp_packet_v6(PEER_V6, 9, COMMON_V6, 80, &vec![3; len]);
@@ -172,7 +172,7 @@ fn long_packets_go_both_ways_in_transport_mode() {
 }
 
 #[test]
-fn outer_flow_label_follows_the_tunnel_rules() {
+fn outer_ipv6_flow_label_follows_the_configured_policy() {
     let label = |rules: FlowLabel, inner: &[u8]| {
         let mut bench = bench();
         bench.tables.tunnel = TunnelRules { flow_label: rules, ..TunnelRules::default() };

@@ -117,7 +117,7 @@ fn held_frames_are_sent_in_order_once_their_sa_is_installed() {
 }
 
 #[test]
-fn frames_held_before_the_lease_are_sent_before_later_frames() {
+fn frames_held_before_the_ownership_lease_begins_are_sent_before_later_frames() {
     let (mut bench, pairs) = filling(1);
     bench.lease.set(Nanos::ZERO);
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
@@ -144,7 +144,7 @@ fn frames_held_before_the_lease_are_sent_before_later_frames() {
 }
 
 #[test]
-fn frames_held_without_a_lease_expire_unprocessed() {
+fn frames_held_without_an_ownership_lease_expire_unprocessed() {
     let (mut bench, pairs) = filling(1);
     bench.lease.set(Nanos::ZERO);
     bench.install_inbound(&pairs[0], 0, HORIZON);
@@ -170,7 +170,7 @@ fn held_frame_is_dropped_if_its_sa_is_loaded_too_late() {
 }
 
 #[test]
-fn horizon_floor_and_replay_window_apply_to_held_frames() {
+fn sequence_limits_and_replay_window_apply_to_frames_held_while_sas_load() {
     let (mut bench, pairs) = filling(1);
     let mut peer = Peer::new(&pairs[0]);
     let first = peer.seal(&request_of(0, 1));
@@ -245,7 +245,7 @@ fn missing_sas_are_still_requested_when_the_hold_queue_is_full() {
 }
 
 #[test]
-fn sa_requests_over_the_per_poll_limit_are_sent_in_later_polls() {
+fn requests_for_missing_sas_over_the_per_poll_limit_are_sent_in_later_polls() {
     let (mut bench, pairs) = filling(64);
     let replies: Vec<_> = (0..64).map(|pair| reply_to(pair, 1)).collect();
     bench.outbound(&replies);

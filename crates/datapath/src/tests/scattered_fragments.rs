@@ -76,7 +76,7 @@ fn reassembling_workers(benches: &[Bench]) -> usize {
 }
 
 #[test]
-fn scattered_outer_fragments_are_reassembled_and_reach_their_sa() {
+fn esp_fragments_received_by_different_workers_are_reassembled_and_reach_their_sa() {
     for encapsulation in [Encapsulation::Esp, NAT] {
         for sa in [parameters(0, encapsulation), over_ipv6(parameters(0, encapsulation))] {
             let mut benches = workers(std::slice::from_ref(&sa));
@@ -107,7 +107,7 @@ fn transport_v6(n: u32) -> ChildSaParameters {
 }
 
 #[test]
-fn scattered_fragments_of_a_target_are_reassembled_for_transport_mode() {
+fn cleartext_fragments_received_by_different_workers_are_reassembled_for_transport_mode() {
     let payload = [9; 1_000];
     let transport_v4 = |n| transport(n, Encapsulation::Esp, PEER);
     let versions = [

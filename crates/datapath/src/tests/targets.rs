@@ -182,7 +182,7 @@ fn list_flows_command_returns_the_flows_with_their_targets() {
 }
 
 #[test]
-fn more_flows_than_the_table_holds_are_still_forwarded() {
+fn more_flows_than_the_flow_table_holds_are_still_forwarded() {
     let mut bench = Bench::new();
     let first = probe(&mut bench, 3_000);
     assert!(bench.metric(Metric::FlowsEvicted) > 0);
@@ -190,7 +190,7 @@ fn more_flows_than_the_table_holds_are_still_forwarded() {
 }
 
 #[test]
-fn tables_shared_between_generations_are_not_copied() {
+fn unchanged_maglev_table_is_shared_between_lookup_table_versions() {
     let bench = Bench::new();
     let next = bench.tables.clone();
     assert!(Arc::ptr_eq(&next.targets.table, &bench.tables.targets.table));
@@ -275,7 +275,7 @@ fn packet_too_long_for_gue_is_fragmented_if_df_is_clear() {
 pub(super) const HOST_MAC: MacAddr = MacAddr([2, 0, 0, 0, 4, 1]);
 pub(super) const LOCAL_MAC: MacAddr = MacAddr([2, 0, 0, 0, 4, 2]);
 
-/// Returns an owner whose only target runs on the same host.
+/// Returns a test worker whose only target (backend) runs on the same host.
 fn local_bench() -> Bench {
     let mut bench = Bench::new();
     bench.add_local(LOCAL_MAC, HOST_MAC);
@@ -369,7 +369,7 @@ fn traffic_of_a_local_target_never_reaches_the_inside_network() {
 }
 
 #[test]
-fn without_a_lease_a_target_on_this_host_is_not_served() {
+fn target_on_this_host_gets_no_traffic_without_the_ownership_lease() {
     let mut bench = local_bench();
     bench.lease.set(holdfast_packet::Nanos::ZERO);
     assert!(local_port(&mut bench).deliver(&from_host(&reply(7))));

@@ -161,7 +161,7 @@ fn ipv4_and_ipv6_replies_are_handed_off_together() {
 }
 
 #[test]
-fn handoff_keeps_up_with_full_bursts_from_both_ports() {
+fn packet_handoff_between_workers_keeps_up_with_full_bursts_from_both_ports() {
     let (mut first, mut second) = two_workers();
     let request = frame::udp_packet(second_client(), 5, COMMON, 80, b"hello");
     let reply = from_target(&frame::udp_packet(COMMON, 80, second_client(), 5, b"hello"));
@@ -180,7 +180,7 @@ fn handoff_keeps_up_with_full_bursts_from_both_ports() {
 }
 
 #[test]
-fn replies_use_the_workers_own_sibling_sa_without_handoff() {
+fn replies_use_the_receiving_workers_own_per_worker_sa_without_handoff() {
     let (mut first, mut second) = two_workers();
     // The policy names the SA of worker 1, but the SA of worker 0 protects the same traffic.
     let [own, others] =
@@ -240,7 +240,7 @@ fn packets_reach_the_sas_of_all_32_workers() {
 }
 
 #[test]
-fn handed_off_packet_is_not_handed_back() {
+fn packet_handed_to_another_worker_is_not_handed_back() {
     let (mut first, mut second) = two_workers();
     // Worker 0's tables place pair 0 on worker 1, and worker 1's tables place it on worker 0.
     first.tables.spd.retain(|_| false);
@@ -265,7 +265,7 @@ fn full_handoff_ring_drops_and_counts_packets() {
 }
 
 #[test]
-fn lease_is_checked_again_after_handoff() {
+fn ownership_lease_is_checked_again_after_a_packet_is_handed_to_another_worker() {
     let (mut first, mut second) = two_workers();
     let inner = frame::udp_packet(second_client(), 5, COMMON, 80, b"hello");
     let sealed = second.peer.seal(&inner);

@@ -25,17 +25,17 @@ const TRAILERS: [(u64, u64); ALIGNMENT] = [
 /// The length of the shortest ESP packet that contains an IPv4 header and ports, in bytes.
 const FAST_PATH_LEN_MIN: usize = ESP_HEADER_LEN + ipv4::HEADER_LEN + 4 + ICV_LEN;
 
-/// The layout of an SA's packets, for code that decapsulates packets in batches. The default
+/// The layout of an SA's ESP packets, for code that decapsulates packets in batches. The default
 /// methods describe AEAD algorithms.
 pub trait PacketLayout: Copy + Debug {
     /// Whether the SA has a separate integrity algorithm.
     const IS_ETM: bool = false;
     /// Whether the SA is in transport mode.
     const IS_TRANSPORT: bool = false;
-    /// Returns the layout of the packets of `sa`.
+    /// Returns the layout of the ESP packets of `sa`.
     fn of(sa: &InboundSa) -> Self;
 
-    /// Returns the offset of the inner packet, in bytes.
+    /// Returns the offset of the inner packet within the ESP packet, in bytes.
     #[inline(always)]
     fn header_len(self) -> usize {
         ESP_HEADER_LEN
@@ -182,7 +182,7 @@ impl InboundSa {
 }
 
 impl<S: PacketLayout> FastPathBatch<'_, S> {
-    /// Returns the offset of the inner packets, in bytes.
+    /// Returns the offset of the inner packet within each ESP packet, in bytes.
     #[inline(always)]
     #[must_use]
     pub fn header_len(&self) -> usize {

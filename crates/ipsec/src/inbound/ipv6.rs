@@ -52,7 +52,7 @@ mod tests {
         frame::udp_packet_v6(CLIENT, 40_000, SERVICE, 80, &vec![7; len])
     }
 
-    /// Returns parameters with both IPv4 and IPv6 selectors.
+    /// Returns test SA parameters with both IPv4 and IPv6 selectors.
     fn both(algorithm: AeadAlgorithm) -> ChildSaParameters {
         let host = |address| TrafficSelector::any_of(AddressRange::V6(address, address));
         let mut parameters = parameters(algorithm, true);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn selector_or_ip_version_mismatch_is_rejected_and_zeroed() {
+    fn esp_packet_with_a_selector_or_ip_version_mismatch_is_rejected_and_zeroed() {
         let mut tunnel = Tunnel::new(true);
         let refused = |tunnel: &mut Tunnel, sequence, payload, next_header| {
             let mut esp = tunnel.craft(sequence, &with_trailer(payload, next_header));
@@ -101,7 +101,7 @@ mod tests {
     }
     proptest! {
         #[test]
-        fn ipv6_fast_path_agrees_with_the_general_path(
+        fn inbound_esp_fast_path_for_ipv6_agrees_with_the_general_path(
             numbers in prop::collection::vec(1..200_u64, 1..40), floor in 0..50_u64, len in 0..20_usize,
             at in 0..70_usize, byte: u8, change: bool, last_hop: bool,
         ) {

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn separate_integrity_fast_path_agrees_with_the_general_path() {
+    fn inbound_esp_fast_path_for_encrypt_then_mac_agrees_with_the_general_path() {
         for composition in Composition::all() {
             let parameters = parameters(AeadAlgorithm::Composed(composition), true);
             let mut sender = OutboundSa::new(&parameters, SequenceRange::new(1, 10_000));

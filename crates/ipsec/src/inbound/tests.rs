@@ -28,7 +28,7 @@ fn accepted(mut esp: Vec<u8>, receiver: &mut InboundSa) -> u64 {
 }
 
 #[test]
-fn seal_and_open_round_trip_for_every_algorithm() {
+fn esp_encryption_and_decryption_round_trip_for_every_algorithm() {
     for algorithm in AeadAlgorithm::every() {
         for esn in [false, true] {
             let parameters = parameters(algorithm, esn);
@@ -97,7 +97,7 @@ fn separate_integrity_rejects_replays_bit_flips_and_wrong_esn_high_bits() {
 }
 
 #[test]
-fn duplicates_within_a_burst_are_accepted_only_once() {
+fn duplicate_esp_packets_within_a_burst_are_accepted_only_once() {
     let mut tunnel = Tunnel::new(false);
     let packet = tunnel.packet();
     let mut copies = vec![packet; 32];
@@ -152,7 +152,7 @@ fn forged_packet_does_not_advance_the_replay_window() {
 }
 
 #[test]
-fn any_flipped_bit_is_rejected_and_leaves_no_plaintext() {
+fn esp_packet_with_any_flipped_bit_is_rejected_and_leaves_no_plaintext() {
     let mut tunnel = Tunnel::new(true);
     let packet = tunnel.packet();
     // The SPI selects the SA. Every other byte is covered by the ICV or the replay window.
@@ -233,7 +233,7 @@ fn tfc_padding_and_long_esp_padding_are_stripped() {
 }
 
 #[test]
-fn authentic_packets_at_or_below_the_floor_are_dropped_as_ambiguous() {
+fn esp_packets_that_the_previous_owner_may_have_accepted_are_dropped_as_ambiguous() {
     for esn in [false, true] {
         let tunnel = Tunnel::new(esn);
         let mut receiver = InboundSa::new(&tunnel.parameters, 100_000, 100_200);
@@ -269,7 +269,7 @@ fn esn_is_inferred_across_a_32_bit_wrap_after_failover() {
 }
 
 #[test]
-fn missing_counter_tracks_lost_and_reordered_packets() {
+fn inbound_sa_counts_lost_and_reordered_packets_as_missing() {
     let tunnel = Tunnel::new(false);
     let mut receiver = InboundSa::new(&tunnel.parameters, 100, 100_000);
     let mut missing_after = |number| {
@@ -298,7 +298,7 @@ fn late_packets_from_before_a_failover_do_not_reduce_the_missing_counter() {
 }
 
 #[test]
-fn packets_above_the_horizon_are_dropped_until_it_is_extended() {
+fn esp_packets_above_the_committed_sequence_limit_are_dropped_until_it_is_raised() {
     for esn in [false, true] {
         let tunnel = Tunnel::new(esn);
         let mut receiver = InboundSa::new(&tunnel.parameters, 0, 128);
@@ -332,7 +332,7 @@ fn replay_window_is_checked_again_after_decryption() {
 }
 
 #[test]
-fn sequence_number_zero_is_rejected() {
+fn esp_sequence_number_zero_is_rejected() {
     for esn in [false, true] {
         let mut tunnel = Tunnel::new(esn);
         assert_eq!(refused(tunnel.numbered(0), &mut tunnel.receiver), DropReason::Replayed);
@@ -371,7 +371,7 @@ proptest! {
     }
 
     #[test]
-    fn ipv4_fast_path_agrees_with_the_general_path(
+    fn inbound_esp_fast_path_for_ipv4_agrees_with_the_general_path(
         numbers in prop::collection::vec(1..200_u64, 1..40), floor in 0..50_u64, esn: bool,
         len in 40..60_usize, at in 0..70_usize, byte: u8, change: bool, last_hop: bool,
     ) {
@@ -418,7 +418,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_input_is_rejected_without_panicking(
+    fn inbound_sa_rejects_arbitrary_input_without_panicking(
         mut esp in prop::collection::vec(any::<u8>(), 0..200), esn: bool, floor: u64, horizon: u64,
         with_spi: bool,
     ) {
@@ -431,7 +431,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_authentic_plaintext_is_rejected_without_panicking(
+    fn inbound_sa_rejects_arbitrary_authentic_plaintext_without_panicking(
         mut plain in prop::collection::vec(any::<u8>(), 1..60), next: bool,
     ) {
         let mut tunnel = Tunnel::new(false);

@@ -72,8 +72,8 @@ pub struct EtmEncapsulator<'a> {
 }
 
 impl<'a> EtmEncapsulator<'a> {
-    /// Returns the padding length for an inner packet, in bytes. The alignment is always a power of
-    /// two.
+    /// Returns the ESP padding length for an inner packet, in bytes. The alignment is always a
+    /// power of two.
     #[inline]
     const fn padding_len(&self, inner_len: usize) -> usize {
         (inner_len + TRAILER_LEN).wrapping_neg() & (self.layout.alignment - 1)

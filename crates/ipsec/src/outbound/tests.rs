@@ -18,7 +18,7 @@ fn sa(esn: bool, range: SequenceRange) -> OutboundSa {
     OutboundSa::new(&parameters(AeadAlgorithm::Aes128Gcm16, esn), range)
 }
 
-/// Seals packets until the SA fails. Returns the sequence numbers used and the final error.
+/// Encrypts packets until the SA fails. Returns the sequence numbers used and the final error.
 fn drain(sa: &mut OutboundSa) -> (Vec<u64>, DropReason) {
     let mut numbers = Vec::new();
     loop {
@@ -61,7 +61,7 @@ fn esp_packet_layout_nonce_and_aad_follow_the_rfcs() {
 }
 
 #[test]
-fn separate_integrity_uses_minimal_padding_for_its_alignment() {
+fn esp_padding_is_minimal_for_the_alignment_of_an_encrypt_then_mac_cipher() {
     for composition in holdfast_crypto::Composition::all() {
         let parameters = parameters(AeadAlgorithm::Composed(composition), true);
         let mut sa = OutboundSa::new(&parameters, SequenceRange::new(1, 1000));
@@ -78,7 +78,7 @@ fn separate_integrity_uses_minimal_padding_for_its_alignment() {
 }
 
 #[test]
-fn aead_padding_is_minimal() {
+fn esp_padding_is_minimal_with_an_aead() {
     for len in 28..100 {
         let mut buf = HeapBuf::from_frame(&inner(len));
         sa(true, SequenceRange::new(1, 2)).seal(&mut buf).expect("a number is granted");
@@ -90,7 +90,7 @@ fn aead_padding_is_minimal() {
 }
 
 #[test]
-fn batch_sealing_matches_sealing_one_by_one() {
+fn esp_encryption_in_a_batch_matches_encryption_one_by_one() {
     let mut sa = sa(false, SequenceRange::new(1, 100));
     let mut bufs: Vec<HeapBuf> = (28..60).map(|len| HeapBuf::from_frame(&inner(len))).collect();
     let sealings: Vec<Sealing> =
@@ -113,7 +113,7 @@ fn batch_sealing_matches_sealing_one_by_one() {
 }
 
 #[test]
-fn too_small_buffer_consumes_no_sequence_number() {
+fn buffer_too_small_for_esp_consumes_no_sequence_number() {
     let mut sa = sa(false, SequenceRange::new(1, 3));
     for (headroom, tailroom) in [(15, 100), (100, 17), (0, 0)] {
         let mut buf = HeapBuf::with_room(&inner(30), headroom, tailroom);
@@ -144,7 +144,7 @@ fn returned_sequence_numbers_are_used_at_most_once() {
 }
 
 #[test]
-fn sealing_stops_at_the_end_of_the_granted_range() {
+fn esp_encryption_stops_at_the_end_of_the_granted_sequence_range() {
     let mut sa = sa(true, SequenceRange::new(10, 13));
     assert_eq!(drain(&mut sa), (vec![10, 11, 12], DropReason::RangeExhausted));
     sa.grant(SequenceRange::new(13, 15));
@@ -216,7 +216,9 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_inner_bytes_can_be_encrypted(inner in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn outbound_sa_encrypts_arbitrary_inner_bytes(
+        inner in prop::collection::vec(any::<u8>(), 0..300),
+    ) {
         let mut buf = HeapBuf::from_frame(&inner);
         prop_assert_eq!(sa(true, SequenceRange::new(1, 2)).seal(&mut buf), Ok(1));
     }

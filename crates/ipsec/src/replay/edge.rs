@@ -28,13 +28,15 @@ pub struct ReplaySnapshot {
 }
 
 impl ReplaySnapshot {
-    /// Creates a state in which every number up to `right_edge` counts as seen.
+    /// Creates a replay window snapshot in which every sequence number up to `right_edge` counts as
+    /// seen.
     #[must_use]
     pub const fn at(right_edge: u64) -> Self {
         Self { right_edge, unseen: Vec::new() }
     }
 
-    /// Returns whether the runs meet the conditions documented on the `unseen` field.
+    /// Returns whether the replay window snapshot's runs of missing sequence numbers meet the
+    /// conditions documented on the `unseen` field.
     #[must_use]
     pub fn is_well_formed(&self) -> bool {
         let ordered = self.unseen.iter().all(|(first, last)| first <= last);
@@ -70,8 +72,8 @@ impl ReplayWindow {
         ReplaySnapshot { right_edge: self.right_edge, unseen }
     }
 
-    /// Returns the highest run of unseen numbers in `lowest..=at`, limited to a single block.
-    /// `lowest` must be at least 1.
+    /// Returns the highest run of unseen sequence numbers in `lowest..=at`, limited to a single
+    /// block of the replay bitmap. `lowest` must be at least 1.
     fn unseen_below(&self, mut at: u64, lowest: u64) -> Option<(u64, u64)> {
         loop {
             let (start, bit) = (at - at % BLOCK_BITS, at % BLOCK_BITS);
@@ -89,7 +91,7 @@ impl ReplayWindow {
         }
     }
 
-    /// Creates a window from the state that the previous owner [exported](Self::export).
+    /// Creates a replay window from the state that the previous owner [exported](Self::export).
     #[must_use]
     pub fn resume(window_packets: u32, edge: &ReplaySnapshot) -> Self {
         let mut window = Self::with_edge(window_packets, edge.right_edge);
@@ -97,8 +99,8 @@ impl ReplayWindow {
         window
     }
 
-    /// Resets the window to the state that the previous owner [exported](Self::export), without
-    /// reallocating.
+    /// Resets the replay window to the state that the previous owner [exported](Self::export),
+    /// without reallocating.
     pub fn restart(&mut self, edge: &ReplaySnapshot) {
         self.set_edge(edge.right_edge);
         self.forget_unseen(edge);
@@ -111,7 +113,7 @@ impl ReplayWindow {
         }
     }
 
-    /// Marks the numbers `first..=last` as not accepted.
+    /// Marks the sequence numbers `first..=last` as not accepted in the replay window.
     fn forget(&mut self, first: u64, last: u64) {
         let mut at = first;
         while at <= last {

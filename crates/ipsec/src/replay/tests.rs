@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A reference model of the window that uses a set instead of a ring of blocks.
+/// A reference model of the replay window that uses a set instead of a ring of blocks.
 struct Model {
     edge: u64,
     packets: u64,
@@ -42,7 +42,7 @@ fn steps() -> impl Strategy<Value = Vec<i64>> {
 
 proptest! {
     #[test]
-    fn accepting_a_consecutive_run_equals_accepting_one_by_one(
+    fn replay_window_accepts_consecutive_numbers_in_a_batch_as_it_does_one_by_one(
         window_packets in prop_oneof![0..300_u32, Just(4096)],
         steps in prop::collection::vec((-150_i64..150, prop_oneof![0..70_u64, 0..10_000_u64]), 1..60),
     ) {
@@ -59,7 +59,7 @@ proptest! {
     }
 
     #[test]
-    fn resumed_window_accepts_the_same_numbers_as_the_exported_window(
+    fn resumed_replay_window_accepts_the_same_numbers_as_the_exported_window(
         window_packets in prop_oneof![0..300_u32, Just(4096)],
         edge in prop_oneof![Just(0), 0..200_u64],
         steps in prop::collection::vec(prop_oneof![8 => 1_i64..3, 1 => -150_i64..150], 1..300),
@@ -80,7 +80,7 @@ proptest! {
     }
 
     #[test]
-    fn restarted_window_keeps_no_previous_state(
+    fn restarted_replay_window_keeps_no_previous_state(
         window_packets in prop_oneof![0..300_u32, Just(4096)],
         before in prop::collection::vec(0..100_000_u64, 0..50),
         edge in 0..100_000_u64,
@@ -129,7 +129,9 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_sequence_numbers_and_edges_do_not_panic(edge: u64, sequence: u64, low: u32, packets: u32) {
+    fn replay_window_does_not_panic_on_arbitrary_sequence_numbers_and_edges(
+        edge: u64, sequence: u64, low: u32, packets: u32
+    ) {
         let mut window = ReplayWindow::with_edge(packets, edge);
         let _ = window.infer_nearest(low);
         let accepted = window.accept(sequence);
@@ -138,14 +140,14 @@ proptest! {
 }
 
 #[test]
-fn window_size_is_clamped_and_rounded_up_to_whole_blocks() {
+fn replay_window_size_is_clamped_and_rounded_up_to_whole_blocks() {
     for (asked, given) in [(0, 64), (64, 64), (65, 128), (131_072, 131_072), (u32::MAX, 131_072)] {
         assert_eq!(ReplayWindow::new(asked).packets(), given);
     }
 }
 
 #[test]
-fn bitmap_has_more_blocks_than_the_window_spans() {
+fn replay_bitmap_has_more_blocks_than_the_window_spans() {
     for packets in [64, 128, 1024, 131_072] {
         let window = ReplayWindow::new(packets);
         let blocks = window.blocks.len() as u64;
@@ -165,7 +167,7 @@ fn replays_are_rejected_before_the_window_is_full() {
 }
 
 #[test]
-fn skipped_numbers_inside_the_window_are_accepted_after_a_jump() {
+fn replay_window_accepts_skipped_sequence_numbers_after_a_jump() {
     let mut window = ReplayWindow::new(64);
     window.accept(10).expect("new");
     window.accept(64 + 100).expect("ahead");
@@ -177,7 +179,7 @@ fn skipped_numbers_inside_the_window_are_accepted_after_a_jump() {
 }
 
 #[test]
-fn jump_beyond_the_whole_bitmap_clears_stale_bits() {
+fn sequence_jump_beyond_the_whole_replay_bitmap_clears_stale_bits() {
     let mut window = ReplayWindow::new(64);
     for sequence in 1..200 {
         window.accept(sequence).expect("new");

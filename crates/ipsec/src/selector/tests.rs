@@ -86,7 +86,7 @@ fn opaque_ports_match_no_packet_but_intersect_with_any_port() {
 }
 
 #[test]
-fn a_full_tunnel_is_narrowed_to_what_is_configured() {
+fn full_tunnel_traffic_selector_is_narrowed_to_the_configured_selectors() {
     let everything = [TrafficSelector::prefix(Ipv4Addr::UNSPECIFIED, 0)];
     let configured = [
         TrafficSelector::host([198, 51, 100, 100].into()),
@@ -119,7 +119,7 @@ fn narrowing_limits_the_number_of_selectors() {
 }
 
 #[test]
-fn inbound_matching_is_outbound_matching_of_the_reversed_flow() {
+fn inbound_selector_matching_equals_outbound_matching_of_the_reversed_flow() {
     let selectors = Selectors {
         local: vec![ts(TCP, (WEB, WEB), [198, 51, 100, 100], [198, 51, 100, 100])],
         remote: vec![TrafficSelector::prefix([10, 77, 0, 0].into(), 24)],

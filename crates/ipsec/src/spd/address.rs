@@ -11,7 +11,7 @@ use crate::{AddressRange, Selectors};
 /// The Fibonacci hashing multiplier, which spreads adjacent addresses (Knuth, volume 3, 6.4).
 const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// An IPv4 or IPv6 address.
+/// An IPv4 or IPv6 address, as the key of the SPD's lookup tables.
 pub(super) trait Address: Copy + Ord + Debug + Into<IpAddr> {
     /// The flow key type of this IP version.
     type Flow: IpFlow<Address = Self>;
@@ -20,10 +20,11 @@ pub(super) trait Address: Copy + Ord + Debug + Into<IpAddr> {
     /// The length of an address, in bits.
     const BITS: u8;
 
-    /// Returns the fast-path form of `selectors`, if there is one.
+    /// Returns the fast-path form of a policy's traffic `selectors`, if there is one.
     fn pair_of(selectors: &Selectors) -> Option<Self::Pair>;
 
-    /// Returns whether an outbound packet matches `pair`.
+    /// Returns whether an outbound packet matches `pair`, a policy's local and remote traffic
+    /// selectors in fast-path form.
     fn matches(pair: &Self::Pair, flow: &Self::Flow) -> bool;
 
     /// Returns the first address of `range`, or `None` if the range has the other IP version.
@@ -32,10 +33,12 @@ pub(super) trait Address: Copy + Ord + Debug + Into<IpAddr> {
     /// Returns the network address for the prefix length `length`.
     fn network(self, length: u8) -> Self;
 
-    /// Returns the hash that selects a shard. Adjacent hosts and networks map to different shards.
+    /// Returns the hash that selects the SPD shard for an address. Adjacent hosts and networks map
+    /// to different shards.
     fn shard(self) -> usize;
 
-    /// Returns the hash that selects a slot within the shard. It uses different bits than `shard`.
+    /// Returns the hash that selects a slot within an SPD shard. It uses different bits than
+    /// `shard`.
     fn home(self) -> usize;
 }
 

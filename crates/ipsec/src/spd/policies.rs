@@ -18,9 +18,10 @@ use crate::{AddressRange, TrafficSelector};
 #[derive(Clone, Debug)]
 pub(super) struct Policies<A: Address, T> {
     hosts: Table<A, T>,
-    /// One table for each prefix length in use, longest first. No table is empty.
+    /// One table of security policies for each prefix length in use, longest first. No table is
+    /// empty.
     networks: Vec<(u8, Arc<Table<A, T>>)>,
-    /// The policies with a range that is not a prefix, newest first.
+    /// The security policies with a remote address range that is not a prefix, newest first.
     ranges: Arc<Vec<Policy<A, T>>>,
 }
 
@@ -29,8 +30,8 @@ impl<A: Address, T> Policies<A, T> {
         Self { hosts: Table::new(), networks: Vec::new(), ranges: Arc::new(Vec::new()) }
     }
 
-    /// Returns whether a policy could have a narrower range than `than`. If all peers have networks
-    /// of the same size, this avoids a lookup.
+    /// Returns whether a security policy could have a narrower remote address range than `than`. If
+    /// all peers have networks of the same size, this avoids a lookup.
     fn may_have_narrower(&self, than: &AddressRange) -> bool {
         let longest = self.networks.first().map(|(length, _)| *length);
         !self.hosts.is_empty()
@@ -95,7 +96,7 @@ impl<A: Address, T> Policies<A, T> {
 }
 
 impl<A: Address, T: Clone> Policies<A, T> {
-    /// Indexes a policy under its remote selectors of this IP version, if it has any.
+    /// Indexes a security policy under its remote selectors of this IP version, if it has any.
     pub(super) fn insert(&mut self, policy: &Policy<A, T>) {
         let Some(prefixes) = prefixes(&policy.selectors.remote) else {
             return add_policy(Arc::make_mut(&mut self.ranges), policy);

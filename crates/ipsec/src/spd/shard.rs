@@ -14,17 +14,18 @@ use super::address::Address;
 /// around it, so that a table can compute the address of a slot without an extra cache miss.
 #[derive(Clone, Debug)]
 pub(super) struct Shard<A: Address, T> {
-    /// The slots of the hash table. Their number is zero or a power of two.
+    /// The slots of one SPD shard's hash table. Their number is zero or a power of two.
     slots: Arc<[Option<Entry<A, T>>]>,
     len: usize,
-    /// The other policies of addresses that have several, newest first. Allocated on first use.
+    /// The older security policies of remote addresses that have several, newest first. Allocated
+    /// on first use.
     older: Option<Arc<Older<A, T>>>,
 }
 
 type Older<A, T> = BTreeMap<A, Vec<Policy<A, T>>>;
 
-/// A slot entry. It takes one cache line for IPv4 and two for IPv6, provided that `T` is at most
-/// eight bytes.
+/// An SPD hash table entry: a remote address with its newest policy. It takes one cache line for
+/// IPv4 and two for IPv6, provided that `T` is at most eight bytes.
 #[derive(Clone, Debug)]
 #[repr(align(64))]
 struct Entry<A: Address, T> {
@@ -70,8 +71,8 @@ impl<A: Address, T> Shard<A, T> {
         Arc::ptr_eq(&self.slots, &other.slots)
     }
 
-    /// Returns `Ok` with the slot of `address`, or `Err` with the free slot where it would be
-    /// inserted. The index is out of bounds if there are no slots.
+    /// Returns `Ok` with the SPD hash table slot of `address`, or `Err` with the free slot where it
+    /// would be inserted. The index is out of bounds if there are no slots.
     #[inline]
     fn find(&self, address: A) -> Result<usize, usize> {
         let mask = self.slots.len().wrapping_sub(1);
@@ -124,7 +125,8 @@ impl<A: Address, T: Clone> Shard<A, T> {
         old.iter().flatten().for_each(|entry| self.place(entry.clone()));
     }
 
-    /// Inserts an entry. There must be a free slot, and the address must not be present.
+    /// Inserts an entry into the SPD shard. There must be a free slot, and the address must not be
+    /// present.
     fn place(&mut self, entry: Entry<A, T>) {
         if let Err(at) = self.find(entry.address)
             && let Some(slot) = Arc::make_mut(&mut self.slots).get_mut(at)
@@ -134,7 +136,8 @@ impl<A: Address, T: Clone> Shard<A, T> {
         }
     }
 
-    /// Removes an entry and shifts later entries back, so that no tombstones are needed.
+    /// Removes an entry from the SPD shard and shifts later entries back, so that no tombstones are
+    /// needed.
     fn remove(&mut self, address: A) -> Option<Entry<A, T>> {
         let mut gap = self.find(address).ok()?;
         let removed = Arc::make_mut(&mut self.slots).get_mut(gap)?.take()?;

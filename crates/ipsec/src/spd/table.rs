@@ -4,18 +4,18 @@ use super::Policy;
 use super::address::Address;
 use super::shard::Shard;
 
-/// The number of shards in a table. With 100,000 addresses, a shard holds about 100 and takes
-/// microseconds to copy.
+/// The number of shards in a table of security policies. With 100,000 addresses, a shard holds
+/// about 100 and takes microseconds to copy.
 const SHARDS: usize = 1_024;
 
 /// A table of policies keyed by host or network address. A clone shares the shards, and a change
 /// copies one shard.
 #[derive(Clone, Debug)]
 pub(super) struct Table<A: Address, T> {
-    /// The copy-on-write shards of the table: none until the first policy is added, and [`SHARDS`]
-    /// after that.
+    /// The copy-on-write shards of the policy table: none until the first policy is added, and
+    /// [`SHARDS`] after that.
     shards: Vec<Shard<A, T>>,
-    /// The number of addresses that have policies.
+    /// The number of remote hosts or networks that have security policies in this table.
     len: usize,
 }
 
@@ -72,7 +72,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn changing_a_published_policy_table_copies_only_one_shard() {
+    fn changing_a_published_spd_table_copies_only_one_shard() {
         let policy = Policy::new(1, &Arc::new(Selectors::default()), ());
         let mut table = Table::new();
         for n in 0..5_000 {

@@ -38,7 +38,7 @@ fn flow_v6(n: u16) -> FlowKeyV6 {
 }
 
 #[test]
-fn narrowest_policy_wins_regardless_of_insertion_order() {
+fn narrowest_spd_policy_wins_regardless_of_insertion_order() {
     let host = TrafficSelector::host([10, 0, 0, 1].into());
     let range = TrafficSelector::range([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
     let subnet = TrafficSelector::prefix([10, 0, 0, 0].into(), 24);
@@ -69,7 +69,7 @@ fn narrowest_policy_wins_regardless_of_insertion_order() {
 }
 
 #[test]
-fn newest_of_equal_policies_wins_regardless_of_insertion_order() {
+fn newest_of_equal_spd_policies_wins_regardless_of_insertion_order() {
     let host = TrafficSelector::host([10, 0, 0, 1].into());
     let range = TrafficSelector::range([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
     for remote in [host, range, TrafficSelector::prefix([10, 0, 0, 0].into(), 8)] {
@@ -86,7 +86,7 @@ fn newest_of_equal_policies_wins_regardless_of_insertion_order() {
 }
 
 #[test]
-fn older_policy_applies_again_after_the_newer_is_removed() {
+fn older_spd_policy_applies_again_after_the_newer_is_removed() {
     let mut spd = Spd::new();
     spd.insert(to(TrafficSelector::host([10, 0, 0, 1].into())), 1);
     spd.insert(to(TrafficSelector::host([10, 0, 0, 1].into())), 2);
@@ -98,7 +98,7 @@ fn older_policy_applies_again_after_the_newer_is_removed() {
 }
 
 #[test]
-fn removal_by_selectors_leaves_other_policies_intact() {
+fn spd_removal_by_selectors_leaves_other_policies_intact() {
     let hosts = [1, 2, 3].map(|n| TrafficSelector::host([10, 0, 0, n].into()));
     let both = to_all(&[hosts[0], hosts[1], hosts[1]]);
     let network = to(TrafficSelector::prefix([10, 0, 0, 0].into(), 8));
@@ -118,7 +118,7 @@ fn removal_by_selectors_leaves_other_policies_intact() {
 }
 
 #[test]
-fn lookup_returns_none_if_no_policy_matches() {
+fn spd_lookup_returns_none_if_no_policy_matches() {
     let mut spd = Spd::new();
     spd.insert(to(TrafficSelector::prefix([10, 0, 0, 0].into(), 24)), ());
     assert_eq!(spd.lookup(&flow([10, 0, 1, 1])), None);
@@ -154,13 +154,13 @@ fn dual_stack_policy_is_counted_and_removed_as_one_policy() {
     assert_eq!(found(&spd), (0, None, [None; 2]));
 }
 
-/// The reference model: a list of all policies with their IDs, newest last.
+/// The reference model of the SPD: a list of all policies with their IDs, newest last.
 type Model = Vec<(usize, Selectors)>;
 
 #[derive(Clone, Debug)]
 enum Change {
     Insert(Selectors),
-    /// Removes one existing policy.
+    /// Removes one existing policy from the SPD under test.
     Remove(Index),
     /// Removes the policies whose IDs are multiples of this number.
     RemoveEvery(usize),
@@ -220,7 +220,7 @@ fn edges(range: &AddressRange) -> [IpAddr; 4] {
     }
 }
 
-/// Returns the lookup results of the database and the model for a packet to `dst`.
+/// Returns the lookup results of the SPD and its reference model for a packet to `dst`.
 fn found<'a>(
     spd: &'a Spd<usize>,
     model: &'a Model,

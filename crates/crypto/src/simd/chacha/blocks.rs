@@ -6,7 +6,7 @@ use std::arch::x86_64::*;
 use crate::simd::blocks::force_reload;
 use crate::simd::words::{load_words, transpose};
 
-/// The number of blocks computed in parallel.
+/// The number of ChaCha20 blocks that AVX2 computes in parallel.
 pub(super) const LANES: usize = 8;
 /// The ChaCha20 block size in bytes.
 pub(super) const BLOCK_LEN: usize = 64;
@@ -41,7 +41,7 @@ static TURNS: RotateMasks = RotateMasks([
     ],
 ]);
 
-/// The initial states of eight blocks, indexed by word and then by lane.
+/// The initial states of eight ChaCha20 blocks, indexed by word and then by lane.
 #[repr(C, align(32))]
 pub(super) struct States([[u32; LANES]; 16]);
 
@@ -74,11 +74,11 @@ impl States {
     }
 }
 
-/// One 32-byte half of each lane's key stream block.
+/// One 32-byte half of each SIMD lane's ChaCha20 key stream block.
 pub(super) type Halves = [__m256i; LANES];
 
-/// Computes one key stream block per lane. Returns the first halves and the second halves of the
-/// blocks.
+/// Computes one ChaCha20 key stream block per SIMD lane. Returns the first halves and the second
+/// halves of the blocks.
 #[inline]
 #[target_feature(enable = "avx2")]
 pub(super) fn key_stream(states: &States) -> [Halves; 2] {

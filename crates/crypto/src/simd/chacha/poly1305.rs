@@ -3,10 +3,11 @@
 
 use crate::algorithm::TAG_LEN;
 
-/// The state of one message: the key, and a partially reduced accumulator modulo 2^130 - 5.
+/// The Poly1305 state of one message: the key, and a partially reduced accumulator modulo 2^130 -
+/// 5.
 #[derive(Clone, Copy, Default)]
 struct State {
-    /// The accumulator, least significant word first. The last word holds only a few bits.
+    /// The Poly1305 accumulator, least significant word first. The last word holds only a few bits.
     sum: [u64; 3],
     r: [u64; 2],
     /// The upper half of the Poly1305 key part r, times 5/4, used for the terms that wrap around
@@ -16,7 +17,7 @@ struct State {
 }
 
 impl State {
-    /// Creates the state from a one-time key, clamping r.
+    /// Creates the Poly1305 state from a one-time key, clamping r.
     #[inline(always)]
     fn new(key: &[u8; 32]) -> Self {
         let [r, s] = [&key[..16], &key[16..]]
@@ -26,7 +27,7 @@ impl State {
         Self { sum: [0; 3], r, around: r[1] + (r[1] >> 2), s }
     }
 
-    /// Adds a whole block to the accumulator and multiplies by r.
+    /// Adds a whole block to the Poly1305 accumulator and multiplies by r.
     #[inline(always)]
     fn take(&mut self, block: &[u8; 16]) {
         let wide = |a: u64, b: u64| u128::from(a) * u128::from(b);
@@ -47,7 +48,7 @@ impl State {
         self.sum = [low as u64, (low >> 64) as u64, (upper & 3) + u64::from(carry)];
     }
 
-    /// Absorbs the bytes, padding the last block with zeroes.
+    /// Absorbs the bytes into the Poly1305 state, padding the last block with zeroes.
     #[inline(always)]
     fn take_padded(&mut self, bytes: &[u8]) {
         let (blocks, rest) = bytes.as_chunks();
@@ -73,7 +74,8 @@ impl State {
     }
 }
 
-/// Computes the tag of each ciphertext and AAD under its one-time key (RFC 8439, section 2.8).
+/// Computes the Poly1305 tag of each ciphertext and AAD under its one-time key (RFC 8439, section
+/// 2.8).
 #[inline(always)]
 pub(super) fn tags<const N: usize>(
     keys: [&[u8; 32]; N],

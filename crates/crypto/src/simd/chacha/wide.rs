@@ -10,23 +10,23 @@ use crate::simd::job::{Expanded, Job};
 use crate::simd::multi_buffer::{keep_lanes_busy, put_row, row, transpose_sixteen};
 use crate::simd::wide::vector::{load, load_nonce, load_part, store};
 
-/// The number of packets processed in parallel.
+/// The number of packets that the AVX-512 ChaCha20 kernel processes in parallel.
 pub(super) const LANES: usize = 16;
-/// The minimum average number of busy lanes. Below it the AVX2 kernels are faster, because they
-/// fill their lanes with blocks of any packet.
+/// The minimum average number of busy SIMD lanes for AVX-512 ChaCha20. Below it the AVX2 kernels
+/// are faster, because they fill their lanes with blocks of any packet.
 const BUSY_LANES_MIN: usize = 5;
 
-/// The sixteen state words. Each vector holds one word of all packets.
+/// The sixteen ChaCha20 state words. Each vector holds one word of all packets.
 type States = [__m512i; 16];
 
-/// Returns whether the CPU supports AVX-512 IFMA, which these kernels need in addition to their
-/// level's instructions.
+/// Returns whether the CPU supports AVX-512 IFMA, which the 512-bit ChaCha20-Poly1305 kernels need
+/// in addition to the instructions for 512-bit AES-GCM.
 pub(super) fn is_available() -> bool {
     std::arch::is_x86_feature_detected!("avx512ifma")
 }
 
-/// Processes the jobs that can keep enough lanes busy. `order` must be sorted shortest first. Moves
-/// the remaining jobs to the end of `order` and returns them.
+/// Runs AVX-512 ChaCha20-Poly1305 on the jobs that can keep enough SIMD lanes busy. `order` must be
+/// sorted shortest first. Moves the remaining jobs to the end of `order` and returns them.
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<'o, J: Job>(jobs: &mut [J], order: &'o mut [u64]) -> &'o mut [u64] {
     let (mut end, mut left_from) = (order.len(), order.len());
@@ -69,10 +69,10 @@ fn run_group<J: Job>(jobs: &mut [J], group: &[u64]) {
     }
 }
 
-/// The marker for a lane without a job.
+/// The job index that marks a SIMD lane without a packet.
 const NO_JOB: u64 = u64::MAX;
 
-/// Returns each packet's initial state (RFC 8439, section 2.3), without the counter.
+/// Returns each packet's initial ChaCha20 state (RFC 8439, section 2.3), without the counter.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn states_of<J: Job>(jobs: &[J], group: &[u64]) -> States {
@@ -92,7 +92,7 @@ fn states_of<J: Job>(jobs: &[J], group: &[u64]) -> States {
     states
 }
 
-/// Computes key stream block `counter` of each packet, one word per vector.
+/// Computes ChaCha20 key stream block `counter` of each packet, one word per vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn block(states: &States, counter: u32) -> States {
@@ -123,7 +123,7 @@ fn block(states: &States, counter: u32) -> States {
     x
 }
 
-/// Applies each lane's key stream to the data of its job.
+/// XORs each SIMD lane's ChaCha20 key stream into the data of its packet.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn add_streams<J: Job>(states: &States, jobs: &mut [J], group: &[u64]) {

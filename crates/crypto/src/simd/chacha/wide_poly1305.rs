@@ -11,16 +11,17 @@ use crate::algorithm::TAG_LEN;
 use crate::simd::multi_buffer::{load_eight, row, transpose_eight};
 use crate::simd::wide::vector::{VECTOR, load, store};
 
-/// The number of messages per vector.
+/// The number of Poly1305 messages per 512-bit vector.
 const HALF: usize = LANES / 2;
 const BLOCK_LEN: usize = 16;
-/// The minimum number of 64-byte rows in every message for which precomputing powers of r pays off.
+/// The minimum number of 64-byte rows in every message for which precomputing powers of the
+/// Poly1305 key part r pays off.
 const ROWS_MIN: usize = 3;
 
 /// Eight 130-bit Poly1305 numbers, each split into three limbs, least significant limb first.
 type Limbs = [__m512i; 3];
 
-/// Keeps the lowest `BITS` bits of each word.
+/// Keeps the lowest `BITS` bits of each 64-bit word of a vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn lowest<const BITS: u32>(words: __m512i) -> __m512i {
@@ -33,7 +34,7 @@ fn times_five(words: __m512i) -> __m512i {
     _mm512_add_epi64(words, _mm512_slli_epi64::<2>(words))
 }
 
-/// Splits 128-bit numbers, given as lower and upper words, into limbs.
+/// Splits 128-bit numbers, given as lower and upper words, into Poly1305 limbs.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn limbs(lower: __m512i, upper: __m512i) -> Limbs {
@@ -45,8 +46,8 @@ fn limbs(lower: __m512i, upper: __m512i) -> Limbs {
 #[derive(Clone, Copy)]
 struct Factor {
     limbs: Limbs,
-    /// The two upper limbs times 20, used for the terms of a product that reach 2^132 and wrap
-    /// around.
+    /// The two upper limbs of a Poly1305 multiplier times 20, used for the terms of a product that
+    /// reach 2^132 and wrap around.
     around: [__m512i; 2],
 }
 
@@ -61,8 +62,8 @@ impl Factor {
     }
 }
 
-/// A sum of products per limb, split into their lower 52 bits and the bits above. Each word has
-/// room for far more than the twelve terms that four blocks add.
+/// A sum of Poly1305 products per limb, split into their lower 52 bits and the bits above. Each
+/// word has room for far more than the twelve terms that four blocks add.
 #[derive(Clone, Copy)]
 struct Products {
     lower: Limbs,
@@ -76,8 +77,8 @@ impl Products {
         Self { lower: [_mm512_setzero_si512(); 3], upper: [_mm512_setzero_si512(); 3] }
     }
 
-    /// Adds `number` times `factor`. Their limbs are below 2^46 and 2^49, so they fit the 52 bits
-    /// that IFMA reads.
+    /// Adds `number` times `factor` to the Poly1305 products. Their limbs are below 2^46 and 2^49,
+    /// so they fit the 52 bits that IFMA reads.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn plus(mut self, number: Limbs, factor: &Factor) -> Self {
@@ -110,8 +111,8 @@ impl Products {
     }
 }
 
-/// Converts one block of each message to limbs, and sets the 2^128 bit that every block has in the
-/// AEAD construction.
+/// Converts one block of each message to Poly1305 limbs, and sets the 2^128 bit that every block
+/// has in the AEAD construction.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn block_of(lower: __m512i, upper: __m512i) -> Limbs {
@@ -122,14 +123,15 @@ fn block_of(lower: __m512i, upper: __m512i) -> Limbs {
 /// The Poly1305 state of eight messages.
 #[derive(Clone, Copy)]
 struct Half {
-    /// The accumulator, partially reduced by [`Products::reduced`].
+    /// The Poly1305 accumulator, partially reduced by [`Products::reduced`].
     sum: Limbs,
     r: Factor,
     s: Limbs,
 }
 
 impl Half {
-    /// Creates the state from the words of the one-time keys, clamping r.
+    /// Creates the Poly1305 state of eight messages from the words of the one-time keys, clamping
+    /// r.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn new<const UPPER: i32>(keys: &[__m512i; 8]) -> Self {
@@ -146,7 +148,7 @@ impl Half {
         Self { sum: [_mm512_setzero_si512(); 3], r: Factor::new(r), s: limbs(words[2], words[3]) }
     }
 
-    /// Returns the accumulator plus one block.
+    /// Returns the Poly1305 accumulators of eight messages, each plus one block.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn with(&self, lower: __m512i, upper: __m512i) -> Limbs {
@@ -154,7 +156,8 @@ impl Half {
         [_mm512_add_epi64(a, low), _mm512_add_epi64(b, middle), _mm512_add_epi64(c, high)]
     }
 
-    /// Adds a whole block and multiplies by r, in the `busy` lanes only.
+    /// Adds a whole block to the Poly1305 accumulators and multiplies by r, in the `busy` SIMD
+    /// lanes only.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn take(&mut self, lower: __m512i, upper: __m512i, busy: __mmask8) {
@@ -164,8 +167,8 @@ impl Half {
         }
     }
 
-    /// Absorbs `rows` 64-byte rows of each message, with one reduction per four blocks: (sum + a)
-    /// r^4 + b r^3 + c r^2 + d r.
+    /// Absorbs `rows` 64-byte rows of each message into Poly1305, with one reduction per four
+    /// blocks: (sum + a) r^4 + b r^3 + c r^2 + d r.
     #[inline(never)]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn take_rows(&mut self, messages: &[&[u8]; HALF], rows: usize) {
@@ -189,7 +192,7 @@ impl Half {
         }
     }
 
-    /// Returns the lower and the upper words of the tags.
+    /// Returns the lower and the upper 64-bit words of eight Poly1305 tags.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn tags(&self) -> [__m512i; 2] {
@@ -211,7 +214,8 @@ impl Half {
     }
 }
 
-/// Absorbs the bytes of each message, padding its last block with zeroes. Returns the lengths.
+/// Absorbs the bytes of each message into Poly1305, padding its last block with zeroes. Returns the
+/// lengths.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn take_padded(halves: &mut [Half; 2], bytes: &[&[u8]; LANES]) -> [__m512i; 2] {
@@ -244,8 +248,8 @@ fn take_padded(halves: &mut [Half; 2], bytes: &[&[u8]; LANES]) -> [__m512i; 2] {
     lens
 }
 
-/// Computes the tag of each ciphertext and AAD (RFC 8439, section 2.8). Each vector of `keys` holds
-/// one word of all one-time keys.
+/// Computes the Poly1305 tag of each ciphertext and AAD (RFC 8439, section 2.8). Each vector of
+/// `keys` holds one word of all one-time keys.
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 pub(super) fn tags(
     keys: &[__m512i; 8],

@@ -7,7 +7,7 @@ use super::encrypt::{Pairs, Singles};
 use super::{Packets, Vectors, halves, load, pair, single, store, unrolled, whole};
 use crate::simd::schedule::RoundKeys;
 
-/// A kernel that decrypts one packet.
+/// An AES-CBC kernel that decrypts one packet.
 pub(super) trait Decrypt {
     /// Decrypts all blocks but the first, which is the IV.
     ///
@@ -40,7 +40,8 @@ macro_rules! decrypt_by {
             }
         }
 
-        /// Decrypts the last `VECTORS` vectors of `blocks`, and returns the blocks before them.
+        /// Decrypts the last `VECTORS` vectors of `blocks` with AES-CBC, and returns the blocks
+        /// before them.
         #[inline]
         #[target_feature(enable = $features)]
         fn $some<'a, const ROUNDS: usize, const VECTORS: usize>(
@@ -90,7 +91,7 @@ decrypt_by! {
     Pairs, pairs, "avx2,aes,vaes", 2, pair, halves, _mm256_xor_si256, _mm256_aesdec_epi128, _mm256_aesdeclast_epi128
 }
 
-/// Decrypts all packets. Their keys must have `ROUNDS` rounds.
+/// Decrypts a group of packets with AES-CBC. Their keys must have `ROUNDS` AES rounds.
 pub(super) fn decrypt<D: Decrypt, K: Vectors, const ROUNDS: usize>(
     packets: &mut Packets<'_, '_, K>,
 ) {

@@ -11,15 +11,17 @@ use crate::simd::schedule::RoundKeys;
 
 /// The number of vectors in flight, enough to keep the AES units busy.
 const VECTORS: usize = 8;
-/// The state of the packets being encrypted in parallel, one per lane.
+/// The state of the packets being encrypted with AES-CBC in parallel, one per SIMD lane.
 #[repr(C, align(64))]
 pub(super) struct Lanes<'k, const LANES: usize> {
-    /// Copies of the lanes' round keys, grouped by round. Unused if all lanes have the same key.
+    /// Copies of the SIMD lanes' AES round keys, grouped by round. Unused if all lanes have the
+    /// same key.
     table: [[__m128i; LANES]; 15],
     keys: [&'k RoundKeys; LANES],
-    /// The previous ciphertext block of each lane.
+    /// The previous ciphertext block of each SIMD lane, for CBC chaining.
     chains: [__m128i; LANES],
-    /// The address of each lane's next block. An idle lane duplicates a busy lane.
+    /// The address of the next block that each SIMD lane encrypts. An idle lane duplicates a busy
+    /// lane.
     next: [*mut [u8; 16]; LANES],
 }
 
@@ -37,10 +39,10 @@ pub(super) trait Encrypt<const LANES: usize> {
     );
 }
 
-/// The AES-NI kernel, with one block per vector.
+/// The AES-NI kernel for CBC encryption, with one block per vector.
 pub(super) struct Singles;
 
-/// The VAES kernel, with two blocks per vector.
+/// The VAES kernel for CBC encryption, with two blocks per vector.
 pub(super) struct Pairs;
 
 /// Implements [`Encrypt`] for vectors of `$width` blocks. `$join` combines blocks into a vector,
@@ -113,13 +115,13 @@ encrypt_by! {
     Pairs, "avx2,aes,vaes", 16, 2, pair, halves, _mm256_xor_si256, _mm256_aesenc_epi128, _mm256_aesenclast_epi128
 }
 
-/// The progress of the packet in one lane.
+/// The progress of the AES-CBC encryption of the packet in one SIMD lane.
 struct Packet<'a> {
     job: usize,
     octets: &'a mut [u8],
-    /// The offset of the next block.
+    /// The offset in the packet of the next block to encrypt.
     at: usize,
-    /// The number of blocks left, or zero if the lane is idle.
+    /// The number of the packet's blocks left to encrypt, or zero if the SIMD lane is idle.
     left: usize,
 }
 
@@ -133,7 +135,8 @@ impl Packet<'_> {
     }
 }
 
-/// Writes the IVs of all packets and encrypts the packets. Their keys must have `ROUNDS` rounds.
+/// Writes the IVs of all packets and encrypts the packets with AES-CBC. Their keys must have
+/// `ROUNDS` rounds.
 #[target_feature(enable = "avx2,aes")]
 pub(super) fn encrypt<E: Encrypt<LANES>, K: Vectors, const ROUNDS: usize, const LANES: usize>(
     packets: &mut Packets<'_, '_, K>,
@@ -214,7 +217,7 @@ impl<const LANES: usize> Lanes<'_, LANES> {
     }
 }
 
-/// Writes each packet's IV, which is its encrypted `number`.
+/// Writes each packet's CBC IV, which is its encrypted `number`.
 #[target_feature(enable = "avx2,aes")]
 fn write_ivs<K: Vectors>(packets: &mut Packets<'_, '_, K>) {
     let mut next = 0;

@@ -9,13 +9,13 @@ use zeroize::Zeroize;
 
 use super::{Packets, Vectors};
 
-/// The size in blocks of a lane's buffer for the end of the message. A short message is copied
-/// there entirely.
+/// The size in hash blocks of a SIMD lane's buffer for the end of the message. A short message is
+/// copied there entirely.
 const END: usize = 4;
 
-/// A word of a hash's state.
+/// A word of the state of SHA-1 or SHA-2.
 pub(super) trait Word: Copy + Default + Zeroize {
-    /// Converts a word from the key schedule, which stores all words in 64 bits.
+    /// Converts a hash state word from the key schedule, which stores all words in 64 bits.
     fn of_key(word: u64) -> Self;
     fn to_key(self) -> u64;
     fn write(self, into: &mut [u8]);
@@ -62,7 +62,7 @@ impl Word for u64 {
 /// A hash kernel that processes `LANES` messages in parallel, in blocks of `BLOCK` bytes.
 pub(super) trait Hash<const LANES: usize, const BLOCK: usize> {
     type Word: Word;
-    /// The initial state.
+    /// The hash function's initial state (FIPS 180-4, section 5.3).
     const INITIAL: [Self::Word; 8];
     /// The digest length in bytes.
     const OUTPUT_LEN: usize;
@@ -91,7 +91,7 @@ pub(super) trait Hash<const LANES: usize, const BLOCK: usize> {
     }
 }
 
-/// The part of the HMAC that a lane is computing.
+/// The part of the HMAC that a SIMD lane is computing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Body,
@@ -99,24 +99,24 @@ enum Stage {
     Outer,
 }
 
-/// The value of `Lane::left` for an idle lane.
+/// The count of remaining hash blocks that marks a SIMD lane as idle.
 const IDLE: usize = usize::MAX;
 
-/// The progress of the packet in one lane.
+/// The progress of the HMAC of the packet in one SIMD lane.
 struct Lane<const BLOCK: usize> {
     job: usize,
     stage: Stage,
     /// The number of packet bytes hashed in place so far.
     taken: usize,
-    /// The number of blocks left in this stage.
+    /// The number of blocks left to hash in the current stage of the HMAC.
     left: usize,
     end: [[u8; BLOCK]; END],
-    /// The number of blocks of `end` hashed so far.
+    /// The number of blocks hashed so far from the buffer that holds the padded end of the message.
     end_taken: usize,
 }
 
 impl<const BLOCK: usize> Lane<BLOCK> {
-    /// The size in bytes of the length field in the padding.
+    /// The size in bytes of the length field in the SHA padding.
     const LENGTH_LEN: usize = BLOCK / 8;
     const IDLE: Self = Self {
         job: 0,
@@ -127,7 +127,8 @@ impl<const BLOCK: usize> Lane<BLOCK> {
         end_taken: 0,
     };
 
-    /// Returns the next blocks to hash, at least as many as are left in this stage.
+    /// Returns the next blocks to hash, at least as many as are left in the current stage of the
+    /// HMAC.
     #[inline(always)]
     fn blocks<'a, K: Vectors>(&'a self, packets: &'a Packets<'_, '_, K>) -> &'a [[u8; BLOCK]] {
         if self.stage == Stage::Body {
@@ -282,7 +283,7 @@ fn next_stage<H: Hash<LANES, BLOCK>, K, const SEALS: bool, const LANES: usize, c
     }
 }
 
-/// Assigns the next packet to a lane, or marks the lane as idle.
+/// Assigns the next packet to a SIMD lane for hashing, or marks the lane as idle.
 #[inline(always)]
 fn take_next<H: Hash<LANES, BLOCK>, K: Vectors, const LANES: usize, const BLOCK: usize>(
     lane: &mut Lane<BLOCK>,

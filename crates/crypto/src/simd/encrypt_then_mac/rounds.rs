@@ -113,7 +113,7 @@ macro_rules! sha1_rounds {
                 };
             }
             let mut now = *states;
-            /// Runs twenty rounds that share a round function and constant.
+            /// Runs twenty SHA-1 rounds that share a round function and constant.
             macro_rules! twenty {
                 ($first:literal, $constant:literal, |$b:ident, $c:ident, $d:ident| $mixed:expr) => {
                     let constant = $set(u32::cast_signed($constant));

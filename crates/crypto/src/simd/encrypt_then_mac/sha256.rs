@@ -6,7 +6,7 @@ use std::arch::x86_64::*;
 use super::hash::Hash;
 use super::unrolled;
 
-/// The round constants (FIPS 180-4, section 4.2.2), in groups of four.
+/// The SHA-256 round constants (FIPS 180-4, section 4.2.2), in groups of four.
 #[repr(align(64))]
 pub(super) struct Constants(pub(super) [[u32; 4]; 16]);
 
@@ -60,8 +60,8 @@ impl Hash<4, 64> for Sha256Ni {
     }
 }
 
-/// Arranges the state as SHA-NI expects: A, B, E, F and C, D, G, H, each from the highest element
-/// down.
+/// Arranges the SHA-256 state as SHA-NI expects: A, B, E, F and C, D, G, H, each from the highest
+/// element down.
 #[inline]
 #[target_feature(enable = "avx2,sha")]
 fn pack(state: &[u32; 8]) -> [__m128i; 2] {

@@ -6,10 +6,10 @@ use super::hash::Hash;
 use super::rounds::{compress_by, sha2_rounds};
 use super::{load_wide, store_wide};
 
-/// The number of messages hashed in parallel.
+/// The number of messages that the AVX2 SHA-512 kernel hashes in parallel.
 const LANES: usize = 4;
 
-/// The round constants (FIPS 180-4, section 4.2.3).
+/// The SHA-512 round constants (FIPS 180-4, section 4.2.3).
 pub(super) static CONSTANTS: [u64; 80] = [
     0x428a_2f98_d728_ae22,
     0x7137_4491_23ef_65cd,
@@ -173,7 +173,8 @@ fn transpose([a, b, c, d]: [__m256i; 4]) -> [__m256i; 4] {
     ]
 }
 
-/// Loads block `number` of each message, so that each vector holds one word of all messages.
+/// Loads SHA-512 block `number` of each message, so that each vector holds one word of all
+/// messages.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn words_of(blocks: &[&[[u8; 128]]; LANES], number: usize) -> Option<[__m256i; 16]> {

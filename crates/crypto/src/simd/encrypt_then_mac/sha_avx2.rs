@@ -8,7 +8,7 @@ use super::rounds::{compress_by, sha1_rounds, sha2_rounds};
 use super::{load_wide, sha1, sha256};
 use crate::simd::words::{load_words, store_words, transpose};
 
-/// The number of messages hashed in parallel.
+/// The number of messages that the AVX2 SHA-1 and SHA-256 kernels hash in parallel.
 const LANES: usize = 8;
 
 /// The AVX2 kernel for SHA-256.
@@ -51,7 +51,8 @@ sha1_rounds! {
 }
 compress_by!(compress_sha1, rounds_sha1, u32, 8, 64);
 
-/// Loads block `number` of each message, so that each vector holds one word of all messages.
+/// Loads SHA-1 or SHA-256 block `number` of each message, so that each vector holds one word of all
+/// messages.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn words_of(blocks: &[&[[u8; 64]]; LANES], number: usize) -> Option<[__m256i; 16]> {

@@ -13,7 +13,7 @@ use crate::simd::multi_buffer::{row, transpose_blocks};
 use crate::simd::schedule::RoundKeys;
 use crate::simd::wide::vector::{VECTOR, broadcast, load, load_part, store, store_part};
 
-/// The number of packets encrypted in parallel.
+/// The number of packets that the 512-bit AES-CBC kernel encrypts in parallel.
 const LANES: usize = 16;
 /// The number of vectors in flight through AES.
 const VECTORS: usize = 4;
@@ -24,7 +24,7 @@ const IV_ROUNDS: usize = 10;
 /// than AES.
 const HELD: usize = 5;
 
-/// One block of each of sixteen packets.
+/// One AES block of each of sixteen packets.
 type Blocks = [__m512i; VECTORS];
 
 /// The maximum number of blocks of each packet that one pass encrypts, and so the size of the
@@ -49,7 +49,7 @@ fn parted(vector: __m512i) -> [__m128i; 4] {
     ]
 }
 
-/// Copies of the lanes' round keys, grouped by round and wiped when dropped.
+/// Copies of the SIMD lanes' AES round keys, grouped by round and wiped when dropped.
 struct Table([Blocks; 16]);
 
 impl Table {
@@ -68,14 +68,14 @@ impl Table {
         }
     }
 
-    /// Returns the keys of the first [`HELD`] rounds.
+    /// Returns the keys of the first [`HELD`] AES rounds, which stay in registers.
     #[inline(always)]
     const fn first(&self) -> [Blocks; HELD] {
         let [a, b, c, d, e, ..] = self.0;
         [a, b, c, d, e]
     }
 
-    /// Encrypts `state` XOR `plain` in each lane. `first` holds the round keys from
+    /// Encrypts `state` XOR `plain` with AES in each SIMD lane. `first` holds the round keys from
     /// [`first`](Self::first).
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
@@ -139,7 +139,7 @@ pub(super) fn encrypt<K: Vectors, const ROUNDS: usize>(packets: &mut Packets<'_,
 }
 
 /// Writes each packet's encrypted number into its first block as the IV, and encrypts the remaining
-/// blocks.
+/// blocks with AES-CBC.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn encrypt_group<const ROUNDS: usize>(
@@ -217,7 +217,7 @@ unsafe fn encrypt_stretch<const ROUNDS: usize>(
     }
 }
 
-/// The 512-bit decryption kernel, with four blocks per vector.
+/// The 512-bit AES-CBC decryption kernel, with four blocks per vector.
 pub(super) struct Fours;
 
 impl Decrypt for Fours {
@@ -243,8 +243,8 @@ impl Decrypt for Fours {
     }
 }
 
-/// Decrypts consecutive vectors. `before` holds the preceding ciphertext vector, and is updated to
-/// the last vector of `sealed`.
+/// Decrypts consecutive vectors with AES-CBC. `before` holds the preceding ciphertext vector, and
+/// is updated to the last vector of `sealed`.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn decrypted<const ROUNDS: usize, const COUNT: usize>(

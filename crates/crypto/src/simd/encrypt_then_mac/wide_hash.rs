@@ -34,20 +34,21 @@ sha2_rounds! {
     _mm512_srli_epi64, _mm512_slli_epi64, _mm512_or_si512, _mm512_xor_si512, _mm512_and_si512
 }
 
-/// The number of lanes for hashes with 32-bit words. Hashes with 64-bit words have half as many.
+/// The number of AVX-512 lanes for hashes with 32-bit words. Hashes with 64-bit words have half as
+/// many.
 const LANES_MAX: usize = 16;
 
-/// A message with its padding (FIPS 180-4, section 5.1). The message length must be a multiple of
-/// eight bytes, as in ESP.
+/// A message with its SHA padding (FIPS 180-4, section 5.1). The message length must be a multiple
+/// of eight bytes, as in ESP.
 #[derive(Clone, Copy, Default)]
 struct Padded<'a> {
     octets: &'a [u8],
-    /// The eight bytes after the message: any authenticated bytes that are not in the packet, then
-    /// the first padding bit.
+    /// The eight bytes after the message to hash: any authenticated bytes that are not in the
+    /// packet, then the first padding bit.
     end: [u8; 8],
-    /// The last eight bytes of the padding: the number of bits hashed, including the key block.
+    /// The last eight bytes of the SHA padding: the number of bits hashed, including the key block.
     length: [u8; 8],
-    /// The length of the padded message in 64-byte rows.
+    /// The length of the padded message to hash, in 64-byte rows.
     rows: usize,
 }
 
@@ -63,7 +64,8 @@ impl<'a> Padded<'a> {
         Self { octets, end, length, rows }
     }
 
-    /// Loads row `number` of the padded message. The result is meaningless beyond the last row.
+    /// Loads 64-byte row `number` of the padded message to hash. The result is meaningless beyond
+    /// the last row.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn row(&self, number: usize) -> __m512i {
@@ -80,7 +82,8 @@ impl<'a> Padded<'a> {
     }
 }
 
-/// A hash kernel with sixteen lanes of 32-bit words or, if `LONG`, eight lanes of 64-bit words.
+/// An AVX-512 SHA kernel with sixteen lanes of 32-bit words or, if `LONG`, eight lanes of 64-bit
+/// words.
 #[derive(Clone, Copy)]
 struct Hash<const LONG: bool>(IntegrityAlgorithm);
 
@@ -88,7 +91,7 @@ impl<const LONG: bool> Hash<LONG> {
     const LANES: usize = if LONG { LANES_MAX / 2 } else { LANES_MAX };
     const WORD_LEN: usize = VECTOR / Self::LANES;
     const BLOCK_LEN: usize = 16 * Self::WORD_LEN;
-    /// The number of 64-byte rows per block.
+    /// The number of 64-byte rows per hash block.
     const ROWS: usize = Self::BLOCK_LEN / VECTOR;
     /// The prefetch distance in bytes, from a row to the last cache line of the same row in the
     /// next block. The hardware prefetcher cannot track this many messages.
@@ -103,8 +106,8 @@ impl<const LONG: bool> Hash<LONG> {
         }
     }
 
-    /// Returns the average number of busy lanes below which the narrower kernels are faster. It is
-    /// highest for SHA-256, which gains the most from SHA-NI.
+    /// Returns the average number of busy SIMD lanes below which the narrower hash kernels are
+    /// faster than AVX-512. It is highest for SHA-256, which gains the most from SHA-NI.
     const fn busy_lanes_min(self) -> usize {
         match self.0 {
             HmacSha1_96 => 4,
@@ -113,8 +116,8 @@ impl<const LONG: bool> Hash<LONG> {
         }
     }
 
-    /// Transposes rows into columns. With 64-bit words, each group of eight rows is transposed
-    /// separately.
+    /// Transposes the hash input from one message per vector to one word of all messages per
+    /// vector. With 64-bit words, each group of eight rows is transposed separately.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn transpose(rows: &[__m512i; 16]) -> [__m512i; 16] {
@@ -128,7 +131,7 @@ impl<const LONG: bool> Hash<LONG> {
         columns
     }
 
-    /// Reverses the byte order of each word.
+    /// Reverses the byte order of each hash word in a vector.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn swapped(words: __m512i) -> __m512i {
@@ -180,8 +183,8 @@ impl<const LONG: bool> Hash<LONG> {
         (rows, busy)
     }
 
-    /// Builds the outer hash's block from the first `output` words of the inner state, followed by
-    /// padding.
+    /// Builds the HMAC outer hash's block from the first `output` words of the inner state,
+    /// followed by padding.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn outer_block(inner: &[__m512i; 8], output: usize) -> [__m512i; 16] {
@@ -250,7 +253,7 @@ impl<const LONG: bool> Hash<LONG> {
         states
     }
 
-    /// Writes or verifies the ICVs of at most one packet per lane.
+    /// Writes or verifies the ICVs of at most one packet per SIMD lane.
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn run_group<K: Vectors, const SEALS: bool>(
         self,
@@ -280,8 +283,8 @@ impl<const LONG: bool> Hash<LONG> {
         }
     }
 
-    /// Processes the packets that can keep enough lanes busy, and leaves the other packets in
-    /// `packets.order`.
+    /// Computes the HMACs of the packets that can keep enough AVX-512 lanes busy, and leaves the
+    /// other packets in `packets.order`.
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn run<K: Vectors, const SEALS: bool>(self, packets: &mut Packets<'_, '_, K>) {
         let order: [u16; BATCH_MAX] = packets.order;

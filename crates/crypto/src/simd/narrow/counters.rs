@@ -10,14 +10,14 @@ use crate::simd::schedule::Schedule;
 /// have fewer.
 pub(super) const GROUP: usize = 4;
 
-/// A generator of a packet's counter blocks, starting at 1. Each block is already XOR-ed with the
-/// first round key.
+/// A generator of a packet's GCM counter blocks, starting at 1. Each block is already XOR-ed with
+/// the first round key.
 pub(super) struct Counters {
-    /// The nonce XOR-ed with the first round key, in every block.
+    /// The GCM nonce XOR-ed with the first AES round key, in every block.
     nonce: __m256i,
     /// The counter block without its last byte: `nonce` with the upper three bytes of the counter.
     span: __m256i,
-    /// The number of blocks generated so far, a multiple of the blocks per group.
+    /// The number of GCM counter blocks generated so far, a multiple of the blocks per group.
     made: usize,
 }
 
@@ -29,7 +29,7 @@ impl Counters {
         Self { nonce, span: nonce, made: 0 }
     }
 
-    /// Returns the next `VECTORS` vectors of counter blocks.
+    /// Returns the next `VECTORS` vectors of GCM counter blocks.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn next<const VECTORS: usize>(&mut self) -> [__m256i; VECTORS] {

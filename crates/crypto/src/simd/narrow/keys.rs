@@ -12,8 +12,8 @@ use crate::simd::width::Narrow;
 pub(super) type Keys<'a, const SAME: bool> = crate::simd::keys::Keys<'a, __m256i, SAME>;
 
 impl<'a> Keys<'a, true> {
-    /// Returns the keys for a run of similar packets of one SA, or `None` if their key is not for
-    /// these kernels.
+    /// Returns the AES-GCM keys for consecutive similar packets of one SA, or `None` if their key
+    /// was not expanded for the 256-bit kernels.
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn same(same_sa: &SameSaRun<'a, impl Expanded>) -> Option<Self> {
         let key = same_sa.key::<Narrow>()?;
@@ -24,7 +24,7 @@ impl<'a> Keys<'a, true> {
 }
 
 impl<'a> Keys<'a, false> {
-    /// Returns the keys for four packets that each have their own key.
+    /// Returns the AES-GCM keys for four packets that each have their own key.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn each(keys: burst::Keys<'a>) -> Self {
@@ -33,8 +33,8 @@ impl<'a> Keys<'a, false> {
 }
 
 impl<const SAME: bool> Keys<'_, SAME> {
-    /// Returns a round key for three kinds of vector: those of the pair's first packet, those of
-    /// its second packet, and the shared vectors.
+    /// Returns an AES round key for a pair of packets, for three kinds of vector: those of the
+    /// first packet, those of the second packet, and those that hold a block of each.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn round<const PAIR: usize>(&self, round: usize) -> [__m256i; 3] {

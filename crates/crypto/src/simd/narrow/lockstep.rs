@@ -46,7 +46,7 @@ struct Pair<const PAIR: usize, const OWN: usize, const SHARED: usize> {
 }
 
 impl<const PAIR: usize, const OWN: usize, const SHARED: usize> Pair<PAIR, OWN, SHARED> {
-    /// Creates the counter blocks, XOR-ed with the first round key.
+    /// Creates the GCM counter blocks of a pair of packets, XOR-ed with the first round key.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn new<const SAME: bool>(keys: &Keys<'_, SAME>, nonces: [&[u8; 12]; 2]) -> Self {
@@ -112,8 +112,8 @@ impl<const PAIR: usize, const OWN: usize, const SHARED: usize> Pair<PAIR, OWN, S
     }
 }
 
-/// Encrypts or decrypts four packets. Each has `OWN` whole vectors of data followed by `SHARED` - 1
-/// blocks, and at least 17 bytes in total.
+/// Encrypts or decrypts four packets with AES-GCM. Each has `OWN` whole vectors of data followed by
+/// `SHARED` - 1 blocks, and at least 17 bytes in total.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<J: Job, const SAME: bool, const OWN: usize, const SHARED: usize>(
@@ -286,7 +286,7 @@ fn aad_block(aad: &[u8]) -> __m128i {
     }
 }
 
-/// Writes or verifies a pair's tags.
+/// Writes or verifies the GCM tags of two packets.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn write_or_verify_tags<J: Job>([a, b]: [&mut J; 2], tags: __m256i) {

@@ -16,7 +16,7 @@ use crate::simd::schedule::{Schedule, power_of_next};
 /// The number of AES blocks that are encrypted together in one step (a group).
 const GROUP_BLOCKS: usize = 2 * GROUP;
 
-/// Encrypts or decrypts a packet in place, and returns the computed tag.
+/// Encrypts or decrypts a long packet in place with 256-bit AES-GCM, and returns the computed tag.
 #[inline(never)]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<const ROUNDS: usize, const SEALS: bool>(packet: &mut Packet<'_>) -> __m128i {
@@ -60,7 +60,7 @@ struct Stream<'a, const ROUNDS: usize, const SEALS: bool> {
     sum: Products,
     /// The power of the GHASH key H for the first block that is waiting to be hashed.
     power: usize,
-    /// The number of blocks to hash from the next group on.
+    /// The number of blocks that GHASH has yet to process, from the next group of vectors on.
     blocks: usize,
 }
 

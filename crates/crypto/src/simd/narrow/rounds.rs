@@ -6,7 +6,7 @@ use std::arch::x86_64::*;
 use crate::simd::assembly::{inner_round, inner_round_and_products};
 use crate::simd::schedule::RoundKeys;
 
-/// Runs inner round `ROUND` on one to four vectors.
+/// Runs inner AES round `ROUND` on one to four vectors.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn inner<const ROUND: usize, const N: usize>(
@@ -22,8 +22,8 @@ pub(super) fn inner<const ROUND: usize, const N: usize>(
     }
 }
 
-/// Runs an inner round on one vector, for kernels with more than four vectors. The compiler keeps
-/// these calls in order.
+/// Runs an inner AES round on one vector, for kernels with more than four vectors. The compiler
+/// keeps these calls in order.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn inner_one(state: &mut __m256i, key: __m256i) {
@@ -38,8 +38,8 @@ pub(super) fn inner_one(state: &mut __m256i, key: __m256i) {
     }
 }
 
-/// Runs an inner round, and returns the two products of [`multiply`](super::vector::multiply) for
-/// `x` and `y`.
+/// Runs an inner AES round, and returns the two products of [`multiply`](super::vector::multiply)
+/// for `x` and `y`.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn inner_and_multiply<const ROUND: usize>(

@@ -28,8 +28,8 @@ fn move_up(block: __m128i, places: usize) -> __m128i {
     _mm_shuffle_epi8(block, shift_up_mask(places))
 }
 
-/// Encrypts or decrypts a packet of `BLOCKS` data blocks (at least two) in place, and returns the
-/// computed tag. `N` is the number of vectors for the tag mask and the data.
+/// Encrypts or decrypts a packet of `BLOCKS` data blocks (at least two) in place with AES-GCM, and
+/// returns the computed tag. `N` is the number of vectors for the tag mask and the data.
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<const ROUNDS: usize, const SEALS: bool, const BLOCKS: usize, const N: usize>(
     packet: &mut Packet<'_>,
@@ -43,7 +43,7 @@ pub(super) fn run<const ROUNDS: usize, const SEALS: bool, const BLOCKS: usize, c
 // The unused const parameters below give each caller its own instance of a function, which the
 // compiler then inlines.
 
-/// Computes the key stream. Its first block is the tag mask.
+/// Computes the AES-CTR key stream of a short packet. Its first block is the tag mask.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn cipher<const ROUNDS: usize, const SEALS: bool, const BLOCKS: usize, const N: usize>(
@@ -140,7 +140,7 @@ fn last_block<const SEALS: bool>(data: &mut [u8], missing: usize, stream: __m128
     move_down(if SEALS { output } else { input }, missing)
 }
 
-/// Encrypts or decrypts a packet of at most one block, and returns the computed tag.
+/// Encrypts or decrypts a packet of at most one block with AES-GCM, and returns the computed tag.
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run_tiny<const ROUNDS: usize, const SEALS: bool>(packet: &mut Packet<'_>) -> __m128i {
     let [stream] = cipher::<ROUNDS, SEALS, 1, 1>(packet);

@@ -11,7 +11,7 @@ use crate::simd::blocks::{POLYNOMIAL, SWAP_HALVES, load_block, reversal, store_b
 pub(super) use crate::simd::blocks::{join_words, load_short, store_short};
 use crate::simd::schedule::Schedule;
 
-/// The vector size in bytes, which is two blocks.
+/// The size of an AVX2 vector in bytes, which is two AES blocks.
 pub(super) const VECTOR: usize = 32;
 
 /// A vector of `0xFF` bytes followed by a vector of zeroes. The vector at offset `VECTOR - n` is a
@@ -26,7 +26,7 @@ static KEEP: [u8; 2 * VECTOR] = {
     table
 };
 
-/// Reads a whole vector.
+/// Loads 32 bytes from memory into an AVX2 vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn load(from: &[u8; VECTOR]) -> __m256i {
@@ -34,7 +34,7 @@ pub(super) fn load(from: &[u8; VECTOR]) -> __m256i {
     unsafe { _mm256_loadu_si256(from.as_ptr().cast()) }
 }
 
-/// Writes a whole vector.
+/// Stores an AVX2 vector to memory as 32 bytes.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn store(into: &mut [u8; VECTOR], vector: __m256i) {
@@ -42,7 +42,7 @@ pub(super) fn store(into: &mut [u8; VECTOR], vector: __m256i) {
     unsafe { _mm256_storeu_si256(into.as_mut_ptr().cast(), vector) }
 }
 
-/// Reads two consecutive blocks of a table.
+/// Loads two consecutive 16-byte blocks of a table into an AVX2 vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn load_blocks(from: &[[u8; 16]; 2]) -> __m256i {
@@ -50,7 +50,7 @@ pub(super) fn load_blocks(from: &[[u8; 16]; 2]) -> __m256i {
     unsafe { _mm256_loadu_si256(from.as_ptr().cast()) }
 }
 
-/// Writes two consecutive blocks.
+/// Stores an AVX2 vector as two consecutive 16-byte blocks.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn store_blocks(into: &mut [[u8; 16]; 2], vector: __m256i) {
@@ -65,14 +65,14 @@ pub(super) fn broadcast(from: &[u8; 16]) -> __m256i {
     _mm256_broadcastsi128_si256(load_block(from))
 }
 
-/// Combines two blocks into a vector.
+/// Combines two 16-byte blocks into an AVX2 vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn join(first: __m128i, second: __m128i) -> __m256i {
     _mm256_set_m128i(second, first)
 }
 
-/// Reads three words; the fourth is zero.
+/// Loads three 32-bit words into a vector whose fourth word is zero.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn load_words(from: &[u8; 12]) -> __m128i {
@@ -81,14 +81,14 @@ pub(super) fn load_words(from: &[u8; 12]) -> __m128i {
     unsafe { _mm_maskload_epi32(words, mask) }
 }
 
-/// Returns the first block of a vector.
+/// Returns the lower 16-byte block of an AVX2 vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn first(vector: __m256i) -> __m128i {
     _mm256_castsi256_si128(vector)
 }
 
-/// Returns the second block of a vector.
+/// Returns the upper 16-byte block of an AVX2 vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn second(vector: __m256i) -> __m128i {
@@ -173,7 +173,7 @@ impl Products {
         Self { low: zero, middle: zero, high: zero }
     }
 
-    /// Adds the products of two vectors, block by block.
+    /// Adds the carry-less products of two vectors, block by block, to the GHASH sum.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add(&mut self, a: __m256i, b: __m256i) {
@@ -185,8 +185,8 @@ impl Products {
         self.middle = _mm256_xor_si256(self.middle, middle);
     }
 
-    /// Adds the products of two pairs of vectors. One multiplication step computes both middle
-    /// terms.
+    /// Adds the carry-less products of two pairs of vectors to the GHASH sum. One multiplication
+    /// step computes both middle terms.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_two(&mut self, [a, b]: [__m256i; 2], [c, d]: [__m256i; 2]) {
@@ -215,8 +215,8 @@ impl Products {
         self.middle = xor3(self.middle, first, second);
     }
 
-    /// Adds the products of a packet's last vectors and its lengths block with descending powers of
-    /// H. `blocks` is the number of these blocks, including the lengths.
+    /// Adds the GHASH products of a packet's last vectors and its lengths block with descending
+    /// powers of H. `blocks` is the number of these blocks, including the lengths.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_last<const N: usize>(
@@ -243,8 +243,8 @@ impl Products {
         }
     }
 
-    /// Returns the sum of both products of `self` in the first block, and that of `other` in the
-    /// second block.
+    /// Returns the sum of both GHASH products of `self` in the first block, and that of `other` in
+    /// the second block.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn side_by_side(self, other: Self) -> Self {
@@ -255,8 +255,8 @@ impl Products {
         }
     }
 
-    /// Adds the blockwise products of `a` and `b`, treating the lower half of each block of `a` as
-    /// zero.
+    /// Adds the blockwise GHASH products of `a` and `b`, treating the lower half of each block of
+    /// `a` as zero.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_upper(&mut self, a: __m256i, b: __m256i) {
@@ -306,7 +306,7 @@ pub(super) fn multiply(a: __m256i, b: __m256i) -> (__m256i, __m256i) {
     multiply_halves!(ymm_reg, a, b)
 }
 
-/// Loads eight powers of H into four vectors.
+/// Loads eight powers of the GHASH key H into four vectors.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn powers(from: &[[u8; 16]; 8]) -> [__m256i; 4] {

@@ -24,7 +24,7 @@ impl Products {
         Self { low: zero, middle: zero, high: zero }
     }
 
-    /// Adds the products of byte-reversed blocks with powers of H.
+    /// Adds the products of byte-reversed blocks with powers of the hash key H to the GHASH sum.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     pub(super) fn add<const N: usize>(&mut self, blocks: &[__m128i; N], powers: &[[u8; 16]; N]) {
@@ -37,8 +37,8 @@ impl Products {
         }
     }
 
-    /// Adds the products of eight blocks, interleaved with AES rounds 1 to 9 on `states`. `SEALS`
-    /// and `LAST` give each caller its own instance, which the compiler then inlines.
+    /// Adds the GHASH products of eight blocks, interleaved with AES rounds 1 to 9 on `states`.
+    /// `SEALS` and `LAST` give each caller its own instance, which the compiler then inlines.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     pub(super) fn add_between_rounds<const N: usize, const SEALS: bool, const LAST: bool>(
@@ -65,7 +65,7 @@ impl Products {
         self.add_two([g, h], &[*power_g, *power_h]);
     }
 
-    /// Adds the products of two blocks with their powers of H.
+    /// Adds the products of two blocks with their powers of the hash key H to the GHASH sum.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn add_two(&mut self, [a, b]: [__m128i; 2], [power_a, power_b]: &[[u8; 16]; 2]) {
@@ -75,7 +75,7 @@ impl Products {
         self.add_middle(multiply(halves(a, b), halves(x, y)));
     }
 
-    /// Adds the product of one byte-reversed block with a power of H.
+    /// Adds the product of one byte-reversed block with a power of the hash key H to the GHASH sum.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     pub(super) fn add_one(&mut self, block: __m128i, power: &[u8; 16]) {

@@ -27,15 +27,16 @@ use crate::simd::schedule::{HALF_POWERS, HalfSchedule, POWERS, Schedule, Size};
 use crate::simd::upcoming::Upcoming;
 use crate::simd::width::{HalfKey, Key, Wide};
 
-/// A full schedule rebuilt from a half-size key, with as many powers as the packets need. Wiped
-/// when dropped.
+/// A full AES-GCM key schedule rebuilt from a half-size key, with as many powers as the packets
+/// need. Wiped when dropped.
 pub(in crate::simd) struct RebuiltSchedule {
-    /// The schedule's own `Drop` is bypassed, because it wipes one byte at a time.
+    /// The rebuilt AES-GCM key schedule. Its own `Drop` is bypassed, because it wipes one byte at a
+    /// time.
     schedule: ManuallyDrop<Schedule>,
-    /// The half-size key that the schedule was built from, which outlives it. The pointer is only
-    /// compared.
+    /// The half-size AES-GCM key that the full schedule was built from, which outlives it. The
+    /// pointer is only compared.
     of: *const HalfSchedule,
-    /// The highest power of H computed so far.
+    /// The highest power of the GHASH key H computed so far.
     powers: usize,
 }
 
@@ -44,7 +45,8 @@ pub(in crate::simd) struct RebuiltSchedule {
 pub(in crate::simd) struct Scratch(ArrayVec<RebuiltSchedule, LOCKSTEP>);
 
 impl Scratch {
-    /// Creates empty scratch space. A burst without half-size keys pays only for writing one word.
+    /// Creates empty scratch space for rebuilding AES-GCM key schedules. A burst without half-size
+    /// keys pays only for writing one word.
     #[inline(always)]
     pub(in crate::simd) fn new() -> Self {
         Self(ArrayVec::new())
@@ -66,7 +68,8 @@ impl RebuiltSchedule {
         Self { schedule: ManuallyDrop::new(Schedule::ZERO), of: std::ptr::null(), powers: 0 }
     }
 
-    /// Rebuilds the schedule of `key` as far as a packet of `data_len` bytes needs, and returns it.
+    /// Rebuilds the full AES-GCM key schedule of the half-size `key` as far as a packet of
+    /// `data_len` bytes needs, and returns it.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(in crate::simd) fn key(&mut self, key: HalfKey<'_>, data_len: usize) -> Key<'_, Wide> {
@@ -86,7 +89,7 @@ impl RebuiltSchedule {
         unsafe { Key::new(key.size, &self.schedule) }
     }
 
-    /// Doubles the number of powers from `N` by multiplying each power by H^`N`.
+    /// Doubles the number of GHASH key powers from `N` by multiplying each power by H^`N`.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn double<const N: usize>(&mut self) {
@@ -107,7 +110,7 @@ impl Drop for RebuiltSchedule {
     }
 }
 
-/// Processes one job of any length that GCM allows, with the half-size key `half`.
+/// Encrypts or decrypts one packet of any length that GCM allows, with the half-size key `half`.
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn run_one<J: Job>(
@@ -139,8 +142,8 @@ pub(in crate::simd) fn run_same_sa<J: Job>(
     for_layout!(layout, run_same_sa::<J>(same_sa, &key, jobs))
 }
 
-/// Processes four jobs of one layout and AES key size. Each key must be for the 512-bit kernels,
-/// and may be half-size or full-size.
+/// Encrypts or decrypts four packets of one length range and AES key size. Each key must be for the
+/// 512-bit kernels, and may be half-size or full-size.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn run_four<'k, J: Keyed<'k>>(

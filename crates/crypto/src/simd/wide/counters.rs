@@ -6,14 +6,14 @@ use super::vector::{broadcast, load_blocks, load_nonce};
 use crate::simd::counters::{SPAN, counter_low_bytes};
 use crate::simd::schedule::Schedule;
 
-/// A generator of a packet's counter blocks, starting at 1. Each block is already XOR-ed with the
-/// first round key.
+/// A generator of a packet's GCM counter blocks, starting at 1. Each block is already XOR-ed with
+/// the first round key.
 pub(super) struct Counters {
-    /// The nonce XOR-ed with the first round key, in every block.
+    /// The GCM nonce XOR-ed with the first AES round key, in every block.
     nonce: __m512i,
     /// The counter block without its last byte: `nonce` with the upper three bytes of the counter.
     span: __m512i,
-    /// The number of blocks generated so far, a multiple of 16.
+    /// The number of GCM counter blocks generated so far, a multiple of 16.
     made: usize,
 }
 
@@ -26,8 +26,8 @@ impl Counters {
         Self { nonce, span: nonce, made: 0 }
     }
 
-    /// Returns the next `VECTORS` vectors of counter blocks. Only the last call for a packet may
-    /// request fewer than four.
+    /// Returns the next `VECTORS` vectors of GCM counter blocks. Only the last call for a packet
+    /// may request fewer than four.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn next<const VECTORS: usize>(&mut self) -> [__m512i; VECTORS] {

@@ -14,7 +14,7 @@ pub(super) type Keys<'a, const SAME: bool, const B: usize = BLOCKS> =
     crate::simd::keys::Keys<'a, __m512i, SAME, B>;
 
 impl<'a> Keys<'a, true> {
-    /// Returns the keys for a run of similar packets of one SA.
+    /// Returns the AES-GCM keys for consecutive similar packets of one SA.
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn same(same_sa: &SameSaRun<'_, impl Expanded>, key: &Key<'a, Wide>) -> Self {
         let [tag, aad_power] = same_sa.hash(key.schedule);
@@ -24,7 +24,7 @@ impl<'a> Keys<'a, true> {
 }
 
 impl<'a, const B: usize> Keys<'a, false, B> {
-    /// Returns the keys for four packets that each have their own key.
+    /// Returns the AES-GCM keys for four packets that each have their own key.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn each(schedules: [&'a Schedule<B>; LOCKSTEP], size: Size) -> Self {

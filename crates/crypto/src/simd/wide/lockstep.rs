@@ -35,7 +35,7 @@ use crate::simd::schedule::Schedule;
 pub(super) struct Four<const OWN: usize, const SHARED: usize, const PART: bool>;
 
 impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, PART> {
-    /// Encrypts or decrypts four packets whose lengths are in this kernel's range.
+    /// Runs AES-GCM on four packets whose lengths are in this kernel's range.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn run<J: Job, const SAME: bool, const B: usize>(
@@ -302,7 +302,7 @@ fn last_mut<'a, J: Job>(job: &'a mut &mut J) -> &'a mut [u8; 16] {
     last
 }
 
-/// Returns the lengths blocks of the four packets, which are usually identical.
+/// Returns the GHASH lengths blocks of the four packets, which are usually identical.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn all_lengths<J: Job>(jobs: &[&mut J; LOCKSTEP]) -> __m512i {
@@ -320,7 +320,7 @@ fn all_lengths<J: Job>(jobs: &[&mut J; LOCKSTEP]) -> __m512i {
     ])
 }
 
-/// Writes or verifies the four tags.
+/// Writes or verifies the GCM tags of four packets.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn write_or_verify_tags<J: Job>(jobs: [&mut J; LOCKSTEP], tags: __m512i) {

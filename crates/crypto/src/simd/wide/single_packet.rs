@@ -28,8 +28,8 @@ use crate::simd::blocks::{inner_rounds, load_block, reverse_block};
 use crate::simd::schedule::Schedule;
 use crate::simd::upcoming::Upcoming;
 
-/// The number of vectors in a group: enough to hide the latency of AES, and few enough to fit the
-/// registers.
+/// The number of vectors that go through AES together, as a group: enough to hide the latency of
+/// AES, and few enough to fit the registers.
 const GROUP: usize = 4;
 /// The number of cache lines of a later packet that are prefetched with each group of four vectors:
 /// half as many as the group has.
@@ -39,17 +39,17 @@ const HEAD: usize = VECTOR - 16;
 /// The maximum number of final vectors in which each block is multiplied by its exact power of H.
 const LAST_VECTORS: usize = 8;
 
-/// The inputs for a packet other than its key and data.
+/// The AES-GCM inputs for a packet other than its key and data.
 pub(super) struct Header<'a> {
     pub(super) nonce: &'a [u8; 12],
     /// The last AAD block, XOR-ed with the GHASH of the earlier AAD blocks.
     pub(super) aad: __m128i,
-    /// The AAD and data lengths in bits, byte-reversed.
+    /// The AAD and data lengths in bits, byte-reversed, which form GHASH's last block.
     pub(super) lengths: __m128i,
     pub(super) upcoming: Upcoming,
 }
 
-/// Encrypts or decrypts `data` in place, and returns the computed tag.
+/// Encrypts or decrypts `data` in place with 512-bit AES-GCM, and returns the computed tag.
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<const ROUNDS: usize, const SEALS: bool>(
     key: &Schedule,
@@ -208,8 +208,9 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         reverse_all(hashed)
     }
 
-    /// Processes a middle group while accumulating the `pending` group lane by lane. `followed_by`
-    /// is the number of groups after `pending` that are also accumulated that way.
+    /// Encrypts or decrypts a middle group of vectors while adding the previous group, `pending`,
+    /// to GHASH lane by lane. `followed_by` is the number of groups after `pending` that are also
+    /// added that way.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn next(
@@ -236,8 +237,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         hashed
     }
 
-    /// Processes the last of several groups, which has `blocks` blocks to hash, including the
-    /// lengths.
+    /// Encrypts or decrypts the last of a packet's groups of vectors, which has `blocks` blocks to
+    /// hash, including the lengths.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn last<const N: usize>(
@@ -283,8 +284,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         _mm512_or_si512(data, _mm512_zextsi128_si512(self.aad))
     }
 
-    /// Appends the lengths block to the last vectors and hashes them. `blocks` is their number of
-    /// blocks, including the lengths.
+    /// Appends GHASH's lengths block to the last vectors and hashes them. `blocks` is their number
+    /// of blocks, including the lengths.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn finish<const N: usize>(&mut self, mut hashed: [__m512i; N], blocks: usize) {

@@ -7,13 +7,13 @@ use std::arch::x86_64::*;
 
 use crate::simd::blocks::{POLYNOMIAL, SWAP_HALVES, load_block, reversal, store_block};
 
-/// The vector size in bytes, which is four blocks.
+/// The size of an AVX-512 vector in bytes, which is four AES blocks.
 pub(in crate::simd) const VECTOR: usize = 64;
 
 /// The truth table that makes the ternary logic instruction a three-way XOR.
 const XOR3: i32 = 0x96;
 
-/// Reads a whole vector.
+/// Loads 64 bytes from memory into an AVX-512 vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn load(from: &[u8; VECTOR]) -> __m512i {
@@ -21,7 +21,7 @@ pub(in crate::simd) fn load(from: &[u8; VECTOR]) -> __m512i {
     unsafe { _mm512_loadu_si512(from.as_ptr().cast()) }
 }
 
-/// Writes a whole vector.
+/// Stores an AVX-512 vector to memory as 64 bytes.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn store(into: &mut [u8; VECTOR], vector: __m512i) {
@@ -29,7 +29,7 @@ pub(in crate::simd) fn store(into: &mut [u8; VECTOR], vector: __m512i) {
     unsafe { _mm512_storeu_si512(into.as_mut_ptr().cast(), vector) }
 }
 
-/// Reads four consecutive blocks of a table.
+/// Loads four consecutive 16-byte blocks of a table into an AVX-512 vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn load_blocks(from: &[[u8; 16]; 4]) -> __m512i {
@@ -44,8 +44,8 @@ pub(in crate::simd) fn broadcast(from: &[u8; 16]) -> __m512i {
     _mm512_broadcast_i32x4(load_block(from))
 }
 
-/// Loads one block into all four positions, always directly from memory. If the block is also used
-/// elsewhere, the compiler would otherwise load it once and add a shuffle.
+/// Loads one block into all four positions of an AVX-512 vector, always directly from memory. If
+/// the block is also used elsewhere, the compiler would otherwise load it once and add a shuffle.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn broadcast_from_memory(from: &[u8; 16]) -> __m512i {
@@ -62,8 +62,8 @@ pub(super) fn broadcast_from_memory(from: &[u8; 16]) -> __m512i {
     vector
 }
 
-/// Returns a mask for the first `bytes` bytes, at most 64. Only the low eight bits of the count
-/// are used, so the mask never selects more than `bytes` bytes.
+/// Returns an AVX-512 mask for the first `bytes` bytes, at most 64. Only the low eight bits of the
+/// count are used, so the mask never selects more than `bytes` bytes.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn first(bytes: usize) -> __mmask64 {
@@ -97,7 +97,7 @@ pub(super) fn keep_part(bytes: usize, vector: __m512i) -> __m512i {
     _mm512_maskz_mov_epi8(first(bytes), vector)
 }
 
-/// Reads up to 48 bytes into the last three blocks; the rest is zero.
+/// Reads up to 48 bytes into the last three blocks of an AVX-512 vector; the rest is zero.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn load_behind_block(from: &[u8]) -> __m512i {
@@ -107,7 +107,8 @@ pub(super) fn load_behind_block(from: &[u8]) -> __m512i {
     unsafe { _mm512_maskz_loadu_epi8(mask, from.as_ptr().wrapping_sub(16).cast()) }
 }
 
-/// Stores up to 48 bytes from the last three blocks. This is the inverse of [`load_behind_block`].
+/// Stores up to 48 bytes from the last three blocks of an AVX-512 vector. This is the inverse of
+/// [`load_behind_block`].
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn store_behind_block(into: &mut [u8], vector: __m512i) {
@@ -117,7 +118,8 @@ pub(super) fn store_behind_block(into: &mut [u8], vector: __m512i) {
     unsafe { _mm512_mask_storeu_epi8(into.as_mut_ptr().wrapping_sub(16).cast(), mask, vector) }
 }
 
-/// Zeroes the first block, and everything except the `bytes` bytes that follow it.
+/// Zeroes the first block of an AVX-512 vector, and everything except the `bytes` bytes that follow
+/// it.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn keep_behind_block(bytes: usize, vector: __m512i) -> __m512i {
@@ -135,7 +137,7 @@ pub(super) fn load_short(from: &[u8]) -> __m128i {
     unsafe { _mm_maskz_loadu_epi8(mask, from.as_ptr().cast()) }
 }
 
-/// Loads a nonce followed by a zero counter.
+/// Loads a GCM nonce followed by a zero counter into a vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn load_nonce(from: &[u8; 12]) -> __m128i {
@@ -158,7 +160,7 @@ pub(super) fn inner_one(state: &mut __m512i, key: __m512i) {
     }
 }
 
-/// Reverses the bytes of each block.
+/// Reverses the bytes of each 16-byte block of a vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn reverse(vector: __m512i) -> __m512i {
@@ -194,7 +196,7 @@ impl Products {
         Self { low: zero, middle: zero, high: zero }
     }
 
-    /// Multiplies two vectors block by block.
+    /// Multiplies two vectors block by block, without carries, for GHASH.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn of(a: __m512i, b: __m512i) -> Self {
@@ -208,7 +210,7 @@ impl Products {
         }
     }
 
-    /// Adds the products of two vectors, block by block.
+    /// Adds the carry-less products of two vectors, block by block, to the GHASH sum.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add(&mut self, a: __m512i, b: __m512i) {
@@ -218,7 +220,7 @@ impl Products {
         self.middle = xor3(self.middle, _mm512_clmulepi64_epi128::<0x01>(a, b), cross);
     }
 
-    /// Adds two products at once, which takes fewer additions.
+    /// Adds two carry-less products to the GHASH sum at once, which takes fewer additions.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_two(&mut self, a: [__m512i; 2], b: [__m512i; 2]) {
@@ -234,7 +236,7 @@ impl Products {
         self.middle = xor3(self.middle, _mm512_clmulepi64_epi128::<0x01>(a1, b1), cross);
     }
 
-    /// Sums the four products of each argument, and adds the total of argument i to block i.
+    /// Sums the four GHASH products of each argument, and adds the total of argument i to block i.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_sums(&mut self, [a, b, c, d]: [Self; 4]) {
@@ -243,8 +245,8 @@ impl Products {
         self.high = _mm512_xor_si512(self.high, sums([a.high, b.high, c.high, d.high]));
     }
 
-    /// Adds the blockwise products of `a` and `b`, treating the lower half of each block of `a` as
-    /// zero.
+    /// Adds the blockwise GHASH products of `a` and `b`, treating the lower half of each block of
+    /// `a` as zero.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_upper(&mut self, a: __m512i, b: __m512i) {
@@ -331,7 +333,7 @@ pub(super) fn broadcast_block(block: __m128i) -> __m512i {
     _mm512_broadcast_i32x4(block)
 }
 
-/// Writes the four blocks of a vector.
+/// Stores an AVX-512 vector as four 16-byte blocks.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn store_four([a, b, c, d]: [&mut [u8; 16]; 4], vector: __m512i) {

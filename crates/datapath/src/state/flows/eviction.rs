@@ -14,9 +14,10 @@ use std::cmp::Reverse;
 /// The loss that evicting a flow causes, from least to most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum EvictionCost {
-    /// A closed or half-open TCP connection, a single datagram, or a stream that has gone quiet.
+    /// A flow that is cheap to evict: a closed or half-open TCP connection, a single datagram, or a
+    /// stream that has gone quiet.
     Brief,
-    /// A non-TCP flow of several datagrams.
+    /// A non-TCP flow of several datagrams, which costs more to evict than a single datagram.
     Stream,
     /// An established TCP connection, which another target would reset.
     Established,
@@ -31,15 +32,16 @@ pub(super) struct EvictionCandidate {
     pub(super) idle: u32,
 }
 
-/// The number of per-peer counters in a table. Peers whose digests select the same counter are
+/// The number of per-peer counters in a flow table. Peers whose digests select the same counter are
 /// counted together.
 const COUNTERS: usize = 1 << 15;
 
-/// The number of slots that each peer holds.
+/// The number of flow table slots that each peer holds.
 #[derive(Debug)]
 pub(super) struct Shares {
     held: Vec<u32>,
-    /// The number of peers that hold slots, counted as the per-peer counters that are not zero.
+    /// The number of peers that hold flow table slots, counted as the per-peer counters that are
+    /// not zero.
     peers: usize,
     slots: usize,
 }

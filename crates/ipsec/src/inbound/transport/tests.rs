@@ -145,7 +145,7 @@ fn transport_mode_leaves_checksums_unchanged_without_nat() {
 }
 
 #[test]
-fn fragments_and_ip_options_are_rejected_without_using_a_sequence_number() {
+fn transport_mode_rejects_fragments_and_ip_options_without_using_a_sequence_number() {
     let parameters = between_hosts(AeadAlgorithm::Aes256Gcm16, plain());
     let mut sender = OutboundSa::new(&parameters, SequenceRange::new(1, 2));
     let whole = frame::udp_packet(COMMON, 80, HOST, 40_000, &[1; 40]);
@@ -216,7 +216,7 @@ fn tunnel_and_transport_mode_reject_each_others_packets() {
 
 proptest! {
     #[test]
-    fn arbitrary_authentic_plaintext_does_not_panic(
+    fn transport_mode_sa_does_not_panic_on_arbitrary_authentic_plaintext(
         payload in prop::collection::vec(any::<u8>(), 0..60), next: u8, checksum_change: u16,
     ) {
         let mode = Mode::Transport { checksum_change };
