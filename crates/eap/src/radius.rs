@@ -1,18 +1,18 @@
 //! A RADIUS client (RFC 2865) with support for EAP (RFC 3579) and accounting (RFC 2866).
 
 mod accounting;
+mod authorization;
 mod client;
 mod packet;
 #[cfg(test)]
 mod tests;
-
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use holdfast_crypto::SecretBytes;
 
 use crate::CertificateFault;
 
 pub use accounting::{Accounting, Cause, Status, Traffic};
+pub use authorization::Authorization;
 pub use client::{
     Client, Counters, Datagram, Origin, SOCKETS, Server, TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX,
 };
@@ -80,32 +80,4 @@ pub enum Answer {
     Invalid,
     /// The caller stopped waiting for the answer of the RADIUS or EAP-TLS server.
     Lost,
-}
-
-/// The authorization attributes that a RADIUS server grants to a peer.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Authorization {
-    /// The inner IPv4 address to assign to the peer; `None` lets the gateway choose.
-    pub address: Option<Ipv4Addr>,
-    /// The inner IPv6 address to assign to the peer; `None` lets the gateway choose.
-    pub address_v6: Option<Ipv6Addr>,
-    /// The opaque Class attributes to include in every accounting message (RFC 2865 section 5.25).
-    pub class: Vec<Vec<u8>>,
-    /// The number of seconds until the peer must authenticate again.
-    pub session_timeout_s: Option<u32>,
-    /// The number of seconds without traffic after which the peer is disconnected.
-    pub idle_timeout_s: Option<u32>,
-    /// The number of seconds between RADIUS interim accounting updates, if there should be any.
-    pub interim_s: Option<u32>,
-    /// The DNS servers that RADIUS assigned to the peer, which replace the configured servers.
-    pub dns: Vec<IpAddr>,
-    /// Whether the name is only the peer's claim: the server accepted the peer, but nothing ties
-    /// its proof to the name.
-    pub is_name_unproven: bool,
-    /// Whether the accepting server has [`Server::trust_user_name`]. The authenticator consumes
-    /// this flag.
-    pub trusts_user_name: bool,
-    /// The encoded certificate path of an EAP-TLS peer that the gateway verified itself; empty
-    /// otherwise.
-    pub certificate_path: Vec<u8>,
 }

@@ -17,5 +17,6 @@ pub(crate) mod message;
 pub(crate) mod rekey_child;
 pub(crate) mod rekey_ike;
 pub(crate) mod responder;
+pub(crate) mod retransmit;
 pub(crate) mod unknown_spi;
 pub(crate) mod window;

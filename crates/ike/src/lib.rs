@@ -105,6 +105,7 @@ pub use diagnostics::refused::{RefusedPeer, Remark};
 pub use endpoint::{Ike, IkeSaSummary};
 pub use error::{IkeError, ProposalError};
 pub use exchanges::initiate::InitiateParams;
+pub use exchanges::retransmit::RetransmitSchedule;
 pub use failover::counter_sync::SyncSupport;
 pub use overload::fairness::{FairQueue, FairTable, Source};
 pub use overload::job::{Job, JobResult};
@@ -115,9 +116,7 @@ pub use policy::access::{
 };
 pub use policy::algorithm::{EsnPolicy, EspProposal, IkeEncryption, IkeProposal, IkeSuite};
 pub use policy::auto_start::{ConnectionState, DuplicateSas, Start};
-pub use policy::config::{
-    Connection, Identity, IkeConfig, OtherKey, RetransmitSchedule, TakeoverPolicy, Unique,
-};
+pub use policy::config::{Connection, Identity, IkeConfig, OtherKey, TakeoverPolicy, Unique};
 pub use policy::credentials::{LocalAuth, RemoteAuth};
 pub use policy::identity::Pattern;
 pub use ready::{Change, Datagram, Outcome, Ready};

@@ -11,11 +11,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Simulates whole clusters in virtual time while everything goes wrong, and checks the laws.
+/// Simulates whole clusters in virtual time under random faults, and checks the invariants.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
-    /// How many seeds to run.
+    /// The number of seeds to run.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// The first seed.
@@ -24,16 +24,16 @@ struct Arguments {
     /// Write the result as a JSON object to this file.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Seeds run at the same time; as many as there are cores unless given.
+    /// The number of seeds to run at once. The default is the number of cores.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     jobs: Option<u16>,
-    /// Run this seed alone and tell what happened.
+    /// Run only this seed, and print its events.
     #[arg(long, conflicts_with_all = ["seeds", "first", "json", "jobs"])]
     seed: Option<u64>,
-    /// Of the faults of `--seed`, only those with these numbers.
+    /// Inject only the faults of `--seed` that have these numbers.
     #[arg(long, requires = "seed", value_delimiter = ',')]
     keep: Option<Vec<usize>>,
-    /// Break this law on purpose, by its name in `holdfast_cluster::Mutation`.
+    /// Break one invariant on purpose, by its name in `holdfast_cluster::Mutation`.
     #[arg(long, value_parser = mutation)]
     mutation: Option<Mutation>,
     /// Break each invariant in turn, and fail unless one of the seeds notices it.

@@ -12,18 +12,17 @@
 //! whereas a request to another server would send the user a second push notification.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use holdfast_crypto::SecretBytes;
 use holdfast_packet::Nanos;
 
+use super::authorization::read_authorization;
 use super::packet::{
     ACCESS_ACCEPT, ACCESS_CHALLENGE, ACCESS_REJECT, ACCESS_REQUEST, ACCOUNTING_REQUEST,
-    ACCOUNTING_RESPONSE, ACCT_INTERIM_INTERVAL, ACCT_SESSION_ID, Builder, CALLING_STATION_ID,
-    CLASS, DNS_SERVER_IPV6_ADDRESS, EAP_MESSAGE, FRAMED_INTERFACE_ID, FRAMED_IP_ADDRESS,
-    FRAMED_IPV6_ADDRESS, FRAMED_IPV6_PREFIX, FRAMED_MTU, IDLE_TIMEOUT, MESSAGE_AUTHENTICATOR,
-    MPPE_RECV_KEY, MPPE_SEND_KEY, MS_DNS, NAS_IDENTIFIER, NAS_PORT_TYPE, Packet, SERVICE_TYPE,
-    SESSION_TIMEOUT, STATE, USER_NAME, VALUE_MAX,
+    ACCOUNTING_RESPONSE, ACCT_SESSION_ID, Builder, CALLING_STATION_ID, EAP_MESSAGE, FRAMED_MTU,
+    MESSAGE_AUTHENTICATOR, MPPE_RECV_KEY, MPPE_SEND_KEY, NAS_IDENTIFIER, NAS_PORT_TYPE, Packet,
+    SERVICE_TYPE, STATE, USER_NAME, VALUE_MAX,
 };
 use super::{Accounting, Answer, Authorization, Conversation, Question};
 use crate::EapError;
@@ -43,19 +42,11 @@ const RETRANSMIT_MS: u64 = 2_000;
 /// The number of transmissions of a RADIUS request, and how many of them go to the first server.
 const ATTEMPTS: u8 = 4;
 const ATTEMPTS_FIRST: u8 = 2;
-/// The maximum number of RADIUS Class attributes kept for a user. They are replicated with the
-/// session.
-const CLASSES_MAX: usize = 8;
-/// The maximum number of DNS servers kept for a user. They are replicated with the session.
-const DNS_MAX: usize = 4;
 /// The length of the MSK in bytes (RFC 3748 section 7.10).
 const MSK_LEN: usize = 64;
 /// The maximum size of the server's EAP packets in bytes (Framed-MTU), chosen so that IKE
 /// fragmentation is not needed.
 const EAP_MTU: u32 = 1_024;
-/// The Framed-IP-Address value that tells the gateway to choose the address (RFC 2865 section 5.8).
-const NAS_SELECTS_ADDRESS: Ipv4Addr = Ipv4Addr::new(255, 255, 255, 254);
-
 /// The addresses, shared secret and options of one RADIUS server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
@@ -459,7 +450,10 @@ fn read(
         ACCESS_ACCEPT => Some(Answer::Accept {
             msk: msk(packet, request, secret),
             user_name: packet.first(USER_NAME).and_then(text).filter(|name| !name.is_empty()),
-            terms: Authorization { trusts_user_name: *trust_user_name, ..terms(packet) },
+            terms: Authorization {
+                trusts_user_name: *trust_user_name,
+                ..read_authorization(packet)
+            },
         }),
         ACCESS_REJECT => Some(Answer::Reject),
         ACCOUNTING_RESPONSE => Some(Answer::AccountingResponse),
@@ -476,47 +470,4 @@ fn msk(packet: &Packet<'_>, request: &[u8; 16], secret: &SecretBytes) -> Option<
     let has_both = !receive.is_empty() && !send.is_empty();
     let zeros = vec![0; zeros];
     has_both.then(|| SecretBytes::concat(&[receive.as_bytes(), send.as_bytes(), &zeros]))
-}
-
-fn terms(packet: &Packet<'_>) -> Authorization {
-    let four = |value: Option<&[u8]>| value.and_then(|value| <[u8; 4]>::try_from(value).ok());
-    let sixteen = |(_, value): (u8, &[u8])| <[u8; 16]>::try_from(value).ok().map(Ipv6Addr::from);
-    let number = |kind| four(packet.first(kind)).map(u32::from_be_bytes);
-    let all = |wanted| packet.attributes().filter(move |(kind, _)| *kind == wanted);
-    let address = four(packet.first(FRAMED_IP_ADDRESS)).map(Ipv4Addr::from);
-    let dns = MS_DNS.into_iter().filter_map(|kind| four(packet.microsoft(kind)));
-    let dns = dns.map(|bytes| IpAddr::from(Ipv4Addr::from(bytes)));
-    let dns_v6 = all(DNS_SERVER_IPV6_ADDRESS).filter_map(sixteen).map(IpAddr::from);
-    Authorization {
-        address: address
-            .filter(|address| *address != NAS_SELECTS_ADDRESS && !address.is_broadcast()),
-        address_v6: all(FRAMED_IPV6_ADDRESS)
-            .find_map(sixteen)
-            .or_else(|| address_from_prefix(packet)),
-        class: all(CLASS).take(CLASSES_MAX).map(|(_, value)| value.to_vec()).collect(),
-        session_timeout_s: number(SESSION_TIMEOUT).filter(|s| *s > 0),
-        idle_timeout_s: number(IDLE_TIMEOUT).filter(|s| *s > 0),
-        interim_s: number(ACCT_INTERIM_INTERVAL).filter(|s| *s > 0),
-        dns: dns.chain(dns_v6).filter(|server| !server.is_unspecified()).take(DNS_MAX).collect(),
-        ..Authorization::default()
-    }
-}
-
-/// Returns the address from a Framed-IPv6-Prefix: either a /128 prefix, or a prefix of at most 64
-/// bits combined with the Framed-Interface-Id (RFC 3162 section 2).
-fn address_from_prefix(packet: &Packet<'_>) -> Option<Ipv6Addr> {
-    let (_reserved, [length, prefix @ ..]) =
-        packet.first(FRAMED_IPV6_PREFIX)?.split_at_checked(1)?
-    else {
-        return None;
-    };
-    let mut bytes = [0; 16];
-    bytes.get_mut(..prefix.len())?.copy_from_slice(prefix);
-    let interface = packet.first(FRAMED_INTERFACE_ID);
-    match (length, interface.and_then(|it| <[u8; 8]>::try_from(it).ok())) {
-        (128, _) => {}
-        (..=64, Some(interface)) => bytes.last_chunk_mut::<8>()?.copy_from_slice(&interface),
-        _ => return None,
-    }
-    Some(bytes.into())
 }

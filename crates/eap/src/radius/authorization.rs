@@ -1,0 +1,90 @@
+//! The attributes of a RADIUS Access-Accept that say what the peer is granted.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use super::packet::{
+    ACCT_INTERIM_INTERVAL, CLASS, DNS_SERVER_IPV6_ADDRESS, FRAMED_INTERFACE_ID, FRAMED_IP_ADDRESS,
+    FRAMED_IPV6_ADDRESS, FRAMED_IPV6_PREFIX, IDLE_TIMEOUT, MS_DNS, Packet, SESSION_TIMEOUT,
+};
+
+/// The maximum number of RADIUS Class attributes kept for a user. They are replicated with the
+/// session.
+const CLASSES_MAX: usize = 8;
+
+/// The maximum number of DNS servers kept for a user. They are replicated with the session.
+const DNS_MAX: usize = 4;
+
+/// The Framed-IP-Address value that tells the gateway to choose the address (RFC 2865 section 5.8).
+const NAS_SELECTS_ADDRESS: Ipv4Addr = Ipv4Addr::new(255, 255, 255, 254);
+
+/// The authorization attributes that a RADIUS server grants to a peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Authorization {
+    /// The inner IPv4 address to assign to the peer; `None` lets the gateway choose.
+    pub address: Option<Ipv4Addr>,
+    /// The inner IPv6 address to assign to the peer; `None` lets the gateway choose.
+    pub address_v6: Option<Ipv6Addr>,
+    /// The opaque Class attributes to include in every accounting message (RFC 2865 section 5.25).
+    pub class: Vec<Vec<u8>>,
+    /// The number of seconds until the peer must authenticate again.
+    pub session_timeout_s: Option<u32>,
+    /// The number of seconds without traffic after which the peer is disconnected.
+    pub idle_timeout_s: Option<u32>,
+    /// The number of seconds between RADIUS interim accounting updates, if there should be any.
+    pub interim_s: Option<u32>,
+    /// The DNS servers that RADIUS assigned to the peer, which replace the configured servers.
+    pub dns: Vec<IpAddr>,
+    /// Whether the name is only the peer's claim: the server accepted the peer, but nothing ties
+    /// its proof to the name.
+    pub is_name_unproven: bool,
+    /// Whether the accepting server has [`Server::trust_user_name`]. The authenticator consumes
+    /// this flag.
+    pub trusts_user_name: bool,
+    /// The encoded certificate path of an EAP-TLS peer that the gateway verified itself; empty
+    /// otherwise.
+    pub certificate_path: Vec<u8>,
+}
+
+/// Reads the authorization attributes of an Access-Accept.
+pub(super) fn read_authorization(packet: &Packet<'_>) -> Authorization {
+    let four = |value: Option<&[u8]>| value.and_then(|value| <[u8; 4]>::try_from(value).ok());
+    let sixteen = |(_, value): (u8, &[u8])| <[u8; 16]>::try_from(value).ok().map(Ipv6Addr::from);
+    let number = |kind| four(packet.first(kind)).map(u32::from_be_bytes);
+    let all = |wanted| packet.attributes().filter(move |(kind, _)| *kind == wanted);
+    let address = four(packet.first(FRAMED_IP_ADDRESS)).map(Ipv4Addr::from);
+    let dns = MS_DNS.into_iter().filter_map(|kind| four(packet.microsoft(kind)));
+    let dns = dns.map(|bytes| IpAddr::from(Ipv4Addr::from(bytes)));
+    let dns_v6 = all(DNS_SERVER_IPV6_ADDRESS).filter_map(sixteen).map(IpAddr::from);
+    Authorization {
+        address: address
+            .filter(|address| *address != NAS_SELECTS_ADDRESS && !address.is_broadcast()),
+        address_v6: all(FRAMED_IPV6_ADDRESS)
+            .find_map(sixteen)
+            .or_else(|| address_from_prefix(packet)),
+        class: all(CLASS).take(CLASSES_MAX).map(|(_, value)| value.to_vec()).collect(),
+        session_timeout_s: number(SESSION_TIMEOUT).filter(|s| *s > 0),
+        idle_timeout_s: number(IDLE_TIMEOUT).filter(|s| *s > 0),
+        interim_s: number(ACCT_INTERIM_INTERVAL).filter(|s| *s > 0),
+        dns: dns.chain(dns_v6).filter(|server| !server.is_unspecified()).take(DNS_MAX).collect(),
+        ..Authorization::default()
+    }
+}
+
+/// Returns the address from a Framed-IPv6-Prefix: either a /128 prefix, or a prefix of at most 64
+/// bits combined with the Framed-Interface-Id (RFC 3162 section 2).
+fn address_from_prefix(packet: &Packet<'_>) -> Option<Ipv6Addr> {
+    let (_reserved, [length, prefix @ ..]) =
+        packet.first(FRAMED_IPV6_PREFIX)?.split_at_checked(1)?
+    else {
+        return None;
+    };
+    let mut bytes = [0; 16];
+    bytes.get_mut(..prefix.len())?.copy_from_slice(prefix);
+    let interface = packet.first(FRAMED_INTERFACE_ID);
+    match (length, interface.and_then(|it| <[u8; 8]>::try_from(it).ok())) {
+        (128, _) => {}
+        (..=64, Some(interface)) => bytes.last_chunk_mut::<8>()?.copy_from_slice(&interface),
+        _ => return None,
+    }
+    Some(bytes.into())
+}
