@@ -14,21 +14,21 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-env-changed=PKG_CONFIG_PATH");
     println!("cargo::rustc-check-cfg=cfg(dpdk)");
-    if let Some(folder) = output(&["pkg-config", "--variable=libdir", "libdpdk"]) {
+    if let Some(directory) = output(&["pkg-config", "--variable=libdir", "libdpdk"]) {
         println!("cargo::rustc-cfg=dpdk");
-        if !is_system_dir(&folder) {
-            println!("cargo::rustc-link-arg=-Wl,-rpath,{folder}");
+        if !is_system_dir(&directory) {
+            println!("cargo::rustc-link-arg=-Wl,-rpath,{directory}");
         }
     }
     println!("cargo::rustc-env=HOLDFAST_VERSION={}", version());
 }
 
-/// Returns whether the dynamic linker searches `folder` by default, which includes Debian's
+/// Returns whether the dynamic linker searches `directory` by default, which includes Debian's
 /// multiarch directories such as /usr/lib/x86_64-linux-gnu.
-fn is_system_dir(folder: &str) -> bool {
-    let parent = folder.rsplit_once('/').map_or("", |(parent, _)| parent);
-    let multiarch = folder.ends_with("-linux-gnu") && SYSTEM_DIRS.contains(&parent);
-    multiarch || SYSTEM_DIRS.contains(&folder)
+fn is_system_dir(directory: &str) -> bool {
+    let parent = directory.rsplit_once('/').map_or("", |(parent, _)| parent);
+    let multiarch = directory.ends_with("-linux-gnu") && SYSTEM_DIRS.contains(&parent);
+    multiarch || SYSTEM_DIRS.contains(&directory)
 }
 
 /// Returns a version such as `0.1.0 (1a2b3c4d5e6f)`. Debug builds omit the commit, because every

@@ -29,8 +29,8 @@ fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn rust_files(folder: &Path, into: &mut Vec<PathBuf>) {
-    let Ok(entries) = fs::read_dir(folder) else { return };
+fn rust_files(directory: &Path, into: &mut Vec<PathBuf>) {
+    let Ok(entries) = fs::read_dir(directory) else { return };
     for entry in entries.flatten() {
         let path = entry.path();
         if path.is_dir() {
@@ -43,8 +43,8 @@ fn rust_files(folder: &Path, into: &mut Vec<PathBuf>) {
 
 fn all_rust_files() -> Vec<PathBuf> {
     let mut files = Vec::new();
-    for folder in ["appliance", "crates", "dpdk-wrap", "perf", "tests"] {
-        rust_files(&root().join(folder), &mut files);
+    for directory in ["appliance", "crates", "dpdk-wrap", "perf", "tests"] {
+        rust_files(&root().join(directory), &mut files);
     }
     files
 }

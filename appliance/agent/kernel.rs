@@ -80,13 +80,13 @@ fn parse_routes_v6(text: &str) -> Vec<Route> {
 
 /// Searches `/proc/net/arp` for a permanent entry. After a header, each line has the IP address,
 /// hardware type, flags, MAC address, mask and device.
-fn has_pinned(text: &str, address: Ipv4Addr, station: MacAddr, device: &str) -> bool {
+fn has_pinned(text: &str, address: Ipv4Addr, host: MacAddr, device: &str) -> bool {
     let is_it = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [at, _, flags, mac, _, on] = fields.as_slice() else { return false };
         let flags = u32::from_str_radix(flags.trim_start_matches("0x"), 16).unwrap_or(0);
         at.parse() == Ok(address)
-            && mac.eq_ignore_ascii_case(&station.to_string())
+            && mac.eq_ignore_ascii_case(&host.to_string())
             && *on == device
             && flags & ATF_PERM != 0
     };

@@ -61,7 +61,7 @@ fn renew(arguments: &TargetRenewArguments, config: &AgentConfig) -> ExitCode {
         key: config.key.clone(),
     };
     let outcome = match &arguments.folder {
-        Some(folder) => files.begin_rotation(folder, &format!("target-{}", config.name)),
+        Some(directory) => files.begin_rotation(directory, &format!("target-{}", config.name)),
         None => files.finish_rotation(),
     };
     match outcome {

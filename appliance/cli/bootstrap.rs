@@ -147,25 +147,25 @@ pub fn generate_psk() -> Result<Zeroizing<String>, BootstrapError> {
     Ok(Zeroizing::new(bytes.iter().map(letter).collect()))
 }
 
-/// Creates `folder` with all files for `plan`, and returns any warnings about the configuration.
+/// Creates `directory` with all files for `plan`, and returns any warnings about the configuration.
 ///
 /// # Errors
-/// Fails if `folder` exists and is not empty, if the configuration is invalid, or if a file cannot
+/// Fails if `directory` exists and is not empty, if the configuration is invalid, or if a file cannot
 /// be created.
-pub fn write(plan: &Plan, folder: &Path) -> Result<Vec<String>, BootstrapError> {
-    let draft = Draft::beside(folder)?;
-    let authority = draft.path.join("authority");
+pub fn write(plan: &Plan, directory: &Path) -> Result<Vec<String>, BootstrapError> {
+    let draft = Draft::beside(directory)?;
+    let ca = draft.path.join("authority");
     let ids: Vec<u64> = plan.members.iter().map(|member| member.id).collect();
-    pki::init(&authority, &plan.name, &ids)?;
+    pki::init(&ca, &plan.name, &ids)?;
     for member in &plan.members {
-        write_member_files(plan, member, &draft.path, &authority)?;
+        write_member_files(plan, member, &draft.path, &ca)?;
     }
     if let Shared::First(service) = &plan.shared {
         write_peer_and_target_files(&plan.name, service, &draft.path)?;
     }
     let warnings = validate_member_files(plan, &draft.path)?;
     // The rename replaces an existing directory only if it is empty.
-    fs::rename(&draft.path, folder).map_err(file(folder))?;
+    fs::rename(&draft.path, directory).map_err(file(directory))?;
     Ok(warnings)
 }
 
@@ -191,22 +191,22 @@ fn write_member_files(
     plan: &Plan,
     member: &Member,
     draft: &Path,
-    authority: &Path,
+    ca: &Path,
 ) -> Result<(), BootstrapError> {
-    let folder = new_folder(draft.join(&member.name))?;
+    let directory = new_folder(draft.join(&member.name))?;
     let own = format!("member-{}", member.id);
     for name in ["ca.pem".to_owned(), format!("{own}.pem")] {
-        let copy = folder.join(&name);
-        fs::copy(authority.join(&name), &copy).map_err(file(&copy))?;
+        let copy = directory.join(&name);
+        fs::copy(ca.join(&name), &copy).map_err(file(&copy))?;
     }
-    let key = folder.join(format!("{own}.key"));
-    fs::rename(authority.join(format!("{own}.key")), &key).map_err(file(&key))?;
+    let key = directory.join(format!("{own}.key"));
+    fs::rename(ca.join(format!("{own}.key")), &key).map_err(file(&key))?;
     let text = member::configuration(plan, member);
-    write_private(&folder.join("holdfast.toml"), text.as_bytes())?;
+    write_private(&directory.join("holdfast.toml"), text.as_bytes())?;
     let Shared::First(service) = &plan.shared else { return Ok(()) };
     for connection in service.connections.iter().filter(|_| member.ports.is_some()) {
         let line = Zeroizing::new(format!("{}\n", *connection.key));
-        write_private(&folder.join(format!("{}.psk", connection.name)), line.as_bytes())?;
+        write_private(&directory.join(format!("{}.psk", connection.name)), line.as_bytes())?;
     }
     Ok(())
 }
@@ -247,13 +247,13 @@ struct Draft {
 }
 
 impl Draft {
-    /// Creates the temporary directory next to `folder`, because a rename works only within one
+    /// Creates the temporary directory next to `directory`, because a rename works only within one
     /// file system.
-    fn beside(folder: &Path) -> Result<Self, BootstrapError> {
+    fn beside(directory: &Path) -> Result<Self, BootstrapError> {
         let mut name = OsString::from(".");
-        name.push(folder.file_name().unwrap_or_default());
+        name.push(directory.file_name().unwrap_or_default());
         name.push(".new");
-        Ok(Self { path: new_folder(folder.with_file_name(name))? })
+        Ok(Self { path: new_folder(directory.with_file_name(name))? })
     }
 }
 

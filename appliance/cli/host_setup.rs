@@ -118,8 +118,8 @@ impl Step {
             Self::Write { file, text } => fs::write(root.join(file), text),
             Self::Configure { file, lines } => {
                 let file = root.join(file);
-                let folder = file.parent().map_or(Ok(()), fs::create_dir_all);
-                folder.and_then(|()| fs::write(file, lines.join("\n") + "\n"))
+                let directory = file.parent().map_or(Ok(()), fs::create_dir_all);
+                directory.and_then(|()| fs::write(file, lines.join("\n") + "\n"))
             }
         };
         match outcome {

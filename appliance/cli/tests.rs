@@ -71,8 +71,8 @@ fn against_all<const N: usize>(
     answers: [ResponseKind; N],
     words: &[&str],
 ) -> (Ran, Vec<RequestKind>) {
-    let (folder, member) = serve(answers);
-    let path = folder.path().join("socket");
+    let (directory, member) = serve(answers);
+    let path = directory.path().join("socket");
     let socket = path.to_str().unwrap();
     let ran = holdfast(&[&["--socket", socket], words].concat());
     (ran, member.join().unwrap())
@@ -83,8 +83,8 @@ fn against_all<const N: usize>(
 fn serve<const N: usize>(
     answers: [ResponseKind; N],
 ) -> (tempfile::TempDir, thread::JoinHandle<Vec<RequestKind>>) {
-    let folder = tempfile::tempdir().unwrap();
-    let listener = UnixListener::bind(folder.path().join("socket")).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let listener = UnixListener::bind(directory.path().join("socket")).unwrap();
     let member = thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         let (mut reader, mut piece) = (FrameReader::default(), [0; 1_024]);
@@ -101,7 +101,7 @@ fn serve<const N: usize>(
         };
         answers.map(answer).into()
     });
-    (folder, member)
+    (directory, member)
 }
 
 fn status_of(status: &Status, words: &[&str]) -> Ran {
@@ -314,8 +314,8 @@ fn piped_output_has_all_columns_and_is_not_truncated() {
         (ResponseKind::SaList(list), &["sa", "list"][..]),
         (ResponseKind::Status(Box::new(status)), &["status"]),
     ] {
-        let (folder, member) = serve([answer]);
-        let path = folder.path().join("socket");
+        let (directory, member) = serve([answer]);
+        let path = directory.path().join("socket");
         let socket = ["holdfast", "--socket", path.to_str().unwrap()];
         let (mut out, mut stderr) = (Vec::new(), Vec::new());
         run_within(Width::Any, [&socket[..], words].concat(), &mut out, &mut stderr, services::run);
@@ -631,8 +631,8 @@ fn cli_exits_as_degraded_if_the_cluster_lacks_a_member() {
 
 #[test]
 fn cli_reports_a_missing_or_dead_daemon_with_a_fix() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("socket");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("socket");
     let ask = |path: &Path| holdfast(&["--socket", path.to_str().unwrap(), "status", "--json"]);
 
     let missing = ask(&path);

@@ -155,7 +155,7 @@ impl<'t> Preflight<'t> {
         };
         let absolute = |path: &Path| std::path::absolute(Path::new(".").join(path)).ok();
         let is_beside = absolute(path).zip(absolute(self.dir));
-        let is_beside = is_beside.is_some_and(|(path, folder)| path.starts_with(folder));
+        let is_beside = is_beside.is_some_and(|(path, directory)| path.starts_with(directory));
         let is_elsewhere = !self.is_home && !is_beside && !certificate.exists() && !key.exists();
         if kind == Some(ErrorKind::PermissionDenied)
             || kind == Some(ErrorKind::NotFound) && is_elsewhere

@@ -115,32 +115,32 @@ fn point_bindgen_at_libclang() {
     if env::var_os("LIBCLANG_PATH").is_some() {
         return;
     }
-    let Some(folder) = libclang_of_clang().or_else(newest_libclang) else {
+    let Some(directory) = libclang_of_clang().or_else(newest_libclang) else {
         return; // Fall back to bindgen's own search.
     };
     // SAFETY: a build script has one thread at this point, so nobody reads the environment.
-    unsafe { env::set_var("LIBCLANG_PATH", folder) };
+    unsafe { env::set_var("LIBCLANG_PATH", directory) };
 }
 
 /// Returns the library directory of `clang`, whose `-print-resource-dir` prints LIB/clang/VERSION.
 fn libclang_of_clang() -> Option<PathBuf> {
     let resources = output_of(OsStr::new("clang"), &["-print-resource-dir"])?;
-    let folder = Path::new(resources.trim()).parent()?.parent()?;
-    has_libclang(folder).then(|| folder.to_owned())
+    let directory = Path::new(resources.trim()).parent()?.parent()?;
+    has_libclang(directory).then(|| directory.to_owned())
 }
 
 /// Returns the newest of Debian's /usr/lib/llvm-N/lib directories that contains libclang.
 fn newest_libclang() -> Option<PathBuf> {
-    let folders = fs::read_dir("/usr/lib").ok()?.flatten();
-    let versions = folders.filter_map(|entry| {
+    let directories = fs::read_dir("/usr/lib").ok()?.flatten();
+    let versions = directories.filter_map(|entry| {
         let version = entry.file_name().to_str()?.strip_prefix("llvm-")?.parse::<u32>().ok()?;
         Some((version, entry.path().join("lib")))
     });
-    versions.filter(|(_, folder)| has_libclang(folder)).max().map(|(_, folder)| folder)
+    versions.filter(|(_, directory)| has_libclang(directory)).max().map(|(_, directory)| directory)
 }
 
-fn has_libclang(folder: &Path) -> bool {
-    let Ok(entries) = fs::read_dir(folder) else { return false };
+fn has_libclang(directory: &Path) -> bool {
+    let Ok(entries) = fs::read_dir(directory) else { return false };
     entries.flatten().any(|entry| {
         let name = entry.file_name();
         let name = name.to_string_lossy();

@@ -108,27 +108,27 @@ impl EalConfig {
         let (virtual_devices, on_pci): (Vec<&Device>, Vec<&Device>) =
             self.devices.iter().partition(|device| device.is_virtual());
         let below = virtual_devices.iter().flat_map(|device| device.nics());
-        let mut cards: Vec<String> = Vec::new();
-        for card in on_pci.iter().map(ToString::to_string).chain(below) {
-            if !cards.contains(&card) {
-                cards.push(card);
+        let mut nics: Vec<String> = Vec::new();
+        for nic in on_pci.iter().map(ToString::to_string).chain(below) {
+            if !nics.contains(&nic) {
+                nics.push(nic);
             }
         }
-        if cards.is_empty() {
+        if nics.is_empty() {
             arguments.extend(["--no-pci", "--iova-mode=va"].map(str::to_owned));
         }
-        arguments.extend(cards.iter().map(|card| format!("--allow={card}")));
+        arguments.extend(nics.iter().map(|nic| format!("--allow={nic}")));
         arguments.extend(virtual_devices.iter().map(|device| format!("--vdev={device}")));
         arguments
     }
 
-    fn wants_hugepages(&self, folder: &Path) -> bool {
+    fn wants_hugepages(&self, directory: &Path) -> bool {
         let is_free = |(node, mb): &(u16, u32)| {
             let pools = format!("/sys/devices/system/node/node{node}/hugepages");
             free_hugepages_mb(Path::new(&pools)) >= u64::from(*mb)
         };
         self.hugepages == Hugepages::Auto
-            && free_hugepages_mb(folder) >= u64::from(self.memory_mb)
+            && free_hugepages_mb(directory) >= u64::from(self.memory_mb)
             && self.node_memory_mb.iter().all(is_free)
     }
 

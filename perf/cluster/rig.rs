@@ -238,8 +238,8 @@ fn lock(traffic: &Mutex<Traffic>) -> MutexGuard<'_, Traffic> {
 }
 
 /// Creates two ports like a member's, which lead nowhere.
-fn bare_namespace(bed: &Testbed) -> std::result::Result<Namespace, TestbedError> {
-    let namespace = Namespace::create(&format!("{}-bare", bed.topology.bridges.name()))?;
+fn bare_namespace(testbed: &Testbed) -> std::result::Result<Namespace, TestbedError> {
+    let namespace = Namespace::create(&format!("{}-bare", testbed.topology.bridges.name()))?;
     let [outside, inside] = [member_outside_mac(BARE_WORKER), member_inside_mac(BARE_WORKER)]
         .map(holdfast_packet::MacAddr);
     namespace.ip_batch(&format!(

@@ -69,7 +69,7 @@ pub(crate) fn measure(peers: u32) -> Vec<Row> {
     for node in cluster.nodes {
         assert_eq!(node.member.state().children().len(), peers as usize, "every peer is recorded");
         let what = if node.id == owner { "owner" } else { "standby" };
-        let kept = |octets: i64| -octets as f64 / f64::from(peers);
+        let kept = |bytes: i64| -bytes as f64 / f64::from(peers);
         let Node { member, inbound, outbound, tables, .. } = node;
         let of_workers = kept(count(|| drop((inbound, outbound))).bytes_current);
         let of_controller = kept(count(|| drop((member, tables))).bytes_current);

@@ -51,7 +51,7 @@ impl Size {
     /// Returns the repeating sequence of packet sizes.
     fn order(self) -> Vec<usize> {
         match self {
-            Self::Octets(octets) => vec![octets],
+            Self::Octets(bytes) => vec![bytes],
             Self::Imix => {
                 let mut order: Vec<usize> = IMIX.into_iter().cycle().take(IMIX_ORDER).collect();
                 shuffle(&mut order);
@@ -73,7 +73,7 @@ pub(crate) fn shuffle<T>(items: &mut [T]) {
 impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Octets(octets) => write!(f, "{octets}"),
+            Self::Octets(bytes) => write!(f, "{bytes}"),
             Self::Imix => f.write_str("imix"),
         }
     }
@@ -159,8 +159,8 @@ impl Load {
     }
 
     pub(crate) fn parameters(&self, sa: u32) -> ChildSaParameters {
-        let octets = self.keymat(sa);
-        let key = || SaKey::new(self.algorithm, &octets).expect("the right length");
+        let bytes = self.keymat(sa);
+        let key = || SaKey::new(self.algorithm, &bytes).expect("the right length");
         let spi = Spi::new(0x10000 + sa).expect("above 255");
         let length = if self.networks { 24 } else { 32 };
         let (service, host) = self.ends(sa);
@@ -202,24 +202,24 @@ impl Load {
 
     /// Returns the `n`th inner packet that the peers send.
     pub(crate) fn peer_packet(&self, n: usize) -> Vec<u8> {
-        let (sa, (peer_port, port), octets) = self.packet(&self.size.order(), n);
+        let (sa, (peer_port, port), bytes) = self.packet(&self.size.order(), n);
         let (service, host) = self.ends(sa);
-        self.inner((host, peer_port), (service, port), octets, n)
+        self.inner((host, peer_port), (service, port), bytes, n)
     }
 
-    /// Builds an inner UDP packet of `octets` bytes, without a UDP checksum.
+    /// Builds an inner UDP packet of `bytes` bytes, without a UDP checksum.
     fn inner(
         &self,
         from: (Ipv4Addr, u16),
         to: (Ipv4Addr, u16),
-        octets: usize,
+        bytes: usize,
         id: usize,
     ) -> Vec<u8> {
         let is_v6 = self.tunnel == Tunnel::CarriesV6;
         let header_len = if is_v6 { ipv6::HEADER_LEN } else { ipv4::HEADER_LEN };
-        let payload_len = octets - header_len - udp::HEADER_LEN;
+        let payload_len = bytes - header_len - udp::HEADER_LEN;
         let ports = udp::Repr { source_port: from.1, destination_port: to.1 };
-        let payload = (0..payload_len).map(|at| (at * 7 + octets) as u8);
+        let payload = (0..payload_len).map(|at| (at * 7 + bytes) as u8);
         let datagram: Vec<u8> =
             ports.bytes_without_checksum(payload_len).into_iter().chain(payload).collect();
         if is_v6 {
@@ -292,9 +292,9 @@ impl Frames {
         let each = if load.size == Size::Imix && load.sas > 1 { 3 } else { 1 };
         let count = load.sas.max(load.flows).max(IMIX_ORDER as u32) as usize * each;
         Self::collect((0..count).map(|n| {
-            let (sa, (peer_port, port), octets) = load.packet(&order, n);
+            let (sa, (peer_port, port), bytes) = load.packet(&order, n);
             let (service, host) = load.ends(sa);
-            let packet = load.inner((service, port), (host, peer_port), octets, n);
+            let packet = load.inner((service, port), (host, peer_port), bytes, n);
             frame::ethernet_frame(INSIDE_MAC, OTHER_MAC, &packet)
         }))
     }
@@ -308,9 +308,9 @@ impl Frames {
         let mut senders: Vec<_> =
             parameters.iter().map(|parameters| OutboundSa::new(parameters, range())).collect();
         Self::collect((0..count).map(|n| {
-            let (sa, (peer_port, port), octets) = load.packet(&order, n);
+            let (sa, (peer_port, port), bytes) = load.packet(&order, n);
             let (service, host) = load.ends(sa);
-            let packet = load.inner((host, peer_port), (service, port), octets, n);
+            let packet = load.inner((host, peer_port), (service, port), bytes, n);
             let mut buf = HeapBuf::from_frame(&packet);
             let sender = &mut senders[sa as usize];
             let begun = match (load.tunnel, sealed) {

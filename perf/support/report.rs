@@ -225,8 +225,9 @@ pub(crate) fn table(
 pub(crate) fn write(bench: &str, rows: &[Row], all: bool, text: &str) {
     // Search upwards for the repository root: a benchmark's manifest and working directory can be
     // in a subdirectory.
-    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-    let root = folders.find(|folder| folder.join("perf").is_dir()).expect("it has this file");
+    let mut directories = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    let root =
+        directories.find(|directory| directory.join("perf").is_dir()).expect("it has this file");
     if let Some(file) = option("--json") {
         let object = |row: &Row| {
             let fields = row.fields().map(|(name, value)| format!(", \"{name}\": {value}"));

@@ -291,7 +291,7 @@ fn backend_agent_reloads_its_certificate_and_follows_the_next_active_node() {
     command.args(["target", "certificate", &name, "--dir"]).arg(&new);
     finish("holdfast target certificate", &mut command, None).expect("a certificate");
     let file = format!("target-{name}.pem");
-    let read = |folder: &Path| fs::read(folder.join(&file)).expect("a certificate");
+    let read = |directory: &Path| fs::read(directory.join(&file)).expect("a certificate");
     assert_ne!(read(&old), read(&new));
 
     setup.target_agents_mut().install_credentials(1, &new).expect("the directory is accepted");

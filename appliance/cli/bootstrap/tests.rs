@@ -24,10 +24,11 @@ struct Ran {
     stderr: String,
 }
 
-fn new_cluster(folder: &Path, words: &str) -> Ran {
+fn new_cluster(directory: &Path, words: &str) -> Ran {
     let (mut out, mut stderr) = (Vec::new(), Vec::new());
-    let folder = folder.to_str().unwrap();
-    let words = ["holdfast", "cluster", "new", folder].into_iter().chain(words.split_whitespace());
+    let directory = directory.to_str().unwrap();
+    let words =
+        ["holdfast", "cluster", "new", directory].into_iter().chain(words.split_whitespace());
     let exit = run(words, &mut out, &mut stderr);
     let text = |bytes| String::from_utf8(bytes).unwrap();
     Ran { exit, out: text(out), stderr: text(stderr) }
@@ -43,9 +44,9 @@ fn lab(words: &str) -> (tempfile::TempDir, PathBuf, Ran) {
     (home, lab, ran)
 }
 
-/// Returns all files below `folder`.
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+/// Returns all files below `directory`.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
@@ -62,8 +63,8 @@ fn cluster_new_writes_member_directories_that_load_after_being_moved() {
     let moved = home.path().join("elsewhere");
     fs::rename(&lab, &moved).unwrap();
     for id in 1..=3 {
-        let folder = moved.join(format!("m{id}"));
-        let config = load(&folder);
+        let directory = moved.join(format!("m{id}"));
+        let config = load(&directory);
         assert_eq!(config.member.id, id);
         assert_eq!(config.member.data_dir, Path::new("/var/lib/holdfast"));
         assert_eq!(config.member.socket, Path::new(crate::config::SOCKET_DEFAULT));
@@ -249,11 +250,11 @@ fn cluster_new_from_an_export_replaces_the_members_and_keeps_the_configuration()
     let export = home.path().join("export.toml");
     fs::write(&export, render(document.settings()).as_bytes()).unwrap();
     let words = format!("--from {} {ANEW}", export.display());
-    let anew = home.path().join("anew");
-    let ran = new_cluster(&anew, &words);
+    let again = home.path().join("anew");
+    let ran = new_cluster(&again, &words);
     assert_eq!((ran.exit, ran.stderr.as_str()), (Exit::Ok, ""));
     assert!(ran.out.contains("--dir") && !ran.out.contains("targets.sh"), "{}", ran.out);
-    let after = load(&anew.join("n2"));
+    let after = load(&again.join("n2"));
     assert_eq!(
         (&after.expect_traffic().addresses, &after.expect_traffic().targets),
         (&before.expect_traffic().addresses, &before.expect_traffic().targets)
@@ -270,7 +271,7 @@ fn cluster_new_from_an_export_replaces_the_members_and_keeps_the_configuration()
         (after.cluster.members.len(), after.expect_traffic().agent_listen_address),
         (3, None)
     );
-    assert!(load(&anew.join("n3")).is_witness() && !anew.join("peers").exists());
+    assert!(load(&again.join("n3")).is_witness() && !again.join("peers").exists());
 
     let text = fs::read_to_string(&export).unwrap();
     fs::write(&export, text.replace("name = \"web1\"", "name = \"web1\"\ndelivery = \"marked\""))

@@ -218,10 +218,11 @@ pub(in crate::cli) fn connections(rows: &[ConnectionRow], width: Width) -> Strin
         .column(Column::Text("LAST REFUSAL"), |row| &row.last_refusal);
     let up = rows.iter().filter(|row| row.up).count();
     let mut text = format!("{}\n{}, {up} up.", table.render(), counted(rows.len(), "connection"));
-    let former = rows.iter().filter(|row| row.former_key).map(|row| escape(&row.name));
-    let former: Vec<String> = former.collect();
-    if !former.is_empty() {
-        text += &format!("\nThe previous pre-shared key is still valid for: {}", former.join(", "));
+    let previous = rows.iter().filter(|row| row.former_key).map(|row| escape(&row.name));
+    let previous: Vec<String> = previous.collect();
+    if !previous.is_empty() {
+        text +=
+            &format!("\nThe previous pre-shared key is still valid for: {}", previous.join(", "));
     }
     text
 }

@@ -172,9 +172,9 @@ fn execute(typed_command: &ConsoleCommand) -> Result<String, String> {
 
 /// Returns the name of the kernel's only NIC, or an error if there is none or several. NICs bound
 /// to DPDK are not listed.
-fn only_nic(folder: &Path) -> Result<String, String> {
-    let nics = fs::read_dir(folder)
-        .map_err(|error| format!("Cannot read {}: {error}", folder.display()))?;
+fn only_nic(directory: &Path) -> Result<String, String> {
+    let nics = fs::read_dir(directory)
+        .map_err(|error| format!("Cannot read {}: {error}", directory.display()))?;
     let nics = nics.flatten().filter(|nic| nic.path().join("device").exists());
     let mut names: Vec<_> =
         nics.map(|nic| nic.file_name().to_string_lossy().into_owned()).collect();
@@ -238,14 +238,14 @@ mod tests {
 
     #[test]
     fn console_network_setup_needs_no_interface_name_with_a_single_nic() {
-        let folder = tempfile::tempdir().unwrap();
-        let add = |name: &str| fs::create_dir_all(folder.path().join(name)).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let add = |name: &str| fs::create_dir_all(directory.path().join(name)).unwrap();
         add("lo");
-        assert!(only_nic(folder.path()).unwrap_err().contains("no NIC"));
+        assert!(only_nic(directory.path()).unwrap_err().contains("no NIC"));
         add("eth0/device");
-        assert_eq!(only_nic(folder.path()), Ok("eth0".to_owned()));
+        assert_eq!(only_nic(directory.path()), Ok("eth0".to_owned()));
         add("eth1/device");
-        assert!(only_nic(folder.path()).unwrap_err().contains("eth0, eth1"));
+        assert!(only_nic(directory.path()).unwrap_err().contains("eth0, eth1"));
     }
 
     #[test]

@@ -83,11 +83,11 @@ pub(super) fn run(socket: &Path, arguments: &HooksArguments) -> Outcome {
 }
 
 /// Returns the executable hook scripts in a directory, without hidden files and backup copies.
-fn programs(folder: &Path) -> io::Result<Vec<PathBuf>> {
+fn programs(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let is_program = |path: &PathBuf| {
         fs::metadata(path).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
     };
-    let entries = fs::read_dir(folder)?.filter_map(Result::ok);
+    let entries = fs::read_dir(directory)?.filter_map(Result::ok);
     let entries = entries.filter(|entry| !is_leftover(&entry.file_name().to_string_lossy()));
     Ok(entries.map(|entry| entry.path()).filter(is_program).collect())
 }

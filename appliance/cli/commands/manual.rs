@@ -17,34 +17,34 @@ const COMMANDS: &str = "1";
 /// The man section for daemons.
 const DAEMONS: &str = "8";
 
-/// Writes a man page for each program and each of its subcommands to `folder`.
-pub(super) fn write(folder: &Path) -> Outcome {
-    pages(folder).map_err(|error| {
-        let what = format_args!("cannot write to {}: {error}", folder.display());
+/// Writes a man page for each program and each of its subcommands to `directory`.
+pub(super) fn write(directory: &Path) -> Outcome {
+    pages(directory).map_err(|error| {
+        let what = format_args!("cannot write to {}: {error}", directory.display());
         Fault::failure(what, "choose a writable directory")
     })?;
     Answer::new(
-        format!("Wrote the man pages to {}.", folder.display()),
-        &json!({ "folder": folder }),
+        format!("Wrote the man pages to {}.", directory.display()),
+        &json!({ "folder": directory }),
     )
 }
 
-fn pages(folder: &Path) -> io::Result<()> {
-    fs::create_dir_all(folder)?;
-    page(Arguments::command(), COMMANDS, folder)?;
-    page(DaemonArguments::command(), DAEMONS, folder)?;
-    page(TargetArguments::command(), DAEMONS, folder)
+fn pages(directory: &Path) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    page(Arguments::command(), COMMANDS, directory)?;
+    page(DaemonArguments::command(), DAEMONS, directory)?;
+    page(TargetArguments::command(), DAEMONS, directory)
 }
 
-fn page(command: Command, section: &str, folder: &Path) -> io::Result<()> {
+fn page(command: Command, section: &str, directory: &Path) -> io::Result<()> {
     let mut command = command.disable_help_subcommand(true);
     command.build();
-    pages_of(&command, section, folder)
+    pages_of(&command, section, directory)
 }
 
-fn pages_of(command: &Command, section: &str, folder: &Path) -> io::Result<()> {
+fn pages_of(command: &Command, section: &str, directory: &Path) -> io::Result<()> {
     for part in command.get_subcommands().filter(|part| !part.is_hide_set()) {
-        pages_of(part, section, folder)?;
+        pages_of(part, section, directory)?;
     }
     // clap_mangen would put all the text that follows the options under the heading EXTRA.
     let man = Man::new(command.clone().after_help(None::<&str>));
@@ -64,10 +64,10 @@ fn pages_of(command: &Command, section: &str, folder: &Path) -> io::Result<()> {
     }
     let file = man.get_filename();
     for alias in command.get_all_aliases() {
-        let link = folder.join(file.replace(command.get_name(), alias));
+        let link = directory.join(file.replace(command.get_name(), alias));
         fs::write(link, format!(".so man{section}/{file}\n"))?;
     }
-    fs::write(folder.join(file), page)
+    fs::write(directory.join(file), page)
 }
 
 #[cfg(test)]
@@ -76,8 +76,8 @@ mod tests {
 
     #[test]
     fn each_program_and_subcommand_has_a_man_page() {
-        let folder = tempfile::tempdir().unwrap();
-        write(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        write(directory.path()).unwrap();
         for (page, word) in [
             ("holdfast.1", "holdfast\\-status(1)"),
             ("holdfast-sa-list.1", "\\-\\-watch"),
@@ -88,9 +88,9 @@ mod tests {
             ("holdfastd.8", "\\-\\-config"),
             ("holdfast-target-restore.8", "crashed"),
         ] {
-            let text = fs::read_to_string(folder.path().join(page)).unwrap();
+            let text = fs::read_to_string(directory.path().join(page)).unwrap();
             assert!(text.contains(word), "{page} lacks {word}: {text}");
         }
-        assert!(!folder.path().join("holdfast-manual.1").exists(), "hidden");
+        assert!(!directory.path().join("holdfast-manual.1").exists(), "hidden");
     }
 }

@@ -150,20 +150,20 @@ fn summary(list: &StoreList) -> String {
 }
 
 /// Checks the Raft log of a stopped member.
-fn check_store(folder: &Path) -> Outcome {
-    let checked = store::check(folder).map_err(|error| {
+fn check_store(directory: &Path) -> Outcome {
+    let checked = store::check(directory).map_err(|error| {
         Fault::failure(error, "check the path and make sure that holdfastd is stopped; if the log is damaged, replace the member with `holdfast cluster replace`")
     })?;
     let torn = checked.torn_tail.is_some();
     let mut text = if checked.files == 0 {
         format!(
             "{}: no Raft log found. No member has run here yet, or this is not a member's data directory.",
-            folder.display()
+            directory.display()
         )
     } else {
         format!(
             "{}: the Raft log is intact. The daemon last ran as incarnation {}. The log has {}, with a snapshot up to entry {} and {} after the snapshot.",
-            folder.display(),
+            directory.display(),
             checked.incarnation,
             counted(checked.files, "file"),
             checked.snapshot_index,
@@ -174,7 +174,7 @@ fn check_store(folder: &Path) -> Outcome {
         text.push_str("\nThe last write is incomplete and will be discarded at the next start. It was never acknowledged, so no data is lost.");
     }
     let value = json!({
-        "folder": folder,
+        "folder": directory,
         "incarnation": checked.incarnation,
         "files": checked.files,
         "snapshot_index": checked.snapshot_index,

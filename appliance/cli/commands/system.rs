@@ -304,9 +304,9 @@ mod tests {
 
     #[test]
     fn system_rollback_finds_a_custom_control_socket_although_a_key_file_was_deleted() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let [file, given, custom] =
-            ["holdfast.toml", "given.sock", "custom.sock"].map(|name| folder.path().join(name));
+            ["holdfast.toml", "given.sock", "custom.sock"].map(|name| directory.path().join(name));
         let example = include_str!("../../../crates/config/src/example.toml");
         let text = example.replace("/run/holdfast/holdfast.sock", custom.to_str().unwrap());
         std::fs::write(&file, text).unwrap();

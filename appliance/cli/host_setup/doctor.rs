@@ -133,8 +133,8 @@ fn copy_certificates_command(config: &Config) -> String {
     let (cluster, id) = (&config.cluster, config.member.id);
     let own = cluster.members.iter().find(|member| member.id == id);
     let host = own.map_or_else(String::new, |member| member.address.ip().to_string());
-    let folder = cluster.certificate.parent().unwrap_or(Path::new("/etc/holdfast"));
-    format!("scp lab/m{id}/*.pem lab/m{id}/*.key root@{host}:{}/", folder.display())
+    let directory = cluster.certificate.parent().unwrap_or(Path::new("/etc/holdfast"));
+    format!("scp lab/m{id}/*.pem lab/m{id}/*.key root@{host}:{}/", directory.display())
 }
 
 /// Checks that `/sys/module` exists. DPDK looks for the vfio module there at every start, also with

@@ -25,9 +25,9 @@ pub(super) fn interface_in_use(root: &Path, address: &str) -> Option<String> {
     let mut interfaces = Vec::new();
     find_interfaces(&nic, DEPTH_MAX, &mut interfaces);
     let routes = routes(root);
-    let in_use = interfaces.iter().find_map(|folder| {
-        let interface = name(folder)?;
-        let stack = stack(root, folder);
+    let in_use = interfaces.iter().find_map(|directory| {
+        let interface = name(directory)?;
+        let stack = stack(root, directory);
         let above = stack.iter().find(|upper| upper.is_master || routes.contains(&upper.name));
         match above {
             Some(above) => Some(format!("interface {interface}, part of {}", above.name)),
@@ -42,8 +42,8 @@ pub(super) fn interface_in_use(root: &Path, address: &str) -> Option<String> {
 
 /// Collects the sysfs directories of a NIC's interfaces. Only the symlinks to virtual functions are
 /// followed, because the others lead to other devices.
-pub(super) fn find_interfaces(folder: &Path, depth: usize, into: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+pub(super) fn find_interfaces(directory: &Path, depth: usize, into: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let (path, name) = (entry.path(), entry.file_name());
         let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
         if is_folder && name == "net" {
@@ -65,19 +65,19 @@ struct Upper {
 /// directly or indirectly.
 fn stack(root: &Path, interface: &Path) -> Vec<Upper> {
     let mut stack: Vec<Upper> = Vec::new();
-    let mut folders = vec![interface.to_owned()];
-    while let Some(folder) = folders.pop() {
-        let class = name(&folder).map(|name| root.join(INTERFACES).join(name));
-        for folder in [Some(folder), class].into_iter().flatten() {
-            let master = link_name(&folder.join("master"));
-            let entries = fs::read_dir(&folder).into_iter().flatten().flatten();
+    let mut directories = vec![interface.to_owned()];
+    while let Some(directory) = directories.pop() {
+        let class = name(&directory).map(|name| root.join(INTERFACES).join(name));
+        for directory in [Some(directory), class].into_iter().flatten() {
+            let master = link_name(&directory.join("master"));
+            let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
             let upper = entries.filter_map(|entry| {
                 entry.file_name().to_str()?.strip_prefix("upper_").map(str::to_owned)
             });
             let found: Vec<String> = upper.chain(master.clone()).collect();
             for name in found {
                 if stack.iter().all(|known| known.name != name) {
-                    folders.push(root.join(INTERFACES).join(&name));
+                    directories.push(root.join(INTERFACES).join(&name));
                     let is_master = master.as_ref() == Some(&name);
                     stack.push(Upper { name, is_master });
                 }
@@ -131,9 +131,9 @@ struct Names {
 
 impl Names {
     fn of(address: &str, interfaces: &[PathBuf]) -> Self {
-        let mac = |folder: &PathBuf| fs::read_to_string(folder.join("address")).ok();
+        let mac = |directory: &PathBuf| fs::read_to_string(directory.join("address")).ok();
         Self {
-            interfaces: interfaces.iter().filter_map(|folder| name(folder)).collect(),
+            interfaces: interfaces.iter().filter_map(|directory| name(directory)).collect(),
             macs: interfaces.iter().filter_map(mac).map(|s| s.trim().to_owned()).collect(),
             paths: vec![format!("pci-{address}"), format!("virtio-pci-{address}")],
         }

@@ -100,12 +100,12 @@ fn neighbours(root: &Path, address: &str) -> Result<Vec<String>, HostError> {
     let mut neighbours = Vec::new();
     for device in group.filter(|device| !is_shared && device.file_name() != address) {
         let neighbour = device.file_name().to_string_lossy().into_owned();
-        let folder = root.join(DEVICES).join(&neighbour);
-        let Some(driver) = link_name(&folder.join("driver")) else { continue };
-        if HARMLESS.contains(&driver.as_str()) || has_class(&folder, BRIDGE_CLASS) {
+        let directory = root.join(DEVICES).join(&neighbour);
+        let Some(driver) = link_name(&directory.join("driver")) else { continue };
+        if HARMLESS.contains(&driver.as_str()) || has_class(&directory, BRIDGE_CLASS) {
             continue;
         }
-        if !has_class(&folder, NETWORK_CLASS) || interface_in_use(root, &neighbour).is_some() {
+        if !has_class(&directory, NETWORK_CLASS) || interface_in_use(root, &neighbour).is_some() {
             let address = address.to_owned();
             return Err(HostError::Shared { address, neighbour, driver });
         }
@@ -120,7 +120,7 @@ fn neighbours(root: &Path, address: &str) -> Result<Vec<String>, HostError> {
 fn disable_kernel_networking(root: &Path, address: &str) -> Vec<Step> {
     let mut interfaces = Vec::new();
     find_interfaces(&root.join(DEVICES).join(address), 0, &mut interfaces);
-    let names = interfaces.iter().filter_map(|folder| folder.file_name()?.to_str());
+    let names = interfaces.iter().filter_map(|directory| directory.file_name()?.to_str());
     let mut steps = Vec::new();
     for name in names {
         let ipv6 = format!("proc/sys/net/ipv6/conf/{name}/disable_ipv6");
@@ -140,7 +140,7 @@ fn disable_kernel_networking(root: &Path, address: &str) -> Vec<Step> {
 /// Returns whether systemd-networkd has any `.network` file. A file that matches all NICs would
 /// also match DPDK's.
 fn has_networkd(root: &Path) -> bool {
-    let files = NETWORKD_FOLDERS.iter().flat_map(|folder| fs::read_dir(root.join(folder)));
+    let files = NETWORKD_FOLDERS.iter().flat_map(|directory| fs::read_dir(root.join(directory)));
     files
         .flatten()
         .flatten()
@@ -159,7 +159,7 @@ pub(super) fn lacks_firmware(root: &Path, address: &str) -> bool {
     let nic = root.join(DEVICES).join(address);
     let says = |file: &str| fs::read_to_string(nic.join(file)).unwrap_or_default();
     let is_e810 = says("vendor").trim() == "0x8086" && E810.contains(&says("device").trim());
-    let files = E810_PACKAGES.iter().flat_map(|folder| fs::read_dir(root.join(folder)));
+    let files = E810_PACKAGES.iter().flat_map(|directory| fs::read_dir(root.join(directory)));
     let is_package = |file: fs::DirEntry| file.file_name().to_string_lossy().starts_with("ice");
     is_e810 && !files.flatten().flatten().any(is_package)
 }

@@ -63,8 +63,8 @@ fn read(file: &[u8]) -> (Vec<(u8, Vec<String>)>, u64) {
 
 #[test]
 fn capture_writes_packets_with_drop_reasons_and_statistics() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("drops.pcapng");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("drops.pcapng");
     let file = path.to_str().unwrap();
     let pages = [
         page(vec![packet(1, "")]),
@@ -142,8 +142,8 @@ fn capture_exits_successfully_on_a_broken_pipe() {
 
 #[test]
 fn capture_file_stays_readable_if_the_daemon_dies() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("file.pcapng");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("file.pcapng");
     let pages = [page(vec![packet(1, "")])].map(ResponseKind::Capture);
     let ran = against_all(pages, &["capture", "--write", path.to_str().unwrap()]).0;
     assert_eq!(ran.exit, Exit::Failure);

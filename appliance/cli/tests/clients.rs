@@ -29,8 +29,8 @@ fn mode(file: &Path) -> u32 {
 
 #[test]
 fn vpn_client_profile_is_built_from_a_config_file_and_keys_go_only_to_private_files() {
-    let folder = tempfile::tempdir().unwrap();
-    let place = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+    let directory = tempfile::tempdir().unwrap();
+    let place = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     let config = place("holdfast.toml");
     fs::write(&config, configuration()).unwrap();
     let profile =
@@ -59,7 +59,7 @@ fn vpn_client_profile_is_built_from_a_config_file_and_keys_go_only_to_private_fi
     assert_eq!(json["files"], serde_json::json!([output, beside]));
     assert_eq!([mode(Path::new(&output)), mode(Path::new(&beside))], [0o644; 2]);
     assert_eq!(fs::read_to_string(beside).unwrap(), CA);
-    for file in fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().path()) {
+    for file in fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path()) {
         let is_profile = !file.ends_with("holdfast.toml") && !file.ends_with("road.conf");
         let text = fs::read_to_string(&file).unwrap();
         assert!(!is_profile || !(text.contains(SECRET) || text.contains("PRIVATE")), "{file:?}");
@@ -103,8 +103,8 @@ fn client_profile_command_does_not_request_keys_from_the_daemon_by_default() {
 
 #[test]
 fn client_profile_command_warns_about_a_connection_that_no_peer_can_match() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("holdfast.toml");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("holdfast.toml");
     let guests = "[[connection]]\nname = \"guests\"\nauth = \"eap\"\npool = \"people\"\n";
     fs::write(&file, configuration() + guests).unwrap();
     for (name, is_hidden) in [("people", false), ("guests", true)] {

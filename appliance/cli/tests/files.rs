@@ -12,12 +12,12 @@ use std::os::unix::fs::PermissionsExt;
 
 const SECRET: &str = "correct-horse-battery-staple";
 
-fn configuration(folder: &Path, change: impl FnOnce(String) -> String) -> String {
+fn configuration(directory: &Path, change: impl FnOnce(String) -> String) -> String {
     let example = include_str!("../../../crates/config/src/example.toml");
-    let file = folder.join("holdfast.toml");
+    let file = directory.join("holdfast.toml");
     let text = example
         .replace("psk_file = \"road.psk\"", &format!("psk = \"{SECRET}\""))
-        .replace("/run/holdfast/holdfast.sock", folder.join("member.sock").to_str().unwrap());
+        .replace("/run/holdfast/holdfast.sock", directory.join("member.sock").to_str().unwrap());
     fs::write(&file, change(text)).unwrap();
     file.to_str().unwrap().to_owned()
 }
@@ -32,16 +32,16 @@ fn segment_with(socket: &Path, reason: DropReason, packets: u64) -> Writer {
 
 #[test]
 fn config_check_summarizes_a_valid_configuration() {
-    let folder = tempfile::tempdir().unwrap();
-    let ran = holdfast(&["config", "check", &configuration(folder.path(), |text| text)]);
+    let directory = tempfile::tempdir().unwrap();
+    let ran = holdfast(&["config", "check", &configuration(directory.path(), |text| text)]);
     assert_eq!(ran.exit, Exit::Ok, "{}{}", ran.out, ran.stderr);
     assert!(ran.out.contains("Member 1 of 3, 1 connection, 2 targets"), "{}", ran.out);
 }
 
 #[test]
 fn host_commands_derive_kernel_arguments_and_steps_from_the_configuration() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = configuration(folder.path(), |text| text.replace("cpus = []", "cpus = [2, 3]"));
+    let directory = tempfile::tempdir().unwrap();
+    let file = configuration(directory.path(), |text| text.replace("cpus = []", "cpus = [2, 3]"));
     let words = ["host", "kernel-arguments", "--config", &file];
     let ran = holdfast(&words);
     assert_eq!(ran.exit, Exit::Ok, "{}", ran.stderr);
@@ -54,20 +54,20 @@ fn host_commands_derive_kernel_arguments_and_steps_from_the_configuration() {
     assert_eq!(json["done"], false);
 }
 
-/// Writes a configuration whose key file does not exist and whose data directory is in `folder`.
-fn configuration_with_deleted_key(folder: &Path) -> String {
-    configuration(folder, |text| {
+/// Writes a configuration whose key file does not exist and whose data directory is in `directory`.
+fn configuration_with_deleted_key(directory: &Path) -> String {
+    configuration(directory, |text| {
         assert!(text.contains("\"/var/lib/holdfast\""));
         text.replace(&format!("psk = \"{SECRET}\""), "psk_file = \"deleted.psk\"")
-            .replace("/var/lib/holdfast", folder.to_str().unwrap())
+            .replace("/var/lib/holdfast", directory.to_str().unwrap())
     })
 }
 
 #[test]
 fn doctor_reports_a_deleted_key_file_and_still_runs_its_checks() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = configuration_with_deleted_key(folder.path());
-    let socket = folder.path().join("member.sock");
+    let directory = tempfile::tempdir().unwrap();
+    let file = configuration_with_deleted_key(directory.path());
+    let socket = directory.path().join("member.sock");
     let ran =
         holdfast(&["doctor", "--config", &file, "--socket", socket.to_str().unwrap(), "--json"]);
     assert_eq!(ran.exit, Exit::Degraded, "{}{}", ran.out, ran.stderr);
@@ -79,8 +79,8 @@ fn doctor_reports_a_deleted_key_file_and_still_runs_its_checks() {
 
 #[test]
 fn force_quorum_reads_the_log_although_a_key_file_was_deleted() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = configuration_with_deleted_key(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let file = configuration_with_deleted_key(directory.path());
     let sure = "--i-know-the-others-are-dead";
     let ran = holdfast(&["cluster", "force-quorum", "--config", &file, "--survivor", "1", sure]);
     assert!(ran.stderr.contains("contains no replicated log"), "{}", ran.stderr);
@@ -88,9 +88,9 @@ fn force_quorum_reads_the_log_although_a_key_file_was_deleted() {
 
 #[test]
 fn cli_reads_packet_counters_although_a_configured_key_file_was_deleted() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = configuration_with_deleted_key(folder.path());
-    let _segment = Writer::create(&path_beside(&folder.path().join("member.sock")), 1).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let file = configuration_with_deleted_key(directory.path());
+    let _segment = Writer::create(&path_beside(&directory.path().join("member.sock")), 1).unwrap();
     for command in ["counters", "drop-reasons"] {
         let ran = holdfast(&[command, "--config", &file]);
         assert_eq!(ran.exit, Exit::Ok, "{}", ran.stderr);
@@ -99,8 +99,8 @@ fn cli_reads_packet_counters_although_a_configured_key_file_was_deleted() {
 
 #[test]
 fn config_check_reports_problems_with_line_and_column() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = configuration(folder.path(), |text| text.replace("data_dir", "data_dri"));
+    let directory = tempfile::tempdir().unwrap();
+    let file = configuration(directory.path(), |text| text.replace("data_dir", "data_dri"));
     let ran = holdfast(&["config", "check", &file]);
     assert_eq!(ran.exit, Exit::Failure);
     assert!(ran.out.contains(&format!("{file}:6:1: ")), "{}", ran.out);
@@ -116,11 +116,11 @@ fn config_check_reports_problems_with_line_and_column() {
 
 #[test]
 fn config_check_warns_about_doubtful_settings_and_fails_on_certain_mistakes() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = configuration(folder.path(), |text| text);
+    let directory = tempfile::tempdir().unwrap();
+    let file = configuration(directory.path(), |text| text);
     let mode = |mode| fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
     let check = |change: &dyn Fn(String) -> String| {
-        configuration(folder.path(), change);
+        configuration(directory.path(), change);
         (holdfast(&["config", "check", &file]), holdfast(&["config", "check", &file, "--json"]))
     };
     mode(0o644);
@@ -151,7 +151,7 @@ fn config_check_warns_about_doubtful_settings_and_fails_on_certain_mistakes() {
 
 #[test]
 fn syntax_errors_never_print_the_pre_shared_key() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let quoted = format!("\"{SECRET}\"");
     for broken in [
         quoted.clone(),
@@ -161,7 +161,7 @@ fn syntax_errors_never_print_the_pre_shared_key() {
         format!("{quoted} psk_file = {quoted}"),
         SECRET.to_owned(),
     ] {
-        let file = configuration(folder.path(), |text| text.replace(&quoted, &broken));
+        let file = configuration(directory.path(), |text| text.replace(&quoted, &broken));
         for words in [&["config", "check", &file][..], &["drop-reasons", "--config", &file]] {
             for json in [&[][..], &["--json"]] {
                 let ran = holdfast(&[words, json].concat());
@@ -174,12 +174,12 @@ fn syntax_errors_never_print_the_pre_shared_key() {
 
 #[test]
 fn drop_reasons_command_reads_the_statistics_file_if_the_daemon_does_not_answer() {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("member.sock");
+    let directory = tempfile::tempdir().unwrap();
+    let socket = directory.path().join("member.sock");
     let reason = DropReason::ALL[3];
     let _writer = segment_with(&socket, reason, 41);
     let segment = path_beside(&socket);
-    let file = configuration(folder.path(), |text| text);
+    let file = configuration(directory.path(), |text| text);
     for words in [
         &["--socket", socket.to_str().unwrap(), "drop-reasons"][..],
         &["drop-reasons", "--config", &file],
@@ -199,8 +199,8 @@ fn drop_reasons_command_reads_the_statistics_file_if_the_daemon_does_not_answer(
 
 #[test]
 fn counters_are_summed_over_workers_and_shown_with_descriptions() {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("member.sock");
+    let directory = tempfile::tempdir().unwrap();
+    let socket = directory.path().join("member.sock");
     let writer = Writer::create(&path_beside(&socket), 2).unwrap();
     let mut values = [0; COUNTERS_LEN];
     values[Metric::Sealed as usize] = 20;
@@ -228,14 +228,14 @@ fn counters_are_summed_over_workers_and_shown_with_descriptions() {
 
 #[test]
 fn drop_reasons_reports_a_missing_daemon_or_an_invalid_statistics_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("member.sock");
+    let directory = tempfile::tempdir().unwrap();
+    let socket = directory.path().join("member.sock");
     let ran = holdfast(&["--socket", socket.to_str().unwrap(), "drop-reasons"]);
     assert_eq!(ran.exit, Exit::Failure);
     assert!(ran.stderr.contains("is holdfastd running?"), "{}", ran.stderr);
 
     fs::write(path_beside(&socket), "something else").unwrap();
-    let file = configuration(folder.path(), |text| text);
+    let file = configuration(directory.path(), |text| text);
     let ran = holdfast(&["drop-reasons", "--config", &file]);
     assert_eq!(ran.exit, Exit::Failure);
     assert!(ran.stderr.contains("is not a Holdfast statistics file"), "{}", ran.stderr);
@@ -243,8 +243,8 @@ fn drop_reasons_reports_a_missing_daemon_or_an_invalid_statistics_file() {
 
 #[test]
 fn cluster_init_creates_certificates_and_prints_next_steps_but_no_key() {
-    let folder = tempfile::tempdir().unwrap();
-    let target = folder.path().join("pki");
+    let directory = tempfile::tempdir().unwrap();
+    let target = directory.path().join("pki");
     let dir = target.to_str().unwrap();
     let members = ["--member", "1=10.99.0.1:7000", "--member", "2=10.99.0.2:7000"];
     let ran = holdfast(&[&["cluster", "init", "--dir", dir], &members[..]].concat());
@@ -262,8 +262,8 @@ fn cluster_init_creates_certificates_and_prints_next_steps_but_no_key() {
 
 #[test]
 fn cluster_init_accepts_a_member_count() {
-    let folder = tempfile::tempdir().unwrap();
-    let target = folder.path().join("pki");
+    let directory = tempfile::tempdir().unwrap();
+    let target = directory.path().join("pki");
     let dir = target.to_str().unwrap();
     let ran = holdfast(&["cluster", "init", "--members", "3", "--out", dir, "--json"]);
     assert_eq!(ran.json()["members"], serde_json::json!([1, 2, 3]));
@@ -272,8 +272,8 @@ fn cluster_init_accepts_a_member_count() {
 
 #[test]
 fn cluster_init_rejects_invalid_members_before_writing_anything() {
-    let folder = tempfile::tempdir().unwrap();
-    let target = folder.path().join("pki");
+    let directory = tempfile::tempdir().unwrap();
+    let target = directory.path().join("pki");
     let dir = target.to_str().unwrap();
     for members in [
         &[][..],
@@ -293,11 +293,11 @@ fn cluster_init_rejects_invalid_members_before_writing_anything() {
 
 #[test]
 fn store_check_command_handles_a_missing_or_empty_data_directory() {
-    let folder = tempfile::tempdir().unwrap();
-    let missing = folder.path().join("nothing");
+    let directory = tempfile::tempdir().unwrap();
+    let missing = directory.path().join("nothing");
     let ran = holdfast(&["store", "check", missing.to_str().unwrap()]);
     assert_eq!(ran.exit, Exit::Failure);
-    let ran = holdfast(&["store", "check", folder.path().to_str().unwrap(), "--json"]);
+    let ran = holdfast(&["store", "check", directory.path().to_str().unwrap(), "--json"]);
     assert_eq!(
         keys(&ran.json()),
         ["entries", "files", "folder", "incarnation", "snapshot_index", "torn_tail"]

@@ -26,8 +26,8 @@ fn older_and_newer() -> [ResponseKind; 2] {
 
 /// Runs a command against a mock daemon that gives one answer on each connection.
 fn against_each(answers: Vec<ResponseKind>, words: &[&str]) -> Ran {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("socket");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("socket");
     let listener = UnixListener::bind(&path).unwrap();
     thread::spawn(move || {
         for answer in answers {

@@ -228,7 +228,7 @@ fn appliance_upgrade_does_not_overwrite_the_only_known_good_system_image() {
 
 #[test]
 fn appliance_rollback_to_a_release_below_the_cluster_feature_level_is_refused() {
-    let (_folder, before, boot) = machine_on_trial();
+    let (_directory, before, boot) = machine_on_trial();
     boot.set_tries(None).unwrap();
     let refusal = roll_back(&boot, Some(14));
     assert!(matches!(refusal, Err(SystemError::LevelTooLow { cluster: 14, system: 13 })));

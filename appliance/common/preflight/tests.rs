@@ -26,17 +26,17 @@ fn assert_found(found: &[String], kind: &str, words: &str) {
 
 /// Returns a temporary directory with the certificates of two clusters.
 fn machine() -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for name in ["pki", "other"] {
-        pki::init(&folder.path().join(name), name, &[1, 2]).unwrap();
+        pki::init(&directory.path().join(name), name, &[1, 2]).unwrap();
     }
-    folder
+    directory
 }
 
 /// Replaces `from` with `to` in a valid configuration file, checks the file, and returns the
 /// findings and the skipped checks.
-fn check_after(folder: &TempDir, from: &str, to: &str) -> (Vec<String>, Vec<String>) {
-    let file = folder.path().join("holdfast.toml");
+fn check_after(directory: &TempDir, from: &str, to: &str) -> (Vec<String>, Vec<String>) {
+    let file = directory.path().join("holdfast.toml");
     let text = format!("{MEMBER}{SITE}");
     assert!(text.contains(from), "{from}");
     crate::common::durable::replace(
@@ -52,9 +52,9 @@ fn check_after(folder: &TempDir, from: &str, to: &str) -> (Vec<String>, Vec<Stri
 
 #[test]
 fn config_check_reports_file_and_memory_problems_that_a_start_would_hit() {
-    let folder = machine();
-    assert_eq!(check_after(&folder, "", ""), (vec![], vec![]));
-    fs::write(folder.path().join("garbage"), "garbage").unwrap();
+    let directory = machine();
+    assert_eq!(check_after(&directory, "", ""), (vec![], vec![]));
+    fs::write(directory.path().join("garbage"), "garbage").unwrap();
     let large = format!("name = \"{}\"", "w".repeat(300));
     for (from, to, words) in [
         ("pki/ca.pem", "forgotten.pem", "forgotten.pem"),
@@ -67,15 +67,15 @@ fn config_check_reports_file_and_memory_problems_that_a_start_would_hit() {
         ("memory_mb = 64", "rx_descriptors = 32768", "dpdk.memory_mb is 64"),
         ("name = \"web1\"", &large, "the cluster cannot replicate this configuration"),
     ] {
-        assert_found(&check_after(&folder, from, to).0, "fault", words);
+        assert_found(&check_after(&directory, from, to).0, "fault", words);
     }
 }
 
 #[test]
 fn config_check_reports_resources_that_may_exist_on_another_machine_as_not_checked() {
-    let folder = machine();
-    fs::create_dir(folder.path().join("taken")).unwrap();
-    fs::write(folder.path().join("taken/member"), "member 2 of cluster 0\n").unwrap();
+    let directory = machine();
+    fs::create_dir(directory.path().join("taken")).unwrap();
+    fs::write(directory.path().join("taken/member"), "member 2 of cluster 0\n").unwrap();
     for (from, to, words) in [
         ("pki/", "/nowhere/", "the certificate files of [cluster]: /nowhere/ca.pem"),
         ("127.0.0.1", "203.0.113.200", "does not have its address 203.0.113.200"),
@@ -84,7 +84,7 @@ fn config_check_reports_resources_that_may_exist_on_another_machine_as_not_check
         ("\"data\"", "\"taken\"", "member 2"),
         ("\"data\"", "\"data\"\nread_group = \"no-such-group\"", "no-such-group"),
     ] {
-        let (findings, unchecked) = check_after(&folder, from, to);
+        let (findings, unchecked) = check_after(&directory, from, to);
         assert_eq!(findings, [""; 0]);
         assert_found(&unchecked, "", words);
     }
@@ -92,10 +92,10 @@ fn config_check_reports_resources_that_may_exist_on_another_machine_as_not_check
 
 #[test]
 fn config_check_of_a_target_agent_loads_its_certificate_files() {
-    let folder = machine();
-    pki::issue_target(&folder.path().join("pki"), "pki", "web1").unwrap();
+    let directory = machine();
+    pki::issue_target(&directory.path().join("pki"), "pki", "web1").unwrap();
     let check = |name: &str, stem: &str| {
-        let file = folder.path().join("target.toml");
+        let file = directory.path().join("target.toml");
         let text = format!(
             "[target]\nname = \"{name}\"\n\
              [cluster]\nca = \"pki/ca.pem\"\ncertificate = \"pki/{stem}.pem\"\nkey = \"pki/{stem}.key\"\n\

@@ -24,7 +24,7 @@ fn packets(segment: &Segment, reason: DropReason) -> u64 {
 
 /// Overwrites one 64-bit word of a valid statistics file and returns the reader's error.
 fn read_with_word(at: usize, value: u64) -> String {
-    let (_folder, path) = segment_file();
+    let (_directory, path) = segment_file();
     Writer::create(&path, 1).unwrap();
     let mut bytes = fs::read(&path).unwrap();
     bytes[at * WORD_BYTES..(at + 1) * WORD_BYTES].copy_from_slice(&value.to_ne_bytes());
@@ -40,7 +40,7 @@ fn statistics_file_is_named_after_the_control_socket() {
 
 #[test]
 fn statistics_file_reader_sums_the_counters_of_all_workers() {
-    let (_folder, path) = segment_file();
+    let (_directory, path) = segment_file();
     let writer = Writer::create(&path, 2).unwrap();
     let (first, last) = (DropReason::ALL[0], *DropReason::ALL.last().unwrap());
     writer.update(0, &values(first, 5));
@@ -57,7 +57,7 @@ fn statistics_file_reader_sums_the_counters_of_all_workers() {
 
 #[test]
 fn counter_names_and_descriptions_are_read_from_the_statistics_file() {
-    let (_folder, path) = segment_file();
+    let (_directory, path) = segment_file();
     Writer::create(&path, 1).unwrap();
     let segment = Segment::read(&path).unwrap();
     let found = |counter: &Counter| (counter.name.clone(), counter.description.clone());
@@ -70,7 +70,7 @@ fn counter_names_and_descriptions_are_read_from_the_statistics_file() {
 
 #[test]
 fn port_losses_are_counted_once_regardless_of_the_number_of_workers() {
-    let (_folder, path) = segment_file();
+    let (_directory, path) = segment_file();
     let writer = Writer::create(&path, 2).unwrap();
     writer.update_ports(&std::array::from_fn(|at| at as u64 + 1));
     writer.update(0, &[0; COUNTERS_LEN]);
@@ -88,7 +88,7 @@ fn port_losses_are_counted_once_regardless_of_the_number_of_workers() {
 
 #[test]
 fn statistics_update_for_an_out_of_range_worker_is_ignored() {
-    let (_folder, path) = segment_file();
+    let (_directory, path) = segment_file();
     let writer = Writer::create(&path, 1).unwrap();
     writer.update(1, &[1; COUNTERS_LEN]);
     let segment = Segment::read(&path).unwrap();
@@ -97,7 +97,7 @@ fn statistics_update_for_an_out_of_range_worker_is_ignored() {
 
 #[test]
 fn a_restart_replaces_the_statistics_file_and_the_old_writer_cannot_change_it() {
-    let (_folder, path) = segment_file();
+    let (_directory, path) = segment_file();
     let old = Writer::create(&path, 1).unwrap();
     let _new = Writer::create(&path, 3).unwrap();
     old.update(0, &[9; COUNTERS_LEN]);
@@ -108,7 +108,7 @@ fn a_restart_replaces_the_statistics_file_and_the_old_writer_cannot_change_it() 
 
 #[test]
 fn files_that_are_not_statistics_files_are_rejected() {
-    let (_folder, path) = segment_file();
+    let (_directory, path) = segment_file();
     assert!(matches!(Segment::read(&path), Err(StatsError::Unreadable { .. })));
     for content in [&b""[..], b"short", b"[member]\nid = 1\ndata_dir = \"/var/lib/holdfast\"\n"] {
         fs::write(&path, content).unwrap();
@@ -138,7 +138,7 @@ fn an_inconsistent_statistics_header_is_rejected() {
 
 #[test]
 fn a_truncated_statistics_file_is_rejected() {
-    let (_folder, path) = segment_file();
+    let (_directory, path) = segment_file();
     Writer::create(&path, 2).unwrap();
     let whole = fs::read(&path).unwrap();
     for length in (0..whole.len()).step_by(WORD_BYTES) {

@@ -259,11 +259,11 @@ fn most_frequent(drops: impl Iterator<Item = api::DropReason>) -> Vec<api::DropR
 /// Returns a problem for each certificate that expires soon. After the expiry, members would refuse
 /// each other.
 fn expiring_certificates(context: &Context<'_>) -> impl Iterator<Item = Problem> {
-    let (members, authority) = &context.certificate_days;
+    let (members, ca) = &context.certificate_days;
     let own =
         members.iter().map(|(member, days)| (format!("the certificate of member {member}"), *days));
-    let authority = authority.map(|days| ("a CA certificate in ca.pem".to_owned(), days));
-    let ending = own.chain(authority).filter(|(_, days)| *days < EXPIRY_WARNING_DAYS);
+    let ca = ca.map(|days| ("a CA certificate in ca.pem".to_owned(), days));
+    let ending = own.chain(ca).filter(|(_, days)| *days < EXPIRY_WARNING_DAYS);
     ending.map(|(whose, days)| Problem {
         what: format!("{whose} is valid for only {}", counted(days.max(0), "more day")),
         next_action: "issue a new certificate and install it with `holdfast cluster renew`; see docs/operate.md".to_owned(),

@@ -139,49 +139,49 @@ fn control_socket_has_mode_0600_and_is_removed_on_exit() {
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     let again = Server::new(&path, daemon.poll.registry().try_clone().unwrap(), FIRST_TOKEN);
     assert_eq!(again.unwrap_err().kind(), ErrorKind::AddrInUse);
-    let folder = daemon.folder;
+    let directory = daemon.folder;
     drop(daemon.server);
     assert!(!path.exists());
     let error = ApiClient::connect(&path, TIMEOUT).unwrap_err();
     assert!(matches!(error, ClientError::Connect { .. }));
-    drop(folder);
+    drop(directory);
 }
 
 #[test]
 fn unix_group_gets_control_socket_access_only_if_the_directory_has_no_unrelated_files() {
     let mut daemon = Daemon::new();
     let (path, mode) = (daemon.path(), |path: &Path| fs::metadata(path).unwrap().mode() & 0o777);
-    let folder = path.parent().unwrap();
+    let directory = path.parent().unwrap();
     // Any user may assign their own files to their own group.
-    let own = fs::metadata(folder).unwrap().gid();
+    let own = fs::metadata(directory).unwrap().gid();
     let other = own.wrapping_add(1);
     assert_eq!(group_id("staff", "root:x:0:\nstaff:x:50:anna\n"), Some(50));
     assert_eq!((group_id("50", ""), group_id("nobody", "staff:x:50:")), (Some(50), None));
     let missing = daemon.server.admit("no such group", Access::Full).unwrap_err();
     assert_eq!((missing.kind(), mode(&path)), (ErrorKind::NotFound, 0o600));
 
-    fs::write(folder.join("secret"), "").unwrap();
-    let closed = allow_group_in_dir(folder, &path, other).unwrap_err();
-    assert_eq!((closed.kind(), mode(folder)), (ErrorKind::PermissionDenied, 0o700));
-    fs::remove_file(folder.join("secret")).unwrap();
+    fs::write(directory.join("secret"), "").unwrap();
+    let closed = allow_group_in_dir(directory, &path, other).unwrap_err();
+    assert_eq!((closed.kind(), mode(directory)), (ErrorKind::PermissionDenied, 0o700));
+    fs::remove_file(directory.join("secret")).unwrap();
     daemon.server.admit(&own.to_string(), Access::Full).unwrap();
-    assert_eq!((mode(&path), mode(folder)), (0o660, 0o710));
+    assert_eq!((mode(&path), mode(directory)), (0o660, 0o710));
 }
 
 #[test]
 fn control_socket_inherits_its_group_from_a_setgid_directory() {
     let mut daemon = Daemon::new();
     let path = daemon.path();
-    let folder = path.parent().unwrap();
-    let own = fs::metadata(folder).unwrap().gid();
+    let directory = path.parent().unwrap();
+    let own = fs::metadata(directory).unwrap().gid();
     let group = Some(own.to_string());
     let (socket_group, read_group) = (group.clone(), group);
-    let data_dir = folder.to_owned();
+    let data_dir = directory.to_owned();
     let member = Member { id: 1, data_dir, socket: path.clone(), socket_group, read_group };
     crate::common::socket_access::prepare(&member).unwrap();
     crate::common::socket_access::prepare(&member)
         .expect("the preparation can be repeated at each start");
-    let made = folder.join(format!("group-{own}"));
+    let made = directory.join(format!("group-{own}"));
     assert_eq!(fs::metadata(&made).unwrap().mode() & 0o7777, 0o2700);
 
     for (access, path) in [(Access::Full, path.clone()), (Access::ReadOnly, readers_socket(&path))]
@@ -201,8 +201,8 @@ fn control_socket_inherits_its_group_from_a_setgid_directory() {
 #[test]
 fn read_only_clients_can_query_but_cannot_read_keys_or_make_changes() {
     let mut daemon = Daemon::new();
-    let folder = daemon.folder.path().join("run");
-    let own = fs::metadata(&folder).unwrap().gid();
+    let directory = daemon.folder.path().join("run");
+    let own = fs::metadata(&directory).unwrap().gid();
     daemon.server.admit(&own.to_string(), Access::ReadOnly).unwrap();
     let answers = daemon.serve(
         |path| {
@@ -219,7 +219,7 @@ fn read_only_clients_can_query_but_cannot_read_keys_or_make_changes() {
     assert_eq!(answers.iter().map(is_answer).collect::<Vec<_>>(), [true, true, false, false]);
     assert_eq!(answers[3], only_for_readers());
     drop(daemon.server);
-    assert!(fs::read_dir(folder).unwrap().next().is_none(), "the daemon removes both sockets");
+    assert!(fs::read_dir(directory).unwrap().next().is_none(), "the daemon removes both sockets");
 }
 
 #[test]

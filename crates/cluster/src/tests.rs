@@ -415,9 +415,9 @@ fn gue_secret_is_set_only_once_and_only_by_the_owner() {
     let (mut log, first) = with_children();
     let secret = |byte| SecretBytes::new(vec![byte; limits::MARK_SECRET_BYTES]);
     let set = |owner, byte| Command::SetMarkSecret { owner, secret: secret(byte) };
-    let stranger = owner(3, 1, first.epoch.0);
+    let outsider = owner(3, 1, first.epoch.0);
     assert!(matches!(
-        log.apply(&set(stranger, 1))[..],
+        log.apply(&set(outsider, 1))[..],
         [Effect::Refused(Refusal::NotOwner { .. })]
     ));
     assert_eq!(log.apply(&set(first, 2)), [Effect::MarkSecretSet]);

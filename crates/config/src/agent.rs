@@ -137,35 +137,35 @@ impl AgentConfig {
     /// # Errors
     /// Returns every problem in the text.
     pub fn of_file(path: &Path, text: &str) -> Result<Self, ConfigError> {
-        let folder = path.parent().unwrap_or(Path::new("."));
-        Self::parse(text, folder)
+        let directory = path.parent().unwrap_or(Path::new("."));
+        Self::parse(text, directory)
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 
-    /// Parses and validates the text of a file. Paths in the text are relative to `folder`.
+    /// Parses and validates the text of a file. Paths in the text are relative to `directory`.
     ///
     /// # Errors
     /// Returns every problem in the text, in file order.
-    pub fn parse(text: &str, folder: &Path) -> Result<Self, Vec<Problem>> {
+    pub fn parse(text: &str, directory: &Path) -> Result<Self, Vec<Problem>> {
         let problems = Problems::of(text);
         let Some(table) = super::text::tables(text, &problems) else {
             return Err(problems.into_sorted().err().unwrap_or_default());
         };
         lints::check(table.get_ref(), &problems);
-        let config = whole(Section::whole(table.get_ref(), &problems), folder);
+        let config = whole(Section::whole(table.get_ref(), &problems), directory);
         let warnings = problems.into_sorted()?;
         config.map(|config| Self { warnings, ..config }).ok_or_else(Vec::new)
     }
 }
 
-fn whole(file: Section<'_, '_>, folder: &Path) -> Option<AgentConfig> {
+fn whole(file: Section<'_, '_>, directory: &Path) -> Option<AgentConfig> {
     let target = file.required_table("target").and_then(|s| {
         let name = s.required("name", text);
-        let state = s.or("state", PathBuf::from(STATE_DEFAULT), path_in(folder)).value;
+        let state = s.or("state", PathBuf::from(STATE_DEFAULT), path_in(directory)).value;
         s.finish();
         Some((name?.value, state))
     });
-    let cluster = file.required_table("cluster").and_then(|s| cluster(s, folder));
+    let cluster = file.required_table("cluster").and_then(|s| cluster(s, directory));
     let network = file.required_table("network").and_then(network);
     let gue = file.table("gue").and_then(gue);
     let health = file.table("health").map_or_else(HealthChecks::default, health);
@@ -193,10 +193,10 @@ fn whole(file: Section<'_, '_>, folder: &Path) -> Option<AgentConfig> {
 
 type ClusterPart = (PathBuf, PathBuf, PathBuf, Vec<(u64, SocketAddr)>);
 
-fn cluster(s: Section<'_, '_>, folder: &Path) -> Option<ClusterPart> {
-    let ca = s.required("ca", path_in(folder));
-    let certificate = s.required("certificate", path_in(folder));
-    let key = sections::private_key(&s, folder);
+fn cluster(s: Section<'_, '_>, directory: &Path) -> Option<ClusterPart> {
+    let ca = s.required("ca", path_in(directory));
+    let certificate = s.required("certificate", path_in(directory));
+    let key = sections::private_key(&s, directory);
     let offset = s.offset();
     let mut members: Vec<(u64, SocketAddr)> = Vec::new();
     let problems = s.problems();

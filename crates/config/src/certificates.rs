@@ -85,9 +85,9 @@ impl Certificates {
                 None => all.is_faulty = true,
             }
         }
-        let (authorities, entries): (Vec<_>, Vec<_>) = read.into_values().unzip();
+        let (cas, entries): (Vec<_>, Vec<_>) = read.into_values().unzip();
         all.store = Arc::new(CaStore::new(entries));
-        for (index, authority) in authorities.into_iter().enumerate() {
+        for (index, authority) in cas.into_iter().enumerate() {
             authority.check(&all.store, index, now_unix_s, file.problems());
             all.authorities.insert(authority.name, index);
         }

@@ -61,6 +61,6 @@ pub fn replace_with<T>(
 ///
 /// # Errors
 /// Fails if the directory cannot be opened or synced.
-pub fn sync_dir(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+pub fn sync_dir(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
 }

@@ -512,12 +512,12 @@ impl Config {
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 
-    /// Parses and validates the text of a file. Paths in the text are relative to `folder`.
+    /// Parses and validates the text of a file. Paths in the text are relative to `directory`.
     ///
     /// # Errors
     /// Returns every problem in the text, in file order.
-    pub fn parse(text: &str, folder: &Path) -> Result<Self, Vec<Problem>> {
-        sections::parse(text, Origin::new(folder))
+    pub fn parse(text: &str, directory: &Path) -> Result<Self, Vec<Problem>> {
+        sections::parse(text, Origin::new(directory))
     }
 
     /// Returns whether this member is a witness, which votes but never becomes the owner.

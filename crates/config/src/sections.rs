@@ -162,9 +162,9 @@ fn count_entries(table: &DeTable<'_>, problems: &Problems<'_>) {
 }
 
 fn whole(file: Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> Option<Config> {
-    let folder = origin.folder;
-    let member = file.required_table("member").and_then(|s| member(s, folder, places));
-    let cluster = file.required_table("cluster").and_then(|s| cluster(s, folder, places));
+    let directory = origin.folder;
+    let member = file.required_table("member").and_then(|s| member(s, directory, places));
+    let cluster = file.required_table("cluster").and_then(|s| cluster(s, directory, places));
     let is_witness = member.as_ref().is_some_and(|(_, role)| *role == Role::Witness);
     let traffic = if is_witness {
         refuse_traffic(&file);
@@ -313,12 +313,12 @@ fn refuse_traffic(file: &Section<'_, '_>) {
 
 const ROLES: &[(&str, Role)] = &[("full", Role::Full), ("witness", Role::Witness)];
 
-fn member(s: Section<'_, '_>, folder: &Path, places: &mut Offsets) -> Option<(Member, Role)> {
+fn member(s: Section<'_, '_>, directory: &Path, places: &mut Offsets) -> Option<(Member, Role)> {
     let id = s.required("id", number(1, u64::from(u32::MAX)));
     let role = s.or("role", Role::Full, word(ROLES)).value;
-    let data_dir = s.required("data_dir", path_in(folder));
+    let data_dir = s.required("data_dir", path_in(directory));
     let socket = s.or("socket", PathBuf::from(SOCKET_DEFAULT), |value| {
-        let path = path_in(folder)(value)?;
+        let path = path_in(directory)(value)?;
         let length = path.as_os_str().len();
         if length > SOCKET_BYTES_MAX {
             return Err(format!("the path has {length} bytes, but a Unix socket path can have at most {SOCKET_BYTES_MAX}"));
@@ -334,7 +334,7 @@ fn member(s: Section<'_, '_>, folder: &Path, places: &mut Offsets) -> Option<(Me
     Some((Member { id: id.value, data_dir, socket, socket_group, read_group }, role))
 }
 
-fn cluster(s: Section<'_, '_>, folder: &Path, places: &mut Offsets) -> Option<Cluster> {
+fn cluster(s: Section<'_, '_>, directory: &Path, places: &mut Offsets) -> Option<Cluster> {
     const TIMINGS: &[(&str, Timing)] =
         &[("default", Timing::Default), ("relaxed", Timing::Relaxed), ("brisk", Timing::Brisk)];
     const FINALIZES: &[(&str, Finalize)] =
@@ -344,9 +344,9 @@ fn cluster(s: Section<'_, '_>, folder: &Path, places: &mut Offsets) -> Option<Cl
     let level_max =
         s.optional("feature_level_max", number(1, u64::from(u16::MAX))).map(|at| at.value);
     let finalize = s.or("finalize", Finalize::default(), word(FINALIZES)).value;
-    let ca = s.required("ca", path_in(folder));
-    let certificate = s.required("certificate", path_in(folder));
-    let key = private_key(&s, folder);
+    let ca = s.required("ca", path_in(directory));
+    let certificate = s.required("certificate", path_in(directory));
+    let key = private_key(&s, directory);
     let mut members = Vec::new();
     for section in s.tables("member", MEMBERS_MAX) {
         places.members.push(section.offset());
@@ -376,8 +376,8 @@ fn cluster(s: Section<'_, '_>, folder: &Path, places: &mut Offsets) -> Option<Cl
 
 /// Reads the path of the TLS private key, and warns if every user can read the file. Anyone with
 /// the key can impersonate its holder.
-pub(super) fn private_key(s: &Section<'_, '_>, folder: &Path) -> Option<PathBuf> {
-    let At { value: path, offset } = s.required("key", path_in(folder))?;
+pub(super) fn private_key(s: &Section<'_, '_>, directory: &Path) -> Option<PathBuf> {
+    let At { value: path, offset } = s.required("key", path_in(directory))?;
     // The key may be missing, because the configuration may be checked on another machine.
     if std::fs::metadata(&path).is_ok_and(|file| is_world_accessible(&file)) {
         let what =
@@ -826,6 +826,6 @@ fn traffic_selector(value: &DeValue<'_>) -> Result<TrafficSelector, String> {
     Ok(TrafficSelector::any_of(super::prefix::addresses(&text(value)?)?))
 }
 
-pub(super) fn path_in(folder: &Path) -> impl Fn(&DeValue<'_>) -> Result<PathBuf, String> {
-    move |value| text(value).map(|text| folder.join(text))
+pub(super) fn path_in(directory: &Path) -> impl Fn(&DeValue<'_>) -> Result<PathBuf, String> {
+    move |value| text(value).map(|text| directory.join(text))
 }

@@ -78,8 +78,8 @@ impl Document {
     /// Fails if the file, or a key file that it names, cannot be read or split into settings.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = Zeroizing::new(text::read(path)?);
-        let folder = path.parent().unwrap_or(Path::new("."));
-        Self::parse(&text, folder).map_err(|problem| ConfigError::Invalid {
+        let directory = path.parent().unwrap_or(Path::new("."));
+        Self::parse(&text, directory).map_err(|problem| ConfigError::Invalid {
             path: path.to_owned(),
             problems: vec![problem],
         })
@@ -132,8 +132,8 @@ impl Document {
     /// Returns every problem in the file, or the reason why it cannot be read.
     pub fn load_proposed(path: &Path) -> Result<SettingMap, ConfigError> {
         let text = Zeroizing::new(text::read(path)?);
-        let folder = path.parent().unwrap_or(Path::new("."));
-        Self::parse_proposed(&text, folder)
+        let directory = path.parent().unwrap_or(Path::new("."));
+        Self::parse_proposed(&text, directory)
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 
@@ -362,10 +362,10 @@ fn line(key: String, value: Value) -> Zeroizing<String> {
 
 /// Embeds the files that an entry names: pre-shared keys byte for byte, passwords as text, and
 /// certificates as PEM.
-fn embed_files(entry: &mut Table, folder: &Path) -> Result<(), String> {
+fn embed_files(entry: &mut Table, directory: &Path) -> Result<(), String> {
     for [as_text, in_file] in users::FILES {
         let Some(Value::String(file)) = entry.remove(in_file) else { continue };
-        let path = folder.join(file);
+        let path = directory.join(file);
         let fault = |what: &dyn std::fmt::Display| format!("{}: {what}", path.display());
         let bytes = read_bounded(&path, SECRET_BYTES_MAX)?;
         let line = users::only_line(&bytes).map_err(|what| fault(&what))?;
@@ -373,10 +373,10 @@ fn embed_files(entry: &mut Table, folder: &Path) -> Result<(), String> {
     }
     for [_, in_file, as_hex] in [psk::CURRENT, psk::PREVIOUS] {
         let Some(Value::String(file)) = entry.remove(in_file) else { continue };
-        let bytes = read_bounded(&folder.join(file), SECRET_BYTES_MAX)?;
+        let bytes = read_bounded(&directory.join(file), SECRET_BYTES_MAX)?;
         entry.insert(as_hex.to_owned(), Value::String(hex::encode(&bytes)));
     }
-    super::certificates::embed_files(entry, folder)
+    super::certificates::embed_files(entry, directory)
 }
 
 fn problem(text: &str, offset: usize, what: &str) -> Problem {
@@ -413,20 +413,20 @@ mod tests {
 
     const EXAMPLE: &str = include_str!("example.toml");
 
-    fn write_key(folder: &Path, bytes: &[u8]) {
-        let key = folder.join("road.psk");
+    fn write_key(directory: &Path, bytes: &[u8]) {
+        let key = directory.join("road.psk");
         fs::write(&key, bytes).unwrap();
         fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
     }
 
     #[test]
     fn splitting_a_config_file_into_settings_and_rejoining_them_preserves_it() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for key in [&b"swordfish-swordfish\n"[..], b"\xff\x00\x01 \n", b" \"0x00ff\" "] {
-            write_key(folder.path(), key);
-            let whole = Config::parse(EXAMPLE, folder.path()).unwrap();
-            let document = Document::parse(EXAMPLE, folder.path()).unwrap();
-            fs::remove_file(folder.path().join("road.psk")).unwrap();
+            write_key(directory.path(), key);
+            let whole = Config::parse(EXAMPLE, directory.path()).unwrap();
+            let document = Document::parse(EXAMPLE, directory.path()).unwrap();
+            fs::remove_file(directory.path().join("road.psk")).unwrap();
             let again = document.config(document.settings()).unwrap();
             let shown = |config: Config| format!("{:?}", Config { warnings: vec![], ..config });
             let keys = |config: &Config| {
@@ -440,9 +440,9 @@ mod tests {
 
     #[test]
     fn each_config_option_and_list_entry_is_a_separate_replicated_setting() {
-        let folder = tempfile::tempdir().unwrap();
-        write_key(folder.path(), b"abc\n");
-        let document = Document::parse(EXAMPLE, folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        write_key(directory.path(), b"abc\n");
+        let document = Document::parse(EXAMPLE, directory.path()).unwrap();
         let settings = document.settings();
         assert_eq!(text_of(&settings["takeover.idle_s"]), "idle_s = 10\n");
         assert!(text_of(&settings["connection.road"]).contains("psk_octets = \"6162630a\""));
@@ -453,32 +453,32 @@ mod tests {
 
     #[test]
     fn cluster_wide_settings_can_be_edited_without_the_local_sections() {
-        let folder = tempfile::tempdir().unwrap();
-        write_key(folder.path(), b"abc\n");
+        let directory = tempfile::tempdir().unwrap();
+        write_key(directory.path(), b"abc\n");
         let text = EXAMPLE
             .replace("# member = 1 ", "member = 1 ")
             .replace("delivery = \"clear\"", "delivery = \"gue\"");
-        let document = Document::parse(&text, folder.path()).unwrap();
+        let document = Document::parse(&text, directory.path()).unwrap();
         let shown = render(document.settings()).replace("psk_hex", "psk_digest");
-        let proposed = Document::parse_proposed(&shown, folder.path()).unwrap();
+        let proposed = Document::parse_proposed(&shown, directory.path()).unwrap();
         assert_eq!(
             proposed.keys().collect::<Vec<_>>(),
             document.settings().keys().collect::<Vec<_>>()
         );
         assert_eq!(text_of(&proposed["target.web1"]), text_of(&document.settings()["target.web1"]));
         let broken = shown.replace("weight = 1", "weight = 0");
-        let problems = Document::parse_proposed(&broken, folder.path()).unwrap_err();
+        let problems = Document::parse_proposed(&broken, directory.path()).unwrap_err();
         let line = broken.lines().position(|line| line == "weight = 0").unwrap() + 1;
         assert_eq!(problems.iter().map(|problem| problem.line).collect::<Vec<_>>(), [line]);
     }
 
     #[test]
     fn address_pool_with_fixed_addresses_can_be_part_of_the_cluster_wide_config() {
-        let folder = tempfile::tempdir().unwrap();
-        write_key(folder.path(), b"abc\n");
+        let directory = tempfile::tempdir().unwrap();
+        write_key(directory.path(), b"abc\n");
         let pool = "[[pool]]\nname = \"p\"\naddresses = [\"10.9.0.0/24\"]\n";
         let text = format!("{EXAMPLE}\n{pool}[pool.fixed]\n\"ann@example.org\" = \"10.9.0.5\"\n");
-        let document = Document::parse(&text, folder.path()).unwrap();
+        let document = Document::parse(&text, directory.path()).unwrap();
         assert_eq!(text_of(&document.settings()["pool.p"]).lines().count(), 3);
         assert_eq!(document.config(document.settings()).err(), None);
     }

@@ -7,10 +7,10 @@ use std::os::unix::fs::PermissionsExt;
 
 const EXAMPLE: &str = include_str!("example.toml");
 
-/// Writes the pre-shared key file that the example configuration names into `folder`, and returns
+/// Writes the pre-shared key file that the example configuration names into `directory`, and returns
 /// that configuration.
-fn example_in(folder: &Path) -> String {
-    let key = folder.join("road.psk");
+fn example_in(directory: &Path) -> String {
+    let key = directory.join("road.psk");
     fs::write(&key, "swordfish-swordfish\n").unwrap();
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
     EXAMPLE.to_owned()
@@ -32,8 +32,8 @@ fn problems_after(from: &str, to: &str) -> Vec<String> {
 
 #[test]
 fn the_example_member_configuration_is_valid() {
-    let folder = tempfile::tempdir().unwrap();
-    let config = Config::parse(&example_in(folder.path()), folder.path()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let config = Config::parse(&example_in(directory.path()), directory.path()).unwrap();
     assert_eq!(config.member.id, 1);
     assert_eq!(config.cluster.members.len(), 3);
     assert_eq!(config.own_address(), Some("10.99.0.1:7000".parse().unwrap()));
@@ -168,20 +168,16 @@ fn connection_failover_policy_option_is_parsed() {
 fn finish_checksums_defaults_to_true_if_a_port_is_a_kernel_interface() {
     let text = example().replace("finish_checksums = true", "");
     let (outside, inside) = ("net_af_packet0,iface=out0", "net_af_packet1,iface=in0");
-    for (cards, finishes) in
+    for (nics, finishes) in
         [(&[][..], true), (&[outside], true), (&[inside], true), (&[outside, inside], false)]
     {
         let addresses = ["0000:41:00.0", "0000:41:00.1"];
-        let text = cards.iter().zip(addresses).fold(text.clone(), |text, (device, address)| {
+        let text = nics.iter().zip(addresses).fold(text.clone(), |text, (device, address)| {
             assert!(text.contains(device), "the example does not contain {device:?}");
             text.replace(device, address)
         });
         let config = Config::parse(&text, Path::new("/etc/holdfast")).unwrap();
-        assert_eq!(
-            config.expect_traffic().tunnel.finish_checksums,
-            finishes,
-            "{cards:?} are cards"
-        );
+        assert_eq!(config.expect_traffic().tunnel.finish_checksums, finishes, "{nics:?} are cards");
     }
 }
 
@@ -678,20 +674,20 @@ fn config_errors_and_debug_output_never_contain_a_secret_key() {
 
 #[test]
 fn a_key_file_that_others_may_read_is_refused_with_the_remedy() {
-    let folder = tempfile::tempdir().unwrap();
-    let text = example_in(folder.path());
-    let key = folder.path().join("road.psk");
+    let directory = tempfile::tempdir().unwrap();
+    let text = example_in(directory.path());
+    let key = directory.path().join("road.psk");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
-    let problems = Config::parse(&text, folder.path()).unwrap_err();
+    let problems = Config::parse(&text, directory.path()).unwrap_err();
     assert!(problems[0].what.contains("chmod 600"), "{problems:?}");
 }
 
 #[test]
 fn an_ambiguous_psk_file_gets_a_warning_and_every_interpretation_is_accepted() {
-    let folder = tempfile::tempdir().unwrap();
-    let text = example_in(folder.path());
-    fs::write(folder.path().join("road.psk"), "\u{feff}\"swordfish\"\r\n").unwrap();
-    let config = Config::parse(&text, folder.path()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let text = example_in(directory.path());
+    fs::write(directory.path().join("road.psk"), "\u{feff}\"swordfish\"\r\n").unwrap();
+    let config = Config::parse(&text, directory.path()).unwrap();
     let connection = &config.expect_traffic().connections[0];
     assert_eq!(connection.psk.as_bytes(), "\u{feff}\"swordfish\"".as_bytes());
     assert!(connection.other_keys.iter().any(|other| other.psk.as_bytes() == b"swordfish"));
@@ -707,12 +703,12 @@ fn an_ambiguous_psk_file_gets_a_warning_and_every_interpretation_is_accepted() {
 
 #[test]
 fn every_interpretation_of_the_previous_psk_stays_valid() {
-    let folder = tempfile::tempdir().unwrap();
-    let text = example_in(folder.path()).replace("# previous_psk_file", "previous_psk_file");
-    let old = folder.path().join("road-old.psk");
+    let directory = tempfile::tempdir().unwrap();
+    let text = example_in(directory.path()).replace("# previous_psk_file", "previous_psk_file");
+    let old = directory.path().join("road-old.psk");
     fs::write(&old, "0x6162\n").unwrap();
     fs::set_permissions(&old, fs::Permissions::from_mode(0o600)).unwrap();
-    let config = Config::parse(&text, folder.path()).unwrap();
+    let config = Config::parse(&text, directory.path()).unwrap();
     let connection = &config.expect_traffic().connections[0];
     assert_eq!(connection.psk.as_bytes(), b"swordfish-swordfish");
     for key in ["0x6162", "ab"] {
@@ -723,9 +719,9 @@ fn every_interpretation_of_the_previous_psk_stays_valid() {
 
 #[test]
 fn world_readable_files_with_secrets_get_a_warning() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("holdfast.toml");
-    let key = folder.path().join("member-1.key");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("holdfast.toml");
+    let key = directory.path().join("member-1.key");
     let text = example().replace("/etc/holdfast/member-1.key", key.to_str().unwrap());
     for path in [&file, &key] {
         fs::write(path, &text).unwrap();
@@ -747,9 +743,9 @@ fn world_readable_files_with_secrets_get_a_warning() {
 
 #[test]
 fn paths_are_relative_to_the_directory_of_the_configuration_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("holdfast.toml");
-    fs::write(&file, example_in(folder.path())).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("holdfast.toml");
+    fs::write(&file, example_in(directory.path())).unwrap();
     assert!(Config::load(&file).is_ok());
 
     fs::write(&file, "[member]\nidd = 1\n").unwrap();
@@ -758,7 +754,7 @@ fn paths_are_relative_to_the_directory_of_the_configuration_file() {
         format!("{}:2:1: unknown option \"idd\" in [member]; did you mean \"id\"?", file.display());
     assert!(report.contains(&first), "{report}");
 
-    let missing = Config::load(&folder.path().join("nowhere.toml")).unwrap_err().to_string();
+    let missing = Config::load(&directory.path().join("nowhere.toml")).unwrap_err().to_string();
     assert!(missing.contains("nowhere.toml"));
 }
 
@@ -820,12 +816,12 @@ fn configurations(page: &str) -> Vec<String> {
 
 #[test]
 fn config_of_the_first_cluster_example_in_the_manual_is_valid() {
-    let folder = tempfile::tempdir().unwrap();
-    example_in(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    example_in(directory.path());
     let [first] = &configurations(include_str!("../../../docs/start.md"))[..] else {
         panic!("the page has exactly one configuration")
     };
-    let config = Config::parse(first, folder.path()).unwrap();
+    let config = Config::parse(first, directory.path()).unwrap();
     assert_eq!(
         (config.expect_traffic().connections.len(), config.expect_traffic().targets.len()),
         (1, 2)

@@ -261,11 +261,11 @@ mod tests {
 
     #[test]
     fn a_password_in_a_file_of_its_own_becomes_part_of_the_shared_configuration() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("alice.password");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("alice.password");
         fs::write(&file, "hush hush\n").unwrap();
         let text = ALICE.replace("password = \"hush\"", "password_file = \"alice.password\"");
-        let document = Document::parse(&text, folder.path()).unwrap();
+        let document = Document::parse(&text, directory.path()).unwrap();
         let shown = text_of(&document.settings()["user.alice"]);
         assert_eq!(shown, "name = \"alice\"\npassword = \"hush hush\"\n");
         fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();

@@ -117,8 +117,8 @@ impl FromStr for Device {
             Some((name, arguments)) => (name, format!(",{arguments}")),
             None => (text, String::new()),
         };
-        let (card, number) = name.split_once('/').unwrap_or((name, "0"));
-        if let Some(name) = pci_address(card) {
+        let (nic, number) = name.split_once('/').unwrap_or((name, "0"));
+        if let Some(name) = pci_address(nic) {
             let number = number.parse().map_err(|_| bad())?;
             return Ok(Self { name, number, arguments, is_virtual: false });
         }

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-/// Returns the free hugepages of all sizes, in MiB. `folder` is the directory that contains
+/// Returns the free hugepages of all sizes, in MiB. `directory` is the directory that contains
 /// `hugepages-<size>kB/free_hugepages`.
-pub fn free_hugepages_mb(folder: &Path) -> u64 {
-    let Ok(entries) = fs::read_dir(folder) else { return 0 };
+pub fn free_hugepages_mb(directory: &Path) -> u64 {
+    let Ok(entries) = fs::read_dir(directory) else { return 0 };
     let free_kb = entries.flatten().filter_map(|entry| {
         let name = entry.file_name();
         let size_kb = name.to_str()?.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse::<u64>();
@@ -26,13 +26,14 @@ mod tests {
 
     #[test]
     fn hugepages_that_another_process_has_reserved_are_not_free() {
-        let folder = std::env::temp_dir().join(format!("holdfast-reserved-{}", std::process::id()));
-        let size = folder.join("hugepages-2048kB");
+        let directory =
+            std::env::temp_dir().join(format!("holdfast-reserved-{}", std::process::id()));
+        let size = directory.join("hugepages-2048kB");
         fs::create_dir_all(&size).unwrap();
         fs::write(size.join("free_hugepages"), "500\n").unwrap();
-        assert_eq!(free_hugepages_mb(&folder), 1_000);
+        assert_eq!(free_hugepages_mb(&directory), 1_000);
         fs::write(size.join("resv_hugepages"), "400\n").unwrap();
-        assert_eq!(free_hugepages_mb(&folder), 200);
-        fs::remove_dir_all(folder).unwrap();
+        assert_eq!(free_hugepages_mb(&directory), 200);
+        fs::remove_dir_all(directory).unwrap();
     }
 }

@@ -7,8 +7,8 @@ const SIGNED_BYTES: &[u8] = b"what an AUTH payload covers";
 /// Verifies a peer's certificate and signature, each either genuine or modified, and checks that
 /// only genuine ones are accepted. Also parses arbitrary bytes as configured certificates, keys and
 /// CRLs.
-pub fn certificates(octets: &[u8]) {
-    let mut input = Input::new(octets);
+pub fn certificates(bytes: &[u8]) {
+    let mut input = Input::new(bytes);
     let [flags, method] = input.array();
     let credential = Credential::from_pem(CLIENT.as_bytes(), CLIENT.as_bytes()).expect("ours");
     let trust = Trust::new(&[CA.as_bytes()], &[]).expect("ours");

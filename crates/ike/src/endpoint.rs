@@ -293,8 +293,8 @@ impl Ike {
         // The first 18 bytes of the header and the Message ID have the same offsets as in
         // version 2.
         let mut as_ours = datagram.payload.clone();
-        if let Some(octet) = as_ours.get_mut(17) {
-            *octet = MAJOR_VERSION << 4;
+        if let Some(byte) = as_ours.get_mut(17) {
+            *byte = MAJOR_VERSION << 4;
         }
         let Ok((header, _)) = Header::parse(&as_ours) else { return };
         if header.response {

@@ -150,8 +150,8 @@ impl MemberConfig {
 
     /// Returns the MAC address of this member's port on `side`, or all zeros on a witness.
     pub(crate) fn mac(&self, side: Side) -> MacAddr {
-        let stations = self.traffic.as_ref().map(|traffic| traffic.port_macs);
-        stations.map_or(MacAddr::ZERO, |stations| stations.on(side))
+        let hosts = self.traffic.as_ref().map(|traffic| traffic.port_macs);
+        hosts.map_or(MacAddr::ZERO, |hosts| hosts.on(side))
     }
 
     /// Returns the MAC addresses used for the floating IPv4 and IPv6 addresses on `side` while this
@@ -160,10 +160,10 @@ impl MemberConfig {
         self.traffic.as_ref().map_or([MacAddr::ZERO; 2], |traffic| traffic.floating_macs(side))
     }
 
-    /// Returns whether `station` is this member's port MAC address or a MAC address that it uses as
+    /// Returns whether `host` is this member's port MAC address or a MAC address that it uses as
     /// the owner.
-    pub(crate) fn is_own_mac(&self, side: Side, station: MacAddr) -> bool {
-        station == self.mac(side) || self.floating_macs(side).contains(&station)
+    pub(crate) fn is_own_mac(&self, side: Side, host: MacAddr) -> bool {
+        host == self.mac(side) || self.floating_macs(side).contains(&host)
     }
 
     /// Returns the primary floating address on `side`, or 0.0.0.0 on a witness.

@@ -122,8 +122,8 @@ impl Member {
         }
     }
 
-    /// Passes a datagram that came from the MAC address `station` to IKE, if IKE may handle it now.
-    pub(crate) fn on_ike(&mut self, now: Nanos, datagram: &Datagram, station: MacAddr) {
+    /// Passes a datagram that came from the MAC address `host` to IKE, if IKE may handle it now.
+    pub(crate) fn on_ike(&mut self, now: Nanos, datagram: &Datagram, host: MacAddr) {
         let known =
             self.ike_is_complete() || self.exchanges.ike_runs() && self.ike.knows_sa_of(datagram);
         if !self.cx.is_active_owner(now)
@@ -144,7 +144,7 @@ impl Member {
             &self.succession,
             now,
             datagram,
-            station,
+            host,
         );
         self.ike.set_partial(!self.ike_is_complete());
         self.ike.handle_datagram(now, datagram);
@@ -269,11 +269,11 @@ fn send_datagram(cx: &mut Context, networks: &mut Networks, now: Nanos, datagram
     let Some(hop) = addresses.next_hop(common, peer) else { return };
     let [own, own_v6] = traffic.floating_macs(Side::Outside);
     let own = if hop.is_ipv6() { own_v6 } else { own };
-    let station = networks.next_hop(hop);
-    let destination = station.unwrap_or(MacAddr::ZERO);
+    let host = networks.next_hop(hop);
+    let destination = host.unwrap_or(MacAddr::ZERO);
     let path_mtu = networks.path_mtu(peer);
     for frame in frames::of_ike(datagram, common, own, destination, path_mtu) {
-        if station.is_some() {
+        if host.is_some() {
             cx.out.transmit(Side::Outside, frame.into_boxed_slice());
         } else if !networks.hold(now, hop, frame) {
             cx.out.event(MemberEvent::QueueFull {

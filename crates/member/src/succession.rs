@@ -425,8 +425,8 @@ impl Member {
             inside: self.cx.config.mac(Side::Inside),
         };
         let incarnation = self.cx.config.incarnation;
-        let bulletin = StatusMessage { incarnation, port_macs, fitness };
-        let message = MemberMessage::Status(bulletin, self.extension(now));
+        let status = StatusMessage { incarnation, port_macs, fitness };
+        let message = MemberMessage::Status(status, self.extension(now));
         let neighbours = sends_neighbours.then(|| self.networks.neighbour_report(&self.succession));
         let neighbours = neighbours.map(MemberMessage::Neighbours);
         let mut others = self.cx.replica.configuration().members();
@@ -460,13 +460,13 @@ impl Member {
         let known = from != self.cx.config.id && self.cx.replica.configuration().contains(from);
         let message = MemberMessage::decode(bytes).filter(|_| known);
         match message {
-            Some(MemberMessage::Status(bulletin, extension)) => {
-                self.succession.note_health_of(&self.cx, now, from, &bulletin, &extension);
+            Some(MemberMessage::Status(status, extension)) => {
+                self.succession.note_health_of(&self.cx, now, from, &status, &extension);
                 if let Some(sent) = extension.sent {
                     let digests = self.succession.configs.digests();
                     self.cx.out.send(from, &MemberMessage::Echo { sent, digests });
                 }
-                if self.cx.is_owner() && self.succession.others.is_new(from, &bulletin) {
+                if self.cx.is_owner() && self.succession.others.is_new(from, &status) {
                     // A member that has just started waits for the owner's status message.
                     self.succession.next_status = now;
                 }
@@ -475,7 +475,7 @@ impl Member {
                     // the failover.
                     self.networks.restart_announcements(now);
                 }
-                if self.succession.note_status(now, from, bulletin) {
+                if self.succession.note_status(now, from, status) {
                     self.tables.mark_changed();
                 }
                 self.targets.on_list_number(&mut self.cx, now, from, extension.placements);

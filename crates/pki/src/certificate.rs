@@ -68,8 +68,8 @@ impl Certificate {
         for extension in certificate.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::SubjectKeyIdentifier(id) => key_id = Some(id.0.to_vec()),
-                ParsedExtension::AuthorityKeyIdentifier(authority) => {
-                    issuer_key_id = authority.key_identifier.as_ref().map(|id| id.0.to_vec());
+                ParsedExtension::AuthorityKeyIdentifier(ca) => {
+                    issuer_key_id = ca.key_identifier.as_ref().map(|id| id.0.to_vec());
                 }
                 ParsedExtension::CRLDistributionPoints(points) => {
                     let names = points.iter().flat_map(|point| &point.distribution_point);

@@ -20,17 +20,17 @@ pub struct CertificateInfo {
 
 impl CertificateInfo {
     /// Parses `certificates`, which holds the local certificate and its intermediate CAs in any
-    /// order, and looks for its trust anchor there and in `authorities`.
+    /// order, and looks for its trust anchor there and in `cas`.
     ///
     /// # Errors
     /// Fails if a certificate cannot be parsed, or if there is no end-entity certificate with a
     /// supported key.
-    pub fn new(certificates: &[u8], authorities: &[&[u8]]) -> Result<Self, PkiError> {
+    pub fn new(certificates: &[u8], cas: &[&[u8]]) -> Result<Self, PkiError> {
         let all = trust::read_certificates(certificates)?;
         let own = all.iter().find(|it| !it.is_ca).ok_or(PkiError::Usage)?.clone();
         let (_, kind) = key::public(&own.key)?;
         let mut named = Vec::new();
-        for text in authorities {
+        for text in cas {
             named.extend(trust::read_certificates(text)?);
         }
         let mut last = own.clone();

@@ -77,8 +77,8 @@ impl Crl {
         for extension in crl.extensions() {
             check(extension)?;
             match extension.parsed_extension() {
-                ParsedExtension::AuthorityKeyIdentifier(authority) => {
-                    key_id = authority.key_identifier.as_ref().map(|id| id.0);
+                ParsedExtension::AuthorityKeyIdentifier(ca) => {
+                    key_id = ca.key_identifier.as_ref().map(|id| id.0);
                 }
                 ParsedExtension::IssuingDistributionPoint(point) => {
                     if point.indirect_crl {

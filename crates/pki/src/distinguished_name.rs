@@ -224,7 +224,7 @@ fn parts(text: &str) -> Vec<String> {
 /// Encodes a DER value with its tag and length.
 fn wrapped(tag: u8, value: &[u8]) -> Vec<u8> {
     let length = value.len().to_be_bytes();
-    let short: Vec<u8> = length.into_iter().skip_while(|octet| *octet == 0).collect();
+    let short: Vec<u8> = length.into_iter().skip_while(|byte| *byte == 0).collect();
     let mut der = vec![tag];
     match u8::try_from(value.len()) {
         Ok(length) if length < 0x80 => der.push(length),

@@ -58,8 +58,8 @@ impl Trust {
     ///
     /// # Errors
     /// Fails if a certificate or a CRL cannot be used.
-    pub fn new(authorities: &[&[u8]], crls: &[&[u8]]) -> Result<Self, PkiError> {
-        let store = CaStore::new(vec![CaEntry::new(authorities, crls, false)?]);
+    pub fn new(cas: &[&[u8]], crls: &[&[u8]]) -> Result<Self, PkiError> {
+        let store = CaStore::new(vec![CaEntry::new(cas, crls, false)?]);
         Ok(Self::of(&Arc::new(store), &[0]))
     }
 
@@ -325,11 +325,11 @@ fn find_path<'a>(
 /// compare a digest of this text.
 impl fmt::Debug for Trust {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let authorities: Vec<String> = self.cas().map(|ca| digest(&ca.certificate.der)).collect();
+        let cas: Vec<String> = self.cas().map(|ca| digest(&ca.certificate.der)).collect();
         let crls = self.own_entries().flat_map(|entry| &entry.crls);
         let crls: Vec<&String> = crls.map(|crl| &crl.digest).collect();
         let mut all = f.debug_struct("Trust");
-        all.field("authorities", &authorities).field("crls", &crls);
+        all.field("authorities", &cas).field("crls", &crls);
         if self.own_entries().any(|entry| !entry.crls.is_empty() && !entry.requires_crl) {
             all.field("allow_missing_crl", &true);
         }

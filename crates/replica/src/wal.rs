@@ -142,8 +142,8 @@ mod tests {
     fn wal_file_names_round_trip_and_other_names_are_ignored() {
         assert_eq!(segment_number(&segment_name(0x1f)), Some(0x1f));
         assert_eq!(snapshot_index(&snapshot_name(u64::MAX)), Some(u64::MAX));
-        for stranger in ["log-1.hfl", "log-00000000000000zz.hfl", "snapshot-0.tmp", "incarnation"] {
-            assert!(!is_wal_file(stranger), "{stranger}");
+        for outsider in ["log-1.hfl", "log-00000000000000zz.hfl", "snapshot-0.tmp", "incarnation"] {
+            assert!(!is_wal_file(outsider), "{outsider}");
         }
     }
 }

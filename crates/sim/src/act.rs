@@ -353,7 +353,7 @@ fn act_on_peer(world: &mut World, now: Nanos, action: &Action) {
         Action::Pause(_) => peer.set_traffic(now, None),
         Action::Rush(_) => peer.set_traffic(now, Some(RUSH_US)),
         Action::Deaf(_) => peer.set_deaf(true),
-        Action::Impatient(_, patience_ms) => peer.set_reconnect_timeout(Some(*patience_ms)),
+        Action::Impatient(_, timeout_ms) => peer.set_reconnect_timeout(Some(*timeout_ms)),
         Action::Remap(_) => peer.remap(),
         _ => peer.spoof(now),
     }

@@ -265,8 +265,8 @@ impl Series {
     }
 
     fn early_reconnects(&mut self) {
-        let patience_ms = self.between(40, 600);
-        self.each_peer(0, 1_300_000, |peer| Action::Impatient(peer, patience_ms));
+        let timeout_ms = self.between(40, 600);
+        self.each_peer(0, 1_300_000, |peer| Action::Impatient(peer, timeout_ms));
         for _ in 0..4 {
             let (in_us, lasts_us) = (self.between(10_000, 200_000), self.between(20_000, 250_000));
             let action = match self.random.below(4) {

@@ -673,7 +673,7 @@ fn flip_a_bit(frame: &mut [u8], chance: u64) {
     let Some(packet) = frame.get_mut(ethernet::HEADER_LEN..).filter(|_| is_ipv4) else { return };
     let bits = (packet.len() as u64).saturating_mul(8).max(1);
     let bit = chance % bits;
-    if let Some(octet) = packet.get_mut(usize::try_from(bit / 8).unwrap_or(0)) {
-        *octet ^= 1 << (bit % 8);
+    if let Some(byte) = packet.get_mut(usize::try_from(bit / 8).unwrap_or(0)) {
+        *byte ^= 1 << (bit % 8);
     }
 }

@@ -164,8 +164,8 @@ pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Outcome {
         key: cluster.key.clone(),
     };
     let (outcome, next_action) = match &arguments.folder {
-        Some(folder) => (
-            files.begin_rotation(folder, &format!("member-{}", config.member.id)),
+        Some(directory) => (
+            files.begin_rotation(directory, &format!("member-{}", config.member.id)),
             "give the directory that contains ca.pem and this member's new certificate and key",
         ),
         None => {

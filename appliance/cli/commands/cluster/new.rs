@@ -107,8 +107,8 @@ pub(super) fn run(arguments: &NewArguments) -> Outcome {
         return Err(Fault::usage(message, next_action));
     };
     let warnings = bootstrap::write(&plan, &arguments.folder).map_err(explain)?;
-    let folder = &arguments.folder;
-    let mut answer = Answer::new(next_steps(&plan, folder), &summary(&plan, folder))?;
+    let directory = &arguments.folder;
+    let mut answer = Answer::new(next_steps(&plan, directory), &summary(&plan, directory))?;
     answer.notes.extend(warnings.iter().map(|warning| render::escape(warning)));
     if let Shared::First(Service { gateway: None, common, .. }) = &plan.shared {
         let network = common.network;
@@ -137,8 +137,8 @@ fn explain(error: BootstrapError) -> Fault {
 
 /// Returns the installation steps that follow `holdfast cluster new`, with commands that can be
 /// pasted into a shell.
-fn next_steps(plan: &Plan, folder: &Path) -> String {
-    let lab = render::shell_word(&folder.display().to_string());
+fn next_steps(plan: &Plan, directory: &Path) -> String {
+    let lab = render::shell_word(&directory.display().to_string());
     let mut text = format!(
         "Wrote {lab}. Next steps:\n\n1. Copy each member's directory to its host, then start the daemon on each host:\n"
     );
@@ -176,26 +176,26 @@ fn next_steps(plan: &Plan, folder: &Path) -> String {
     text
 }
 
-fn summary(plan: &Plan, folder: &Path) -> serde_json::Value {
+fn summary(plan: &Plan, directory: &Path) -> serde_json::Value {
     let member = |Member { id, name, address, ports }: &Member| {
-        let (folder, witness) = (folder.join(name), ports.is_none());
-        json!({ "id": id, "name": name, "address": address, "witness": witness, "folder": folder })
+        let (directory, witness) = (directory.join(name), ports.is_none());
+        json!({ "id": id, "name": name, "address": address, "witness": witness, "folder": directory })
     };
     let peer = |connection: &Connection| {
         let name = &connection.name;
-        json!({ "connection": name, "folder": folder.join("peers").join(name) })
+        json!({ "connection": name, "folder": directory.join("peers").join(name) })
     };
     let (peers, targets) = match &plan.shared {
-        Shared::First(service) => (&service.connections[..], Some(folder.join("targets.sh"))),
+        Shared::First(service) => (&service.connections[..], Some(directory.join("targets.sh"))),
         Shared::Former(_) => (&[][..], None),
     };
     json!({
         "cluster": plan.name,
-        "folder": folder,
+        "folder": directory,
         "members": plan.members.iter().map(member).collect::<Vec<_>>(),
         "peers": peers.iter().map(peer).collect::<Vec<_>>(),
         "targets": targets,
-        "authority": folder.join("authority"),
+        "authority": directory.join("authority"),
     })
 }
 
@@ -270,8 +270,8 @@ impl<'a> Validator<'a> {
     }
 
     fn name(&mut self) -> Option<String> {
-        let folder = self.arguments.folder.file_name().and_then(|name| name.to_str());
-        let name = self.arguments.name.as_deref().or(folder).unwrap_or_default();
+        let directory = self.arguments.folder.file_name().and_then(|name| name.to_str());
+        let name = self.arguments.name.as_deref().or(directory).unwrap_or_default();
         if !is_name(name) {
             let what = format!("{name:?} is not a valid cluster name");
             self.problem(what, format_args!("set --name to a name of {NAME_FORM}"));

@@ -123,9 +123,8 @@ fn certificates(cluster: &ClusterStatus) -> Vec<Field> {
         .members
         .iter()
         .filter_map(|member| Some((member.certificate_days?, format!("member {}", member.member))));
-    let authority = cluster.authority_days.map(|days| (days, "the CA".to_owned()));
-    let Some((days, whose)) = authority.into_iter().chain(members).min_by_key(|(days, _)| *days)
-    else {
+    let ca = cluster.authority_days.map(|days| (days, "the CA".to_owned()));
+    let Some((days, whose)) = ca.into_iter().chain(members).min_by_key(|(days, _)| *days) else {
         return Vec::new();
     };
     let first = format!("the certificate of {whose} expires first, in {}", counted(days, "day"));

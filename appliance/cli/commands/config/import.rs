@@ -129,8 +129,8 @@ mod tests {
 
     #[test]
     fn config_import_writes_to_stdout_or_to_a_new_private_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let place = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+        let directory = tempfile::tempdir().unwrap();
+        let place = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
         let (file, output) = (place("swanctl.conf"), place("new.toml"));
         fs::write(&file, FILE).unwrap();
         let (exit, text, message) = holdfast(&[&file]);
@@ -151,8 +151,8 @@ mod tests {
 
     #[test]
     fn config_import_json_lists_each_connection_with_the_reasons_it_is_unusable() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("swanctl.conf");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("swanctl.conf");
         fs::write(&file, FILE).unwrap();
         let (_, json, _) = holdfast(&[file.to_str().unwrap(), "--json"]);
         let value: serde_json::Value = serde_json::from_str(&json).unwrap();
@@ -166,8 +166,8 @@ mod tests {
 
     #[test]
     fn config_import_fails_if_no_connection_is_usable() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("swanctl.conf");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("swanctl.conf");
         fs::write(&file, "connections { b { children { b { } } } }").unwrap();
         let (exit, text, _) = holdfast(&[file.to_str().unwrap()]);
         assert_eq!(exit, Exit::Failure);

@@ -144,20 +144,20 @@ fn hooks_get_the_current_role_if_a_role_change_event_was_lost() {
     assert_eq!(events.last(), Some(&state("standby")));
 }
 
-fn program(folder: &Path, name: &str, text: &str) {
-    let path = folder.join(name);
+fn program(directory: &Path, name: &str, text: &str) {
+    let path = directory.join(name);
     fs::write(&path, format!("#!/bin/sh\n{text}\n")).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
 #[test]
 fn backup_copies_and_hidden_files_are_not_hooks() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for name in ["x.sh", "x~", "x.dpkg-old", "x.dpkg-dist", "x.ucf-new", "x.bak", ".x.swp", "#x#"] {
-        program(folder.path(), name, "");
+        program(directory.path(), name, "");
     }
-    fs::write(folder.path().join("README"), "not executable").unwrap();
-    assert_eq!(programs(folder.path()).unwrap(), [folder.path().join("x.sh")]);
+    fs::write(directory.path().join("README"), "not executable").unwrap();
+    assert_eq!(programs(directory.path()).unwrap(), [directory.path().join("x.sh")]);
 }
 
 /// A test fixture: a hook runner with real hook scripts, and a mock daemon whose role follows the

@@ -72,8 +72,8 @@ impl User {
         // The first request has only the Start flag and no TLS data.
         if request[5] != 0x20 {
             match self.fragments.receive_request(request).unwrap() {
-                Received::Complete(octets) => {
-                    let mut rest = octets.as_slice();
+                Received::Complete(bytes) => {
+                    let mut rest = bytes.as_slice();
                     while !rest.is_empty() {
                         self.tls.read_tls(&mut rest).unwrap();
                         let _refused = self.tls.process_new_packets();

@@ -93,10 +93,10 @@ fn deposed_active_node_cannot_adopt_sa_records() {
 #[test]
 fn concurrent_takeovers_have_one_winner_and_sa_records_are_adopted_once() {
     let (mut log, first) = with_children();
-    let (second, rival) = (owner(2, 1, 3), owner(3, 1, 3));
+    let (second, baseline) = (owner(2, 1, 3), owner(3, 1, 3));
     log.take_ownership(second);
-    let lost = Refusal::EpochNotNewer { claimed: rival, current: second };
-    assert_eq!(log.take_ownership(rival), [Effect::Refused(lost)]);
+    let lost = Refusal::EpochNotNewer { claimed: baseline, current: second };
+    assert_eq!(log.take_ownership(baseline), [Effect::Refused(lost)]);
     let all = carry_on(second, first, &[IKE], &[0x1000, 0x2000]);
     assert_eq!(log.apply(&all), [Effect::RecordsAdopted { from: first, records: 3 }]);
     assert_eq!(log.apply(&all), [Effect::RecordsAdopted { from: first, records: 0 }]);
@@ -273,8 +273,8 @@ proptest! {
 #[test]
 fn child_sa_with_any_algorithm_round_trips_and_needs_the_right_feature_level() {
     for algorithm in AeadAlgorithm::every() {
-        let octets: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
-        let key = SaKey::new(algorithm, &octets).unwrap();
+        let bytes: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
+        let key = SaKey::new(algorithm, &bytes).unwrap();
         let mut parameters = parameters(0x1000, true);
         (parameters.inbound_key, parameters.outbound_key) = (key.clone(), key);
         let changes = vec![put_ike(IKE), put_child(IKE, parameters)];

@@ -98,10 +98,10 @@ fn raft_snapshot_preserves_the_final_sequence_numbers_of_a_switchover() {
 #[test]
 fn final_sequence_numbers_from_a_node_that_is_not_active_are_rejected() {
     let (mut log, first) = with_children();
-    let stranger = owner(2, 1, 2);
+    let outsider = owner(2, 1, 2);
     assert_eq!(
-        log.apply(&settle(stranger, vec![], true)),
-        [Effect::Refused(Refusal::NotOwner { claimed: stranger, current: Some(first) })]
+        log.apply(&settle(outsider, vec![], true)),
+        [Effect::Refused(Refusal::NotOwner { claimed: outsider, current: Some(first) })]
     );
     assert_eq!(log.0.settlement(), Settlement::Open);
 }

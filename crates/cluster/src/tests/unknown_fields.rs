@@ -72,7 +72,7 @@ fn replicated_state_hash_covers_unknown_protobuf_fields() {
     };
     let entry = entry_of_a_later_release(first);
     let mut other = entry.clone();
-    let at = other.windows(4).position(|octets| octets == b"more").unwrap();
+    let at = other.windows(4).position(|bytes| bytes == b"more").unwrap();
     other[at] = b'M';
     assert_ne!(hash(&entry), hash(&other));
 }
@@ -90,9 +90,9 @@ fn known_field_lists_match_the_protobuf_decoders() {
         for tag in 1..1000 {
             // A known field rejects a wrong wire type, whereas an unknown field accepts any type.
             let of_type = |wire_type| {
-                let mut octets: &[u8] = &[0; 8];
+                let mut bytes: &[u8] = &[0; 8];
                 let context = DecodeContext::default();
-                M::default().merge_field(tag, wire_type, &mut octets, context).is_ok()
+                M::default().merge_field(tag, wire_type, &mut bytes, context).is_ok()
             };
             let skipped = of_type(WireType::Varint)
                 && of_type(WireType::ThirtyTwoBit)
@@ -109,6 +109,6 @@ fn known_field_lists_match_the_protobuf_decoders() {
 
 #[test]
 fn protobuf_field_that_is_longer_than_its_record_is_rejected() {
-    let octets: &[u8] = &[0xa2, 0x38, 9, b'n'];
-    assert!(WithUnknownFields::<wire::IkeSa>::decode(octets).is_err());
+    let bytes: &[u8] = &[0xa2, 0x38, 9, b'n'];
+    assert!(WithUnknownFields::<wire::IkeSa>::decode(bytes).is_err());
 }

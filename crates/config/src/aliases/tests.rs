@@ -16,13 +16,13 @@ const RELEASED: &str = include_str!("released.toml");
 const RELEASED_TARGET: &str = include_str!("released-target.toml");
 
 fn key_files() -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for name in ["road.psk", "old.psk"] {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         fs::write(&path, format!("key in {name}\n")).unwrap();
         fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
     }
-    folder
+    directory
 }
 
 fn ca(header: &str, name: &str, pem: &str) -> String {
@@ -79,8 +79,8 @@ fn of_member() -> impl Iterator<Item = &'static Alias> {
     ALIASES.iter().filter(|it| !["marks", "former_psk_digest"].contains(&it.released))
 }
 
-fn meaning(text: &str, folder: &Path) -> String {
-    let config = Config::parse(text, folder).unwrap();
+fn meaning(text: &str, directory: &Path) -> String {
+    let config = Config::parse(text, directory).unwrap();
     let connections = config.expect_traffic().connections.iter();
     let keys = connections.flat_map(|it| it.other_keys.iter().map(|it| &it.psk).chain([&it.psk]));
     let keys: Vec<Vec<u8>> = keys.map(|key| key.as_bytes().to_vec()).collect();
@@ -94,17 +94,17 @@ fn listed(problems: &[Problem]) -> Vec<String> {
 #[test]
 fn every_option_alias_gives_the_same_configuration_and_the_same_replicated_settings() {
     let (files, released) = (key_files(), released_file());
-    let folder = files.path();
-    let expected = meaning(&released, folder);
-    let mut document = Document::parse(&released, folder).unwrap();
+    let directory = files.path();
+    let expected = meaning(&released, directory);
+    let mut document = Document::parse(&released, directory).unwrap();
     for alias in of_member() {
         let new = with_new(&released, alias, false);
         assert_ne!(new, released, "the file lacks {alias:?}");
-        assert_eq!(meaning(&new, folder), expected, "{alias:?}");
-        let respelled = Document::parse(&new, folder).unwrap();
+        assert_eq!(meaning(&new, directory), expected, "{alias:?}");
+        let respelled = Document::parse(&new, directory).unwrap();
         assert_eq!(respelled.settings(), document.settings(), "{alias:?}");
         assert_eq!(
-            &Document::parse_proposed(&new, folder).unwrap(),
+            &Document::parse_proposed(&new, directory).unwrap(),
             document.settings(),
             "{alias:?}"
         );

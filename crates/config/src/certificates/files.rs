@@ -142,17 +142,17 @@ fn read_passphrase(path: &Path) -> Result<Zeroizing<String>, String> {
 /// # Errors
 /// A file cannot be read. Content that cannot be converted is kept, and parsing the entry reports
 /// it with its place.
-pub(crate) fn embed_files(entry: &mut Table, folder: &Path) -> Result<(), String> {
+pub(crate) fn embed_files(entry: &mut Table, directory: &Path) -> Result<(), String> {
     let mut take = |option: &str| match entry.remove(option) {
         Some(Value::String(text)) => Some(Zeroizing::new(text)),
         _ => None,
     };
     let (direct, file) = (take(PASSPHRASE), take(PASSPHRASE_FILE));
-    let from_file = file.map(|file| read_passphrase(&folder.join(file.as_str()))).transpose()?;
+    let from_file = file.map(|file| read_passphrase(&directory.join(file.as_str()))).transpose()?;
     let passphrase = direct.or(from_file);
     for item in [CERTIFICATE, KEY, CRL] {
         let bytes = match (entry.remove(item.in_file), entry.get_mut(item.as_text)) {
-            (Some(Value::String(file)), _) => item.read_file(&folder.join(file))?,
+            (Some(Value::String(file)), _) => item.read_file(&directory.join(file))?,
             (_, Some(Value::String(text))) => Zeroizing::new(std::mem::take(text).into_bytes()),
             _ => continue,
         };

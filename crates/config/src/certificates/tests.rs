@@ -188,10 +188,10 @@ fn all_eap_tls_connections_must_trust_the_same_cas() {
     let connection = &config.expect_traffic().connections[0];
     assert!(matches!(connection.remote_auth, RemoteAuth::EapTls(_)), "{connection:?}");
     assert_eq!(connection.local_auth, LocalAuth::Certificate);
-    let other = |authorities: &str| {
+    let other = |cas: &str| {
         format!(
             "{users}\n[[ca]]\nname = \"other\"\ncertificate_file = \"company.pem\"\n\
-             [[connection]]\nname = \"guests\"\nauth = \"eap-tls\"\n{authorities}\n\
+             [[connection]]\nname = \"guests\"\nauth = \"eap-tls\"\n{cas}\n\
              remote_ts = [\"10.79.0.0/16\"]\n"
         )
     };

@@ -112,11 +112,11 @@ fn table(bytes: &[u8]) -> Option<Table> {
 
 /// Returns the saved copy of the member-local configuration sections if `lines` are a prefix of
 /// that copy and include `data_dir`.
-fn completed(lines: &[u8], folder: &Path) -> Option<Table> {
+fn completed(lines: &[u8], directory: &Path) -> Option<Table> {
     let searched = lines.len().min(DATA_DIR_BYTES_MAX);
     let mut ends = (1..=searched).filter(|end| lines[end - 1] == b'\n').take(DATA_DIR_LINES_MAX);
     let data_dir = ends.find_map(|end| {
-        Some(folder.join(table(&lines[..end])?.get("member")?.get("data_dir")?.as_str()?))
+        Some(directory.join(table(&lines[..end])?.get("member")?.get("data_dir")?.as_str()?))
     })?;
     let kept = files::read(&data_dir.join(COPY), CONFIG_BYTES_MAX).ok();
     table(&kept.filter(|kept| kept.starts_with(lines))?)
@@ -181,8 +181,8 @@ mod tests {
                           remote_ts = [\n  \"10.77.0.0/16\",\n]\n[[target]]\nname = \"web1\"\n";
 
     fn load(bytes: &[u8]) -> Result<Config, ConfigError> {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("holdfast.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("holdfast.toml");
         std::fs::write(&path, bytes).unwrap();
         Config::load_own(&path)
     }
@@ -200,8 +200,9 @@ mod tests {
 
     #[test]
     fn config_file_truncated_in_its_local_sections_is_completed_from_the_data_directory() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, data_dir) = (folder.path().join("holdfast.toml"), folder.path().join("data"));
+        let directory = tempfile::tempdir().unwrap();
+        let (path, data_dir) =
+            (directory.path().join("holdfast.toml"), directory.path().join("data"));
         let whole = [OWN, SHARED, "psk = \"hush\"\n[log]\nlevel = \"debug\"\n"].concat();
         std::fs::create_dir(&data_dir).unwrap();
         std::fs::write(&path, &whole).unwrap();

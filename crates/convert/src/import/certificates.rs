@@ -29,8 +29,8 @@ pub(super) struct Folders {
 
 impl Folders {
     /// Returns the standard certificate and key directories next to a `swanctl.conf`.
-    pub(super) fn of_swanctl(folder: &Path) -> Self {
-        let all = |names: &[&str]| names.iter().map(|name| folder.join(name)).collect();
+    pub(super) fn of_swanctl(directory: &Path) -> Self {
+        let all = |names: &[&str]| names.iter().map(|name| directory.join(name)).collect();
         Self {
             hosts: all(&["x509"]),
             keys: all(&["private", "rsa", "ecdsa", "pkcs8", "pkcs12"]),
@@ -40,8 +40,8 @@ impl Folders {
     }
 
     /// Returns the standard certificate and key directories next to an `ipsec.conf`.
-    pub(super) fn of_ipsec(folder: &Path) -> Self {
-        let one = |name: &str| vec![folder.join("ipsec.d").join(name)];
+    pub(super) fn of_ipsec(directory: &Path) -> Self {
+        let one = |name: &str| vec![directory.join("ipsec.d").join(name)];
         Self {
             hosts: one("certs"),
             keys: one("private"),
@@ -98,22 +98,25 @@ impl Certificates {
     /// Scans the certificate directories, and loads the CA certificates that the imported
     /// configuration names.
     pub(super) fn find(
-        folders: &Folders,
+        directories: &Folders,
         named: &[String],
         now_unix_s: u64,
         files: &mut Files,
     ) -> Self {
-        let mut all = |folders: &[PathBuf]| -> Vec<PathBuf> {
-            folders.iter().flat_map(|it| files.files_in(it)).collect()
+        let mut all = |directories: &[PathBuf]| -> Vec<PathBuf> {
+            directories.iter().flat_map(|it| files.files_in(it)).collect()
         };
-        let mut found =
-            Self { hosts: all(&folders.hosts), keys: all(&folders.keys), ..Self::default() };
-        let (mut certificates, crls) = (all(&folders.authorities), all(&folders.crls));
+        let mut found = Self {
+            hosts: all(&directories.hosts),
+            keys: all(&directories.keys),
+            ..Self::default()
+        };
+        let (mut certificates, crls) = (all(&directories.authorities), all(&directories.crls));
         certificates.extend(
-            folders
+            directories
                 .authorities
                 .iter()
-                .flat_map(|folder| named.iter().map(|name| folder.join(name))),
+                .flat_map(|directory| named.iter().map(|name| directory.join(name))),
         );
         for certificate in certificates {
             if found.facts.insert(certificate.clone(), None).is_some() {
@@ -154,9 +157,9 @@ impl Certificates {
         for (crl, path) in crls {
             let issuer = crl.map(|(_, issuer)| issuer);
             let mut is_used = false;
-            for authority in &mut self.authorities {
-                if issuer == Some(authority.facts.subject.to_string().to_lowercase()) {
-                    authority.crl = Some(path.clone());
+            for ca in &mut self.authorities {
+                if issuer == Some(ca.facts.subject.to_string().to_lowercase()) {
+                    ca.crl = Some(path.clone());
                     is_used = true;
                 }
             }

@@ -200,12 +200,12 @@ fn import_reports_an_intermediate_ca_that_the_original_gateway_sent() {
     let middle_pem = params("middle", true).signed_by(&middle_key, &root).unwrap().pem();
     let middle = rcgen::Issuer::new(params("middle", true), middle_key);
     let pem = params("leaf", false).signed_by(&key, &middle).unwrap().pem();
-    let folder = gateway_files(&[
+    let directory = gateway_files(&[
         ("ipsec.conf", &conf(&format!("{PEOPLE}; leftcert=leaf.pem"))),
         ("ipsec.d/certs/leaf.pem", &pem),
         ("ipsec.d/private/leaf.pem", &key.serialize_pem()),
         ("ipsec.d/cacerts/middle.pem", &middle_pem),
     ]);
-    let import = import(&folder.path().join("ipsec.conf"), &ImportOptions::default()).unwrap();
+    let import = import(&directory.path().join("ipsec.conf"), &ImportOptions::default()).unwrap();
     expect(&import, &["# Holdfast sends only the certificates in the [[credential]]; append"]);
 }

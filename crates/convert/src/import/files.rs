@@ -152,11 +152,11 @@ impl Files {
     }
 
     /// Returns the files of a directory in order, or none if there is no such directory.
-    pub(super) fn files_in(&mut self, folder: &Path) -> Vec<PathBuf> {
-        let mut files = self.entries(folder, "*");
+    pub(super) fn files_in(&mut self, directory: &Path) -> Vec<PathBuf> {
+        let mut files = self.entries(directory, "*");
         files.retain(|path| path.is_file());
         if files.len() > FILES_MAX {
-            self.exceed(folder, format!("{FILES_MAX} files"));
+            self.exceed(directory, format!("{FILES_MAX} files"));
             files.clear();
         }
         files
@@ -183,8 +183,8 @@ impl Files {
         found
     }
 
-    fn entries(&mut self, folder: &Path, pattern: &str) -> Vec<PathBuf> {
-        let place = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
+    fn entries(&mut self, directory: &Path, pattern: &str) -> Vec<PathBuf> {
+        let place = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
         let pattern: Vec<char> = pattern.chars().collect();
         let mut names = Vec::new();
         let entries = match std::fs::read_dir(place) {
@@ -206,7 +206,7 @@ impl Files {
         names.retain(|name| !name.starts_with('.') || pattern.first() == Some(&'.'));
         names.retain(|name| fits(&pattern, &name.chars().collect::<Vec<_>>()));
         names.sort();
-        names.into_iter().map(|name| folder.join(name)).collect()
+        names.into_iter().map(|name| directory.join(name)).collect()
     }
 }
 
@@ -290,12 +290,12 @@ mod tests {
 
     #[test]
     fn import_sorts_included_files_and_skips_hidden_ones() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for name in ["b.conf", "a.conf", ".c.conf", "d.txt"] {
-            std::fs::write(folder.path().join(name), name).unwrap();
+            std::fs::write(directory.path().join(name), name).unwrap();
         }
         let mut files = Files::default();
-        let from = folder.path().join("first");
+        let from = directory.path().join("first");
         let found = files.included("*.conf", &from, 0);
         let texts: Vec<&str> = found.iter().map(|(_, text)| text.as_str()).collect();
         assert_eq!(texts, ["a.conf", "b.conf"]);

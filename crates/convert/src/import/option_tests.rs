@@ -16,8 +16,8 @@ pub(super) fn try_import(
     files: &[(&str, &str)],
     choices: &ImportOptions,
 ) -> Result<Import, ImportError> {
-    let folder = gateway_files(files);
-    let import = import(&folder.path().join(files[0].0), choices)?;
+    let directory = gateway_files(files);
+    let import = import(&directory.path().join(files[0].0), choices)?;
     if import.usable() > 0 {
         configured(&import);
     }
@@ -26,7 +26,7 @@ pub(super) fn try_import(
 
 /// Writes the files next to the certificates of a gateway with two CAs.
 pub(super) fn gateway_files(files: &[(&str, &str)]) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let [hosts, keys, cas] = match files[0].0 {
         "ipsec.conf" => ["ipsec.d/certs", "ipsec.d/private", "ipsec.d/cacerts"],
         _ => ["x509", "private", "x509ca"],
@@ -43,12 +43,12 @@ pub(super) fn gateway_files(files: &[(&str, &str)]) -> tempfile::TempDir {
     for (name, text) in
         usual.iter().map(|(name, text)| (name.as_str(), *text)).chain(files.iter().copied())
     {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, text).unwrap();
         fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
     }
-    folder
+    directory
 }
 
 /// Returns an `ipsec.conf` from a text in which `;` separates the lines.
@@ -518,8 +518,9 @@ fn import_refuses_oversized_input_and_names_the_limit() {
         let error = error(&[("ipsec.conf", &text)]);
         assert!(error.contains(limit), "{error}");
     }
-    let folder = tempfile::tempdir().unwrap();
-    let (main, large) = (folder.path().join("swanctl.conf"), folder.path().join("large.conf"));
+    let directory = tempfile::tempdir().unwrap();
+    let (main, large) =
+        (directory.path().join("swanctl.conf"), directory.path().join("large.conf"));
     fs::write(&main, "include large.conf").unwrap();
     fs::File::create(&large).unwrap().set_len(files::FILE_BYTES_MAX + 1).unwrap();
     for path in [&main, &large] {
@@ -560,12 +561,13 @@ fn import_never_suggests_a_wildcard_certificate_name_as_local_id() {
     let pem = certificate.pem() + &key.serialize_pem();
     for id in ["", "@*.example.org", "other.example.org"] {
         let text = conf(&format!("{PEOPLE}; leftcert=wild.pem; leftid={id}"));
-        let folder = gateway_files(&[
+        let directory = gateway_files(&[
             ("ipsec.conf", &text),
             ("ipsec.d/certs/wild.pem", &pem),
             ("ipsec.d/private/wild.pem", &pem),
         ]);
-        let import = import(&folder.path().join("ipsec.conf"), &ImportOptions::default()).unwrap();
+        let import =
+            import(&directory.path().join("ipsec.conf"), &ImportOptions::default()).unwrap();
         expect(&import, &["# the gateway's certificate has the wildcard name "]);
         let mut lines = import.text.lines();
         let line = lines.find(|line| line.starts_with("# [ike] needs local_id"));
@@ -597,10 +599,10 @@ fn import_finds_a_private_key_in_der_and_in_pkcs12() {
         builder.build2(passphrase).unwrap().to_der().unwrap()
     };
     let text = conf("conn a; leftcert=gateway.pem; right=%any; rightsubnet=10.2.0.0/16; auto=add");
-    let folder = gateway_files(&[("ipsec.conf", &text)]);
+    let directory = gateway_files(&[("ipsec.conf", &text)]);
     let with = |bytes: Vec<u8>| {
-        fs::write(folder.path().join("ipsec.d/private/gateway.pem"), bytes).unwrap();
-        import(&folder.path().join("ipsec.conf"), &ImportOptions::default()).unwrap()
+        fs::write(directory.path().join("ipsec.d/private/gateway.pem"), bytes).unwrap();
+        import(&directory.path().join("ipsec.conf"), &ImportOptions::default()).unwrap()
     };
     for bytes in
         [key.private_key_to_der().unwrap(), key.private_key_to_pkcs8().unwrap(), bundle("")]

@@ -77,9 +77,9 @@ impl Section {
     }
 
     /// Returns whether the imported connection's peers authenticate with certificates from the CA
-    /// `authority`.
-    pub(super) fn trusts(&self, authority: &str) -> bool {
-        let is_named = self.authorities.iter().any(|name| name == authority);
+    /// `ca`.
+    pub(super) fn trusts(&self, ca: &str) -> bool {
+        let is_named = self.authorities.iter().any(|name| name == ca);
         self.methods.1.has_certificate() && (self.authorities.is_empty() || is_named)
     }
 

@@ -330,11 +330,11 @@ mod tests {
 
     #[test]
     fn files_included_in_swanctl_conf_add_to_the_enclosing_section() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("swanctl.conf");
-        std::fs::create_dir(folder.path().join("conf.d")).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("swanctl.conf");
+        std::fs::create_dir(directory.path().join("conf.d")).unwrap();
         let write =
-            |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
+            |name: &str, text: &str| std::fs::write(directory.path().join(name), text).unwrap();
         write("conf.d/a.conf", "x = 2\ninner { y = 1 }");
         write("conf.d/b.conf", "x = 3\ninclude ../own.conf");
         write("own.conf", "include own.conf\nz = 4");

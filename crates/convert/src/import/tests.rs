@@ -9,14 +9,14 @@ use std::fs;
 const EXAMPLE: &str = include_str!("../../../config/src/example.toml");
 
 fn import_of(files: &[(&str, &str)], from_peer: bool) -> Import {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for (name, text) in files {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
     import(
-        &folder.path().join(files[0].0),
+        &directory.path().join(files[0].0),
         &ImportOptions { from_peer, ..ImportOptions::default() },
     )
     .unwrap()
@@ -305,8 +305,8 @@ fn ipv6_connections_are_imported_with_a_note_on_the_required_addresses() {
 
 #[test]
 fn import_fails_on_empty_unrelated_and_missing_files() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("some.conf");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("some.conf");
     let error = |text: &str| {
         fs::write(&path, text).unwrap();
         import(&path, &ImportOptions::default()).map(|_| ()).unwrap_err()
@@ -314,7 +314,7 @@ fn import_fails_on_empty_unrelated_and_missing_files() {
     assert!(matches!(error(""), ImportError::Empty(_)));
     assert!(matches!(error("charon { }"), ImportError::Empty(_)));
     assert!(matches!(error("crypto isakmp policy 10\n"), ImportError::Syntax { line: 1, .. }));
-    let missing = import(&folder.path().join("missing"), &ImportOptions::default());
+    let missing = import(&directory.path().join("missing"), &ImportOptions::default());
     assert!(matches!(missing, Err(ImportError::Unreadable { .. })));
 }
 
@@ -503,8 +503,8 @@ fn encodings_line_endings_and_curly_quotes_do_not_change_the_import() {
     let wide = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
         format!("\u{feff}{plain}").encode_utf16().flat_map(unit).collect()
     };
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("swanctl.conf");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("swanctl.conf");
     let sections = |bytes: &[u8]| {
         fs::write(&path, bytes).unwrap();
         import(&path, &ImportOptions::default()).unwrap().text.to_string()
@@ -595,7 +595,7 @@ secrets {
 
 /// Creates a directory with the files of a gateway that uses certificates.
 fn people() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for (name, text) in [
         ("swanctl/swanctl.conf", PEOPLE),
         ("swanctl/x509/client.pem", CLIENT),
@@ -610,13 +610,13 @@ fn people() -> tempfile::TempDir {
             "charon { plugins { eap-radius { secret = s3\n server = 10.0.0.2 } } }",
         ),
     ] {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, text).unwrap();
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);
         fs::set_permissions(path, mode).unwrap();
     }
-    folder
+    directory
 }
 
 #[test]
@@ -670,14 +670,14 @@ fn import_finds_the_certificates_of_an_ipsec_conf_in_ipsec_d() {
         ("ipsec.d/private/gateway.pem", GATEWAY),
         ("ipsec.d/cacerts/company.pem", CA),
     ];
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for (name, text) in files {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, text).unwrap();
         fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     }
-    let import = import(&folder.path().join("ipsec.conf"), &ImportOptions::default()).unwrap();
+    let import = import(&directory.path().join("ipsec.conf"), &ImportOptions::default()).unwrap();
     let config = configured(&import);
     let [offices, people] = &config.connections[..] else { panic!("{}", *import.text) };
     assert!(matches!(people.remote_auth, RemoteAuth::Eap(_)));

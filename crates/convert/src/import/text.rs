@@ -23,14 +23,14 @@ fn decode_keeping_invalid_bytes(bytes: &[u8]) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::with_capacity(bytes.len()));
     for chunk in bytes.utf8_chunks() {
         text.push_str(chunk.valid());
-        let invalid = chunk.invalid().iter().map(|octet| INVALID_BYTES_START | u32::from(*octet));
+        let invalid = chunk.invalid().iter().map(|byte| INVALID_BYTES_START | u32::from(*byte));
         text.extend(invalid.filter_map(char::from_u32));
     }
     text
 }
 
 fn invalid_byte(c: char) -> Option<u8> {
-    u32::from(c).checked_sub(INVALID_BYTES_START).and_then(|octet| u8::try_from(octet).ok())
+    u32::from(c).checked_sub(INVALID_BYTES_START).and_then(|byte| u8::try_from(byte).ok())
 }
 
 /// Encodes `text` as UTF-8, and restores any invalid bytes that the file had.
@@ -38,7 +38,7 @@ pub(super) fn bytes(text: &str) -> Zeroizing<Vec<u8>> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(text.len()));
     for c in text.chars() {
         match invalid_byte(c) {
-            Some(octet) => bytes.push(octet),
+            Some(byte) => bytes.push(byte),
             None => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }

@@ -100,12 +100,10 @@ fn resources(text: &mut String, needed: &Needed<'_>) {
             ],
         );
     }
-    for authority in &needed.authorities {
-        let mut values = vec![
-            ("name", quoted(&authority.name)),
-            ("certificate_file", file(&authority.certificate)),
-        ];
-        values.extend(authority.crl.as_ref().map(|crl| ("crl_file", file(crl))));
+    for ca in &needed.authorities {
+        let mut values =
+            vec![("name", quoted(&ca.name)), ("certificate_file", file(&ca.certificate))];
+        values.extend(ca.crl.as_ref().map(|crl| ("crl_file", file(crl))));
         table("ca", &values);
     }
     for pool in &needed.pools {

@@ -278,10 +278,10 @@ fn shown(settings: &SettingMap, auth: LocalAuth) -> Result<Vec<CertificateInfo>,
     if auth == LocalAuth::Psk {
         return Ok(Vec::new());
     }
-    let authorities = texts(settings, "authority", "certificate");
-    let authorities: Vec<&[u8]> = authorities.iter().map(String::as_bytes).collect();
+    let cas = texts(settings, "authority", "certificate");
+    let cas: Vec<&[u8]> = cas.iter().map(String::as_bytes).collect();
     let certificates = texts(settings, "credential", "certificate");
-    let all = certificates.iter().map(|text| CertificateInfo::new(text.as_bytes(), &authorities));
+    let all = certificates.iter().map(|text| CertificateInfo::new(text.as_bytes(), &cas));
     all.collect::<Result<_, _>>().map_err(|fault| {
         Unusable::new(
             format!("a certificate of a [[credential]] cannot be used: {fault}"),

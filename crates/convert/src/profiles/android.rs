@@ -78,13 +78,13 @@ pub(super) fn form(access: &ClientSettings) -> Result<Zeroizing<String>, Unusabl
     }
     if access.gateway_uses_certificate() {
         let is_public = access.anchors().next().is_none();
-        let authority = if is_public {
+        let ca = if is_public {
             "(don't verify server)"
         } else {
             "(the CA certificate that you installed)"
         };
         // If no CA is selected, Android uses the system's CAs, despite the label in the form.
-        fields.push(("IPSec CA certificate", authority));
+        fields.push(("IPSec CA certificate", ca));
         fields.push(("IPSec server certificate", "(received from server)"));
     }
     if access.method == AuthMethod::Password {

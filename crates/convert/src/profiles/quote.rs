@@ -81,16 +81,16 @@ pub(super) fn uuid(parts: &[&str]) -> String {
     }
     let digest = PrfAlgorithm::HmacSha256.prf(b"Holdfast's profiles", &[&lengths_and_parts]);
     let mut text = String::with_capacity(36);
-    for (place, octet) in digest.as_bytes().iter().take(16).enumerate() {
-        let octet = match place {
-            6 => (octet & 0x0f) | 0x80,
-            8 => (octet & 0x3f) | 0x80,
-            _ => *octet,
+    for (place, byte) in digest.as_bytes().iter().take(16).enumerate() {
+        let byte = match place {
+            6 => (byte & 0x0f) | 0x80,
+            8 => (byte & 0x3f) | 0x80,
+            _ => *byte,
         };
         if matches!(place, 4 | 6 | 8 | 10) {
             text.push('-');
         }
-        let _infallible = write!(text, "{octet:02x}");
+        let _infallible = write!(text, "{byte:02x}");
     }
     text
 }

@@ -216,8 +216,8 @@ pub(super) fn network_manager(access: &ClientSettings) -> Result<Zeroizing<Strin
     }
     let file = swanctl::section(&connection.name);
     let has_authority = access.anchors().next().is_some();
-    let authority = has_authority.then(|| format!("/etc/NetworkManager/{file}-ca.pem"));
-    let mut text = Zeroizing::new(installation(access, &file, authority.as_deref()));
+    let ca = has_authority.then(|| format!("/etc/NetworkManager/{file}-ca.pem"));
+    let mut text = Zeroizing::new(installation(access, &file, ca.as_deref()));
     let mut section = |name: &str, entries: &[(&str, Option<&str>)]| {
         let _infallible = writeln!(text, "\n[{name}]");
         for (key, value) in entries {
@@ -255,7 +255,7 @@ pub(super) fn network_manager(access: &ClientSettings) -> Result<Zeroizing<Strin
             ("address", Some(access.server.as_str())),
             ("server-port", port.as_deref()),
             ("remote-identity", Some(&swanctl::identity(&access.identity))),
-            ("certificate", authority.as_deref()),
+            ("certificate", ca.as_deref()),
             ("method", Some(method)),
             (who_key, user_identity.as_deref()),
             ("password-flags", (!access.user_has_certificate()).then_some(secrecy)),
@@ -274,16 +274,16 @@ pub(super) fn network_manager(access: &ClientSettings) -> Result<Zeroizing<Strin
 }
 
 /// Returns the installation instructions for the top of a NetworkManager file.
-fn installation(access: &ClientSettings, file: &str, authority: Option<&str>) -> String {
+fn installation(access: &ClientSettings, file: &str, ca: Option<&str>) -> String {
     let mut text = format!(
         "# To install, run as root: install -m 600 THIS-FILE \
          /etc/NetworkManager/system-connections/{file}.nmconnection
 # Then run `nmcli connection reload`. The package network-manager-strongswan must be installed.
 "
     );
-    if let Some(authority) = authority {
+    if let Some(ca) = ca {
         let _infallible =
-            writeln!(text, "# Save the CA certificate that came with this file as {authority}.");
+            writeln!(text, "# Save the CA certificate that came with this file as {ca}.");
     }
     text.push_str(match access.method {
         AuthMethod::Certificate | AuthMethod::Tls => {

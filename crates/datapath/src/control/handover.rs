@@ -472,5 +472,5 @@ fn forward_to_successor(
 
 /// Returns whether `source` is the MAC address of another member's port.
 pub(crate) fn is_member_mac(context: &Context<'_>, side: Side, source: MacAddr) -> bool {
-    context.tables.members.iter().any(|stations| stations.on(side) == source)
+    context.tables.members.iter().any(|hosts| hosts.on(side) == source)
 }

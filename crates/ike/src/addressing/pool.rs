@@ -335,7 +335,7 @@ mod tests {
             let request = ConfigurationRequest { domains: true, ..Default::default() };
             let lease = [[10, 9, 0, 7].into()];
             let body = reply(&pool, &[server], &connection, &lease, &request).into_body();
-            body.windows(12).any(|octets| octets == b"corp.example")
+            body.windows(12).any(|bytes| bytes == b"corp.example")
         };
         assert!(tells(8, [10, 0, 0, 53].into()));
         assert!(!tells(0, [10, 0, 0, 53].into()), "all names are asked for inside");

@@ -221,8 +221,8 @@ impl Responder {
         let extras = InitExtras { local, remote, fragmentation, intermediate, hashes: taken };
         extras.append(&reply, &mut chain);
         // CERTREQ follows the NAT detection payloads (section 2.23).
-        if let Some(authorities) = &cx.settings.announcement.request {
-            chain.push(PayloadType::CERTREQ, authorities.clone());
+        if let Some(cas) = &cx.settings.announcement.request {
+            chain.push(PayloadType::CERTREQ, cas.clone());
         }
         let response = plain_message(&reply, &chain);
         cx.out.send(Path::of(datagram), std::slice::from_ref(&response));

@@ -265,8 +265,8 @@ impl Initiation {
         if auth.has_initial_contact {
             chain.notify(&Notify::new(NotifyType::INITIAL_CONTACT, &[]));
         }
-        if let Some(authorities) = &cx.settings.announcement.request {
-            chain.push(PayloadType::CERTREQ, authorities.clone());
+        if let Some(cas) = &cx.settings.announcement.request {
+            chain.push(PayloadType::CERTREQ, cas.clone());
         }
         if let Some(identity) = &params.identity {
             chain.push(PayloadType::ID_R, identity.emit());

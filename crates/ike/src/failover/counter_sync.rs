@@ -313,9 +313,9 @@ mod tests {
     #[test]
     fn message_id_sync_notification_round_trips() {
         let sync = MessageIdSync { nonce: [1, 2, 3, 4], send: 7, receive: 9 };
-        let octets = sync.emit();
-        assert_eq!(octets, [1, 2, 3, 4, 0, 0, 0, 7, 0, 0, 0, 9]);
-        assert_eq!(MessageIdSync::parse(&octets), Ok(sync));
-        assert!(MessageIdSync::parse(&octets[1..]).is_err());
+        let bytes = sync.emit();
+        assert_eq!(bytes, [1, 2, 3, 4, 0, 0, 0, 7, 0, 0, 0, 9]);
+        assert_eq!(MessageIdSync::parse(&bytes), Ok(sync));
+        assert!(MessageIdSync::parse(&bytes[1..]).is_err());
     }
 }

@@ -816,8 +816,8 @@ impl Client {
         };
         if self.config.initial_contact {
             // INITIAL_CONTACT declared that the client has no other IKE SA.
-            for former in std::mem::take(&mut self.ike.sas.by_spi).into_values() {
-                self.ike.sa_context(now).discard(former);
+            for previous in std::mem::take(&mut self.ike.sas.by_spi).into_values() {
+                self.ike.sa_context(now).discard(previous);
             }
         }
         let mut sa = IkeSa::establish(proof, seed);

@@ -309,8 +309,8 @@ fn replacing_the_psk_keeps_existing_sessions() {
 #[test]
 fn a_peer_with_the_previous_psk_does_not_match_a_connection_with_only_the_new_psk() {
     let mut config = gateway(&["psk", "psk client@example.org"]);
-    let former = OtherKey { psk: super::psk(), reading: "as it was before" };
-    config.connections[0].other_keys = vec![former];
+    let previous = OtherKey { psk: super::psk(), reading: "as it was before" };
+    config.connections[0].other_keys = vec![previous];
     config.connections.iter_mut().for_each(|it| it.psk = SecretBytes::from(&b"present"[..]));
     let mut pair = log_in(config.clone(), peer_for("psk").0);
     assert_eq!(connection_of(&pair).unwrap(), "psk");

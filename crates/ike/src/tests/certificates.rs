@@ -127,7 +127,7 @@ fn the_gateway_certificate_is_selected_by_the_requested_idr() {
 
 #[test]
 fn certificate_refusals_report_their_specific_reason() {
-    let stranger = with(certificates::UNTRUSTED_CLIENT);
+    let outsider = with(certificates::UNTRUSTED_CLIENT);
     let somebody = ClientConfig {
         identity: "boss@example.org".parse().unwrap(),
         ..with(certificates::CLIENT)
@@ -137,7 +137,7 @@ fn certificate_refusals_report_their_specific_reason() {
         ..with(certificates::CLIENT)
     };
     for (client, reason) in [
-        (stranger, Refusal::CertificateUntrusted),
+        (outsider, Refusal::CertificateUntrusted),
         (somebody, Refusal::CertificateIdentity),
         (by_number, Refusal::CertificateIdentity),
     ] {

@@ -549,14 +549,14 @@ fn granted(terms: &Authorization, seed: u64) -> (Pair, Vec<SessionEvent>) {
     (pair, news)
 }
 
-/// Runs a session for `seconds`, with `octets` bytes of traffic per second, and returns its
+/// Runs a session for `seconds`, with `bytes` bytes of traffic per second, and returns its
 /// accounting events.
-fn run_session(pair: &mut Pair, seconds: u64, octets: u64) -> Vec<SessionChange> {
+fn run_session(pair: &mut Pair, seconds: u64, bytes: u64) -> Vec<SessionChange> {
     let mut changes = Vec::new();
     let mut octets_in = 0;
     for _ in 0..seconds {
         pair.run_ms(1_000);
-        octets_in += octets;
+        octets_in += bytes;
         while let Some(outcome) = pair.gateway.poll_outcome() {
             let Outcome::Session(news) = outcome else { continue };
             if let SessionChange::PollDue { is_interim } = news.change {

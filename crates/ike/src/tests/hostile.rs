@@ -207,10 +207,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn random_bytes_never_panic_the_ike_endpoint(octets in proptest::collection::vec(any::<u8>(), 0..600)) {
+    fn random_bytes_never_panic_the_ike_endpoint(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
         let mut gateway = Ike::new(config(), [1; 32]);
         let remote = std::net::SocketAddr::new(super::CLIENT.into(), 500);
-        let datagram = Datagram { local: None, local_port: 500, remote, payload: octets };
+        let datagram = Datagram { local: None, local_port: 500, remote, payload: bytes };
         gateway.handle_datagram(holdfast_packet::Nanos::ZERO, &datagram);
         prop_assert_eq!(gateway.sas().count(), 0);
     }

@@ -49,13 +49,13 @@ fn told(pair: &mut Pair, message: &[u8]) -> Vec<(NotifyType, Vec<u8>)> {
 }
 
 /// Returns the payload types in order, with consecutive duplicates removed.
-fn order(first: u8, mut octets: &[u8]) -> Vec<u8> {
+fn order(first: u8, mut bytes: &[u8]) -> Vec<u8> {
     let (mut kinds, mut kind) = (Vec::new(), first);
     while kind != 0 {
         kinds.push(kind);
-        let length = u16::from_be_bytes([octets[2], octets[3]]);
-        kind = octets[0];
-        octets = &octets[usize::from(length)..];
+        let length = u16::from_be_bytes([bytes[2], bytes[3]]);
+        kind = bytes[0];
+        bytes = &bytes[usize::from(length)..];
     }
     kinds.dedup();
     kinds

@@ -124,11 +124,11 @@ impl Outbox {
         if !self.may_propose() {
             return None;
         }
-        let (mut changes, mut steps, mut octets) = (Vec::new(), 0, 0_usize);
+        let (mut changes, mut steps, mut bytes) = (Vec::new(), 0, 0_usize);
         for step in &self.steps {
             let Stage::Waiting(of_step) = &step.stage else { continue };
-            octets = octets.saturating_add(of_step.iter().map(estimated_bytes).sum());
-            let is_full = octets > limits::STEPS_ENTRY_BYTES
+            bytes = bytes.saturating_add(of_step.iter().map(estimated_bytes).sum());
+            let is_full = bytes > limits::STEPS_ENTRY_BYTES
                 || changes.len() + of_step.len() > holdfast_cluster::limits::CHANGES_MAX;
             if steps > 0 && is_full {
                 break;

@@ -53,7 +53,7 @@ impl Punted {
 
 fn over_ipv4(
     packet: &ipv4::View<'_>,
-    station: MacAddr,
+    host: MacAddr,
     addresses: &Addresses,
     esp_port: u16,
 ) -> Option<Punted> {
@@ -70,12 +70,12 @@ fn over_ipv4(
     let local = Some(destination.into()).filter(|own| addresses.is_additional(*own));
     ike(&udp, local, source.into(), esp_port)
         .filter(|_| is_valid)
-        .map(|datagram| Punted::Ike(datagram, station))
+        .map(|datagram| Punted::Ike(datagram, host))
 }
 
 fn over_ipv6(
     packet: &ipv6::View<'_>,
-    station: MacAddr,
+    host: MacAddr,
     addresses: &Addresses,
     esp_port: u16,
 ) -> Option<Punted> {
@@ -95,7 +95,7 @@ fn over_ipv6(
     let local = Some(destination.into()).filter(|own| addresses.is_additional(*own));
     ike(&udp, local, source.into(), esp_port)
         .filter(|_| is_valid)
-        .map(|datagram| Punted::Ike(datagram, station))
+        .map(|datagram| Punted::Ike(datagram, host))
 }
 
 fn ike(
@@ -120,14 +120,14 @@ fn ike(
 /// The default MTU on the outside network, which is the Ethernet MTU.
 const PACKET_MAX: u16 = 1_500;
 
-/// Returns the frames that carry an IKE message from `common` to the next hop `station`, or none if
+/// Returns the frames that carry an IKE message from `common` to the next hop `host`, or none if
 /// the IP versions of `common` and the peer differ. A message that exceeds the path MTU is split
 /// into IP fragments, which happens only with peers that lack IKE fragmentation (RFC 7383).
 pub(crate) fn of_ike(
     datagram: &Datagram,
     common: IpAddr,
     own: MacAddr,
-    station: MacAddr,
+    host: MacAddr,
     path_mtu: Option<u16>,
 ) -> Vec<Vec<u8>> {
     let Some(packet) = packet_of_ike(datagram, common) else { return Vec::new() };
@@ -135,7 +135,7 @@ pub(crate) fn of_ike(
     let fragments =
         if packet.len() > max_len { fragment_packet(&packet, max_len) } else { Ok(vec![packet]) };
     let fragments = fragments.unwrap_or_default().into_iter();
-    fragments.map(|packet| frame::ethernet_frame(station, own, &packet)).collect()
+    fragments.map(|packet| frame::ethernet_frame(host, own, &packet)).collect()
 }
 
 /// Splits a packet into IP fragments of at most `most` bytes.

@@ -67,13 +67,13 @@ impl Member {
         let Some(traffic) = &cx.config.traffic else { return };
         match Punted::parse(frame, &traffic.addresses, traffic.ike.nat_traversal_port) {
             Punted::Arp(packet) => networks.on_arp(cx, tables, succession, now, side, &packet),
-            Punted::ProbeReply(station, number) => succession.on_probe_reply(side, station, number),
+            Punted::ProbeReply(host, number) => succession.on_probe_reply(side, host, number),
             Punted::Neighbour(message) => {
                 networks.on_neighbour(cx, tables, succession, now, side, &message)
             }
             Punted::Ike(..) if succession.keep_for_successor(&mut cx.out, side, frame) => {}
-            Punted::Ike(datagram, station) if side == Side::Outside => {
-                self.on_ike(now, &datagram, station);
+            Punted::Ike(datagram, host) if side == Side::Outside => {
+                self.on_ike(now, &datagram, host);
             }
             Punted::TooNarrow(report) if side == Side::Outside => {
                 networks.on_packet_too_big(cx, tables, ike, now, &report)
@@ -142,22 +142,22 @@ impl Networks {
                 return;
             }
         }
-        let (address, station, to_us) = match message {
+        let (address, host, to_us) = match message {
             ndp::Repr::Advertisement(news) => (news.target, news.target_mac, false),
             ndp::Repr::Solicitation(query) => {
                 (query.source, query.source_mac, is_floating(cx, side, query.target.into()))
             }
         };
-        let Some(station) = station.filter(|station| !cx.config.is_own_mac(side, *station)) else {
+        let Some(host) = host.filter(|host| !cx.config.is_own_mac(side, *host)) else {
             return;
         };
         if is_floating(cx, side, address.into()) {
-            self.on_foreign_claim(cx, now, side, address.into(), station);
+            self.on_foreign_claim(cx, now, side, address.into(), host);
         } else {
             let create = side == Side::Outside && to_us && cx.is_active_owner(now);
             let is_reply = matches!(message, ndp::Repr::Advertisement(news) if news.solicited);
             let evidence = Evidence::of_packet(!is_reply);
-            let sighting = Sighting { side, address: address.into(), mac: station, evidence };
+            let sighting = Sighting { side, address: address.into(), mac: host, evidence };
             self.hear(cx, tables, now, sighting, create);
         }
     }
@@ -253,14 +253,14 @@ impl Networks {
         }
         // A member in a different subnet has different neighbours.
         let told = told.into_iter().filter(|neighbour| cx.config.is_on_link(neighbour.side));
-        for Neighbour { side, address, mac: station } in told.collect::<Vec<_>>() {
-            match station {
-                Some(station) => {
+        for Neighbour { side, address, mac: host } in told.collect::<Vec<_>>() {
+            match host {
+                Some(host) => {
                     if side == Side::Inside && cx.config.is_hop_inside(address) {
                         self.keep_host(now, address);
                     }
                     let sighting =
-                        Sighting { side, address, mac: station, evidence: Evidence::OwnerReport };
+                        Sighting { side, address, mac: host, evidence: Evidence::OwnerReport };
                     self.hear(cx, tables, now, sighting, false);
                 }
                 None if self.on(side).mark_down(address) => on_silent(cx, tables, address),
@@ -330,16 +330,16 @@ impl Networks {
         succession: &Succession,
         now: Nanos,
         datagram: &Datagram,
-        station: MacAddr,
+        host: MacAddr,
     ) {
         let own = cx.config.addresses().and_then(|addresses| addresses.own_end(datagram));
-        let passed_on = succession.other_port_macs().iter().any(|known| known.outside == station);
+        let passed_on = succession.other_port_macs().iter().any(|known| known.outside == host);
         if let Some(hop) = own.and_then(|own| cx.config.next_hop(own, datagram.remote.ip()))
             && self.outside.mac(hop).is_none()
             && !passed_on
         {
             let evidence = Evidence::Reply;
-            let sighting = Sighting { side: Side::Outside, address: hop, mac: station, evidence };
+            let sighting = Sighting { side: Side::Outside, address: hop, mac: host, evidence };
             self.hear(cx, tables, now, sighting, true);
             // The source address may be spoofed, or another host may have replayed the datagram.
             self.outside.confirm(now, hop);
@@ -383,20 +383,19 @@ impl Networks {
         self.groups_due = now.plus_ms(limits::MLD_REPORT_MS);
         let Some(traffic) = &cx.config.traffic else { return };
         let reports = Side::ALL.map(|side| {
-            let station = traffic.port_macs.on(side);
+            let host = traffic.port_macs.on(side);
             let moving = traffic.addresses.floating(side);
             let v6 =
                 moving.filter_map(|own| if let IpAddr::V6(own) = own { Some(own) } else { None });
             let mut own: Vec<Ipv6Addr> = v6.chain(traffic.own.v6_on(side)).collect();
             if !own.is_empty() {
-                own.push(ndp::link_local(station));
+                own.push(ndp::link_local(host));
             }
             let groups: BTreeSet<_> = own.into_iter().map(ndp::solicited_node).collect();
-            (side, station, groups.into_iter().collect::<Vec<_>>())
+            (side, host, groups.into_iter().collect::<Vec<_>>())
         });
-        for (side, station, groups) in reports.into_iter().filter(|(.., groups)| !groups.is_empty())
-        {
-            cx.out.transmit(side, mld::report(station, &groups).into_boxed_slice());
+        for (side, host, groups) in reports.into_iter().filter(|(.., groups)| !groups.is_empty()) {
+            cx.out.transmit(side, mld::report(host, &groups).into_boxed_slice());
         }
     }
 

@@ -46,11 +46,11 @@ pub(super) fn certificate_problems(
         for problem in trust.problems().into_iter().filter(|it| crl_problems.insert(it.clone())) {
             add(format!("connection {}: {problem}", connection.name), problem.remedy());
         }
-        let (authority, crl) = trust.expiry_times();
+        let (ca, crl) = trust.expiry_times();
         // Warn only after expiry, because a new CRL is normally issued shortly before.
         let crl = crl.filter(|end| *end < now).map(|_| EXPIRED.to_owned());
         let ends = [
-            ("a CA certificate", ending(now, authority), RENEW_CA),
+            ("a CA certificate", ending(now, ca), RENEW_CA),
             ("a revocation list (CRL)", crl, RENEW_CRL),
         ];
         for (what, left, next_action) in ends {

@@ -266,7 +266,7 @@ impl MemberMessage {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let body = match self {
-            Self::Status(bulletin, extension) => Body::Bulletin(bulletin.to_wire(extension)),
+            Self::Status(status, extension) => Body::Bulletin(status.to_wire(extension)),
             Self::Leaving => Body::Leaving(()),
             Self::Offer { number } => Body::Offer(OfferWire { number: *number }),
             Self::Answer { number, refusal } => {
@@ -397,7 +397,7 @@ impl StatusMessage {
     }
 
     fn from_wire(wire: &BulletinWire) -> Option<Self> {
-        let mac = |octets: &[u8]| octets.try_into().ok().map(MacAddr);
+        let mac = |bytes: &[u8]| bytes.try_into().ok().map(MacAddr);
         let mut faults = Faults(wire.faults);
         faults.set(Fault::Silent(Side::Outside), wire.outside_mute);
         faults.set(Fault::Silent(Side::Inside), wire.inside_mute);
@@ -434,9 +434,9 @@ impl Neighbour {
     }
 
     fn from_wire(wire: &NeighbourWire) -> Option<Self> {
-        let octets = wire.address.as_slice();
-        let v4 = || <[u8; 4]>::try_from(octets).map(IpAddr::from);
-        let v6 = || <[u8; 16]>::try_from(octets).map(IpAddr::from);
+        let bytes = wire.address.as_slice();
+        let v4 = || <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+        let v6 = || <[u8; 16]>::try_from(bytes).map(IpAddr::from);
         Some(Self {
             side: if wire.inside { Side::Inside } else { Side::Outside },
             address: v4().or_else(|_| v6()).ok()?,
@@ -658,7 +658,7 @@ mod tests {
     fn member_messages_round_trip_through_encoding() {
         let port_macs =
             PortMacs { outside: MacAddr([2, 0, 0, 0, 0, 1]), inside: MacAddr([2, 0, 0, 0, 0, 2]) };
-        let bulletin = StatusMessage { incarnation: Incarnation(7), port_macs, fitness: FIT };
+        let status = StatusMessage { incarnation: Incarnation(7), port_macs, fitness: FIT };
         let round_trips_ns = [(MemberId(2), 90_000), (MemberId(3), 30_000_000)].into();
         let extension = StatusExtension {
             sent: Some(Nanos(77)),
@@ -675,8 +675,8 @@ mod tests {
             unready_sas: 4_200,
         };
         for message in [
-            MemberMessage::Status(bulletin, StatusExtension::default()),
-            MemberMessage::Status(bulletin, extension),
+            MemberMessage::Status(status, StatusExtension::default()),
+            MemberMessage::Status(status, extension),
             MemberMessage::Echo { sent: Nanos(77), digests: [(2, 5), (3, u64::MAX)].into() },
             MemberMessage::Neighbours(vec![
                 Neighbour {
@@ -713,10 +713,10 @@ mod tests {
         let port_macs = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
         let mut fitness = FIT;
         fitness.faults.set(Fault::Disk, true);
-        let bulletin = StatusMessage { incarnation: Incarnation(7), port_macs, fitness };
-        let wire = bulletin.to_wire(&StatusExtension::default());
+        let status = StatusMessage { incarnation: Incarnation(7), port_macs, fitness };
+        let wire = status.to_wire(&StatusExtension::default());
         assert!(!wire.warm);
-        assert_eq!(StatusMessage::from_wire(&wire), Some(bulletin));
+        assert_eq!(StatusMessage::from_wire(&wire), Some(status));
     }
 
     proptest! {

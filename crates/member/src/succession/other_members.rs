@@ -52,25 +52,28 @@ impl OtherMembers {
     /// Records a member's status message. Returns true if its MAC addresses are new.
     pub(crate) fn heard(&mut self, now: Nanos, from: MemberId, bulletin: StatusMessage) -> bool {
         let before = self.known.get(&from).copied();
-        let same_boot = |fellow: &LatestStatus| fellow.bulletin.incarnation == bulletin.incarnation;
-        let unbroken = before.filter(|fellow| same_boot(fellow) && !fellow.is_silent(now));
+        let same_boot =
+            |other_member: &LatestStatus| other_member.bulletin.incarnation == bulletin.incarnation;
+        let unbroken =
+            before.filter(|other_member| same_boot(other_member) && !other_member.is_silent(now));
         let fit_since = bulletin
             .fitness
             .is_fit()
-            .then(|| unbroken.and_then(|fellow| fellow.fit_since).unwrap_or(now));
+            .then(|| unbroken.and_then(|other_member| other_member.fit_since).unwrap_or(now));
         self.faults_seen.extend(bulletin.fitness.faults.iter().map(|fault| ((from, fault), now)));
         let is_new =
             |fault: &Fault| before.is_none_or(|it| !it.bulletin.fitness.faults.contains(*fault));
         let began = bulletin.fitness.faults.iter().filter(is_new);
         self.faults_began.extend(began.map(|fault| ((from, fault), now)));
         self.known.insert(from, LatestStatus { bulletin, heard: now, fit_since });
-        before.is_none_or(|fellow| fellow.bulletin.port_macs != bulletin.port_macs)
+        before.is_none_or(|other_member| other_member.bulletin.port_macs != bulletin.port_macs)
     }
 
     /// Returns a member's health, unless its last report is too old.
     pub(crate) fn fitness(&self, now: Nanos, member: MemberId) -> Option<Fitness> {
-        let fellow = self.known.get(&member).filter(|fellow| !fellow.is_silent(now))?;
-        Some(fellow.bulletin.fitness)
+        let other_member =
+            self.known.get(&member).filter(|other_member| !other_member.is_silent(now))?;
+        Some(other_member.bulletin.fitness)
     }
 
     /// Returns the reported health of each member that was heard recently.
@@ -90,18 +93,18 @@ impl OtherMembers {
 
     /// Returns whether a status message is the first from its sender since that member started.
     pub(crate) fn is_new(&self, member: MemberId, bulletin: &StatusMessage) -> bool {
-        let known = self.known.get(&member).map(|fellow| fellow.bulletin.incarnation);
+        let known = self.known.get(&member).map(|other_member| other_member.bulletin.incarnation);
         known != Some(bulletin.incarnation)
     }
 
     /// Returns whether the member whose status message has just arrived had gone silent.
     pub(crate) fn is_back(&self, now: Nanos, member: MemberId) -> bool {
-        self.known.get(&member).is_some_and(|fellow| fellow.is_silent(now))
+        self.known.get(&member).is_some_and(|other_member| other_member.is_silent(now))
     }
 
     /// Returns the time since which a member has been healthy.
     pub(crate) fn fit_since(&self, now: Nanos, member: MemberId) -> Option<Nanos> {
-        self.known.get(&member).filter(|fellow| !fellow.is_silent(now))?.fit_since
+        self.known.get(&member).filter(|other_member| !other_member.is_silent(now))?.fit_since
     }
 
     /// Records a member's echo of a status message that was sent at `sent`.
@@ -172,9 +175,9 @@ impl OtherMembers {
 
     /// Returns the member that has a MAC address. A machine may have had another ID before, so the
     /// last one heard counts.
-    pub(crate) fn member_at(&self, side: Side, station: MacAddr) -> Option<MemberId> {
-        let at = self.known.iter().filter(|(_, it)| it.bulletin.port_macs.on(side) == station);
-        at.max_by_key(|(_, fellow)| fellow.heard).map(|(id, _)| *id)
+    pub(crate) fn member_at(&self, side: Side, host: MacAddr) -> Option<MemberId> {
+        let at = self.known.iter().filter(|(_, it)| it.bulletin.port_macs.on(side) == host);
+        at.max_by_key(|(_, other_member)| other_member.heard).map(|(id, _)| *id)
     }
 
     /// Returns whether a member's release supports echoes, and therefore also neighbour reports.
@@ -206,7 +209,7 @@ impl OtherMembers {
         other: MemberId,
     ) -> Option<u64> {
         let told = |by: MemberId, to: MemberId| {
-            self.known.get(&by).filter(|fellow| !fellow.is_silent(now))?;
+            self.known.get(&by).filter(|other_member| !other_member.is_silent(now))?;
             self.reported_round_trips.get(&by)?.get(&to).copied()
         };
         told(one, other).or_else(|| told(other, one))
@@ -214,12 +217,12 @@ impl OtherMembers {
 
     /// Returns the MAC addresses of a member's ports.
     pub(crate) fn port_macs(&self, member: MemberId) -> Option<PortMacs> {
-        self.known.get(&member).map(|fellow| fellow.bulletin.port_macs)
+        self.known.get(&member).map(|other_member| other_member.bulletin.port_macs)
     }
 
     /// Returns the MAC addresses of all other members' ports.
     pub(crate) fn all_port_macs(&self) -> Vec<PortMacs> {
-        self.known.values().map(|fellow| fellow.bulletin.port_macs).collect()
+        self.known.values().map(|other_member| other_member.bulletin.port_macs).collect()
     }
 }
 

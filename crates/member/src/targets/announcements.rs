@@ -302,13 +302,13 @@ impl Announcements {
                 _ => None,
             };
             let told = pending.filter(|_| entry.joined).map(|pending| pending.next);
-            let patience = pending
+            let timeout = pending
                 .filter(|_| entry.marked && entry.standing.follows)
                 .map(|pending| pending.since.plus_ms(limits::ANNOUNCEMENT_TIMEOUT_MS));
             let stale = entry.report.map(|(at, _)| at.plus_ms(limits::REPORT_LIFETIME_MS));
             // A failing check was removed from the configuration.
             let outdated = (entry.is_healthy() != entry.standing.healthy).then_some(Nanos::ZERO);
-            [told, patience, stale, outdated]
+            [told, timeout, stale, outdated]
         });
         moments.flatten().min()
     }

@@ -36,18 +36,18 @@ fn disk(sas: u32) -> Recovered {
     let (record, child) = negotiated();
     let name = [child.inbound_spi, child.outbound_spi].map(|spi| spi.get().to_be_bytes()).concat();
     let record = record.as_bytes();
-    let at = record.windows(name.len()).position(|octets| octets == name).unwrap();
+    let at = record.windows(name.len()).position(|bytes| bytes == name).unwrap();
     let owner = Owner { member: MemberId(9), incarnation: Incarnation(1), epoch: Epoch(1) };
     let mut state = State::new();
     state.apply(1, &Command::TakeOwnership { owner });
     let mut index = 1;
     for number in 1..=sas {
         let inbound_spi = Spi::new(1_000 + number).unwrap();
-        let mut octets = record.to_vec();
-        octets[at..at + 4].copy_from_slice(&inbound_spi.get().to_be_bytes());
+        let mut bytes = record.to_vec();
+        bytes[at..at + 4].copy_from_slice(&inbound_spi.get().to_be_bytes());
         let (ike, later) = (IkeSpi(number.into()), UnknownFields::NONE);
         let parameters = Box::new(ChildSaParameters { inbound_spi, ..child.clone() });
-        let state_of_ike = SecretBytes::new(octets);
+        let state_of_ike = SecretBytes::new(bytes);
         let changes = vec![
             StateChange::PutIkeSa {
                 spi: ike,

@@ -16,9 +16,9 @@ fn trust_anchor_is_found_by_key_through_intermediate_cas() {
     let middle = root.below(ca_parameters("middle"));
     let own = alice().signed_by(&rsa_key(), &middle.issuer).unwrap().pem();
     let certificates = [middle.pem.as_str(), &own].concat();
-    let shown = |authorities: &[&str]| {
-        let authorities: Vec<&[u8]> = authorities.iter().map(|pem| pem.as_bytes()).collect();
-        CertificateInfo::new(certificates.as_bytes(), &authorities).unwrap()
+    let shown = |cas: &[&str]| {
+        let cas: Vec<&[u8]> = cas.iter().map(|pem| pem.as_bytes()).collect();
+        CertificateInfo::new(certificates.as_bytes(), &cas).unwrap()
     };
     let known = shown(&[&namesake.pem, &root.pem]);
     assert_eq!(known.anchor(), Some(der(&root.pem).as_slice()));

@@ -205,7 +205,7 @@ fn chain_of_more_than_eight_certificates_is_rejected() {
     );
 }
 
-fn crl(authority: &TestCa, revoked: &[u64], until: i32) -> String {
+fn crl(ca: &TestCa, revoked: &[u64], until: i32) -> String {
     let revoked = revoked.iter().map(|serial| RevokedCertParams {
         serial_number: SerialNumber::from(*serial),
         revocation_time: date_time_ymd(2026, 1, 1),
@@ -220,7 +220,7 @@ fn crl(authority: &TestCa, revoked: &[u64], until: i32) -> String {
         revoked_certs: revoked.collect(),
         key_identifier_method: KeyIdMethod::Sha256,
     };
-    parameters.signed_by(&authority.issuer).unwrap().pem().unwrap()
+    parameters.signed_by(&ca.issuer).unwrap().pem().unwrap()
 }
 
 #[test]

@@ -54,8 +54,8 @@ fn raft_proposals_from_a_follower_or_for_another_active_node_are_rejected() {
     let claim = network.replica(owner).unwrap().owner_claim();
     let earlier = Owner { epoch: Epoch(claim.epoch.0 - 1), ..claim };
     let other_boot = Owner { incarnation: Incarnation(claim.incarnation.0 + 1), ..claim };
-    for stranger in [earlier, other_boot] {
-        let grant = Command::Grant { owner: stranger, grants: Vec::new() };
+    for outsider in [earlier, other_boot] {
+        let grant = Command::Grant { owner: outsider, grants: Vec::new() };
         assert_eq!(network.propose(owner, &grant), Err(ProposeError::OtherOwner));
     }
 }

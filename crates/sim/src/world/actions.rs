@@ -217,10 +217,10 @@ impl World {
     pub fn replay_everything(&mut self) {
         for number in 0..self.peers.len() {
             let Some(peer) = self.peers.get(number) else { continue };
-            let Some(station) = peer.common_mac() else { continue };
+            let Some(host) = peer.common_mac() else { continue };
             let (own, recorded) = (peer.mac(), peer.sent_esp().to_vec());
             for mut bytes in recorded {
-                ethernet::set_addresses(&mut bytes, station, own);
+                ethernet::set_addresses(&mut bytes, host, own);
                 self.forward(Side::Outside, Attachment::Host(number), bytes);
             }
         }
@@ -229,16 +229,16 @@ impl World {
     /// Sends a packet to the common address from a router at a peer's location.
     pub fn send_from_router(&mut self, number: usize, packet: &[u8]) {
         let Some(peer) = self.peers.get(number) else { return };
-        let Some(station) = peer.common_mac() else { return };
-        let bytes = frame::ethernet_frame(station, peer.mac(), packet);
+        let Some(host) = peer.common_mac() else { return };
+        let bytes = frame::ethernet_frame(host, peer.mac(), packet);
         self.forward(Side::Outside, Attachment::Host(number), bytes);
     }
 
     /// Points every peer's neighbor entry for the common address at this member, as if the peers
     /// had missed an announcement.
     pub fn set_peers_arp_entry(&mut self, id: MemberId) {
-        let station = member_mac(id, 0);
-        self.peers.iter_mut().for_each(|peer| peer.set_common_mac(station));
+        let host = member_mac(id, 0);
+        self.peers.iter_mut().for_each(|peer| peer.set_common_mac(host));
     }
 
     /// Delivers an event from a target to a member.
@@ -265,8 +265,8 @@ impl World {
 
     /// Makes a host on the outside network claim the common address with a gratuitous ARP.
     pub fn claim_common(&mut self) {
-        let station = MacAddr([2, 0, 0, 0, 9, 8]);
-        let claim = arp::Repr::announcement(station, traffic_of(&mut self.config).addresses.common);
+        let host = MacAddr([2, 0, 0, 0, 9, 8]);
+        let claim = arp::Repr::announcement(host, traffic_of(&mut self.config).addresses.common);
         let frame = claim.frame(MacAddr::BROADCAST).to_vec();
         self.transmit(Side::Outside, Attachment::Host(usize::MAX), frame);
     }

@@ -104,8 +104,8 @@ impl World {
     /// Replays every recorded IPv4 packet, ESP and IKE, in both directions. Packets for the cluster
     /// go to the current holder of the common address.
     pub fn replay_recorded(&mut self) {
-        let station = self.peers.iter().find_map(super::Peer::common_mac);
-        let Some(station) = station else { return };
+        let host = self.peers.iter().find_map(super::Peer::common_mac);
+        let Some(host) = host else { return };
         let members: Vec<MacAddr> =
             self.nodes.keys().map(|id| super::checks::member_mac(*id, 0)).collect();
         let recorded = std::mem::take(&mut self.recorded);
@@ -115,7 +115,7 @@ impl World {
                 continue;
             }
             let to = view.destination();
-            let to = if members.contains(&to) { station } else { to };
+            let to = if members.contains(&to) { host } else { to };
             let mut bytes = frame.clone();
             ethernet::set_addresses(&mut bytes, to, ATTACKER);
             // The attacker has its own switch port, numbered after the peers' ports.

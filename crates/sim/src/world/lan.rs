@@ -51,8 +51,8 @@ impl Lan {
         if let Ok(packet) = ipv6::View::parse(view.payload())
             && mld::is_report(&packet)
         {
-            let stations = mld::groups(&packet).map(ndp::group_mac);
-            self.listening.extend(stations.map(|station| (from, station)));
+            let hosts = mld::groups(&packet).map(ndp::group_mac);
+            self.listening.extend(hosts.map(|host| (from, host)));
         }
         let known = self.learnt.get(&view.destination()).filter(|_| !view.destination().is_group());
         let receivers = self.attached.iter().copied().filter(|to| match known {

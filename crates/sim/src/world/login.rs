@@ -66,7 +66,7 @@ pub(super) fn configure_gateway(
         if login == Login::Password {
             ike.users.insert(user_at(address), PasswordHash::of(PASSWORD));
         }
-        let (name, octet) = login.connection();
+        let (name, byte) = login.connection();
         if ike.connections.iter().any(|known| known.name == name) {
             continue;
         }
@@ -78,7 +78,7 @@ pub(super) fn configure_gateway(
             name: name.to_owned(),
             local_auth: LocalAuth::Certificate,
             remote_auth,
-            remote_ts: networks(octet),
+            remote_ts: networks(byte),
             ..all.clone()
         });
     }

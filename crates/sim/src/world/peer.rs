@@ -421,8 +421,8 @@ impl Peer {
 
     /// Makes the peer reconnect after `reconnect_timeout_ms` without a reply. `None` restores the
     /// default behavior.
-    pub fn set_reconnect_timeout(&mut self, patience_ms: Option<u64>) {
-        self.reconnect_timeout_ms = patience_ms;
+    pub fn set_reconnect_timeout(&mut self, timeout_ms: Option<u64>) {
+        self.reconnect_timeout_ms = timeout_ms;
     }
 
     /// Sends an authentic ESP packet whose inner source address is outside the peer's traffic
@@ -450,8 +450,8 @@ impl Peer {
     }
 
     /// Overwrites the MAC address that the peer has cached for the common address.
-    pub(crate) fn set_common_mac(&mut self, station: MacAddr) {
-        self.common_mac = Some(station);
+    pub(crate) fn set_common_mac(&mut self, host: MacAddr) {
+        self.common_mac = Some(host);
     }
 
     pub(crate) fn common_mac(&self) -> Option<MacAddr> {
@@ -519,12 +519,12 @@ impl Peer {
     /// owner's death is restarted, because the next owner does not know it.
     fn reconnect(&mut self, now: Nanos) {
         let closed = self.ike.established() && self.pairs.is_empty();
-        let patience_ms = self.reconnect_timeout_ms.unwrap_or(HANDSHAKE_TIMEOUT_MS);
+        let timeout_ms = self.reconnect_timeout_ms.unwrap_or(HANDSHAKE_TIMEOUT_MS);
         let tried_ms = now.ms_since(self.connected);
-        let hangs = !self.ike.established() && tried_ms >= patience_ms;
+        let hangs = !self.ike.established() && tried_ms >= timeout_ms;
         let gives_up = self.reconnect_timeout_ms.is_some()
             && self.interval_us.is_some()
-            && tried_ms.min(now.ms_since(self.answered)) >= patience_ms;
+            && tried_ms.min(now.ms_since(self.answered)) >= timeout_ms;
         if self.persistent && (closed || hangs || gives_up || self.ike.failure().is_some()) {
             let left: Vec<_> = self.ike().ike().sas().map(|sa| sa.spi).collect();
             // An IKE SA without a Child SA is useless. If it is already closing, the error does not
@@ -706,8 +706,8 @@ impl Peer {
     }
 
     fn send(&mut self, packet: &[u8]) {
-        let station = self.common_mac.unwrap_or(MacAddr::ZERO);
-        self.out.push_back(frame::ethernet_frame(station, self.mac, packet));
+        let host = self.common_mac.unwrap_or(MacAddr::ZERO);
+        self.out.push_back(frame::ethernet_frame(host, self.mac, packet));
     }
 }
 

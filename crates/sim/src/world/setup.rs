@@ -352,8 +352,8 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
         Some(start) => (0..setup.peers).map(|peer| site(setup, &connection, peer, start)).collect(),
         None => vec![connection.clone()],
     };
-    let networks = |octet| {
-        let network = Ipv4Addr::new(10, octet, 0, 0);
+    let networks = |byte| {
+        let network = Ipv4Addr::new(10, byte, 0, 0);
         let v6 = setup.ipv6.then(|| select_v6(network, 16));
         std::iter::once(TrafficSelector::prefix(network, 16)).chain(v6).collect()
     };

@@ -74,9 +74,9 @@ fn status_reports_missing_extra_and_diverged_settings_of_other_members() {
     assert_invariants(&mut world);
 }
 
-/// Gives the first connection a second pre-shared key that consists of 16 times the byte `octet`.
-fn with_second_key(config: &mut MemberConfig, octet: u8) {
-    let psk = SecretBytes::new(vec![octet; 16]);
+/// Gives the first connection a second pre-shared key that consists of 16 times the byte `byte`.
+fn with_second_key(config: &mut MemberConfig, byte: u8) {
+    let psk = SecretBytes::new(vec![byte; 16]);
     traffic_of(config).ike.connections[0].other_keys =
         vec![OtherKey { psk, reading: "as hexadecimal" }];
 }

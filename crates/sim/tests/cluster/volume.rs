@@ -70,8 +70,8 @@ fn sa_that_cannot_be_rekeyed_is_deleted_at_its_byte_lifetime() {
     let peer = &world.peers()[0];
     assert_eq!(peer.sending(), None, "the peer received a Delete");
     let received: u64 = world.targets().iter().map(Target::received).sum();
-    for octets in [peer.most_received(), received * LARGE] {
-        assert!((4_500_000..=5_000_000).contains(&octets), "{octets}");
+    for bytes in [peer.most_received(), received * LARGE] {
+        assert!((4_500_000..=5_000_000).contains(&bytes), "{bytes}");
     }
     assert_invariants(&mut world);
 }

@@ -62,8 +62,8 @@ fn upgraded(broken: &str, owner: &str, handover: &str) -> (Result<Answer, Fault>
 /// Creates the directory with the files that control the mock cluster nodes. Node 3 is down once
 /// the SSH command log matches the pattern in the file `fails-after`.
 fn mock_members(files: &[(&str, &str)]) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let path = |name: &str| folder.path().join(name);
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
     let mut cluster = samples::cluster();
     for (number, member) in (1..).zip(&mut cluster.members) {
         (member.address, member.fitness) = (format!("10.99.0.{number}:7000"), "fit".into());
@@ -86,14 +86,14 @@ fn mock_members(files: &[(&str, &str)]) -> tempfile::TempDir {
     ];
     usual.iter().chain(files).for_each(|(name, text)| fs::write(path(name), text).unwrap());
     fs::set_permissions(path("ssh"), fs::Permissions::from_mode(0o755)).unwrap();
-    folder
+    directory
 }
 
 /// Runs a rolling upgrade on the mock cluster nodes with a release file called `name`, and also
 /// returns the log of SSH commands.
 fn upgraded_with(name: &str, files: &[(&str, &str)]) -> (Result<Answer, Fault>, String) {
-    let folder = mock_members(files);
-    let path = |name: &str| folder.path().join(name);
+    let directory = mock_members(files);
+    let path = |name: &str| directory.path().join(name);
     fs::write(path(name), "a release").unwrap();
     let wanted = UpgradeArguments {
         file: path(name),
@@ -144,12 +144,12 @@ case "$*" in
   *restart*) echo "$2" ;;
 esac
 "#;
-    let folder = tempfile::tempdir().unwrap();
-    let program = folder.path().join("systemctl");
+    let directory = tempfile::tempdir().unwrap();
+    let program = directory.path().join("systemctl");
     fs::write(&program, systemctl).unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
     let mut shell = std::process::Command::new("/bin/sh");
-    let output = shell.args(["-c", RESTART]).env("PATH", folder.path()).output().unwrap();
+    let output = shell.args(["-c", RESTART]).env("PATH", directory.path()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let restarted = String::from_utf8(output.stdout).unwrap();
     assert_eq!(restarted, "holdfastd\nholdfast-exporter\nholdfast-hooks\n");
@@ -164,8 +164,8 @@ fn upgrade_refuses_an_appliance_whose_last_image_is_not_yet_confirmed() {
 
 #[test]
 fn ssh_command_of_an_upgrade_fails_after_its_timeout() {
-    let folder = mock_members(&[]);
-    let ssh = folder.path().join("ssh").display().to_string();
+    let directory = mock_members(&[]);
+    let ssh = directory.path().join("ssh").display().to_string();
     let fault =
         Remote { ssh: &ssh, login: "root@m1".into() }.run("hang", Duration::from_millis(50));
     assert!(fault.unwrap_err().message.contains("did not finish within"));

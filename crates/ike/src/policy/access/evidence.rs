@@ -154,9 +154,8 @@ impl Connection {
         match &self.remote_auth {
             RemoteAuth::Psk => mark(&self.psk, identity),
             RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust) => {
-                let authorities = SecretBytes::new(trust.key_hashes().concat());
-                PrfAlgorithm::HmacSha256
-                    .prf(authorities.as_bytes(), &[AUTHORITIES, &identity.emit()])
+                let cas = SecretBytes::new(trust.key_hashes().concat());
+                PrfAlgorithm::HmacSha256.prf(cas.as_bytes(), &[AUTHORITIES, &identity.emit()])
             }
             RemoteAuth::Eap(_) => PrfAlgorithm::HmacSha256.prf(USERS, &[&identity.emit()]),
         }

@@ -91,14 +91,14 @@ impl Health {
             networks.restart_announcements(now);
         }
         let own = cx.config.mac(side);
-        for (id, station) in members {
+        for (id, host) in members {
             let kinds =
                 [(Path::Small(id), probe::Kind::Small), (Path::Large(id), probe::Kind::Large)];
             for (path, kind) in kinds {
                 // The two sizes differ in the top bit of their numbers, which their replies repeat.
                 let number = number & !LARGE | if kind == probe::Kind::Large { LARGE } else { 0 };
                 self.reach_mut(side).track(path).send(now, number);
-                cx.out.transmit(side, probe::Repr { kind, number }.frame(station, own).into());
+                cx.out.transmit(side, probe::Repr { kind, number }.frame(host, own).into());
             }
         }
         self.probe_host(cx, networks, now, side, &hosts);
@@ -192,7 +192,7 @@ impl OtherMembers {
             let fitness = self.fitness(now, id)?;
             let can =
                 self.supports_probes(id) && fitness.is_up(side) && fitness.stalled_workers == 0;
-            self.port_macs(id).filter(|_| can).map(|stations| (id, stations.on(side)))
+            self.port_macs(id).filter(|_| can).map(|hosts| (id, hosts.on(side)))
         };
         cx.replica.configuration().members().into_iter().filter_map(can_answer).collect()
     }

@@ -86,15 +86,15 @@ fn gue_target_that_never_acknowledges_the_owner_is_overdue_and_gets_no_new_flows
         let mut notices = notices(marked, false);
         notices.hear(Nanos::ZERO, TARGET, TargetEvent::Joined);
         notices.begin(Nanos::ZERO, FIVE);
-        let patience = Nanos::from_ms(limits::ANNOUNCEMENT_TIMEOUT_MS);
+        let timeout = Nanos::from_ms(limits::ANNOUNCEMENT_TIMEOUT_MS);
         told_until(&mut notices, Nanos::from_ms(limits::ANNOUNCEMENT_TIMEOUT_MS - 1));
         assert!(notices.standing(TARGET).is_open(), "placement must not change in a takeover");
         assert!(!notices.status(Nanos::from_ms(1), TARGET).unwrap().overdue);
-        told_until(&mut notices, patience);
+        told_until(&mut notices, timeout);
         assert_eq!(notices.standing(TARGET).is_open(), open);
-        assert!(notices.status(patience, TARGET).unwrap().overdue);
-        notices.hear(patience, TARGET, TargetEvent::Acknowledged { epoch: FIVE });
-        notices.review(patience);
+        assert!(notices.status(timeout, TARGET).unwrap().overdue);
+        notices.hear(timeout, TARGET, TargetEvent::Acknowledged { epoch: FIVE });
+        notices.review(timeout);
         assert!(notices.standing(TARGET).is_open());
     }
 }
