@@ -39,7 +39,7 @@ fn main() -> ExitCode {
             let _log = Log::start(&config.log);
             match agent::run(config) {
                 Ok(()) => ExitCode::SUCCESS,
-                Err(error) => complain(&error, FAILURE),
+                Err(error) => exit_with_error(&error, FAILURE),
             }
         }),
         (None, None) => ExitCode::from(USAGE),
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
 fn with(file: &Path, then: impl FnOnce(&AgentConfig) -> ExitCode) -> ExitCode {
     match AgentConfig::load(file) {
         Ok(config) => then(&config),
-        Err(error) => complain(&error, USAGE),
+        Err(error) => exit_with_error(&error, USAGE),
     }
 }
 
@@ -73,7 +73,7 @@ fn renew(arguments: &TargetRenewArguments, config: &AgentConfig) -> ExitCode {
             );
             ExitCode::SUCCESS
         }
-        Err(error) => complain(&error, FAILURE),
+        Err(error) => exit_with_error(&error, FAILURE),
     }
 }
 
@@ -82,7 +82,7 @@ fn renew(arguments: &TargetRenewArguments, config: &AgentConfig) -> ExitCode {
 fn check(file: &Path) -> ExitCode {
     let Checked { findings, unchecked, .. } = match preflight::check_agent(file) {
         Ok(checked) => checked,
-        Err(error) => return complain(&error, USAGE),
+        Err(error) => return exit_with_error(&error, USAGE),
     };
     let name = file.display();
     for finding in &findings {
@@ -116,7 +116,7 @@ fn status(arguments: &TargetStatusArguments) -> ExitCode {
     if state.problems().is_empty() { ExitCode::SUCCESS } else { ExitCode::from(DEGRADED) }
 }
 
-fn complain(error: &dyn std::error::Error, code: u8) -> ExitCode {
+fn exit_with_error(error: &dyn std::error::Error, code: u8) -> ExitCode {
     eprintln!("holdfast-target: {error}");
     ExitCode::from(code)
 }

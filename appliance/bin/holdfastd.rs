@@ -18,7 +18,7 @@ fn main() -> ExitCode {
     }
     let config = match settings::config_at_start(&arguments.config) {
         Ok(config) => config,
-        Err(error) => return complain(&error, USAGE),
+        Err(error) => return exit_with_error(&error, USAGE),
     };
     let log = Log::start(&config.log);
     for warning in &config.warnings {
@@ -36,7 +36,7 @@ fn main() -> ExitCode {
 }
 
 /// Prints the error to standard error and returns `code` as the exit code.
-fn complain(error: &dyn std::error::Error, code: u8) -> ExitCode {
+fn exit_with_error(error: &dyn std::error::Error, code: u8) -> ExitCode {
     eprintln!("holdfastd: {error}");
     ExitCode::from(code)
 }

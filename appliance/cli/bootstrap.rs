@@ -61,7 +61,7 @@ pub enum Shared {
     First(Service),
     /// The exported settings of a lost cluster that is being rebuilt, whose IPsec peers and backend
     /// servers are already configured.
-    Former(SettingMap),
+    Restored(SettingMap),
 }
 
 /// The IP addresses, backend servers and IKE connections of a cluster that is installed for the
@@ -132,7 +132,7 @@ pub enum BootstrapError {
     File(#[from] PkiError),
     /// The configuration generated for the new cluster is invalid. The operator is at fault.
     #[error("{0}")]
-    Unsound(String),
+    InvalidConfig(String),
 }
 
 /// Generates a random pre-shared key that is easy to type and to read aloud.
@@ -232,7 +232,7 @@ fn validate_member_files(plan: &Plan, draft: &Path) -> Result<Vec<String>, Boots
             Ok(_) => {}
             Err(ConfigError::Invalid { problems, .. }) => {
                 let lines: Vec<_> = problems.iter().map(describe).collect();
-                return Err(BootstrapError::Unsound(lines.join("\n")));
+                return Err(BootstrapError::InvalidConfig(lines.join("\n")));
             }
             Err(ConfigError::Unreadable { path, source }) => return Err(file(&path)(source)),
         }

@@ -38,7 +38,7 @@ const PAGE_MB: u32 = 2;
 pub enum HostError {
     /// A configured NIC does not exist.
     #[error("there is no PCI device {address}; {others}")]
-    NoSuchCard {
+    NoSuchNic {
         /// The configured PCI address at which no NIC was found.
         address: String,
         /// A description of the NICs that do exist.
@@ -152,13 +152,13 @@ impl fmt::Display for Step {
 /// Returns the steps that the machine whose root directory is `root` still needs.
 ///
 /// # Errors
-/// Returns [`HostError::NoSuchCard`], [`HostError::InUse`] or [`HostError::Shared`] if a NIC cannot
+/// Returns [`HostError::NoSuchNic`], [`HostError::InUse`] or [`HostError::Shared`] if a NIC cannot
 /// be used.
 pub fn plan(config: &Config, root: &Path) -> Result<Vec<Step>, HostError> {
     let Some(traffic) = &config.traffic else { return Ok(Vec::new()) };
     let mut steps = hugepage_steps(traffic, root);
     let addresses: Vec<String> = nics_of(traffic).collect();
-    steps.extend(nics::hand_over(root, &addresses)?);
+    steps.extend(nics::binding_steps(root, &addresses)?);
     Ok(steps)
 }
 

@@ -92,14 +92,14 @@ struct Preflight<'t> {
     problems: Problems<'t>,
     unchecked: Vec<String>,
     /// Whether the check certainly runs on the machine that the configuration file is meant for.
-    is_home: bool,
+    is_intended_host: bool,
 }
 
 impl<'t> Preflight<'t> {
-    fn new(path: &'t Path, text: &'t str, is_home: bool) -> Self {
+    fn new(path: &'t Path, text: &'t str, is_intended_host: bool) -> Self {
         let table = DeTable::parse(text).map(toml::Spanned::into_inner).unwrap_or_default();
         let dir = path.parent().unwrap_or(Path::new("."));
-        Self { dir, table, problems: Problems::of(text), unchecked: Vec::new(), is_home }
+        Self { dir, table, problems: Problems::of(text), unchecked: Vec::new(), is_intended_host }
     }
 
     fn finish<T>(self, mut findings: Vec<Warning>, config: T) -> Checked<T> {
@@ -120,7 +120,7 @@ impl<'t> Preflight<'t> {
     /// the machine that the configuration file is meant for.
     fn lacks(&mut self, place: Place, what: &str, remedy: &str) {
         let [section, option] = place;
-        if self.is_home {
+        if self.is_intended_host {
             self.fault(place, format!("{section}.{option}: {what}"), remedy);
         } else {
             self.unchecked.push(format!("{section}.{option}, because {what}"));
@@ -156,7 +156,8 @@ impl<'t> Preflight<'t> {
         let absolute = |path: &Path| std::path::absolute(Path::new(".").join(path)).ok();
         let is_beside = absolute(path).zip(absolute(self.dir));
         let is_beside = is_beside.is_some_and(|(path, directory)| path.starts_with(directory));
-        let is_elsewhere = !self.is_home && !is_beside && !certificate.exists() && !key.exists();
+        let is_elsewhere =
+            !self.is_intended_host && !is_beside && !certificate.exists() && !key.exists();
         if kind == Some(ErrorKind::PermissionDenied)
             || kind == Some(ErrorKind::NotFound) && is_elsewhere
         {

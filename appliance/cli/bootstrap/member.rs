@@ -43,7 +43,7 @@ pub(super) fn configuration(plan: &Plan, member: &Member) -> Zeroizing<String> {
             text += &targets(service);
             Zeroizing::new(text)
         }
-        Shared::Former(settings) => {
+        Shared::Restored(settings) => {
             text += &devices(ports);
             text += &notices(member.address, settings);
             text +=

@@ -239,7 +239,7 @@ fn cluster_new_reads_an_existing_psk_from_a_file() {
 
 /// The `holdfast cluster new` arguments that name the nodes of a cluster that replaces a lost
 /// cluster.
-const ANEW: &str = "--member n1=10.99.1.1 --member n2=10.99.1.2 --member n3=10.99.1.3 --witness n3 \
+const REPLACEMENT_ARGUMENTS: &str = "--member n1=10.99.1.1 --member n2=10.99.1.2 --member n3=10.99.1.3 --witness n3 \
     --ports 0000:41:00.0,0000:41:00.1";
 
 #[test]
@@ -249,7 +249,7 @@ fn cluster_new_from_an_export_replaces_the_members_and_keeps_the_configuration()
     let document = Document::load(&lab.join("m1/holdfast.toml")).unwrap();
     let export = home.path().join("export.toml");
     fs::write(&export, render(document.settings()).as_bytes()).unwrap();
-    let words = format!("--from {} {ANEW}", export.display());
+    let words = format!("--from {} {REPLACEMENT_ARGUMENTS}", export.display());
     let again = home.path().join("anew");
     let ran = new_cluster(&again, &words);
     assert_eq!((ran.exit, ran.stderr.as_str()), (Exit::Ok, ""));
@@ -290,7 +290,7 @@ fn cluster_new_from_an_export_rejects_missing_keys_and_conflicting_options() {
     let text = render(document.settings()).replace("psk_hex", "psk_digest");
     let hosted = "name = \"web1\"\ndelivery = \"marked\"\nmember = 1";
     fs::write(&shown, text.replace("name = \"web1\"", hosted)).unwrap();
-    let words = format!("--from {} {ANEW}", shown.display());
+    let words = format!("--from {} {REPLACEMENT_ARGUMENTS}", shown.display());
     let ran = new_cluster(&home.path().join("anew"), &words);
     assert_eq!(ran.exit, Exit::Usage);
     for part in [

@@ -84,8 +84,8 @@ pub(super) fn run(socket: &Path, command: ClientCommand) -> Outcome {
         }
         None => {
             value["profile"] = json!(*written.text);
-            value["authorities"] = json!(written.authorities);
-            if !written.authorities.is_empty() {
+            value["authorities"] = json!(written.cas);
+            if !written.cas.is_empty() {
                 remarks.push(
                     "the user also needs the CA certificate; use --output to write it next to the profile"
                         .to_owned(),
@@ -128,11 +128,11 @@ fn write(output: &Path, profile: &Profile, is_secret: bool) -> Result<Vec<PathBu
         Fault::failure(error, "choose another --output; existing files are never overwritten")
     };
     let mut files = vec![output.to_owned()];
-    if !profile.authorities.is_empty() {
+    if !profile.cas.is_empty() {
         let mut name = output.file_stem().unwrap_or_default().to_owned();
         name.push("-ca.pem");
         let beside = output.with_file_name(name);
-        write_public(&beside, profile.authorities.as_bytes()).map_err(fault)?;
+        write_public(&beside, profile.cas.as_bytes()).map_err(fault)?;
         files.push(beside);
     }
     let write = if is_secret { write_private } else { write_public };

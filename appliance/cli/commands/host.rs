@@ -77,7 +77,7 @@ fn prepare(file: &Path, dry_run: bool) -> Outcome {
 
 fn refused(error: &HostError) -> Fault {
     let next_action = match error {
-        HostError::NoSuchCard { .. } => "fix `device` in [outside] or [inside]",
+        HostError::NoSuchNic { .. } => "fix `device` in [outside] or [inside]",
         HostError::InUse { .. } => {
             "configure another NIC, or bring the interface down first, which disconnects anyone who is connected through it"
         }

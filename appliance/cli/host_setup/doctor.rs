@@ -31,7 +31,7 @@ const CLOCK_SERVICE: &str = "etc/systemd/system/sysinit.target.wants/systemd-tim
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// The `holdfast doctor` check of the host passed.
-    Well,
+    Passed,
     /// The host check found that the cluster member can run, but that a change would improve it.
     Advice,
     /// The host check found a fault that prevents the cluster member from working.
@@ -43,7 +43,7 @@ impl Verdict {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Well => "ok",
+            Self::Passed => "ok",
             Self::Advice => "advice",
             Self::Fault => "fault",
         }
@@ -64,7 +64,7 @@ pub struct Finding {
 }
 
 pub(in crate::cli) fn passed(check: &'static str, what: impl Into<String>) -> Finding {
-    Finding { check, verdict: Verdict::Well, what: what.into(), remedy: String::new() }
+    Finding { check, verdict: Verdict::Passed, what: what.into(), remedy: String::new() }
 }
 
 pub(in crate::cli) fn finding(
@@ -155,7 +155,7 @@ fn nics_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
             "the ports are virtual devices, so no NIC has to be bound to DPDK",
         )];
     }
-    let mut findings = vec![match nics::hand_over(root, &addresses) {
+    let mut findings = vec![match nics::binding_steps(root, &addresses) {
         Err(error) => {
             let remedy = "fix `device` in [outside] or [inside], then run `holdfast config check`";
             finding(CHECK, Verdict::Fault, error.to_string(), remedy)

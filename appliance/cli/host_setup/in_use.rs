@@ -155,7 +155,7 @@ impl Names {
                 let patterns = patterns.to_ascii_lowercase();
                 let mut patterns = patterns.split_whitespace();
                 patterns.any(|pattern| {
-                    names.iter().any(|name| fits(&name.to_ascii_lowercase(), pattern))
+                    names.iter().any(|name| matches_glob(&name.to_ascii_lowercase(), pattern))
                 })
             })
             .peekable();
@@ -184,17 +184,18 @@ fn settings<'a>(file: &'a str, section: &'a str) -> impl Iterator<Item = (&'a st
 
 /// Returns whether a name matches a pattern in which `*` matches any text and `?` matches one
 /// character.
-fn fits(name: &str, pattern: &str) -> bool {
+fn matches_glob(name: &str, pattern: &str) -> bool {
     let Some(first) = pattern.chars().next() else { return name.is_empty() };
     let rest = pattern.get(first.len_utf8()..).unwrap_or_default();
     match first {
         '*' => {
-            name.char_indices().any(|(at, _)| fits(name.get(at..).unwrap_or_default(), rest))
-                || fits("", rest)
+            name.char_indices()
+                .any(|(at, _)| matches_glob(name.get(at..).unwrap_or_default(), rest))
+                || matches_glob("", rest)
         }
         _ => name.chars().next().is_some_and(|next| {
             let behind = name.get(next.len_utf8()..).unwrap_or_default();
-            (first == '?' || first == next) && fits(behind, rest)
+            (first == '?' || first == next) && matches_glob(behind, rest)
         }),
     }
 }
@@ -223,7 +224,7 @@ mod tests {
             ("ens1f0", "ens?", false),
             ("", "*", true),
         ] {
-            assert_eq!(fits(name, pattern), fitting, "{name} {pattern}");
+            assert_eq!(matches_glob(name, pattern), fitting, "{name} {pattern}");
         }
     }
 }

@@ -30,12 +30,12 @@ pub(super) fn addresses_of(device: &str) -> Vec<String> {
 }
 
 /// Returns the steps that make the NICs usable by DPDK. NICs that are already usable need none.
-pub(super) fn hand_over(root: &Path, addresses: &[String]) -> Result<Vec<Step>, HostError> {
+pub(super) fn binding_steps(root: &Path, addresses: &[String]) -> Result<Vec<Step>, HostError> {
     let mut steps = Vec::new();
     let mut nics = addresses.to_vec();
     for address in addresses {
         if !root.join(DEVICES).join(address).exists() {
-            return Err(HostError::NoSuchCard { address: address.clone(), others: others(root) });
+            return Err(HostError::NoSuchNic { address: address.clone(), others: others(root) });
         }
         for neighbour in neighbours(root, address)? {
             if !nics.contains(&neighbour) {

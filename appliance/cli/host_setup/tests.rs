@@ -304,10 +304,10 @@ fn kernel_arguments_reserve_hugepages_and_isolate_worker_cpus() {
 
 /// Runs the `holdfast doctor` checks, and returns the name and the suggested fix of each check that
 /// did not pass.
-fn ills(machine: &Machine, dpdk: &str) -> Vec<(&'static str, String)> {
+fn failed_checks(machine: &Machine, dpdk: &str) -> Vec<(&'static str, String)> {
     let file = Path::new("/etc/holdfast/holdfast.toml");
     let found = examine(file, &config(dpdk), machine.0.path(), 0).into_iter();
-    found.filter(|it| it.verdict != Verdict::Well).map(|it| (it.check, it.remedy)).collect()
+    found.filter(|it| it.verdict != Verdict::Passed).map(|it| (it.check, it.remedy)).collect()
 }
 
 #[test]
@@ -316,7 +316,10 @@ fn the_doctor_reports_real_time_throttling_that_is_too_tight() {
     machine.put("proc/sys/kernel/sched_rt_period_us", "1000000\n");
     let remedy = |runtime: &str| {
         machine.put("proc/sys/kernel/sched_rt_runtime_us", runtime);
-        ills(&machine, "").into_iter().find(|(check, _)| *check == "real time").map(|it| it.1)
+        failed_checks(&machine, "")
+            .into_iter()
+            .find(|(check, _)| *check == "real time")
+            .map(|it| it.1)
     };
     assert_eq!(["950000\n", "-1\n"].map(remedy), [None, None]);
     assert!(remedy("500000\n").unwrap().contains("kernel.sched_rt_runtime_us=950000 "));
@@ -326,7 +329,7 @@ fn the_doctor_reports_real_time_throttling_that_is_too_tight() {
 fn doctor_reports_each_problem_with_a_remedy() {
     let machine = Machine::new();
     let prepare = "holdfast host prepare --config /etc/holdfast/holdfast.toml";
-    let ill = ills(&machine, "cpus = [1]");
+    let ill = failed_checks(&machine, "cpus = [1]");
     let of = |check: &str| ill.iter().find(|(name, _)| *name == check).map(|(_, it)| it.as_str());
     assert_eq!((of("memory"), of("cards")), (Some(prepare), Some(prepare)));
     let file = "/etc/holdfast/holdfast.toml";
@@ -342,11 +345,16 @@ fn doctor_reports_each_problem_with_a_remedy() {
     for address in [OUTSIDE, INSIDE] {
         machine.drive(address, "vfio-pci");
     }
-    let left: Vec<&str> = ills(&machine, "cpus = [1]").into_iter().map(|(name, _)| name).collect();
+    let left: Vec<&str> =
+        failed_checks(&machine, "cpus = [1]").into_iter().map(|(name, _)| name).collect();
     assert_eq!(left, ["certificates"], "the mock machine has none");
 
     machine.put(&format!("{}/numa_node", card(OUTSIDE)), "1\n");
     machine.put("sys/devices/system/node/node1/cpulist", "2-3\n");
-    assert!(ills(&machine, "cpus = [1]")[1].1.contains("/cpus = [3]/"), "a near one");
-    assert_eq!(ills(&machine, "cpus = [3]")[1].0, "processors", "it is not the worker's own");
+    assert!(failed_checks(&machine, "cpus = [1]")[1].1.contains("/cpus = [3]/"), "a near one");
+    assert_eq!(
+        failed_checks(&machine, "cpus = [3]")[1].0,
+        "processors",
+        "it is not the worker's own"
+    );
 }

@@ -16,8 +16,8 @@ use holdfast_datapath::CountersView;
 use holdfast_ike::IkeCounters;
 use holdfast_ipsec::DropReason;
 use holdfast_member::{
-    ClusterStatusReply, Delivery, DialReply, DialState, Fitness, MemberReply, NoticeState,
-    OperatorReply, RefusedPeerReply, StatusReply, TargetReply, VotingStatus,
+    ClusterStatusReply, Delivery, Fitness, InitiatorState, InitiatorStatus, MemberReply,
+    NoticeState, OperatorReply, RefusedPeerReply, StatusReply, TargetReply, VotingStatus,
 };
 use holdfast_packet::{Nanos, Side};
 use std::collections::{BTreeMap, BTreeSet};
@@ -334,7 +334,7 @@ fn member(
     api::MemberInfo {
         member: reply.id.0,
         address: address.unwrap_or_default(),
-        standing: match reply.standing {
+        standing: match reply.voting_status {
             VotingStatus::Voter => "voter",
             VotingStatus::Learner => "learner",
             VotingStatus::Leaving => "leaving",
@@ -380,11 +380,11 @@ fn unverified(fitness: &Fitness) -> Vec<String> {
 }
 
 /// Converts the state of an IKE connection that the cluster can initiate to its API form.
-fn dial(dial: DialReply, context: &Context<'_>) -> api::Dial {
+fn dial(dial: InitiatorStatus, context: &Context<'_>) -> api::Dial {
     let (state, since, next) = match dial.state {
-        DialState::Up { since } => ("up", Some(since), None),
-        DialState::Dialling { since } => ("dialling", Some(since), None),
-        DialState::Down { next } => ("down", None, next),
+        InitiatorState::Up { since } => ("up", Some(since), None),
+        InitiatorState::Dialling { since } => ("dialling", Some(since), None),
+        InitiatorState::Down { next } => ("down", None, next),
     };
     api::Dial {
         connection: dial.connection,

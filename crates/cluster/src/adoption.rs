@@ -26,7 +26,7 @@ impl State {
         let names = ike.chain(children.iter().map(|spi| RecordName::Child(*spi)));
         let (mut adopted, mut effects) = (0, Vec::new());
         for name in names {
-            let Some(ownership) = self.standing(name) else { continue };
+            let Some(ownership) = self.ownership(name) else { continue };
             if ownership.owner == from {
                 let hold = ownership.hold.clone();
                 self.set_ownership(name, RecordOwnership { owner, hold });
@@ -50,7 +50,7 @@ impl State {
         if hold.is_some_and(|hold| hold.reason.len() > limits::HOLD_REASON_BYTES_MAX) {
             return Err(Refusal::TooLarge("the reason stored with an inactive SA"));
         }
-        if self.standing(record).is_none() {
+        if self.ownership(record).is_none() {
             return Err(match record {
                 RecordName::Ike(spi) => Refusal::UnknownIkeSa(spi),
                 RecordName::Child(spi) => Refusal::UnknownChildSa(spi),
@@ -68,7 +68,7 @@ impl State {
         record: RecordName,
         expected_owner: Option<Owner>,
     ) -> Result<(), Refusal> {
-        match (expected_owner, self.standing(record)) {
+        match (expected_owner, self.ownership(record)) {
             (Some(named), Some(ownership)) if named != ownership.owner => {
                 Err(stale(record, named, ownership.owner))
             }

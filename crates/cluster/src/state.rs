@@ -453,7 +453,7 @@ impl State {
     fn track_ownership(&mut self, name: RecordName, after: Option<&RecordOwnership>) {
         let added = after.is_some_and(|ownership| self.is_of_current_owner(ownership));
         let removed =
-            self.standing(name).is_some_and(|ownership| self.is_of_current_owner(ownership));
+            self.ownership(name).is_some_and(|ownership| self.is_of_current_owner(ownership));
         let more = self.owned_records.saturating_add(usize::from(added));
         self.owned_records = more.saturating_sub(usize::from(removed));
         let failed = |ownership: Option<&RecordOwnership>| {
@@ -461,7 +461,7 @@ impl State {
             usize::from(hold.is_some_and(|hold| hold.kind == HoldKind::Failed))
         };
         let more = self.failed.saturating_add(failed(after));
-        self.failed = more.saturating_sub(failed(self.standing(name)));
+        self.failed = more.saturating_sub(failed(self.ownership(name)));
         if after.is_some_and(|ownership| ownership.hold.is_some()) {
             self.held.insert(name);
         } else {
@@ -584,7 +584,7 @@ impl State {
     /// Returns the node to which an SA record belongs and the reason why the SA is inactive, if the
     /// record exists.
     #[must_use]
-    pub fn standing(&self, name: RecordName) -> Option<&RecordOwnership> {
+    pub fn ownership(&self, name: RecordName) -> Option<&RecordOwnership> {
         match name {
             RecordName::Ike(spi) => self.ike_sas.get(spi).map(|record| &record.ownership),
             RecordName::Child(spi) => self.children.get(spi).map(|record| &record.ownership),
@@ -617,7 +617,7 @@ impl State {
 
     /// Returns the records that are kept although their SAs are inactive.
     pub fn held(&self) -> impl Iterator<Item = (RecordName, &Hold)> {
-        let hold = |name: &RecordName| self.standing(*name)?.hold.as_deref();
+        let hold = |name: &RecordName| self.ownership(*name)?.hold.as_deref();
         self.held.iter().filter_map(move |name| Some((*name, hold(name)?)))
     }
 

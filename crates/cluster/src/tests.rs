@@ -593,7 +593,7 @@ fn by_present_owner(state: &State, command: Command, honest: bool) -> Command {
             Command::AdoptRecords { owner: present, from, ike_sas, children }
         }
         Command::Hold { record, hold, .. } => {
-            let under = state.standing(record).map_or(present, |standing| standing.owner);
+            let under = state.ownership(record).map_or(present, |standing| standing.owner);
             Command::Hold { owner: present, record, expected_owner: under, hold }
         }
         Command::TakeOwnership { owner } => {

@@ -37,7 +37,7 @@ pub(super) struct Certificates {
     /// Whether a problem has already been reported for a credential or CA.
     is_faulty: bool,
     /// The index of each `[[authority]]` in `store`, by name.
-    authorities: BTreeMap<String, usize>,
+    cas: BTreeMap<String, usize>,
     /// All CAs and CRLs, parsed once for all connections.
     store: Arc<CaStore>,
     /// The trust anchors for each list of CA names. Connections with the same CAs share one
@@ -89,7 +89,7 @@ impl Certificates {
         all.store = Arc::new(CaStore::new(entries));
         for (index, authority) in cas.into_iter().enumerate() {
             authority.check(&all.store, index, now_unix_s, file.problems());
-            all.authorities.insert(authority.name, index);
+            all.cas.insert(authority.name, index);
         }
         all
     }
@@ -150,7 +150,7 @@ impl Certificates {
             }
             AuthMethod::Eap(offer) => return Some((local, RemoteAuth::Eap(offer))),
         }
-        let all = || self.authorities.keys().cloned().collect();
+        let all = || self.cas.keys().cloned().collect();
         let At { value: names, offset } =
             named.unwrap_or_else(|| At { value: all(), offset: theirs.offset });
         if names.is_empty() {
@@ -160,7 +160,7 @@ impl Certificates {
             problem(offset, what, remedy);
             return None;
         }
-        if let Some(unknown) = names.iter().find(|name| !self.authorities.contains_key(*name)) {
+        if let Some(unknown) = names.iter().find(|name| !self.cas.contains_key(*name)) {
             let remedy = "add a [[ca]] entry with that name, or correct the name";
             problem(offset, &format!("there is no CA named {unknown:?}"), remedy);
             return None;
@@ -182,7 +182,7 @@ impl Certificates {
         if let Some(known) = self.trusts.get(&names) {
             return Some((local, proven(Arc::clone(known))));
         }
-        let chosen = names.iter().filter_map(|name| self.authorities.get(name).copied());
+        let chosen = names.iter().filter_map(|name| self.cas.get(name).copied());
         let trust = Arc::new(Trust::of(&self.store, &chosen.collect::<Vec<_>>()));
         self.trusts.insert(names, Arc::clone(&trust));
         Some((local, proven(trust)))

@@ -505,10 +505,10 @@ impl Config {
     /// # Errors
     /// Returns every problem in the text.
     pub fn of_file(path: &Path, text: &str) -> Result<Self, ConfigError> {
-        let folder = path.parent().unwrap_or(Path::new("."));
+        let directory = path.parent().unwrap_or(Path::new("."));
         let is_world_accessible =
             std::fs::metadata(path).is_ok_and(|file| sections::is_world_accessible(&file));
-        sections::parse(text, Origin { folder, is_world_accessible, is_proposed: false })
+        sections::parse(text, Origin { directory, is_world_accessible, is_proposed: false })
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 

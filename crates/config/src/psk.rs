@@ -57,7 +57,7 @@ fn read_key(
         text(value).map(|text| (psk_formats::of_text(&Zeroizing::new(text)), name.to_owned()))
     });
     let from_file = s.optional(in_file, |value| {
-        let path = path_in(origin.folder)(value)?;
+        let path = path_in(origin.directory)(value)?;
         key_file(&path).map(|readings| (readings, path.display().to_string()))
     });
     let bytes = s.optional(as_hex, |value| {

@@ -89,7 +89,7 @@ pub(super) struct Offsets {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Origin<'a> {
     /// The directory that relative paths are resolved against.
-    pub(super) folder: &'a Path,
+    pub(super) directory: &'a Path,
     /// Whether every user of the machine can read or write the configuration file.
     pub(super) is_world_accessible: bool,
     /// Whether the configuration text may have digests in place of private keys that the cluster
@@ -100,8 +100,8 @@ pub(super) struct Origin<'a> {
 impl<'a> Origin<'a> {
     /// Returns the origin (base directory and permissions) of a configuration text that other users
     /// cannot read and that has all its secrets.
-    pub(super) const fn new(folder: &'a Path) -> Self {
-        Self { folder, is_world_accessible: false, is_proposed: false }
+    pub(super) const fn new(directory: &'a Path) -> Self {
+        Self { directory, is_world_accessible: false, is_proposed: false }
     }
 }
 
@@ -162,7 +162,7 @@ fn count_entries(table: &DeTable<'_>, problems: &Problems<'_>) {
 }
 
 fn whole(file: Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> Option<Config> {
-    let directory = origin.folder;
+    let directory = origin.directory;
     let member = file.required_table("member").and_then(|s| member(s, directory, places));
     let cluster = file.required_table("cluster").and_then(|s| cluster(s, directory, places));
     let is_witness = member.as_ref().is_some_and(|(_, role)| *role == Role::Witness);

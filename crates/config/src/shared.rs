@@ -54,14 +54,14 @@ pub(super) fn shared_sections() -> impl Iterator<Item = &'static str> {
 
 /// A configuration file, split into the member's own sections and the cluster-wide settings.
 pub struct Document {
-    folder: PathBuf,
+    directory: PathBuf,
     own: Table,
     shared: SettingMap,
 }
 
 impl std::fmt::Debug for Document {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Document").field("folder", &self.folder).finish_non_exhaustive()
+        f.debug_struct("Document").field("folder", &self.directory).finish_non_exhaustive()
     }
 }
 
@@ -121,7 +121,7 @@ impl Document {
                 shared.insert(name, setting(RANK_STEP.saturating_mul(place), entry));
             }
         }
-        Ok(Self { folder: folder.to_owned(), own, shared })
+        Ok(Self { directory: folder.to_owned(), own, shared })
     }
 
     /// Reads the cluster-wide settings that an operator wants to apply. The file is either a
@@ -137,14 +137,14 @@ impl Document {
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 
-    /// Parses a text like [`Self::load_proposed`] does. Paths are relative to `folder`.
+    /// Parses a text like [`Self::load_proposed`] does. Paths are relative to `directory`.
     ///
     /// # Errors
     /// Returns every problem in the text.
-    pub fn parse_proposed(text: &str, folder: &Path) -> Result<SettingMap, Vec<Problem>> {
+    pub fn parse_proposed(text: &str, directory: &Path) -> Result<SettingMap, Vec<Problem>> {
         // The count limits come first, because splitting the text reads the files of every entry.
         sections::check_counts(text)?;
-        let document = Self::parse(text, folder);
+        let document = Self::parse(text, directory);
         let rest = match &document {
             Ok(document) if document.own.is_empty() => placeholder_local_sections(&document.shared),
             // Otherwise the missing local sections would be reported before the real problem.
@@ -155,7 +155,10 @@ impl Document {
         };
         // Placeholders are appended, so that line numbers in the text stay correct.
         let whole = keys_for_digests(&[text, "\n", &rest].concat());
-        sections::parse(&whole, Origin { folder, is_world_accessible: false, is_proposed: true })?;
+        sections::parse(
+            &whole,
+            Origin { directory, is_world_accessible: false, is_proposed: true },
+        )?;
         let mut document = document.map_err(|problem| vec![problem])?;
         Ok(std::mem::take(&mut document.shared))
     }
@@ -213,7 +216,7 @@ impl Document {
             let shared = render_in(settings, spelling);
             // Each list or section is in only one of the two parts, so they can be concatenated.
             let text = Zeroizing::new([own.as_str(), "\n", shared.as_str()].concat());
-            sections::parse(&text, Origin::new(&self.folder))
+            sections::parse(&text, Origin::new(&self.directory))
         };
         // The stored text decides. The second pass only gives the messages the documented names.
         parse(Spelling::Released)
@@ -230,7 +233,8 @@ pub fn config_of(settings: &SettingMap) -> Result<Config, Vec<Problem>> {
     let text = Zeroizing::new(
         [render(settings).as_str(), "\n", &placeholder_local_sections(settings)].concat(),
     );
-    let origin = Origin { folder: Path::new("."), is_world_accessible: false, is_proposed: true };
+    let origin =
+        Origin { directory: Path::new("."), is_world_accessible: false, is_proposed: true };
     sections::parse(&keys_for_digests(&text), origin)
 }
 

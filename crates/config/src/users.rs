@@ -112,7 +112,7 @@ fn line(
     [as_text, in_file]: [&'static str; 2],
 ) -> Option<At<Zeroizing<String>>> {
     let direct = s.optional(as_text, |value| text(value).map(Zeroizing::new));
-    let from_file = s.optional(in_file, |value| of_file(&path_in(origin.folder)(value)?));
+    let from_file = s.optional(in_file, |value| of_file(&path_in(origin.directory)(value)?));
     let remedy = format!("set either {as_text} or {in_file}");
     match (s.has(as_text), s.has(in_file)) {
         (true, true) => {

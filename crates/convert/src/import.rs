@@ -44,7 +44,7 @@ mod write;
 pub use sides::Dialect;
 pub use source::{Obstacle, Reason};
 
-use certificates::{Certificates, Folders};
+use certificates::{Certificates, Directories};
 use files::Files;
 use holdfast_config::now_unix_s;
 use holdfast_config::plural::counted;
@@ -207,12 +207,12 @@ pub fn import(path: &Path, options: &ImportOptions) -> Result<Import, ImportErro
     let mut files = Files::default();
     let text = files.first(path)?;
     // Certificates are named by their paths, which must not depend on the working directory.
-    let folder = std::path::absolute(path)
+    let directory = std::path::absolute(path)
         .ok()
         .and_then(|it| it.parent().map(Path::to_owned))
         .unwrap_or_default();
     let (resources, all) = (Resources::default(), Source::new(""));
-    let mut reading = ImportState { path, folder, files, resources, all, guessed_dialect: None };
+    let mut reading = ImportState { path, directory, files, resources, all, guessed_dialect: None };
     let sources = match is_ipsec(&text, path) {
         true => reading.ipsec_conf(&text, options),
         false => reading.swanctl_conf(&text),
@@ -344,7 +344,7 @@ fn is_ipsec(text: &str, path: &Path) -> bool {
 /// The importer's state while it reads one strongSwan or libreswan configuration.
 struct ImportState<'a> {
     path: &'a Path,
-    folder: PathBuf,
+    directory: PathBuf,
     files: Files,
     resources: Resources,
     /// A pseudo-connection that collects the global options of the imported configuration.
@@ -354,18 +354,18 @@ struct ImportState<'a> {
 
 impl ImportState<'_> {
     fn swanctl_conf(&mut self, text: &str) -> Result<Vec<Source>, ImportError> {
-        let Self { path, folder, files, resources, all, .. } = self;
+        let Self { path, directory, files, resources, all, .. } = self;
         let root = swanctl_syntax::parse(text, path, files)?;
         if root.section("connections").is_some_and(|it| it.sections().count() > SOURCES_MAX) {
             return Err(too_large(path, SOURCES_MAX, "connections"));
         }
-        let beside = folder.join("strongswan.conf");
-        let daemon = if beside.exists() { beside } else { folder.join("../strongswan.conf") };
+        let beside = directory.join("strongswan.conf");
+        let daemon = if beside.exists() { beside } else { directory.join("../strongswan.conf") };
         resources.daemon = Daemon::read(&daemon, files, all);
         let sources = swanctl::read(&root, resources, all, &mut files.left_out);
         let named = swanctl::authority_files(&root, &sources);
         resources.certificates =
-            Certificates::find(&Folders::of_swanctl(folder), &named, now_unix_s(), files);
+            Certificates::find(&Directories::of_swanctl(directory), &named, now_unix_s(), files);
         Ok(sources)
     }
 
@@ -376,7 +376,7 @@ impl ImportState<'_> {
         text: &str,
         options: &ImportOptions,
     ) -> Result<Vec<Source>, ImportError> {
-        let Self { path, folder, files, resources, all, guessed_dialect } = self;
+        let Self { path, directory, files, resources, all, guessed_dialect } = self;
         let sections = ipsec_syntax::parse(text, path, files)?;
         if sections.count(Kind::Conn) > SOURCES_MAX {
             return Err(too_large(path, SOURCES_MAX, "connections"));
@@ -412,11 +412,11 @@ impl ImportState<'_> {
             resolved(Kind::Setup)?.into_iter().flat_map(|it| it.settings).collect();
         ipsec::setup(&setup, dialect, all, resources);
         if dialect == Dialect::StrongSwan {
-            resources.daemon = Daemon::read(&folder.join("strongswan.conf"), files, all);
+            resources.daemon = Daemon::read(&directory.join("strongswan.conf"), files, all);
         }
         let named = ipsec::authorities(&resolved(Kind::Ca)?, all, resources);
         resources.certificates =
-            Certificates::find(&Folders::of_ipsec(folder), &named, now_unix_s(), files);
+            Certificates::find(&Directories::of_ipsec(directory), &named, now_unix_s(), files);
 
         let beside = path.with_file_name("ipsec.secrets");
         let configured =

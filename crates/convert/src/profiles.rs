@@ -85,7 +85,7 @@ pub struct Profile {
     pub text: Zeroizing<String>,
     /// The CA certificates (PEM) that the user needs as a separate file. Empty if the profile
     /// embeds them.
-    pub authorities: String,
+    pub cas: String,
     /// Further instructions and warnings about the VPN client profile, for the operator or the
     /// user.
     pub remarks: Vec<String>,
@@ -129,8 +129,8 @@ pub fn profile(client: Client, access: &ClientSettings) -> Result<Profile, Unusa
         Client::Networkmanager => strongswan::network_manager(access)?,
     };
     let is_inside = matches!(client, Client::Apple | Client::StrongswanApp);
-    let authorities = if is_inside { String::new() } else { access.authorities_pem() };
-    Ok(Profile { text, authorities, remarks: remarks(client, access) })
+    let cas = if is_inside { String::new() } else { access.authorities_pem() };
+    Ok(Profile { text, cas, remarks: remarks(client, access) })
 }
 
 /// Checks for incompatibilities between the connection and the client that are not specific to one

@@ -31,7 +31,7 @@ fn below(random: &mut ChaCha8Rng, bound: u64) -> usize {
     usize::try_from(random.next_u64() % bound).expect("small")
 }
 
-fn octets(random: &mut ChaCha8Rng, len: usize) -> Vec<u8> {
+fn random_bytes(random: &mut ChaCha8Rng, len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     random.fill_bytes(&mut bytes);
     bytes
@@ -47,7 +47,7 @@ fn packet(random: &mut ChaCha8Rng) -> Packet {
     let aad_len = [8, 12, 0, below(random, 70)][below(random, 4)];
     let mut nonce = [0; 12];
     random.fill_bytes(&mut nonce);
-    Packet { nonce, aad: octets(random, aad_len), plain: octets(random, len) }
+    Packet { nonce, aad: random_bytes(random, aad_len), plain: random_bytes(random, len) }
 }
 
 /// Encrypts the packet with OpenSSL, and returns the ciphertext followed by the tag.
@@ -60,7 +60,7 @@ fn sealed_by_openssl(cipher: Cipher, secret: &[u8], packet: &Packet) -> Vec<u8> 
 
 fn compare(algorithm: AeadAlgorithm, theirs: Cipher, seed: u64) {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
-    let secret = octets(&mut random, algorithm.key_len());
+    let secret = random_bytes(&mut random, algorithm.key_len());
     let packets: Vec<Packet> = (0..PACKETS).map(|_| packet(&mut random)).collect();
     let expected: Vec<Vec<u8>> =
         packets.iter().map(|one| sealed_by_openssl(theirs, &secret, one)).collect();

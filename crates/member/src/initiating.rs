@@ -14,7 +14,7 @@ use crate::limits;
 use crate::operator::OperatorReply;
 use crate::sas::renewals::mix;
 use connection::ConnectionInitiator;
-pub use connection::DialState;
+pub use connection::InitiatorState;
 use duplicates::Action;
 use holdfast_api::{Failure, FailureKind};
 use holdfast_ike::{Connection, Ike, Refusal, Start};
@@ -25,13 +25,13 @@ use std::net::IpAddr;
 
 /// The status of a connection that the gateway can initiate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DialReply {
+pub struct InitiatorStatus {
     /// The connection's name.
     pub connection: String,
     /// The configured trigger for initiating the IKE connection.
     pub start: Start,
     /// Whether the connection is down, being initiated or established.
-    pub state: DialState,
+    pub state: InitiatorState,
     /// The peer address of the current or next attempt.
     pub address: Option<IpAddr>,
     /// The reason why the last attempt to initiate the connection failed.
@@ -95,7 +95,7 @@ impl Initiator {
 
     /// Returns the status of the connections that can be initiated. The list is empty except on the
     /// owner.
-    pub(crate) fn replies(&self, cx: &Context) -> Vec<DialReply> {
+    pub(crate) fn replies(&self, cx: &Context) -> Vec<InitiatorStatus> {
         let all = self.connections.iter().filter(|_| cx.is_owner());
         all.map(|(name, entry)| reply_of(name, entry)).collect()
     }
@@ -303,7 +303,7 @@ impl Initiator {
                 out.refuse_failed(*operator, "the connection was removed from the configuration");
                 continue;
             };
-            let is_up = matches!(entry.state(), DialState::Up { .. });
+            let is_up = matches!(entry.state(), InitiatorState::Up { .. });
             if is_up || *until <= now {
                 let reply = reply_of(connection, entry);
                 out.reply(*operator, OperatorReply::Dials(vec![reply]));
@@ -320,8 +320,8 @@ impl Initiator {
     }
 }
 
-fn reply_of(name: &str, entry: &ConnectionInitiator) -> DialReply {
-    DialReply {
+fn reply_of(name: &str, entry: &ConnectionInitiator) -> InitiatorStatus {
+    InitiatorStatus {
         connection: name.to_owned(),
         start: entry.start,
         state: entry.state(),

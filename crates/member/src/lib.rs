@@ -144,7 +144,7 @@ pub use config::{
 pub use error::MemberError;
 pub use event::{FailureCause, HandoverCause, LossCause, MemberEvent, VacateCause};
 pub use ike::refused_peers::RefusedPeerReply;
-pub use initiating::{DialReply, DialState};
+pub use initiating::{InitiatorState, InitiatorStatus};
 pub use io::{Discarded, Input, Output};
 pub use member::Member;
 pub use networks::conflicts::AddressConflict;

@@ -18,7 +18,7 @@ mod testing;
 
 use crate::context::{Context, Outputs};
 use crate::ike::refused_peers::RefusedPeerReply;
-use crate::initiating::DialReply;
+use crate::initiating::InitiatorStatus;
 use crate::io::Output;
 use crate::member::Member;
 use crate::settings::SettingsReply;
@@ -75,7 +75,7 @@ pub enum OperatorReply {
     /// The IKE peers that the gateway refused, most recent first.
     RefusedPeers(Vec<RefusedPeerReply>),
     /// The connections that the gateway can initiate, or only the connection that was started.
-    Dials(Vec<DialReply>),
+    Dials(Vec<InitiatorStatus>),
     /// A page of the replicated SA records.
     StoreList {
         /// The page of replicated SA records, without the start time of the ownership.

@@ -158,7 +158,7 @@ impl Succession {
 
     /// Records another member's status message. Returns true if its MAC addresses are new.
     pub(crate) fn note_status(&mut self, now: Nanos, from: MemberId, news: StatusMessage) -> bool {
-        self.others.heard(now, from, news)
+        self.others.record_status(now, from, news)
     }
 
     /// Schedules an immediate status message to the other members.
@@ -234,7 +234,7 @@ impl Succession {
         if is_new {
             health.losses.lose(now, from);
         }
-        health.losses.heard(now, from);
+        health.losses.note_alive(now, from);
         if cx.config.is_witness() {
             return;
         }
@@ -500,9 +500,10 @@ impl Member {
             Some(MemberMessage::Echo { sent, digests }) => {
                 self.succession.others.echoed(now, from, sent);
                 if self.cx.replica.is_witness(from) {
-                    self.succession.health.losses.heard(now, from);
+                    self.succession.health.losses.note_alive(now, from);
                 }
-                for (digest, entries) in self.succession.configs.heard(now, from, digests) {
+                for (digest, entries) in self.succession.configs.record_digests(now, from, digests)
+                {
                     self.cx.out.send(from, &MemberMessage::Entries { digest, entries });
                 }
             }
@@ -515,7 +516,7 @@ impl Member {
                 told,
             ),
             Some(MemberMessage::Entries { digest, entries }) => {
-                self.succession.configs.heard_entries(from, digest, entries);
+                self.succession.configs.record_entries(from, digest, entries);
             }
             Some(MemberMessage::Leaving) => self.succession.health.losses.leaves(now, from),
             Some(MemberMessage::Offer { number }) => {

@@ -6,7 +6,7 @@ pub(crate) mod placement;
 pub(crate) mod retention;
 
 use crate::config::TargetConfig;
-use crate::targets::announcements::{Announcements, MarkSecret, Standing, TargetStatus};
+use crate::targets::announcements::{Announcements, Eligibility, MarkSecret, TargetStatus};
 use crate::targets::overflow::Overflows;
 use crate::targets::placement::Placements;
 use holdfast_cluster::{Epoch, TargetId};
@@ -69,8 +69,8 @@ impl Targets {
     }
 
     /// Returns a target's eligibility and weight for new flows.
-    pub(crate) fn standing(&self, target: TargetId) -> Standing {
-        self.notices.standing(target)
+    pub(crate) fn eligibility(&self, target: TargetId) -> Eligibility {
+        self.notices.eligibility(target)
     }
 
     /// Returns whether a target's agent is connected to this member.

@@ -121,7 +121,7 @@ impl Fixture {
     /// Sends random datagrams to the gateway.
     fn noise(&mut self) {
         let noise: Vec<Vec<u8>> =
-            (0..PACKETS_PER_KIND).map(|i| self.random.octets(40 + i * 7)).collect();
+            (0..PACKETS_PER_KIND).map(|i| self.random.bytes(40 + i * 7)).collect();
         let ike = |datagram: &Vec<u8>| udp(OWN, PORT_IKE, datagram);
         let ike_names = ["ike_version", "ike_malformed"];
         self.send_and_expect_drops("noise on port 500", noise.iter().map(ike), &ike_names);
@@ -255,7 +255,7 @@ impl Fixture {
         let numbers = ahead.into_iter().chain([u32::MAX]);
         let forged: Vec<Vec<u8>> = numbers
             .flat_map(|number| (0..20).map(move |step| number.wrapping_sub(step)))
-            .map(|number| with_head(&self.random.octets(120), spi, number))
+            .map(|number| with_head(&self.random.bytes(120), spi, number))
             .collect();
         let bare = forged.iter().map(|esp| ipv4(CLIENT_OUTER, PROTOCOL_ESP, esp));
         self.send_and_expect_drops("forged bare ESP", bare, &["icv_mismatch"]);
@@ -595,7 +595,7 @@ struct Random(u64);
 
 impl Random {
     /// Returns random bytes that do not start with a non-ESP marker and are not a NAT keepalive.
-    fn octets(&mut self, length: usize) -> Vec<u8> {
+    fn bytes(&mut self, length: usize) -> Vec<u8> {
         let mut bytes: Vec<u8> = (0..length).map(|_| self.octet()).collect();
         bytes[0] |= 1;
         bytes

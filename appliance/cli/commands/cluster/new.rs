@@ -161,7 +161,7 @@ fn next_steps(plan: &Plan, directory: &Path) -> String {
                  3. Give {peers} to the peer's administrator. It contains the pre-shared key.\n"
             )
         }
-        Shared::Former(_) => format!(
+        Shared::Restored(_) => format!(
             "2. Peers reconnect when they detect that their tunnels are down.\n\
              3. Targets need no change, but each holdfast-target agent needs a certificate from the new CA:\n     \
              holdfast target certificate NAME --dir {lab}/authority --cluster {}\n",
@@ -187,7 +187,7 @@ fn summary(plan: &Plan, directory: &Path) -> serde_json::Value {
     };
     let (peers, targets) = match &plan.shared {
         Shared::First(service) => (&service.connections[..], Some(directory.join("targets.sh"))),
-        Shared::Former(_) => (&[][..], None),
+        Shared::Restored(_) => (&[][..], None),
     };
     json!({
         "cluster": plan.name,
@@ -220,7 +220,7 @@ impl<'a> Validator<'a> {
         let name = self.name();
         let members = self.members();
         let shared = match &self.arguments.from {
-            Some(file) => self.load_export(file).map(Shared::Former),
+            Some(file) => self.load_export(file).map(Shared::Restored),
             None => self.service().map(Shared::First),
         };
         Some(Plan { name: name?, members, shared: shared? })

@@ -54,7 +54,7 @@ fn cluster_status(cluster: &ClusterStatus, width: Width) -> String {
         ("Raft log", format!("committed up to entry {committed}, applied up to entry {applied}")),
         ("State hash", cluster.state_hash.clone()),
     ];
-    fields.extend(succession(cluster));
+    fields.extend(failover_fields(cluster));
     fields.extend(guardians(cluster));
     fields.extend(certificates(cluster));
     let retired: Vec<String> = cluster.retired.iter().map(ToString::to_string).collect();
@@ -137,7 +137,7 @@ fn certificates(cluster: &ClusterStatus) -> Vec<Field> {
 
 /// Returns the lines of `holdfast cluster status` on failback policy, member health, round-trip
 /// times and failover readiness.
-fn succession(cluster: &ClusterStatus) -> Vec<Field> {
+fn failover_fields(cluster: &ClusterStatus) -> Vec<Field> {
     if cluster.takeback.is_empty() {
         return Vec::new();
     }

@@ -114,7 +114,7 @@ struct Hook {
 #[derive(Debug)]
 pub(super) struct Runner {
     socket: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
     limit: Duration,
     hooks: BTreeMap<PathBuf, Hook>,
     inbox: (Sender<Message>, Receiver<Message>),
@@ -127,7 +127,7 @@ impl Runner {
     pub(super) fn new(socket: &Path, folder: &Path, limit: Duration) -> Self {
         Self {
             socket: socket.to_owned(),
-            folder: folder.to_owned(),
+            directory: folder.to_owned(),
             limit,
             hooks: BTreeMap::new(),
             inbox: bounded(INBOX_LEN),
@@ -179,10 +179,12 @@ impl Runner {
     }
 
     fn read_directory(&mut self) {
-        let found = match programs(&self.folder) {
+        let found = match programs(&self.directory) {
             Ok(found) => found,
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            Err(error) => return log(&format!("cannot read {}: {error}", self.folder.display())),
+            Err(error) => {
+                return log(&format!("cannot read {}: {error}", self.directory.display()));
+            }
         };
         self.hooks.retain(|program, hook| {
             hook.is_removed = !found.contains(program);

@@ -14,7 +14,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::{Arc, Mutex};
 
 const NOW: Nanos = Nanos::from_secs(100);
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn event(name: &str) -> Event {
     Event { event: name.into(), epoch: 7, ..Event::default() }
@@ -163,7 +163,7 @@ fn backup_copies_and_hidden_files_are_not_hooks() {
 /// A test fixture: a hook runner with real hook scripts, and a mock daemon whose role follows the
 /// events that the test injects.
 struct Rig {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     events: Arc<Mutex<Vec<Event>>>,
     reports: Receiver<ServiceReport>,
     inbox: Sender<Message>,
@@ -174,8 +174,8 @@ impl Rig {
     /// Starts the hook runner under test. The hook scripts run in a directory that has the named
     /// pipe `pipe`.
     fn start(hooks: &[(&str, &str)], limit_s: u64) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, socket) = (folder.path(), folder.path().join("socket"));
+        let directory = tempfile::tempdir().unwrap();
+        let (path, socket) = (directory.path(), directory.path().join("socket"));
         rustix::fs::mkfifoat(rustix::fs::CWD, path.join("pipe"), rustix::fs::Mode::RWXU).unwrap();
         for (name, text) in hooks {
             program(path, name, &format!("cd {}\n{text}", path.display()));
@@ -191,7 +191,13 @@ impl Rig {
         });
         let runner = Runner::new(&socket, path, Duration::from_secs(limit_s));
         let inbox = runner.inbox();
-        Self { folder, events, reports, inbox, runner: Some(thread::spawn(move || runner.run())) }
+        Self {
+            directory,
+            events,
+            reports,
+            inbox,
+            runner: Some(thread::spawn(move || runner.run())),
+        }
     }
 
     fn emit(&self, names: &[&str]) {
@@ -205,7 +211,7 @@ impl Rig {
     /// Returns a channel with the lines that the next hook script writes to the named pipe. The
     /// channel closes when all of that hook's processes have closed the pipe.
     fn read_pipe(&self) -> Receiver<String> {
-        let (path, (send, lines)) = (self.folder.path().join("pipe"), unbounded());
+        let (path, (send, lines)) = (self.directory.path().join("pipe"), unbounded());
         thread::spawn(move || {
             let pipe = BufReader::new(fs::File::open(path).unwrap());
             pipe.lines().try_for_each(|line| send.send(line.unwrap()))
@@ -254,23 +260,23 @@ fn a_hanging_hook_delays_no_other_and_an_outdated_hook_dies_with_its_children() 
     let lines = rig.read_pipe();
     rig.emit(&["leader_changed", "owner_failed", "ownership_taken"]);
     let input: serde_json::Value =
-        serde_json::from_str(&lines.recv_timeout(PATIENCE).unwrap()).unwrap();
+        serde_json::from_str(&lines.recv_timeout(TIMEOUT).unwrap()).unwrap();
     assert_eq!(input["event"], "ownership_taken");
-    assert_eq!(lines.recv_timeout(PATIENCE).unwrap(), "7");
+    assert_eq!(lines.recv_timeout(TIMEOUT).unwrap(), "7");
     rig.emit(&["ownership_lost"]);
-    assert!(lines.recv_timeout(PATIENCE).unwrap_err().is_disconnected(), "`sleep` was killed too");
+    assert!(lines.recv_timeout(TIMEOUT).unwrap_err().is_disconnected(), "`sleep` was killed too");
 }
 
 #[test]
 fn role_change_hook_script_that_times_out_is_reported_until_it_succeeds() {
     let rig = Rig::start(&[("move", "[ -e works ] || sleep 100")], 1);
-    let report = rig.reports.recv_timeout(PATIENCE).unwrap();
+    let report = rig.reports.recv_timeout(TIMEOUT).unwrap();
     assert_eq!(
         report.problems[0].what,
         "hook move fails: timed out after 1 s while handling event state"
     );
-    fs::write(rig.folder.path().join("works"), "").unwrap();
-    while !rig.reports.recv_timeout(PATIENCE).unwrap().problems.is_empty() {}
+    fs::write(rig.directory.path().join("works"), "").unwrap();
+    while !rig.reports.recv_timeout(TIMEOUT).unwrap().problems.is_empty() {}
 }
 
 #[test]
@@ -279,7 +285,7 @@ fn a_hook_that_fails_on_a_standby_is_reported_and_repeated_unless_it_exits_with_
     let [old, exits, dies] = ["exit 1", "exit 2", "kill -KILL $$"].map(fails);
     let rig = Rig::start(&[("old", &old), ("exits", &exits), ("dies", &dies)], 3_600);
     rig.emit(&["ownership_lost"]);
-    let problems = || rig.reports.recv_timeout(PATIENCE).unwrap().problems;
+    let problems = || rig.reports.recv_timeout(TIMEOUT).unwrap().problems;
     let failed = std::iter::repeat_with(problems).find(|problems| problems.len() >= 2).unwrap();
     assert!(failed[0].what.starts_with("hook dies fails: terminated with signal"), "{failed:?}");
     assert_eq!(
@@ -287,7 +293,7 @@ fn a_hook_that_fails_on_a_standby_is_reported_and_repeated_unless_it_exits_with_
         "hook exits fails: terminated with exit status: 2 while handling event ownership_lost"
     );
     assert_eq!(failed.len(), 2);
-    fs::write(rig.folder.path().join("works"), "").unwrap();
+    fs::write(rig.directory.path().join("works"), "").unwrap();
     while !problems().is_empty() {}
 }
 
@@ -297,9 +303,9 @@ fn hook_that_exits_with_1_is_retried_only_on_the_active_node() {
     let rig = Rig::start(&[("old", old)], 3_600);
     // An ordinary event waits for the first call for `state`, so that call has failed by now.
     rig.emit(&["target_up"]);
-    rig.read_pipe().recv_timeout(PATIENCE).unwrap();
+    rig.read_pipe().recv_timeout(TIMEOUT).unwrap();
     rig.emit(&["ownership_taken"]);
-    let report = rig.reports.recv_timeout(PATIENCE).unwrap();
+    let report = rig.reports.recv_timeout(TIMEOUT).unwrap();
     assert!(
         report.problems[0].what.ends_with("while handling event ownership_taken"),
         "{report:?}"
@@ -313,7 +319,7 @@ fn hook_script_for_a_previous_role_can_clean_up_before_it_is_killed() {
     let rig = Rig::start(&[("locks", locks)], 3_600);
     let lines = rig.read_pipe();
     rig.emit(&["ownership_taken"]);
-    assert_eq!(lines.recv_timeout(PATIENCE).unwrap(), "locked");
+    assert_eq!(lines.recv_timeout(TIMEOUT).unwrap(), "locked");
     rig.emit(&["ownership_lost"]);
-    assert_eq!(lines.recv_timeout(PATIENCE).unwrap(), "unlocked");
+    assert_eq!(lines.recv_timeout(TIMEOUT).unwrap(), "unlocked");
 }

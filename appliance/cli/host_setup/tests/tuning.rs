@@ -56,7 +56,7 @@ fn two_workers(change: impl FnOnce(&mut Dpdk)) -> Config {
 fn problems(machine: &Machine, config: &Config) -> Vec<Finding> {
     let mut findings = examine(Path::new("h.toml"), config, machine.0.path(), 0);
     findings.retain(|it| {
-        it.verdict != Verdict::Well && !["certificates", "clock", "start"].contains(&it.check)
+        it.verdict != Verdict::Passed && !["certificates", "clock", "start"].contains(&it.check)
     });
     findings
 }

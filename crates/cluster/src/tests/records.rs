@@ -93,10 +93,10 @@ fn deposed_active_node_cannot_adopt_sa_records() {
 #[test]
 fn concurrent_takeovers_have_one_winner_and_sa_records_are_adopted_once() {
     let (mut log, first) = with_children();
-    let (second, baseline) = (owner(2, 1, 3), owner(3, 1, 3));
+    let (second, competing) = (owner(2, 1, 3), owner(3, 1, 3));
     log.take_ownership(second);
-    let lost = Refusal::EpochNotNewer { claimed: baseline, current: second };
-    assert_eq!(log.take_ownership(baseline), [Effect::Refused(lost)]);
+    let lost = Refusal::EpochNotNewer { claimed: competing, current: second };
+    assert_eq!(log.take_ownership(competing), [Effect::Refused(lost)]);
     let all = carry_on(second, first, &[IKE], &[0x1000, 0x2000]);
     assert_eq!(log.apply(&all), [Effect::RecordsAdopted { from: first, records: 3 }]);
     assert_eq!(log.apply(&all), [Effect::RecordsAdopted { from: first, records: 0 }]);
@@ -156,18 +156,18 @@ fn inactive_sa_stays_marked_inactive_across_takeovers_until_it_is_cleared() {
     let command =
         Command::Hold { owner: second, record, expected_owner: first, hold: hold.clone() };
     assert_eq!(log.apply(&command), [Effect::Held { record, hold }]);
-    let standing = log.0.standing(record).unwrap().clone();
+    let standing = log.0.ownership(record).unwrap().clone();
     assert_eq!(standing.owner, second, "it is the new owner's to clean up");
     assert_eq!(log.0.readiness(&standing).name(), "failed");
 
     // The next successor adopts the record with its hold, so the SA stays inactive.
     log.take_ownership(third);
     log.apply(&carry_on(third, second, &[IKE], &[]));
-    let standing = log.0.standing(record).unwrap().clone();
+    let standing = log.0.ownership(record).unwrap().clone();
     assert_eq!((standing.owner, log.0.readiness(&standing).name()), (third, "failed"));
     assert_eq!(log.0.held().map(|(held, _)| held).collect::<Vec<_>>(), [record]);
     log.apply(&Command::Hold { owner: third, record, expected_owner: third, hold: None });
-    assert_eq!(log.0.standing(record), Some(&RecordOwnership::active(third)));
+    assert_eq!(log.0.ownership(record), Some(&RecordOwnership::active(third)));
     assert_eq!(log.0.held().count(), 0);
 }
 

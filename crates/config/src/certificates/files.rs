@@ -69,7 +69,7 @@ impl Item {
             text(value).map(|text| (Zeroizing::new(text.into_bytes()), None))
         });
         let from_file = s.optional(in_file, |value| {
-            let path = path_in(origin.folder)(value)?;
+            let path = path_in(origin.directory)(value)?;
             Ok((self.read_file(&path)?, Some(path)))
         });
         if is_given_twice(s, as_text, in_file) {
@@ -120,7 +120,7 @@ fn remedy(error: PkiError, file: Option<&Path>) -> String {
 pub(super) fn passphrase(s: &Section<'_, '_>, origin: Origin<'_>) -> Option<Zeroizing<String>> {
     let direct = s.optional(PASSPHRASE, |value| text(value).map(Zeroizing::new));
     let from_file =
-        s.optional(PASSPHRASE_FILE, |value| read_passphrase(&path_in(origin.folder)(value)?));
+        s.optional(PASSPHRASE_FILE, |value| read_passphrase(&path_in(origin.directory)(value)?));
     is_given_twice(s, PASSPHRASE, PASSPHRASE_FILE);
     if let Some(At { offset, .. }) = direct.as_ref().filter(|_| origin.is_world_accessible) {
         let what = "this file contains a passphrase and is readable by every user of this machine";

@@ -51,7 +51,7 @@ impl Program {
     /// Returns the debug form of the parsed configuration, without the checks across sections.
     fn parse(self, text: &str) -> Result<String, Vec<Problem>> {
         let origin = Origin {
-            folder: Path::new("/nowhere"),
+            directory: Path::new("/nowhere"),
             is_world_accessible: false,
             is_proposed: false,
         };
@@ -62,7 +62,7 @@ impl Program {
                 format!("{:?}", Config { warnings, ..config })
             }
             Self::Agent => {
-                let config = AgentConfig::parse(text, origin.folder)?;
+                let config = AgentConfig::parse(text, origin.directory)?;
                 format!("{:?}", AgentConfig { warnings, ..config })
             }
         })

@@ -53,17 +53,17 @@ impl Document {
     #[must_use]
     pub fn load_own(path: &Path) -> Option<Self> {
         let bytes = files::read(path, CONFIG_BYTES_MAX).ok()?;
-        let folder = path.parent().unwrap_or(Path::new(".")).to_owned();
+        let directory = path.parent().unwrap_or(Path::new(".")).to_owned();
         let lines = own_lines(&bytes);
         let mut own =
-            completed(&lines, &folder).or_else(|| table(&bytes)).or_else(|| table(&lines))?;
+            completed(&lines, &directory).or_else(|| table(&bytes)).or_else(|| table(&lines))?;
         for name in shared_sections() {
             own.remove(name).iter_mut().for_each(wipe);
         }
         if let Some(Value::Table(cluster)) = own.get_mut("cluster") {
             respell("cluster", cluster, Spelling::Released).ok()?;
         }
-        Some(Self { folder, own, shared: SettingMap::new() })
+        Some(Self { directory, own, shared: SettingMap::new() })
     }
 
     /// Keeps a copy of the member-local sections of a valid file in the data directory.
@@ -84,7 +84,7 @@ impl Document {
     #[must_use]
     pub fn config_with_placeholders(&self) -> Option<Config> {
         let text = [&toml::to_string(&self.own).ok()?, "\n", PLACEHOLDER_ADDRESSES].concat();
-        sections::parse_with(&text, Origin::new(&self.folder), |_, _, _| {}).ok()
+        sections::parse_with(&text, Origin::new(&self.directory), |_, _, _| {}).ok()
     }
 
     /// Compares the own sections that a member started with to those in a `later` version of its

@@ -19,22 +19,22 @@ use x509_parser::extensions::GeneralName;
 const KEY_TRIALS_MAX: usize = 1_024;
 
 /// The directories in which strongSwan or libreswan looks for certificates, keys and CRLs.
-pub(super) struct Folders {
+pub(super) struct Directories {
     /// The directories with end-entity certificates.
     pub(super) hosts: Vec<PathBuf>,
     pub(super) keys: Vec<PathBuf>,
-    pub(super) authorities: Vec<PathBuf>,
+    pub(super) cas: Vec<PathBuf>,
     pub(super) crls: Vec<PathBuf>,
 }
 
-impl Folders {
+impl Directories {
     /// Returns the standard certificate and key directories next to a `swanctl.conf`.
     pub(super) fn of_swanctl(directory: &Path) -> Self {
         let all = |names: &[&str]| names.iter().map(|name| directory.join(name)).collect();
         Self {
             hosts: all(&["x509"]),
             keys: all(&["private", "rsa", "ecdsa", "pkcs8", "pkcs12"]),
-            authorities: all(&["x509ca"]),
+            cas: all(&["x509ca"]),
             crls: all(&["x509crl"]),
         }
     }
@@ -42,12 +42,7 @@ impl Folders {
     /// Returns the standard certificate and key directories next to an `ipsec.conf`.
     pub(super) fn of_ipsec(directory: &Path) -> Self {
         let one = |name: &str| vec![directory.join("ipsec.d").join(name)];
-        Self {
-            hosts: one("certs"),
-            keys: one("private"),
-            authorities: one("cacerts"),
-            crls: one("crls"),
-        }
+        Self { hosts: one("certs"), keys: one("private"), cas: one("cacerts"), crls: one("crls") }
     }
 }
 
@@ -83,7 +78,7 @@ pub(super) struct Authority {
 pub(super) struct Certificates {
     hosts: Vec<PathBuf>,
     keys: Vec<PathBuf>,
-    pub(super) authorities: Vec<Authority>,
+    pub(super) cas: Vec<Authority>,
     /// CRLs that cannot be read or belong to none of the CAs.
     pub(super) unused_crls: Vec<PathBuf>,
     /// The gateway certificates that imported connections use.
@@ -98,7 +93,7 @@ impl Certificates {
     /// Scans the certificate directories, and loads the CA certificates that the imported
     /// configuration names.
     pub(super) fn find(
-        directories: &Folders,
+        directories: &Directories,
         named: &[String],
         now_unix_s: u64,
         files: &mut Files,
@@ -111,10 +106,10 @@ impl Certificates {
             keys: all(&directories.keys),
             ..Self::default()
         };
-        let (mut certificates, crls) = (all(&directories.authorities), all(&directories.crls));
+        let (mut certificates, crls) = (all(&directories.cas), all(&directories.crls));
         certificates.extend(
             directories
-                .authorities
+                .cas
                 .iter()
                 .flat_map(|directory| named.iter().map(|name| directory.join(name))),
         );
@@ -129,13 +124,12 @@ impl Certificates {
                 (Ok(trust), _) if trust.expiry_times().0 < now_unix_s => {
                     "this CA certificate has expired".to_owned()
                 }
-                _ if found.authorities.len() >= AUTHORITIES_MAX => {
+                _ if found.cas.len() >= AUTHORITIES_MAX => {
                     format!("a configuration can have at most {AUTHORITIES_MAX} CAs")
                 }
                 (Ok(_), Some(facts)) => {
-                    let name =
-                        new_name(&certificate, found.authorities.iter().map(|it| it.name.as_str()));
-                    found.authorities.push(Authority { name, certificate, crl: None, facts });
+                    let name = new_name(&certificate, found.cas.iter().map(|it| it.name.as_str()));
+                    found.cas.push(Authority { name, certificate, crl: None, facts });
                     continue;
                 }
             };
@@ -157,7 +151,7 @@ impl Certificates {
         for (crl, path) in crls {
             let issuer = crl.map(|(_, issuer)| issuer);
             let mut is_used = false;
-            for ca in &mut self.authorities {
+            for ca in &mut self.cas {
                 if issuer == Some(ca.facts.subject.to_string().to_lowercase()) {
                     ca.crl = Some(path.clone());
                     is_used = true;
@@ -314,7 +308,7 @@ impl Certificates {
 
     /// Returns the CAs that a connection names by file or by subject, and the intermediate CAs
     /// below them.
-    pub(super) fn authorities(&self, named: &[String]) -> Result<Vec<String>, String> {
+    pub(super) fn cas(&self, named: &[String]) -> Result<Vec<String>, String> {
         let mut found: Vec<&Authority> = Vec::new();
         for name in named {
             let (file, subject) = (Path::new(name).file_name(), IdentityMatch::of(name));
@@ -322,7 +316,7 @@ impl Certificates {
                 it.certificate.file_name() == file
                     || it.facts.names.iter().any(|own| subject.exactly() == Some(own))
             };
-            let mut fitting = self.authorities.iter().filter(fits).peekable();
+            let mut fitting = self.cas.iter().filter(fits).peekable();
             fitting.peek().ok_or_else(|| {
                 format!(
                     "the CA {name} was not found: add a [[ca]], name it in cas, and uncomment the \
@@ -331,7 +325,7 @@ impl Certificates {
             })?;
             found.extend(fitting.filter(|it| !found.contains(it)).collect::<Vec<_>>());
         }
-        while let Some(below) = self.authorities.iter().find(|it| {
+        while let Some(below) = self.cas.iter().find(|it| {
             !found.contains(it)
                 && it.facts.issuer != it.facts.subject
                 && found.iter().any(|above| above.facts.subject == it.facts.issuer)

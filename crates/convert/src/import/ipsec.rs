@@ -428,7 +428,7 @@ impl Conn<'_> {
             }
             ca => ca.filter(|ca| *ca != "%any"),
         };
-        end.authorities.extend(ca.map(str::to_owned));
+        end.cas.extend(ca.map(str::to_owned));
     }
 
     /// Reads the addresses that the gateway gives to its peers. Each pool is named by its own text.

@@ -44,7 +44,7 @@ pub(super) struct Section {
     /// The authentication methods of the gateway and of its peers.
     pub(super) methods: (AuthMethod, AuthMethod),
     /// The CAs that issue the peers' certificates. An empty list means all of them.
-    pub(super) authorities: Vec<String>,
+    pub(super) cas: Vec<String>,
     pub(super) credential: Option<String>,
     pub(super) local_ids: Vec<String>,
     pub(super) local_addresses: Vec<IpAddr>,
@@ -79,8 +79,8 @@ impl Section {
     /// Returns whether the imported connection's peers authenticate with certificates from the CA
     /// `ca`.
     pub(super) fn trusts(&self, ca: &str) -> bool {
-        let is_named = self.authorities.iter().any(|name| name == ca);
-        self.methods.1.has_certificate() && (self.authorities.is_empty() || is_named)
+        let is_named = self.cas.iter().any(|name| name == ca);
+        self.methods.1.has_certificate() && (self.cas.is_empty() || is_named)
     }
 
     fn text_bytes(&self) -> usize {
@@ -100,7 +100,7 @@ impl Section {
         let psk = self.psk.as_ref().filter(|_| self.methods.1 == AuthMethod::Key);
         let psk = psk.map(|psk| psk.as_bytes().to_vec());
         let remote = self.remote.as_ref().map(|id| id.to_lowercase());
-        (remote, psk, self.methods.1, self.authorities.clone())
+        (remote, psk, self.methods.1, self.cas.clone())
     }
 
     /// Returns the conditions on peers that the import drops, without their `left` or `right` side,
@@ -368,7 +368,7 @@ fn section(
         remote: peer.and_then(identity::written),
         psk,
         methods: (source.local.method, source.remote.method),
-        authorities: source.authorities.clone(),
+        cas: source.cas.clone(),
         credential: source.own_certificate.clone(),
         local_ids: own_id
             .into_iter()

@@ -69,7 +69,7 @@ pub(super) struct Resources {
 #[derive(Default)]
 pub(super) struct Needed<'a> {
     pub(super) own: Vec<&'a GatewayCertificate>,
-    pub(super) authorities: Vec<&'a Authority>,
+    pub(super) cas: Vec<&'a Authority>,
     pub(super) pools: Vec<Pool>,
     pub(super) users: &'a [User],
     pub(super) servers: &'a [Server],
@@ -161,7 +161,7 @@ impl Resources {
             AuthMethod::Passwords => self.check_local_users(source),
             AuthMethod::Relay => self.check_radius_servers(source),
         }
-        let unused = source.remote.certificates.iter().chain(&source.remote.authorities);
+        let unused = source.remote.certificates.iter().chain(&source.remote.cas);
         if let Some(name) =
             unused.into_iter().next().filter(|_| !source.remote.method.has_certificate())
         {
@@ -242,7 +242,7 @@ impl Resources {
         let is_intermediate = |ca: &&Authority| {
             ca.facts.subject == own.facts.issuer && ca.facts.subject != ca.facts.issuer
         };
-        if let Some(ca) = self.certificates.authorities.iter().find(is_intermediate) {
+        if let Some(ca) = self.certificates.cas.iter().find(is_intermediate) {
             source.remark(format!(
                 "Holdfast sends only the certificates in the [[credential]]; append the \
                  intermediate CA {} to its certificate_file unless it is already there",
@@ -284,22 +284,22 @@ impl Resources {
 
     /// Finds the CAs that issue the peers' certificates.
     fn trust(&mut self, source: &mut Source, own: Option<&GatewayCertificate>, files: &mut Files) {
-        if self.certificates.authorities.is_empty() {
+        if self.certificates.cas.is_empty() {
             let what = "no CA certificate for the peers was found: add a [[ca]], and uncomment \
                 the section";
             return source.reject(Obstacle::Certificates, what);
         }
-        let mut named = source.remote.authorities.clone();
+        let mut named = source.remote.cas.clone();
         named.extend(
             own.filter(|_| source.remote.has_our_issuer).map(|own| own.facts.issuer.to_string()),
         );
-        match self.certificates.authorities(&named) {
-            Ok(names) => source.authorities = names,
+        match self.certificates.cas(&named) {
+            Ok(names) => source.cas = names,
             Err(what) => return source.reject(Obstacle::Certificates, what),
         }
         if named.is_empty()
             && source.dialect == Some(Dialect::Libreswan)
-            && self.certificates.authorities.len() > 1
+            && self.certificates.cas.len() > 1
         {
             source.remark(
                 "this connection trusts every imported CA; if libreswan trusted only the \
@@ -334,7 +334,7 @@ impl Resources {
             }
             return;
         };
-        if !self.certificates.authorities.iter().any(|ca| ca.facts.subject == facts.issuer) {
+        if !self.certificates.cas.iter().any(|ca| ca.facts.subject == facts.issuer) {
             let what = format!(
                 "the CA of the peer's certificate {name} was not found: add a [[ca]], and \
                  uncomment the section"
@@ -364,11 +364,9 @@ impl Resources {
                  certificates that it revokes are accepted"
             ));
         }
-        let is_trusted = |ca: &&Authority| {
-            source.authorities.is_empty() || source.authorities.contains(&ca.name)
-        };
+        let is_trusted = |ca: &&Authority| source.cas.is_empty() || source.cas.contains(&ca.name);
         let Some(Authority { name, .. }) =
-            self.certificates.authorities.iter().filter(is_trusted).find(|ca| ca.crl.is_none())
+            self.certificates.cas.iter().filter(is_trusted).find(|ca| ca.crl.is_none())
         else {
             return;
         };
@@ -404,14 +402,14 @@ impl Resources {
     /// refer to.
     pub(super) fn needed_by<'a>(&'a self, sections: &[&Section]) -> Needed<'a> {
         let any = |is: &dyn Fn(&Section) -> bool| sections.iter().any(|section| is(section));
-        let Certificates { own, authorities, .. } = &self.certificates;
+        let Certificates { own, cas, .. } = &self.certificates;
         let pools: BTreeSet<&String> = sections.iter().filter_map(|it| it.pool.as_ref()).collect();
         Needed {
             own: own
                 .iter()
                 .filter(|own| any(&|it| it.credential.as_ref() == Some(&own.name)))
                 .collect(),
-            authorities: authorities.iter().filter(|ca| any(&|it| it.trusts(&ca.name))).collect(),
+            cas: cas.iter().filter(|ca| any(&|it| it.trusts(&ca.name))).collect(),
             pools: pools.into_iter().map(|list| self.pool(list)).collect(),
             users: if any(&|it| it.methods.1 == AuthMethod::Passwords) { &self.users } else { &[] },
             servers: if any(&|it| it.methods.1 == AuthMethod::Relay) {

@@ -214,7 +214,7 @@ pub(super) struct End {
     /// The files of this end's own certificates.
     pub(super) certificates: Vec<String>,
     /// The files or subjects of the CAs of which one must have issued its certificate.
-    pub(super) authorities: Vec<String>,
+    pub(super) cas: Vec<String>,
     /// Whether this end's certificate must have the same issuer as the gateway's.
     pub(super) has_our_issuer: bool,
     /// The outer IP addresses of this end of the imported connection, as far as they are known.
@@ -249,7 +249,7 @@ pub(super) struct Source {
     /// identity.
     pub(super) certificate_identities: Vec<String>,
     /// The CAs that issue the peers' certificates. An empty list means all CAs.
-    pub(super) authorities: Vec<String>,
+    pub(super) cas: Vec<String>,
     /// Notes for the operator about imported settings that have no equivalent in Holdfast.
     pub(super) remarks: Vec<String>,
     /// The ways in which Holdfast allows peers more than the original gateway did.
@@ -282,7 +282,7 @@ impl Source {
         // These are the certificates and trusted CAs on the peer's machine.
         for end in [&mut self.local, &mut self.remote] {
             end.certificates.clear();
-            end.authorities.clear();
+            end.cas.clear();
         }
         self.dropped.clear();
         // The peer initiates, so the remark about its unknown address is not needed.

@@ -78,7 +78,7 @@ pub(super) fn authority_files(root: &Section, sources: &[Source]) -> Vec<String>
     let of_sections =
         within(root, "authorities").filter_map(|(_, it)| it.get("cacert").or(it.get("file")));
     let of_rounds =
-        sources.iter().flat_map(|it| &it.remote.authorities).filter(|name| name.starts_with('/'));
+        sources.iter().flat_map(|it| &it.remote.cas).filter(|name| name.starts_with('/'));
     of_sections.map(str::to_owned).chain(of_rounds.cloned()).collect()
 }
 
@@ -181,11 +181,11 @@ fn end(source: &mut Source, section: &Section, side: &str) -> End {
 
 fn certificates(source: &mut Source, side: &str, round: &Section, end: &mut End) {
     let list = |key| round.get(key).into_iter().flat_map(items).map(str::to_owned).collect();
-    (end.certificates, end.authorities) = (list("certs"), list("cacerts"));
+    (end.certificates, end.cas) = (list("certs"), list("cacerts"));
     for (name, section) in round.sections() {
         match section.get("file").map(str::to_owned) {
             Some(file) if name.starts_with("cert") => end.certificates.push(file),
-            Some(file) if name.starts_with("cacert") => end.authorities.push(file),
+            Some(file) if name.starts_with("cacert") => end.cas.push(file),
             _ => source.reject(
                 Obstacle::Certificates,
                 format!(
@@ -198,7 +198,7 @@ fn certificates(source: &mut Source, side: &str, round: &Section, end: &mut End)
         return;
     }
     match round.get("ca_id") {
-        Some(subject) if end.authorities.is_empty() => end.authorities.push(subject.to_owned()),
+        Some(subject) if end.cas.is_empty() => end.cas.push(subject.to_owned()),
         Some(subject) => source
             .dropped
             .push(format!("remote: ca_id = {subject}: ignored, so every CA in cacerts is trusted")),

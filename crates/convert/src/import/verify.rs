@@ -91,7 +91,7 @@ pub(super) fn verify(
                 "credential" => {
                     it.credential.as_ref() == needed.own.get(*number).map(|own| &own.name)
                 }
-                "ca" => needed.authorities.get(*number).is_some_and(|ca| it.trusts(&ca.name)),
+                "ca" => needed.cas.get(*number).is_some_and(|ca| it.trusts(&ca.name)),
                 "radius" => it.methods.1 == AuthMethod::Relay,
                 _ => false,
             };

@@ -100,7 +100,7 @@ fn resources(text: &mut String, needed: &Needed<'_>) {
             ],
         );
     }
-    for ca in &needed.authorities {
+    for ca in &needed.cas {
         let mut values =
             vec![("name", quoted(&ca.name)), ("certificate_file", file(&ca.certificate))];
         values.extend(ca.crl.as_ref().map(|crl| ("crl_file", file(crl))));
@@ -235,7 +235,7 @@ fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
     add("auth", word(theirs != AuthMethod::Key, method(theirs)));
     add("local_auth", word(ours != theirs && !ours.is_eap(), method(ours)));
     // Scripts that were written against earlier releases look for this name of `cas`.
-    add("authorities", texts(&section.authorities));
+    add("authorities", texts(&section.cas));
     add("remote_id", section.remote.as_ref().map(|id| quoted(id).to_string()));
     add("psk", section.psk.as_ref().map(|psk| key(psk.as_bytes()).to_string()));
     add("local_ts", texts(&section.local_ts));

@@ -86,9 +86,9 @@ fn every_eap_client_profile_has_the_server_and_ca_but_no_private_key() {
         assert!(profile.text.contains("vpn.example.org"), "{}", *profile.text);
         let is_told = *client != Client::Windows;
         assert_eq!(profile.text.contains("alice"), is_told, "{}", *profile.text);
-        assert!(!profile.text.contains("PRIVATE") && !profile.authorities.contains("PRIVATE"));
+        assert!(!profile.text.contains("PRIVATE") && !profile.cas.contains("PRIVATE"));
         let line = CA.lines().nth(1).unwrap();
-        let whole = profile.text.replace('\n', "") + &profile.authorities;
+        let whole = profile.text.replace('\n', "") + &profile.cas;
         assert!(whole.contains(line), "{client:?} has no authority: {}", *profile.text);
         let key = GATEWAY_RSA.split("PRIVATE KEY-----\n").nth(1).unwrap().lines().next().unwrap();
         assert!(!whole.contains(key));
@@ -109,7 +109,7 @@ fn vpn_client_profile_contains_the_psk_only_on_request() {
         let with =
             written(client, KEYED, &ProfileOptions { with_key: true, ..ProfileOptions::default() })
                 .unwrap();
-        assert!(with.text.contains(KEY) && with.authorities.is_empty(), "{}", *with.text);
+        assert!(with.text.contains(KEY) && with.cas.is_empty(), "{}", *with.text);
     }
     let unkeyed = access(PEOPLE, &ProfileOptions { with_key: true, ..ProfileOptions::default() })
         .unwrap_err();

@@ -263,7 +263,7 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
     }
 
     #[inline(always)]
-    fn octets(&self, job: usize) -> &[u8] {
+    fn packet_bytes(&self, job: usize) -> &[u8] {
         self.jobs.get(job).map_or(&[], |job| job.bytes)
     }
 

@@ -4,7 +4,7 @@
 
 use crate::{CbcKey, Group, IntegrityAlgorithm, PrfAlgorithm, PrivateKey};
 
-fn octets(hex: &str) -> Vec<u8> {
+fn from_hex(hex: &str) -> Vec<u8> {
     hex::decode(hex).expect("a vector is hexadecimal")
 }
 
@@ -269,15 +269,15 @@ const INTEGRITY: &[(IntegrityAlgorithm, PrfAlgorithm, [&str; 4])] = &[
 #[test]
 fn prf_matches_rfc_4868_vectors() {
     for [key, data, sha256, sha384, sha512] in PRF {
-        let (key, data) = (octets(key), octets(data));
+        let (key, data) = (from_hex(key), from_hex(data));
         let (head, tail) = data.split_at(data.len() / 3);
         for (prf, answer) in [
             (PrfAlgorithm::HmacSha256, sha256),
             (PrfAlgorithm::HmacSha384, sha384),
             (PrfAlgorithm::HmacSha512, sha512),
         ] {
-            assert_eq!(prf.prf(&key, &[&data]).as_bytes(), octets(answer));
-            assert_eq!(prf.prf(&key, &[head, b"", tail]).as_bytes(), octets(answer));
+            assert_eq!(prf.prf(&key, &[&data]).as_bytes(), from_hex(answer));
+            assert_eq!(prf.prf(&key, &[head, b"", tail]).as_bytes(), from_hex(answer));
         }
     }
 }
@@ -285,12 +285,12 @@ fn prf_matches_rfc_4868_vectors() {
 #[test]
 fn integrity_algorithms_match_known_answers() {
     for (algorithm, prf, [key, data, whole, icv]) in INTEGRITY {
-        let (key, data, icv) = (octets(key), octets(data), octets(icv));
+        let (key, data, icv) = (from_hex(key), from_hex(data), from_hex(icv));
         assert_eq!(key.len(), algorithm.key_len());
-        assert_eq!(prf.prf(&key, &[&data]).as_bytes(), octets(whole));
+        assert_eq!(prf.prf(&key, &[&data]).as_bytes(), from_hex(whole));
         assert_eq!(algorithm.sign(&key, &[&data]), icv);
         assert_eq!(algorithm.verify(&key, &[&data], &icv), Ok(()));
-        assert!(algorithm.verify(&key, &[&data], &octets(whole)).is_err(), "not truncated");
+        assert!(algorithm.verify(&key, &[&data], &from_hex(whole)).is_err(), "not truncated");
         assert!(algorithm.verify(&key, &[&data, b"x"], &icv).is_err());
         assert!(algorithm.verify(&key, &[&data], b"").is_err());
     }
@@ -340,11 +340,11 @@ fn aes_cbc_matches_rfc_3602_vectors() {
         ),
     ];
     for (key, iv, plain, cipher) in cases {
-        let key = CbcKey::new(&octets(key)).expect("16 bytes");
-        let iv = octets(iv).try_into().expect("16 bytes");
+        let key = CbcKey::new(&from_hex(key)).expect("16 bytes");
+        let iv = from_hex(iv).try_into().expect("16 bytes");
         let mut data = plain.clone();
         key.encrypt(&iv, &mut data).expect("whole blocks");
-        assert_eq!(data, octets(cipher));
+        assert_eq!(data, from_hex(cipher));
         key.decrypt(&iv, &mut data).expect("whole blocks");
         assert_eq!(data, plain);
     }
@@ -452,11 +452,11 @@ const EXCHANGES: &[Exchange] = &[
 fn elliptic_curve_key_exchanges_match_rfc_vectors() {
     for exchange in EXCHANGES {
         for (own, peer) in [(0, 1), (1, 0)] {
-            let private = octets(exchange.private[own]);
+            let private = from_hex(exchange.private[own]);
             let key = PrivateKey::from_bytes(exchange.group, &private).expect("a private value");
-            assert_eq!(key.public_bytes(), octets(exchange.public[own]));
-            let shared = key.agree(&octets(exchange.public[peer])).expect("a public value");
-            assert_eq!(shared.as_bytes(), octets(exchange.shared));
+            assert_eq!(key.public_bytes(), from_hex(exchange.public[own]));
+            let shared = key.agree(&from_hex(exchange.public[peer])).expect("a public value");
+            assert_eq!(shared.as_bytes(), from_hex(exchange.shared));
             assert_eq!(key.to_bytes().as_bytes(), private);
         }
     }
@@ -524,7 +524,7 @@ fn sha256(bytes: &[u8]) -> String {
 #[test]
 fn dh_group_14_rejects_out_of_range_public_values() {
     let key = PrivateKey::from_bytes(Group::Modp2048, &[3; 40]).expect("an exponent");
-    let p: [u8; 256] = octets(GROUP_14_PRIME).try_into().expect("256 bytes");
+    let p: [u8; 256] = from_hex(GROUP_14_PRIME).try_into().expect("256 bytes");
     let p_minus = |less: u8| {
         let mut value = p;
         value[255] -= less;

@@ -17,14 +17,14 @@ const DIRECTORY: &str = "/usr/lib/python3/dist-packages/cryptography_vectors/cip
 struct Vector(BTreeMap<String, String>);
 
 impl Vector {
-    fn octets(&self, name: &str) -> Vec<u8> {
+    fn hex_field(&self, name: &str) -> Vec<u8> {
         hex::decode(self.0.get(name).map_or("", String::as_str)).expect("hexadecimal")
     }
 
     /// Returns whether the NIST test vector has ESP's lengths: a 96-bit nonce and an untruncated
     /// tag.
     fn is_ours(&self) -> bool {
-        self.octets("IV").len() == 12 && self.octets("Tag").len() == 16
+        self.hex_field("IV").len() == 12 && self.hex_field("Tag").len() == 16
     }
 }
 
@@ -58,13 +58,13 @@ fn check(algorithm: AeadAlgorithm, name: &str) -> usize {
     for &level in Level::ALL.iter().filter(|level| level.is_available()) {
         for vector in &vectors {
             let what = format!("{name}, {level}, count {:?}", vector.0);
-            let key = AeadKey::with_level(level, algorithm, &vector.octets("Key"));
+            let key = AeadKey::with_level(level, algorithm, &vector.hex_field("Key"));
             let key = &key.expect("the length is right");
-            let nonce: [u8; 12] = vector.octets("IV").try_into().expect("checked");
-            let tag: [u8; 16] = vector.octets("Tag").try_into().expect("checked");
-            let (aad, sealed) = (&vector.octets("AAD"), vector.octets("CT"));
+            let nonce: [u8; 12] = vector.hex_field("IV").try_into().expect("checked");
+            let tag: [u8; 16] = vector.hex_field("Tag").try_into().expect("checked");
+            let (aad, sealed) = (&vector.hex_field("AAD"), vector.hex_field("CT"));
             let fails = vector.0.contains_key("FAIL");
-            let plain = if fails { vec![0; sealed.len()] } else { vector.octets("PT") };
+            let plain = if fails { vec![0; sealed.len()] } else { vector.hex_field("PT") };
 
             let mut opened = vec![sealed.clone(); 5];
             let mut jobs: Vec<OpenJob<'_>> = opened

@@ -40,7 +40,7 @@ fn below(rng: &mut ChaCha8Rng, bound: usize) -> usize {
     (rng.next_u64() % bound.max(1) as u64) as usize
 }
 
-fn octets(rng: &mut ChaCha8Rng, len: usize) -> Vec<u8> {
+fn random_bytes(rng: &mut ChaCha8Rng, len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     rng.fill_bytes(&mut bytes);
     bytes
@@ -57,7 +57,7 @@ impl Pair {
     fn random(rng: &mut ChaCha8Rng, levels: &[Level]) -> Self {
         let algorithm = TESTED[below(rng, TESTED.len())];
         let level = levels[below(rng, levels.len())];
-        let key = octets(rng, algorithm.key_len());
+        let key = random_bytes(rng, algorithm.key_len());
         let at = |level| AeadKey::with_level(level, algorithm, &key).expect("available");
         let mut tested = at(level);
         if below(rng, 2) == 0 {
@@ -96,8 +96,8 @@ impl Packet {
         Self {
             key: below(rng, keys),
             nonce,
-            aad: octets(rng, aad_len),
-            room: octets(rng, start + len + GUARD),
+            aad: random_bytes(rng, aad_len),
+            room: random_bytes(rng, start + len + GUARD),
             start,
             len,
             tag: [0; 16],
@@ -311,7 +311,7 @@ fn check_aad_form(
     aad_len: Option<usize>,
 ) {
     let mut rng = ChaCha8Rng::seed_from_u64(len as u64);
-    let key = octets(&mut rng, algorithm.key_len());
+    let key = random_bytes(&mut rng, algorithm.key_len());
     let at = |level| AeadKey::with_level(level, algorithm, &key).expect("available");
     let mut keys = [Pair { tested: at(level), oracle: at(Level::Portable) }];
     if is_halved {
@@ -323,7 +323,7 @@ fn check_aad_form(
         packet.start = GUARD + offset;
         packet.room.resize(packet.start + len + GUARD, 0xA5);
         if let Some(aad_len) = aad_len {
-            packet.aad = octets(&mut rng, aad_len);
+            packet.aad = random_bytes(&mut rng, aad_len);
             packet.aad[..4].copy_from_slice(b"same");
         }
     }

@@ -244,7 +244,7 @@ impl HalfOpen {
             message: &self.request,
             nonce: &self.nonce_r,
             id,
-            intermediate: self.intermediate.covered.octets(),
+            intermediate: self.intermediate.covered.bytes(),
         }
     }
 
@@ -256,7 +256,7 @@ impl HalfOpen {
             message: &self.response,
             nonce: &self.nonce_i,
             id,
-            intermediate: self.intermediate.covered.octets(),
+            intermediate: self.intermediate.covered.bytes(),
         }
     }
 

@@ -155,10 +155,10 @@ impl IkeSa {
         kem: Kem,
         contents: &Payloads<'_>,
     ) {
-        if let (Some(baseline), Ok(nonce)) = (&asked.collision, contents.nonce())
-            && (Nonces { i: &asked.nonce, r: nonce }).lowest() < baseline.lowest.as_slice()
+        if let (Some(competing), Ok(nonce)) = (&asked.collision, contents.nonce())
+            && (Nonces { i: &asked.nonce, r: nonce }).lowest() < competing.lowest.as_slice()
         {
-            return yield_to_peer_rekey(cx.now, self, asked.old, baseline.made);
+            return yield_to_peer_rekey(cx.now, self, asked.old, competing.made);
         }
         let link = contents.notify(NotifyType::ADDITIONAL_KEY_EXCHANGE);
         let is_ours = |offers: Vec<Proposal>| accepted_spi(&asked.suite, &offers).is_ok();

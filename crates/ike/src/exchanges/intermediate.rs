@@ -76,7 +76,7 @@ pub(crate) struct IntAuth {
     exchanges: u32,
     /// The bytes that IKE_INTERMEDIATE exchanges add to the data that AUTH covers: `requests`,
     /// `responses` and the Message ID of IKE_AUTH, concatenated. Empty if there was no exchange.
-    octets: Vec<u8>,
+    bytes: Vec<u8>,
 }
 
 impl IntAuth {
@@ -104,7 +104,7 @@ impl IntAuth {
         if header.response {
             self.exchanges += 1;
             let id = self.auth_id().to_be_bytes();
-            self.octets = [self.requests.as_bytes(), self.responses.as_bytes(), &id].concat();
+            self.bytes = [self.requests.as_bytes(), self.responses.as_bytes(), &id].concat();
         }
     }
 
@@ -114,8 +114,8 @@ impl IntAuth {
     }
 
     /// Returns the bytes to append to the data that AUTH covers.
-    pub(crate) fn octets(&self) -> &[u8] {
-        &self.octets
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
     }
 }
 
@@ -144,7 +144,7 @@ pub(crate) struct Intermediate {
 impl Intermediate {
     /// Restores the result of an IKE_INTERMEDIATE exchange that was completed before a failover.
     pub(crate) fn from_record(octets: &[u8]) -> Self {
-        let covered = IntAuth { octets: octets.to_vec(), ..IntAuth::default() };
+        let covered = IntAuth { bytes: octets.to_vec(), ..IntAuth::default() };
         Self { covered, ..Self::default() }
     }
 }

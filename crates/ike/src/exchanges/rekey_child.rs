@@ -191,13 +191,13 @@ impl IkeSa {
                 let replaces_one = self.children.contains_key(&old);
                 cx.out.counters.child_rekeys += u64::from(replaces_one);
                 self.install_child(cx, connection, parameters, asked.suite, None);
-                let baseline = asked.collision.as_ref();
+                let competing = asked.collision.as_ref();
                 if self.children.get(&old).is_some_and(|child| child.unknown_to_peer) {
                     self.remove_child(cx.out, cx.sas, old);
                 } else if is_closing(self, old) {
-                    let replacements = [Some(inbound), baseline.map(|peers| peers.made)];
+                    let replacements = [Some(inbound), competing.map(|peers| peers.made)];
                     close_with_replacements(self, old, replacements);
-                } else if baseline.is_some_and(|peers| lowest < peers.lowest) {
+                } else if competing.is_some_and(|peers| lowest < peers.lowest) {
                     mark_replaced(cx.now, self, old);
                     close(self, inbound);
                 } else {

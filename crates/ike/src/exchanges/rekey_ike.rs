@@ -116,26 +116,26 @@ impl IkeSa {
             }
         };
         cx.out.counters.ike_rekeys += 1;
-        let baseline =
+        let competing =
             collision.and_then(|peers| Some((cx.sas.by_spi.remove(&peers.made)?, peers.lowest)));
-        match baseline {
-            Some((mut baseline, peers_lowest)) if lowest < peers_lowest => {
+        match competing {
+            Some((mut competing, peers_lowest)) if lowest < peers_lowest => {
                 // Our new IKE SA is redundant, so we delete it. The peer deletes the old IKE SA.
-                self.hand_over_to(cx, &mut baseline);
+                self.hand_over_to(cx, &mut competing);
                 new.start_closing();
                 new.start_next(cx);
-                cx.sas.keep(cx.out, baseline);
+                cx.sas.keep(cx.out, competing);
             }
-            baseline => {
+            competing => {
                 self.hand_over_to(cx, &mut new);
                 self.rekey_at = None;
                 self.tasks.insert(Task::CloseIke);
-                if let Some((mut baseline, _)) = baseline {
+                if let Some((mut competing, _)) = competing {
                     // The peer should delete its redundant IKE SA. If it does not, we do so after a
                     // timeout.
-                    baseline.phase = Phase::Replaced;
-                    baseline.rekey_at = Some(cx.now.plus_ms(REPLACED_MS));
-                    cx.sas.keep(cx.out, baseline);
+                    competing.phase = Phase::Replaced;
+                    competing.rekey_at = Some(cx.now.plus_ms(REPLACED_MS));
+                    cx.sas.keep(cx.out, competing);
                 }
             }
         }
@@ -163,10 +163,10 @@ impl IkeSa {
         contents: &Payloads<'_>,
         collision: Option<Collision<IkeSpi>>,
     ) {
-        if let Some(mut baseline) = collision.and_then(|peers| cx.sas.by_spi.remove(&peers.made)) {
+        if let Some(mut competing) = collision.and_then(|peers| cx.sas.by_spi.remove(&peers.made)) {
             // Only the peer's rekey succeeded, so the peer deletes the old IKE SA.
-            self.hand_over_to(cx, &mut baseline);
-            cx.sas.keep(cx.out, baseline);
+            self.hand_over_to(cx, &mut competing);
+            cx.sas.keep(cx.out, competing);
             return;
         }
         // STATE_NOT_FOUND can mean that the peer failed over and lost a half-finished rekey.
@@ -189,11 +189,11 @@ impl IkeSa {
     pub(crate) fn forget_own_rekey(&mut self, cx: &mut SaContext<'_>) {
         let pending = self.outstanding.take().map(|asked| asked.pending);
         let Some(Pending::RekeyIke(ours)) = pending else { return };
-        if let Some(mut baseline) =
+        if let Some(mut competing) =
             ours.collision.and_then(|peers| cx.sas.by_spi.remove(&peers.made))
         {
-            self.hand_over_to(cx, &mut baseline);
-            cx.sas.keep(cx.out, baseline);
+            self.hand_over_to(cx, &mut competing);
+            cx.sas.keep(cx.out, competing);
         }
     }
 

@@ -377,7 +377,7 @@ impl IkeSa {
     pub(crate) fn note_alive(&mut self, settings: &Settings, now: Nanos) {
         let connection = settings.connection(self.authenticated.connection());
         let after = connection.map_or(Some(LIVENESS_S), |connection| connection.liveness_s);
-        self.liveness.heard(now, after.map(|after| u64::from(after) * 1000));
+        self.liveness.record_alive(now, after.map(|after| u64::from(after) * 1000));
         if self.nat.local && self.keepalive_at.is_none() {
             self.keepalive_at = Some(now.plus_secs(KEEPALIVE_S));
         }

@@ -62,7 +62,7 @@ pub(crate) enum MessageIdState {
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
     /// Whether an IKE SA's Message IDs can be trusted, because they may be stale after a restore.
-    pub(crate) footing: MessageIdState,
+    pub(crate) state: MessageIdState,
     /// The number of Message IDs before the most likely ID at which the Message ID search starts.
     lead: u32,
     /// The highest Message ID that any cluster member has tried while searching for the ID that the
@@ -75,26 +75,26 @@ pub(crate) struct Recovery {
 
 impl Recovery {
     /// Creates the Message ID recovery state of a restored IKE SA for which no search has started.
-    pub(crate) fn new(footing: MessageIdState) -> Self {
-        Self { footing, ..Self::default() }
+    pub(crate) fn new(state: MessageIdState) -> Self {
+        Self { state, ..Self::default() }
     }
 
     /// Returns whether the Message ID must be found before a request can be sent.
     pub(crate) fn is_lost(&self) -> bool {
-        self.footing == MessageIdState::Unknown
+        self.state == MessageIdState::Unknown
     }
 
     /// Returns whether the Message IDs of the IKE SA are exact, because it was never restored from
     /// a stale record.
     pub(crate) fn is_known(&self) -> bool {
-        self.footing == MessageIdState::Known
+        self.state == MessageIdState::Known
     }
 
     /// Ends the search for the Message ID that the peer expects, and returns the lowest Message ID
     /// that the search has not used.
     pub(crate) fn end_search(&mut self) -> u32 {
         let unused = self.searched.map_or(0, |last| last.saturating_add(1));
-        *self = Self::new(self.footing);
+        *self = Self::new(self.state);
         unused
     }
 
@@ -147,7 +147,7 @@ impl IkeSa {
     /// Prepares a restored IKE SA for use when its replicated record may be out of date.
     pub(crate) fn mark_stale(&mut self, random: &mut ChaCha20Rng, sas: &mut SaTable) {
         self.iv_counter = random.next_u64();
-        self.recovery.footing = MessageIdState::Unknown;
+        self.recovery.state = MessageIdState::Unknown;
         let Some(outstanding) = self.outstanding.take() else { return };
         // The peer may not have received the outstanding request.
         if matches!(outstanding.pending, Pending::Synchronise { .. }) {
@@ -231,7 +231,7 @@ impl IkeSa {
     /// Ends the search for the peer's expected Message ID after the peer has answered the request
     /// with this ID.
     pub(crate) fn finish_probing(&mut self, message_id: u32) {
-        self.recovery.footing = MessageIdState::Recovered;
+        self.recovery.state = MessageIdState::Recovered;
         self.window.send_from(message_id.saturating_add(1));
         self.recovery.end_search();
     }

@@ -48,7 +48,7 @@ pub(crate) fn encode_eap_login(
     out.keys(&half_open.keys);
     out.writer.u8(half_open.nat.local.into()).u8(half_open.nat.remote.into());
     out.writer.u8(half_open.fragmentation.into()).u64(half_open.iv_counter);
-    out.bytes(half_open.intermediate.covered.octets());
+    out.bytes(half_open.intermediate.covered.bytes());
     out.bytes(rounds.connection.as_bytes());
     out.writer.u8(rounds.first.0.0);
     out.bytes(&rounds.first.1);

@@ -31,7 +31,7 @@ const LOGIN: u16 = 6;
 
 impl RecordWriter {
     pub(crate) fn extras(&mut self, sa: &IkeSa, known: RecordFormat) {
-        self.writer.u8(match sa.recovery.footing {
+        self.writer.u8(match sa.recovery.state {
             MessageIdState::Known => 0,
             MessageIdState::Unknown => 1,
             MessageIdState::Recovered => 2,

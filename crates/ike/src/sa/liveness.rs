@@ -64,7 +64,7 @@ pub(crate) struct Liveness {
 
 impl Liveness {
     /// Records a sign of life from the peer, and schedules the next DPD check in `interval_ms`.
-    pub(crate) fn heard(&mut self, now: Nanos, interval_ms: Option<u64>) {
+    pub(crate) fn record_alive(&mut self, now: Nanos, interval_ms: Option<u64>) {
         (self.heard_at, self.is_unconfirmed) = (now, false);
         self.schedule(now, interval_ms);
     }

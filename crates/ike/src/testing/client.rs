@@ -640,7 +640,7 @@ impl Client {
             message: &auth.request,
             nonce: &auth.nonce_r,
             id: &id,
-            intermediate: auth.covered.octets(),
+            intermediate: auth.covered.bytes(),
         };
         let mut chain = Chain::new();
         chain.push(PayloadType::ID_I, id.clone());
@@ -788,7 +788,7 @@ impl Client {
             message: &auth.response,
             nonce: &auth.nonce_i,
             id,
-            intermediate: auth.covered.octets(),
+            intermediate: auth.covered.bytes(),
         };
         let connection = self.ike.settings.config.connections.first()?;
         let (identity, unix_s) = (Identity::parse(id).ok()?, self.ike.unix_s(now));

@@ -42,7 +42,7 @@ fn open(pair: &mut Pair, message: &[u8]) -> (PayloadType, Vec<u8>) {
 }
 
 /// Decrypts a message from the gateway and returns its notifications.
-fn told(pair: &mut Pair, message: &[u8]) -> Vec<(NotifyType, Vec<u8>)> {
+fn notifications_in(pair: &mut Pair, message: &[u8]) -> Vec<(NotifyType, Vec<u8>)> {
     let (first, content) = open(pair, message);
     let contents = Payloads::parse(first, &content, 0).unwrap();
     contents.notifies.iter().map(|notify| (notify.kind, notify.data.to_vec())).collect()
@@ -406,7 +406,7 @@ fn mobike_responses_echo_cookie2_and_report_nat_detection() {
         pair.inject(&Datagram { local: None, local_port: PORT_NAT_TRAVERSAL, remote, payload });
         let answers = pair.commit_without_sending();
         assert_eq!((answers.len(), answers[0].remote), (1, remote));
-        let told = told(&mut pair, &answers[0].payload);
+        let told = notifications_in(&mut pair, &answers[0].payload);
         assert!(told.contains(&cookie), "{told:?}");
         let kinds: Vec<_> = told.iter().map(|(kind, _)| *kind).collect();
         let expected = match forbids_nat {

@@ -18,7 +18,7 @@ use std::net::IpAddr;
 
 /// The state of a connection that the gateway can initiate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DialState {
+pub enum InitiatorState {
     /// The connection is down: it has no IKE SA.
     Down {
         /// The time of the next attempt to initiate; `None` while nothing triggers the connection.
@@ -41,7 +41,7 @@ pub enum DialState {
 pub(super) struct ConnectionInitiator {
     pub(super) start: Start,
     addresses: Vec<IpAddr>,
-    state: DialState,
+    state: InitiatorState,
     /// The number of consecutive failed attempts to initiate the connection.
     failures: u32,
     /// The number of remaining attempts to initiate the connection, as requested by traffic or an
@@ -69,7 +69,7 @@ impl ConnectionInitiator {
         (!addresses.is_empty()).then_some(Self {
             start: connection.start,
             addresses,
-            state: DialState::Down { next: Some(now) },
+            state: InitiatorState::Down { next: Some(now) },
             failures: 0,
             requested_attempts: 0,
             refusal: None,
@@ -85,7 +85,7 @@ impl ConnectionInitiator {
     pub(super) fn with_state_of(self, before: Option<&Self>) -> Self {
         let Some(before) = before else { return self };
         let state = match before.state {
-            DialState::Down { .. } => self.state,
+            InitiatorState::Down { .. } => self.state,
             state => state,
         };
         Self {
@@ -97,9 +97,9 @@ impl ConnectionInitiator {
     }
 
     /// Returns whether the IKE connection is down, being initiated or established.
-    pub(super) fn state(&self) -> DialState {
+    pub(super) fn state(&self) -> InitiatorState {
         match self.state {
-            DialState::Down { .. } if !self.is_wanted() => DialState::Down { next: None },
+            InitiatorState::Down { .. } if !self.is_wanted() => InitiatorState::Down { next: None },
             state => state,
         }
     }
@@ -130,14 +130,14 @@ impl ConnectionInitiator {
     /// first.
     pub(super) fn request_start(&mut self, now: Nanos) {
         self.requested_attempts = self.all_addresses();
-        if let DialState::Down { next } = &mut self.state {
+        if let InitiatorState::Down { next } = &mut self.state {
             (*next, self.failures) = (Some(now), 0);
         }
     }
 
     /// Triggers an on-demand connection. Traffic does not shorten the backoff.
     pub(super) fn note_traffic(&mut self) {
-        if self.start == Start::OnTraffic && !matches!(self.state, DialState::Up { .. }) {
+        if self.start == Start::OnTraffic && !matches!(self.state, InitiatorState::Up { .. }) {
             self.requested_attempts = self.requested_attempts.max(self.all_addresses());
         }
     }
@@ -150,30 +150,34 @@ impl ConnectionInitiator {
     pub(super) fn review(&mut self, now: Nanos, seen: ConnectionState) -> bool {
         if seen.ike.is_some() {
             match self.state {
-                DialState::Up { since } if now.ms_since(since) >= limits::CONNECTION_STABLE_MS => {
+                InitiatorState::Up { since }
+                    if now.ms_since(since) >= limits::CONNECTION_STABLE_MS =>
+                {
                     self.failures = 0;
                 }
-                DialState::Up { .. } => {}
-                _ => self.state = DialState::Up { since: now },
+                InitiatorState::Up { .. } => {}
+                _ => self.state = InitiatorState::Up { since: now },
             }
             (self.requested_attempts, self.refusal) = (0, None);
             return false;
         }
         (self.completed, self.childless_since) = (None, None);
         if seen.is_initiating {
-            if !matches!(self.state, DialState::Dialling { .. }) {
-                self.state = DialState::Dialling { since: now };
+            if !matches!(self.state, InitiatorState::Dialling { .. }) {
+                self.state = InitiatorState::Dialling { since: now };
             }
             return false;
         }
         match self.state {
-            DialState::Up { since } if now.ms_since(since) >= limits::CONNECTION_STABLE_MS => {
-                (self.state, self.failures) = (DialState::Down { next: Some(now) }, 0);
+            InitiatorState::Up { since } if now.ms_since(since) >= limits::CONNECTION_STABLE_MS => {
+                (self.state, self.failures) = (InitiatorState::Down { next: Some(now) }, 0);
             }
-            DialState::Up { .. } => self.wait(now),
+            InitiatorState::Up { .. } => self.wait(now),
             // IKE was reloaded, or the connection's configuration changed.
-            DialState::Dialling { .. } => self.state = DialState::Down { next: Some(now) },
-            DialState::Down { .. } => {}
+            InitiatorState::Dialling { .. } => {
+                self.state = InitiatorState::Down { next: Some(now) }
+            }
+            InitiatorState::Down { .. } => {}
         }
         self.due().is_some_and(|due| due <= now)
     }
@@ -223,14 +227,14 @@ impl ConnectionInitiator {
     /// Returns the time of the next attempt to initiate the connection.
     pub(super) fn due(&self) -> Option<Nanos> {
         match self.state() {
-            DialState::Down { next } => next,
-            DialState::Dialling { .. } | DialState::Up { .. } => None,
+            InitiatorState::Down { next } => next,
+            InitiatorState::Dialling { .. } | InitiatorState::Up { .. } => None,
         }
     }
 
     /// Records the start of an attempt to initiate the connection.
     pub(super) const fn begun(&mut self, now: Nanos) {
-        self.state = DialState::Dialling { since: now };
+        self.state = InitiatorState::Dialling { since: now };
     }
 
     /// Records a failed attempt to initiate the connection. Returns whether the reason changed and
@@ -256,7 +260,8 @@ impl ConnectionInitiator {
             }
         };
         let jitter_ms = mix(self.seed, now.0) % (most_ms / 2).max(1);
-        self.state = DialState::Down { next: Some(now.plus_ms(most_ms.saturating_sub(jitter_ms))) };
+        self.state =
+            InitiatorState::Down { next: Some(now.plus_ms(most_ms.saturating_sub(jitter_ms))) };
     }
 }
 
@@ -352,7 +357,7 @@ mod tests {
     #[test]
     fn manual_and_on_demand_connections_are_initiated_only_when_triggered() {
         let mut never = initiator(Start::Never, 2);
-        assert_eq!((never.state(), never.due()), (DialState::Down { next: None }, None));
+        assert_eq!((never.state(), never.due()), (InitiatorState::Down { next: None }, None));
         never.note_traffic();
         assert!(!never.review(Nanos::ZERO, NOTHING));
         never.request_start(Nanos::ZERO);

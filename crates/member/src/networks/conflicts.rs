@@ -71,7 +71,7 @@ struct Displaced {
 /// The other MAC addresses that were heard for one neighbour.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ConflictState {
-    rival: Option<Rival>,
+    other_host: Option<Rival>,
     displaced: Option<Displaced>,
     /// A second MAC address for the neighbour (a rival) triggers no probe before this time. Rivals
     /// answer probes too, so probing would otherwise never end.
@@ -79,14 +79,14 @@ pub(super) struct ConflictState {
 }
 
 impl ConflictState {
-    fn rival(&self, now: Nanos) -> Option<Rival> {
-        self.rival.filter(|rival| now.ms_since(rival.heard) < limits::CONFLICT_MS)
+    fn other_host(&self, now: Nanos) -> Option<Rival> {
+        self.other_host.filter(|rival| now.ms_since(rival.heard) < limits::CONFLICT_MS)
     }
 
     /// Returns whether a second MAC address for the neighbour has appeared and the MAC address in
     /// use has not answered since.
     pub(super) fn is_open(&self, now: Nanos) -> bool {
-        self.rival(now).is_some_and(|rival| rival.stage == Stage::Unanswered)
+        self.other_host(now).is_some_and(|rival| rival.stage == Stage::Unanswered)
     }
 
     /// Returns whether `mac` is the neighbour's previous MAC address and gets the traffic back.
@@ -112,7 +112,7 @@ impl ConflictState {
 
     /// Records that a neighbour answered from the MAC address that is in use for it.
     pub(super) fn defend(&mut self, now: Nanos, evidence: Evidence) {
-        if let Some(rival) = &mut self.rival
+        if let Some(rival) = &mut self.other_host
             && rival.stage == Stage::Unanswered
             && evidence != Evidence::OwnerReport
         {
@@ -133,7 +133,7 @@ impl ConflictState {
         mac: MacAddr,
         evidence: Evidence,
     ) -> (bool, bool) {
-        let (before, is_claim) = (self.rival(now), evidence == Evidence::Claim);
+        let (before, is_claim) = (self.other_host(now), evidence == Evidence::Claim);
         let was = before.map(|rival| rival.stage);
         let stage = match was {
             None | Some(Stage::Unanswered) => Stage::Unanswered,
@@ -141,7 +141,7 @@ impl ConflictState {
         };
         let has_claimed =
             is_claim || before.is_some_and(|rival| rival.mac == mac && rival.has_claimed);
-        self.rival = Some(Rival { mac, heard: now, stage, has_claimed });
+        self.other_host = Some(Rival { mac, heard: now, stage, has_claimed });
         let probes = (is_claim || before.is_none()) && now >= self.next_probe;
         if probes {
             self.next_probe = now.plus_ms(limits::RESOLVE_RETRY_MS);
@@ -151,12 +151,12 @@ impl ConflictState {
 
     /// Records that a neighbour's traffic now goes to the MAC address `new` instead of `old`.
     pub(super) fn replace(&mut self, now: Nanos, old: MacAddr, new: MacAddr) {
-        let rival = self.rival(now).filter(|rival| rival.mac == new);
+        let rival = self.other_host(now).filter(|rival| rival.mac == new);
         let was_in_conflict = rival.is_some_and(|rival| rival.stage == Stage::Conflict);
         let displaced = Displaced { mac: old, until: Nanos::MAX, was_in_conflict };
         let was_stand_in = self.returns_to(now, new) || self.may_be_proxy();
         self.displaced = (!was_stand_in).then_some(displaced);
-        self.rival = None;
+        self.other_host = None;
         if rival.is_some_and(|rival| rival.has_claimed) {
             self.defend(now, Evidence::Claim);
         }
@@ -164,7 +164,7 @@ impl ConflictState {
 
     /// Returns the other MAC address of a conflict, and whether that address has stopped answering.
     pub(super) fn conflict(&self, now: Nanos) -> Option<(MacAddr, bool)> {
-        let rival = self.rival(now).filter(|rival| rival.stage == Stage::Conflict);
+        let rival = self.other_host(now).filter(|rival| rival.stage == Stage::Conflict);
         let displaced = self.displaced.filter(|displaced| displaced.was_in_conflict);
         rival.map(|rival| (rival.mac, false)).or_else(|| displaced.map(|it| (it.mac, true)))
     }

@@ -45,7 +45,7 @@ pub(crate) enum QueryRate {
 
 /// The effect of a received IP-to-MAC mapping on the neighbour cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Heard {
+pub(crate) enum LearnOutcome {
     /// The neighbour's MAC address was already known, so the cache is unchanged.
     Known,
     /// The neighbour's MAC address is new or has changed.
@@ -200,24 +200,24 @@ impl Neighbours {
 
     /// Records that `address` is at `mac`. An address that is not in the cache is added only if
     /// `create` is true.
-    pub(crate) fn heard(
+    pub(crate) fn learn(
         &mut self,
         now: Nanos,
         address: IpAddr,
         mac: MacAddr,
         evidence: Evidence,
         create: bool,
-    ) -> Heard {
+    ) -> LearnOutcome {
         if mac.is_group() || mac == MacAddr::ZERO || address.is_unspecified() {
-            return Heard::Ignored;
+            return LearnOutcome::Ignored;
         }
         if !self.entries.contains_key(&address) {
             if !create || !self.make_room() {
-                return Heard::Ignored;
+                return LearnOutcome::Ignored;
             }
             self.want(now, address, Interest::Passive);
         }
-        let Some(entry) = self.entries.get_mut(&address) else { return Heard::Ignored };
+        let Some(entry) = self.entries.get_mut(&address) else { return LearnOutcome::Ignored };
         if let Some(used) = entry.mac.filter(|used| *used != mac && entry.is_probed()) {
             let still_answers = entry.unanswered < limits::UNANSWERED_MAX;
             if still_answers && !entry.conflicts.yields_to(now, mac, evidence) {
@@ -225,7 +225,7 @@ impl Neighbours {
                 if probes {
                     self.reschedule(address, now);
                 }
-                return if is_conflict { Heard::Conflict } else { Heard::Known };
+                return if is_conflict { LearnOutcome::Conflict } else { LearnOutcome::Known };
             }
             entry.conflicts.replace(now, used, mac);
         }
@@ -239,11 +239,11 @@ impl Neighbours {
         let interest = entry.interest;
         self.reschedule(address, self.next_check(now, interest));
         if changed {
-            Heard::Changed
+            LearnOutcome::Changed
         } else if was_down {
-            Heard::Back
+            LearnOutcome::Back
         } else {
-            Heard::Known
+            LearnOutcome::Known
         }
     }
 
@@ -503,8 +503,8 @@ mod tests {
         assert_eq!(neighbours.due_queries(Nanos::ZERO), (vec![TARGET], vec![]));
         assert!(!neighbours.is_up(TARGET));
         assert_eq!(
-            neighbours.heard(Nanos::from_ms(1), TARGET, MAC, Evidence::Reply, false),
-            Heard::Changed
+            neighbours.learn(Nanos::from_ms(1), TARGET, MAC, Evidence::Reply, false),
+            LearnOutcome::Changed
         );
         assert!(neighbours.is_up(TARGET));
 
@@ -515,8 +515,8 @@ mod tests {
         );
         assert_eq!(down, [TARGET], "the fourth question finds three unanswered");
         assert_eq!(
-            neighbours.heard(Nanos::from_ms(1_700), TARGET, MAC, Evidence::Reply, false),
-            Heard::Back
+            neighbours.learn(Nanos::from_ms(1_700), TARGET, MAC, Evidence::Reply, false),
+            LearnOutcome::Back
         );
         assert!(neighbours.is_up(TARGET));
     }
@@ -531,7 +531,7 @@ mod tests {
             queries += neighbours.due_queries(due).0.len();
             assert!(queries < 100, "queries and replies trigger each other without end");
             for host in hosts {
-                neighbours.heard(due, PEER, *host, Evidence::Reply, false);
+                neighbours.learn(due, PEER, *host, Evidence::Reply, false);
             }
         }
         queries
@@ -543,8 +543,8 @@ mod tests {
         let mut neighbours = Neighbours::new();
         neighbours.set_query_rate(Nanos::ZERO, query_rate);
         neighbours.want(Nanos::ZERO, PEER, Interest::NextHop);
-        neighbours.heard(Nanos::ZERO, PEER, MAC, Evidence::OwnerReport, false);
-        neighbours.heard(Nanos::from_secs(1), PEER, OTHER, Evidence::Claim, false);
+        neighbours.learn(Nanos::ZERO, PEER, MAC, Evidence::OwnerReport, false);
+        neighbours.learn(Nanos::from_secs(1), PEER, OTHER, Evidence::Claim, false);
         neighbours
     }
 
@@ -574,12 +574,12 @@ mod tests {
         let new = MacAddr([2, 0, 0, 0, 0, 98]);
         let mut neighbours = owner_cache();
         neighbours.want(Nanos::ZERO, PEER, Interest::NextHop);
-        neighbours.heard(Nanos::ZERO, PEER, MAC, Evidence::Reply, false);
+        neighbours.learn(Nanos::ZERO, PEER, MAC, Evidence::Reply, false);
         answer(&mut neighbours, &[MAC, OTHER], 20_000);
         answer(&mut neighbours, &[OTHER], 30_000);
         assert_eq!(neighbours.conflict(Nanos::from_secs(30), PEER), Some((OTHER, MAC, true)));
 
-        neighbours.heard(Nanos::from_secs(30), PEER, new, Evidence::Claim, false);
+        neighbours.learn(Nanos::from_secs(30), PEER, new, Evidence::Claim, false);
         answer(&mut neighbours, &[OTHER, new], 50_000);
         assert_eq!(neighbours.conflict(Nanos::from_secs(50), PEER), Some((new, OTHER, false)));
     }
@@ -588,7 +588,7 @@ mod tests {
     fn standby_uses_the_owners_mac_addresses_and_verifies_a_gratuitous_arp_on_failover() {
         for (hosts, used) in [(&[OTHER, MAC][..], MAC), (&[OTHER], OTHER)] {
             let mut standby = contested_gateway(QueryRate::Never);
-            standby.heard(Nanos::from_ms(1_500), PEER, MAC, Evidence::OwnerReport, false);
+            standby.learn(Nanos::from_ms(1_500), PEER, MAC, Evidence::OwnerReport, false);
             assert_eq!(standby.mac(PEER), Some(MAC));
             standby.set_query_rate(Nanos::from_secs(2), QueryRate::Often);
             answer(&mut standby, hosts, 2_100);
@@ -601,7 +601,7 @@ mod tests {
         let mut neighbours = owner_cache();
         assert!(neighbours.hold(Nanos::ZERO, PEER, vec![0; 60]));
         assert!(neighbours.hold(Nanos::from_ms(400), PEER, vec![1; 60]));
-        neighbours.heard(Nanos::from_ms(600), PEER, MAC, Evidence::Reply, false);
+        neighbours.learn(Nanos::from_ms(600), PEER, MAC, Evidence::Reply, false);
         let released = neighbours.release(Nanos::from_ms(600), PEER, OWN);
         assert_eq!(released.len(), 1, "the older one was kept too long");
         assert_eq!(ethernet::View::parse(&released[0]).unwrap().destination(), MAC);
@@ -629,10 +629,13 @@ mod tests {
         let [peer, attacker, own] = [[10, 0, 0, 9], [0, 0, 0, 6], [0, 0, 0, 7]];
         let peer = peer.into();
         let mac = |[a, b, c, d]: [u8; 4]| MacAddr([2, 0, a, b, c, d]);
-        neighbours.heard(now, peer, mac(attacker), Evidence::Reply, true);
+        neighbours.learn(now, peer, mac(attacker), Evidence::Reply, true);
         neighbours.confirm(now, peer);
         assert_eq!(neighbours.due_queries(now).0, [peer]);
-        assert_eq!(neighbours.heard(now, peer, mac(own), Evidence::Reply, false), Heard::Changed);
+        assert_eq!(
+            neighbours.learn(now, peer, mac(own), Evidence::Reply, false),
+            LearnOutcome::Changed
+        );
         assert_eq!(neighbours.mac(peer), Some(mac(own)));
         assert_eq!(neighbours.next_due(), None, "the neighbour is not queried again");
     }
@@ -641,17 +644,23 @@ mod tests {
     fn unneeded_neighbours_are_cached_only_if_they_contact_us_and_are_evicted_first() {
         let mut neighbours = owner_cache();
         assert_eq!(
-            neighbours.heard(Nanos::ZERO, PEER, MAC, Evidence::Reply, false),
-            Heard::Ignored
+            neighbours.learn(Nanos::ZERO, PEER, MAC, Evidence::Reply, false),
+            LearnOutcome::Ignored
         );
-        assert_eq!(neighbours.heard(Nanos::ZERO, PEER, MAC, Evidence::Reply, true), Heard::Changed);
+        assert_eq!(
+            neighbours.learn(Nanos::ZERO, PEER, MAC, Evidence::Reply, true),
+            LearnOutcome::Changed
+        );
         for n in 0..limits::NEIGHBOURS_MAX as u32 {
             let address = Ipv4Addr::from_bits(0x0a00_0000 + n).into();
             neighbours.want(Nanos::from_ms(1), address, Interest::NextHop);
         }
         assert_eq!(neighbours.mac(PEER), None);
         let full = [10, 200, 0, 1].into();
-        assert_eq!(neighbours.heard(Nanos::ZERO, full, MAC, Evidence::Reply, true), Heard::Ignored);
+        assert_eq!(
+            neighbours.learn(Nanos::ZERO, full, MAC, Evidence::Reply, true),
+            LearnOutcome::Ignored
+        );
     }
 
     #[test]
@@ -674,9 +683,9 @@ mod tests {
             neighbours.want(now, PEER, Interest::NextHop);
         }
         assert_eq!((standby.next_due(), standby.is_resolved()), (None, false));
-        owner.heard(now, PEER, MAC, Evidence::Reply, false);
+        owner.learn(now, PEER, MAC, Evidence::Reply, false);
         assert_eq!(owner.report(), [(TARGET, None), (PEER, Some(MAC))]);
-        standby.heard(now, PEER, MAC, Evidence::Reply, false);
+        standby.learn(now, PEER, MAC, Evidence::Reply, false);
         assert!(!standby.mark_down(TARGET), "the target was not known to be up");
         assert_eq!((standby.next_due(), standby.is_resolved()), (None, true));
         // As the owner, it queries the silent neighbour immediately and the other at the normal

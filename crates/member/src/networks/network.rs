@@ -9,7 +9,7 @@ use crate::networks::Networks;
 use crate::networks::announce::{self, Announcer};
 use crate::networks::conflicts::Evidence;
 use crate::networks::frames::Punted;
-use crate::networks::neighbours::{Heard, Interest, QueryRate};
+use crate::networks::neighbours::{Interest, LearnOutcome, QueryRate};
 use crate::networks::tables::TablesKeeper;
 use crate::succession::Succession;
 use crate::succession::messages::Neighbour;
@@ -120,7 +120,7 @@ impl Networks {
         let is_unasked =
             packet.operation == arp::Operation::Request || packet.source == packet.target;
         let sighting = Sighting { side, address, mac, evidence: Evidence::of_packet(is_unasked) };
-        self.hear(cx, tables, now, sighting, to_us);
+        self.learn_neighbour(cx, tables, now, sighting, to_us);
     }
 
     /// Handles a neighbour discovery message. On the inside network, the message never creates a
@@ -158,7 +158,7 @@ impl Networks {
             let is_reply = matches!(message, ndp::Repr::Advertisement(news) if news.solicited);
             let evidence = Evidence::of_packet(!is_reply);
             let sighting = Sighting { side, address: address.into(), mac: host, evidence };
-            self.hear(cx, tables, now, sighting, create);
+            self.learn_neighbour(cx, tables, now, sighting, create);
         }
     }
 
@@ -207,7 +207,7 @@ impl Networks {
     }
 
     /// Updates the neighbour cache. An unknown neighbour gets an entry only if `create` is set.
-    fn hear(
+    fn learn_neighbour(
         &mut self,
         cx: &mut Context,
         tables: &mut TablesKeeper,
@@ -216,10 +216,10 @@ impl Networks {
         create: bool,
     ) {
         let Sighting { side, address, mac, evidence } = sighting;
-        match self.on(side).heard(now, address, mac, evidence, create) {
-            Heard::Conflict => return self.on_conflict(cx, now, side, address),
-            Heard::Known | Heard::Ignored => return,
-            Heard::Changed | Heard::Back => tables.mark_changed(),
+        match self.on(side).learn(now, address, mac, evidence, create) {
+            LearnOutcome::Conflict => return self.on_conflict(cx, now, side, address),
+            LearnOutcome::Known | LearnOutcome::Ignored => return,
+            LearnOutcome::Changed | LearnOutcome::Back => tables.mark_changed(),
         }
         let [own, own_v6] = cx.config.floating_macs(side);
         let own = if address.is_ipv6() { own_v6 } else { own };
@@ -261,7 +261,7 @@ impl Networks {
                     }
                     let sighting =
                         Sighting { side, address, mac: host, evidence: Evidence::OwnerReport };
-                    self.hear(cx, tables, now, sighting, false);
+                    self.learn_neighbour(cx, tables, now, sighting, false);
                 }
                 None if self.on(side).mark_down(address) => on_silent(cx, tables, address),
                 None => {}
@@ -340,7 +340,7 @@ impl Networks {
         {
             let evidence = Evidence::Reply;
             let sighting = Sighting { side: Side::Outside, address: hop, mac: host, evidence };
-            self.hear(cx, tables, now, sighting, true);
+            self.learn_neighbour(cx, tables, now, sighting, true);
             // The source address may be spoofed, or another host may have replayed the datagram.
             self.outside.confirm(now, hop);
         }

@@ -711,7 +711,7 @@ impl TablesKeeper {
             // A router's answer says nothing about the target behind it.
             is_up: inside.is_up(target.hop())
                 && (target.behind.is_none() || targets.has_joined(target.id)),
-            standing: targets.standing(target.id),
+            eligibility: targets.eligibility(target.id),
             draining: state.is_draining(target.id),
             deadline_in_s: state.drain_deadline(target.id).map(|at| at.saturating_sub(unix_s)),
         });
@@ -721,7 +721,7 @@ impl TablesKeeper {
         let mut by_id = BTreeMap::new();
         let mut distributed = Vec::new();
         for condition in &conditions {
-            let Condition { target, standing, draining, .. } = *condition;
+            let Condition { target, eligibility, draining, .. } = *condition;
             let TargetId(id) = target.id;
             let entry = TargetEntry {
                 address: target.address,
@@ -734,7 +734,7 @@ impl TablesKeeper {
             by_id.insert(id, entry);
             if condition.serves() {
                 let share = self.share(now, target);
-                distributed.push((id, target.weight, standing.quarters.min(share)));
+                distributed.push((id, target.weight, eligibility.quarters.min(share)));
             } else {
                 self.opened.remove(&target.id);
                 if self.retention.fails_open() && condition.is_eligible() {

@@ -130,7 +130,7 @@ pub struct MemberReply {
     /// Whether the member is a witness, which votes but never becomes the owner.
     pub witness: bool,
     /// The member's voting status.
-    pub standing: VotingStatus,
+    pub voting_status: VotingStatus,
     /// The member's replication address, if the log records it.
     pub address: Option<String>,
     /// The member's self-reported health; `None` without a recent report.
@@ -196,7 +196,7 @@ impl Member {
                 reachable: progress.map_or(this || leads, |member| member.active),
                 matched_index: progress.map(|member| member.matched),
                 witness: self.cx.replica.is_witness(id),
-                standing: standing(&self.cx, id),
+                voting_status: voting_status(&self.cx, id),
                 address: state.membership().record(id).map(|record| record.address.clone()),
                 fitness: if this {
                     (!self.cx.config.is_witness()).then(|| self.own_fitness())
@@ -349,7 +349,7 @@ fn role(cx: &Context, succession: &Succession, now: Nanos) -> Role {
     }
 }
 
-fn standing(cx: &Context, id: MemberId) -> VotingStatus {
+fn voting_status(cx: &Context, id: MemberId) -> VotingStatus {
     let configuration = cx.replica.configuration();
     if configuration.voters.contains(&id) {
         VotingStatus::Voter

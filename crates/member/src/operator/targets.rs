@@ -58,7 +58,7 @@ impl Member {
         let state = self.cx.replica.state();
         let reply = |target: &crate::TargetConfig| {
             let news = self.targets.status(now, target.id);
-            let standing = self.targets.standing(target.id);
+            let standing = self.targets.eligibility(target.id);
             let deadline = state.drain_deadline(target.id);
             TargetReply {
                 id: target.id,

@@ -91,7 +91,7 @@ impl Adoption {
         if self.touched.contains_key(&record) {
             return owner;
         }
-        state.standing(record).map_or(owner, |standing| standing.owner)
+        state.ownership(record).map_or(owner, |standing| standing.owner)
     }
 
     /// Sets, in each deletion of an SA record, the owner and epoch that the record is expected to
@@ -281,7 +281,7 @@ impl Sas {
             && let Some(record) = self.adoption.next_expired(now)
         {
             let state = cx.replica.state();
-            let Some(hold) = state.standing(record).and_then(|standing| standing.hold.as_deref())
+            let Some(hold) = state.ownership(record).and_then(|standing| standing.hold.as_deref())
             else {
                 continue;
             };

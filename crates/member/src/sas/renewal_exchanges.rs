@@ -34,7 +34,7 @@ impl Sas {
     fn expect_jump(&mut self, cx: &Context, now: Nanos, ike: IkeSpi, delta: u64) {
         let children: Vec<Spi> = cx.replica.state().children_of(ike).collect();
         for spi in children {
-            if self.renewals.heard(spi).is_none() {
+            if self.renewals.highest_seen(spi).is_none() {
                 let packets = u32::try_from(delta).unwrap_or(u32::MAX);
                 self.grants.want(now, spi, Direction::Inbound, packets.max(1));
             }
@@ -50,7 +50,7 @@ impl Renewals {
         let children = state.children_of(ike).filter_map(|spi| state.child(spi));
         let gap = |child: &ChildRecord| {
             let spi = child.parameters.inbound_spi;
-            match (self.continuity(spi), self.heard(spi)) {
+            match (self.continuity(spi), self.highest_seen(spi)) {
                 (Continuity::Certain, _) => 0,
                 (_, Some(heard)) => child.floor.saturating_sub(heard),
                 (_, None) => child.floor.min(limits::SYNC_GAP_PACKETS),
@@ -63,7 +63,7 @@ impl Renewals {
     fn reestablish(&mut self, cx: &mut Context, engine: &mut Ike, now: Nanos, ike: IkeSpi) {
         let old = holdfast_ike::IkeSpi(ike.0);
         let begun = match engine.reestablish(now, old) {
-            Err(IkeError::NoIkeSa(_)) => match dial(cx, ike) {
+            Err(IkeError::NoIkeSa(_)) => match initiate_params(cx, ike) {
                 Some(dial) => engine.initiate(now, dial),
                 None => return self.finished(Subject::Ike(ike)),
             },
@@ -256,7 +256,7 @@ impl Member {
 
 /// Derives the parameters for initiating to a peer from its Child SA records. This is used when
 /// the IKE SA's record is unreadable.
-fn dial(cx: &Context, ike: IkeSpi) -> Option<InitiateParams> {
+fn initiate_params(cx: &Context, ike: IkeSpi) -> Option<InitiateParams> {
     let state = cx.replica.state();
     let child = state.children_of(ike).find_map(|spi| state.child(spi))?;
     let parameters = &child.parameters;

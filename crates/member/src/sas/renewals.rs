@@ -304,7 +304,7 @@ impl Renewals {
     /// abandoned.
     pub(crate) fn is_stranded(&self, spi: Spi) -> bool {
         let given_up = self.failures(Subject::Child(spi)) >= limits::RENEWAL_ATTEMPTS_MAX;
-        given_up && self.heard(spi).is_some()
+        given_up && self.highest_seen(spi).is_some()
     }
 
     /// Returns the number of consecutive failures of an SA's post-failover rekey or
@@ -329,7 +329,7 @@ impl Renewals {
     }
 
     /// Returns the highest sequence number seen in the ambiguous zone since the takeover.
-    pub(crate) fn heard(&self, spi: Spi) -> Option<u64> {
+    pub(crate) fn highest_seen(&self, spi: Spi) -> Option<u64> {
         self.children.get(&spi)?.heard
     }
 

@@ -100,7 +100,7 @@ pub(crate) struct ConfigComparison {
     own: ConfigDigests,
     others: BTreeMap<MemberId, ConfigDigests>,
     /// The time at which each member was last sent this member's connection and target digests.
-    told: BTreeMap<MemberId, Nanos>,
+    entries_sent_at: BTreeMap<MemberId, Nanos>,
 }
 
 impl ConfigComparison {
@@ -139,7 +139,7 @@ impl ConfigComparison {
 
     /// Records another member's configuration digests. Returns the lists to send to that member
     /// because its lists differ.
-    pub(crate) fn heard(
+    pub(crate) fn record_digests(
         &mut self,
         now: Nanos,
         from: MemberId,
@@ -150,18 +150,18 @@ impl ConfigComparison {
         let lists = [Section::Connections, Section::Targets].map(Section::number);
         let lists = lists.into_iter().filter(|section| self.own.differs_from(other, *section));
         let lists: Vec<_> = lists.filter_map(|section| self.own.list(section)).collect();
-        let told = self.told.get(&from);
+        let told = self.entries_sent_at.get(&from);
         let lately = |told: &Nanos| now.ms_since(*told) < limits::ENTRIES_PAUSE_MS;
         if lists.is_empty() || told.is_some_and(lately) {
             return Vec::new();
         }
-        self.told.insert(from, now);
+        self.entries_sent_at.insert(from, now);
         lists.into_iter().map(|(digest, entries)| (digest, entries.clone())).collect()
     }
 
     /// Records the entries of a list in another member's configuration. They may arrive before or
     /// after the list's digest.
-    pub(crate) fn heard_entries(&mut self, from: MemberId, digest: u64, entries: Entries) {
+    pub(crate) fn record_entries(&mut self, from: MemberId, digest: u64, entries: Entries) {
         let other = self.others.entry(from).or_default();
         if other.lists.len() >= limits::LISTS_KEPT {
             other.lists.retain(|digest, _| other.sections.values().any(|it| it == digest));

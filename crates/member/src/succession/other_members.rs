@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// One member's latest status message.
 #[derive(Debug, Clone, Copy)]
 struct LatestStatus {
-    bulletin: StatusMessage,
+    message: StatusMessage,
     heard: Nanos,
     /// The time since which the member has continuously reported being healthy.
     fit_since: Option<Nanos>,
@@ -50,30 +50,35 @@ pub(crate) struct OtherMembers {
 
 impl OtherMembers {
     /// Records a member's status message. Returns true if its MAC addresses are new.
-    pub(crate) fn heard(&mut self, now: Nanos, from: MemberId, bulletin: StatusMessage) -> bool {
+    pub(crate) fn record_status(
+        &mut self,
+        now: Nanos,
+        from: MemberId,
+        message: StatusMessage,
+    ) -> bool {
         let before = self.known.get(&from).copied();
         let same_boot =
-            |other_member: &LatestStatus| other_member.bulletin.incarnation == bulletin.incarnation;
+            |other_member: &LatestStatus| other_member.message.incarnation == message.incarnation;
         let unbroken =
             before.filter(|other_member| same_boot(other_member) && !other_member.is_silent(now));
-        let fit_since = bulletin
+        let fit_since = message
             .fitness
             .is_fit()
             .then(|| unbroken.and_then(|other_member| other_member.fit_since).unwrap_or(now));
-        self.faults_seen.extend(bulletin.fitness.faults.iter().map(|fault| ((from, fault), now)));
+        self.faults_seen.extend(message.fitness.faults.iter().map(|fault| ((from, fault), now)));
         let is_new =
-            |fault: &Fault| before.is_none_or(|it| !it.bulletin.fitness.faults.contains(*fault));
-        let began = bulletin.fitness.faults.iter().filter(is_new);
+            |fault: &Fault| before.is_none_or(|it| !it.message.fitness.faults.contains(*fault));
+        let began = message.fitness.faults.iter().filter(is_new);
         self.faults_began.extend(began.map(|fault| ((from, fault), now)));
-        self.known.insert(from, LatestStatus { bulletin, heard: now, fit_since });
-        before.is_none_or(|other_member| other_member.bulletin.port_macs != bulletin.port_macs)
+        self.known.insert(from, LatestStatus { message, heard: now, fit_since });
+        before.is_none_or(|other_member| other_member.message.port_macs != message.port_macs)
     }
 
     /// Returns a member's health, unless its last report is too old.
     pub(crate) fn fitness(&self, now: Nanos, member: MemberId) -> Option<Fitness> {
         let other_member =
             self.known.get(&member).filter(|other_member| !other_member.is_silent(now))?;
-        Some(other_member.bulletin.fitness)
+        Some(other_member.message.fitness)
     }
 
     /// Returns the reported health of each member that was heard recently.
@@ -93,7 +98,7 @@ impl OtherMembers {
 
     /// Returns whether a status message is the first from its sender since that member started.
     pub(crate) fn is_new(&self, member: MemberId, bulletin: &StatusMessage) -> bool {
-        let known = self.known.get(&member).map(|other_member| other_member.bulletin.incarnation);
+        let known = self.known.get(&member).map(|other_member| other_member.message.incarnation);
         known != Some(bulletin.incarnation)
     }
 
@@ -176,7 +181,7 @@ impl OtherMembers {
     /// Returns the member that has a MAC address. A machine may have had another ID before, so the
     /// last one heard counts.
     pub(crate) fn member_at(&self, side: Side, host: MacAddr) -> Option<MemberId> {
-        let at = self.known.iter().filter(|(_, it)| it.bulletin.port_macs.on(side) == host);
+        let at = self.known.iter().filter(|(_, it)| it.message.port_macs.on(side) == host);
         at.max_by_key(|(_, other_member)| other_member.heard).map(|(id, _)| *id)
     }
 
@@ -217,12 +222,12 @@ impl OtherMembers {
 
     /// Returns the MAC addresses of a member's ports.
     pub(crate) fn port_macs(&self, member: MemberId) -> Option<PortMacs> {
-        self.known.get(&member).map(|other_member| other_member.bulletin.port_macs)
+        self.known.get(&member).map(|other_member| other_member.message.port_macs)
     }
 
     /// Returns the MAC addresses of all other members' ports.
     pub(crate) fn all_port_macs(&self) -> Vec<PortMacs> {
-        self.known.values().map(|other_member| other_member.bulletin.port_macs).collect()
+        self.known.values().map(|other_member| other_member.message.port_macs).collect()
     }
 }
 
@@ -242,13 +247,13 @@ mod tests {
     fn time_that_a_member_has_been_healthy_resets_after_an_unhealthy_report_or_a_reboot() {
         let mut others = OtherMembers::default();
         let (id, at) = (MemberId(2), Nanos::from_ms);
-        assert!(others.heard(at(100), id, bulletin(1, true)));
-        assert!(!others.heard(at(300), id, bulletin(1, true)));
+        assert!(others.record_status(at(100), id, bulletin(1, true)));
+        assert!(!others.record_status(at(300), id, bulletin(1, true)));
         assert_eq!(others.fit_since(at(400), id), Some(at(100)));
-        others.heard(at(500), id, bulletin(1, false));
+        others.record_status(at(500), id, bulletin(1, false));
         assert_eq!(others.fit_since(at(500), id), None);
-        others.heard(at(600), id, bulletin(1, true));
-        others.heard(at(700), id, bulletin(2, true));
+        others.record_status(at(600), id, bulletin(1, true));
+        others.record_status(at(700), id, bulletin(2, true));
         assert_eq!(others.fit_since(at(700), id), Some(at(700)), "the member has restarted");
     }
 
@@ -256,11 +261,11 @@ mod tests {
     fn stale_status_message_is_ignored_except_for_its_mac_addresses() {
         let mut others = OtherMembers::default();
         let (id, at) = (MemberId(2), Nanos::from_ms);
-        others.heard(at(100), id, bulletin(1, true));
+        others.record_status(at(100), id, bulletin(1, true));
         let late = at(101 + limits::STATUS_MESSAGE_STALE_MS);
         assert_eq!((others.fitness(late, id), others.fit_since(late, id)), (None, None));
         assert!(others.port_macs(id).is_some(), "its MAC addresses are kept");
-        others.heard(late, id, bulletin(1, true));
+        others.record_status(late, id, bulletin(1, true));
         assert_eq!(others.fit_since(late, id), Some(late));
     }
 }

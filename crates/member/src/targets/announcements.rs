@@ -144,12 +144,12 @@ struct Entry {
     /// The result of this member's health check of the target, if there is one.
     serves: Option<bool>,
     /// The target's eligibility and weight as last passed to the workers' tables.
-    standing: Standing,
+    eligibility: Eligibility,
 }
 
 /// A target's eligibility and weight for new flows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct Eligibility {
     /// Whether the target passes its health check, and `holdfast-target` does not say that its
     /// service is down.
     pub(crate) healthy: bool,
@@ -160,7 +160,7 @@ pub(crate) struct Standing {
     pub(crate) quarters: u32,
 }
 
-impl Standing {
+impl Eligibility {
     /// The eligibility and weight of a target that sends no reports: healthy, at its full weight.
     const PLAIN: Self = Self { healthy: true, follows: true, quarters: QUARTERS };
 
@@ -177,7 +177,7 @@ pub(crate) const QUARTERS: u32 = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Change {
     pub(crate) target: TargetId,
-    pub(crate) standing: Standing,
+    pub(crate) eligibility: Eligibility,
 }
 
 /// A target's status for the operator.
@@ -241,7 +241,12 @@ impl Announcements {
     }
 
     /// Records an event from a target. Returns false if there is no such target.
-    pub(crate) fn hear(&mut self, now: Nanos, target: TargetId, event: TargetEvent) -> bool {
+    pub(crate) fn record_event(
+        &mut self,
+        now: Nanos,
+        target: TargetId,
+        event: TargetEvent,
+    ) -> bool {
         let owning = self.epoch;
         let Some(entry) = self.entries.get_mut(&target) else { return false };
         let current = |epoch| owning == Some(epoch);
@@ -303,11 +308,11 @@ impl Announcements {
             };
             let told = pending.filter(|_| entry.joined).map(|pending| pending.next);
             let timeout = pending
-                .filter(|_| entry.marked && entry.standing.follows)
+                .filter(|_| entry.marked && entry.eligibility.follows)
                 .map(|pending| pending.since.plus_ms(limits::ANNOUNCEMENT_TIMEOUT_MS));
             let stale = entry.report.map(|(at, _)| at.plus_ms(limits::REPORT_LIFETIME_MS));
             // A failing check was removed from the configuration.
-            let outdated = (entry.is_healthy() != entry.standing.healthy).then_some(Nanos::ZERO);
+            let outdated = (entry.is_healthy() != entry.eligibility.healthy).then_some(Nanos::ZERO);
             [told, timeout, stale, outdated]
         });
         moments.flatten().min()
@@ -319,18 +324,18 @@ impl Announcements {
         for (target, entry) in &mut self.entries {
             entry.report =
                 entry.report.filter(|(at, _)| now < at.plus_ms(limits::REPORT_LIFETIME_MS));
-            let standing = entry.judge(now);
-            if standing != entry.standing {
-                entry.standing = standing;
-                changes.push(Change { target: *target, standing });
+            let eligibility = entry.judge(now);
+            if eligibility != entry.eligibility {
+                entry.eligibility = eligibility;
+                changes.push(Change { target: *target, eligibility });
             }
         }
         changes
     }
 
     /// Returns a target's eligibility and weight for new flows, as last computed.
-    pub(crate) fn standing(&self, target: TargetId) -> Standing {
-        self.entries.get(&target).map_or(Standing::PLAIN, |entry| entry.standing)
+    pub(crate) fn eligibility(&self, target: TargetId) -> Eligibility {
+        self.entries.get(&target).map_or(Eligibility::PLAIN, |entry| entry.eligibility)
     }
 
     /// Returns whether the target's agent is connected to this member.
@@ -369,7 +374,7 @@ impl Entry {
             refused: 0,
             report: None,
             serves: None,
-            standing: Standing::PLAIN,
+            eligibility: Eligibility::PLAIN,
         }
     }
 
@@ -380,7 +385,7 @@ impl Entry {
     /// Returns the target's current standing. A failover alone must not change it immediately, or
     /// the new owner would place flows differently from the old owner while its announcements are
     /// in flight.
-    fn judge(&self, now: Nanos) -> Standing {
+    fn judge(&self, now: Nanos) -> Eligibility {
         let report = self.report.map(|(_, report)| report);
         let told = match self.notice {
             Notice::Pending(pending) => {
@@ -391,11 +396,11 @@ impl Entry {
         };
         let quarters = match report {
             Some(report) if self.follows_load => {
-                load_quarters(report.load_percent, self.standing.quarters)
+                load_quarters(report.load_percent, self.eligibility.quarters)
             }
-            _ => Standing::PLAIN.quarters,
+            _ => Eligibility::PLAIN.quarters,
         };
-        Standing { healthy: self.is_healthy(), follows: told || !self.marked, quarters }
+        Eligibility { healthy: self.is_healthy(), follows: told || !self.marked, quarters }
     }
 }
 
@@ -463,7 +468,7 @@ impl Targets {
         target: TargetId,
         event: TargetEvent,
     ) {
-        if !self.notices.hear(now, target, event) {
+        if !self.notices.record_event(now, target, event) {
             return;
         }
         match event {
@@ -507,8 +512,8 @@ impl Targets {
     }
 
     fn review(&mut self, cx: &mut Context, tables: &mut TablesKeeper, now: Nanos) {
-        for Change { target, standing } in self.notices.review(now) {
-            let (open, quarters) = (standing.is_open(), standing.quarters);
+        for Change { target, eligibility } in self.notices.review(now) {
+            let (open, quarters) = (eligibility.is_open(), eligibility.quarters);
             tables.mark_changed();
             let name = cx.config.target_name(target);
             cx.out.event(MemberEvent::TargetStanding { target, name, open, quarters });

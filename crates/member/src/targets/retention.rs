@@ -14,7 +14,7 @@
 use crate::config::TargetConfig;
 use crate::event::{MemberEvent, VacateCause};
 use crate::limits;
-use crate::targets::announcements::Standing;
+use crate::targets::announcements::Eligibility;
 use holdfast_cluster::TargetId;
 use holdfast_datapath::Keeps;
 use holdfast_packet::Nanos;
@@ -26,7 +26,7 @@ pub(crate) struct Condition<'a> {
     pub(crate) target: &'a TargetConfig,
     /// Whether the target's host answers ARP or neighbour discovery.
     pub(crate) is_up: bool,
-    pub(crate) standing: Standing,
+    pub(crate) eligibility: Eligibility,
     pub(crate) draining: bool,
     /// The seconds until the target's drain deadline; 0 once the deadline has passed.
     pub(crate) deadline_in_s: Option<u64>,
@@ -35,12 +35,12 @@ pub(crate) struct Condition<'a> {
 impl Condition<'_> {
     /// Returns whether nothing but a failed health check could keep new flows from the target.
     pub(crate) const fn is_eligible(&self) -> bool {
-        self.is_up && !self.draining && self.target.weight > 0 && self.standing.follows
+        self.is_up && !self.draining && self.target.weight > 0 && self.eligibility.follows
     }
 
     /// Returns whether the target is eligible and healthy.
     pub(crate) const fn serves(&self) -> bool {
-        self.is_eligible() && self.standing.healthy
+        self.is_eligible() && self.eligibility.healthy
     }
 }
 
@@ -93,12 +93,12 @@ impl Retention {
         }
         let (before, mut vacated) = (std::mem::take(&mut self.grace), BTreeMap::new());
         self.due = None;
-        for Condition { target, is_up, standing, deadline_in_s, .. } in conditions {
+        for Condition { target, is_up, eligibility, deadline_in_s, .. } in conditions {
             let running = before.get(&target.id).copied().unwrap_or_default();
             let until = now.plus_ms(target.patience_ms).max(trusted_until);
             let silent_until = (!is_up).then(|| running.silent_until.unwrap_or(until));
             let mut unhealthy_until =
-                (!standing.healthy).then(|| running.unhealthy_until.unwrap_or(until));
+                (!eligibility.healthy).then(|| running.unhealthy_until.unwrap_or(until));
             if resumes {
                 // Targets that failed together recover together. The first one must not get the
                 // flows of all others.

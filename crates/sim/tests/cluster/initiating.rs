@@ -3,7 +3,9 @@
 use super::*;
 use holdfast_api::{RequestKind, StartConnection};
 use holdfast_ike::Start;
-use holdfast_member::{DialReply, DialState, RequestedSettings, SettingsRequest, limits};
+use holdfast_member::{
+    InitiatorState, InitiatorStatus, RequestedSettings, SettingsRequest, limits,
+};
 
 /// A timeout that covers the longest pause between two attempts and all retransmissions of an
 /// attempt.
@@ -41,7 +43,7 @@ fn assert_one_tunnel(world: &mut World) {
     assert_invariants(world);
 }
 
-fn the_dial(world: &mut World, member: MemberId) -> DialReply {
+fn the_dial(world: &mut World, member: MemberId) -> InitiatorStatus {
     match ask(world, member, OperatorRequest::DIALS) {
         OperatorReply::Dials(mut dials) if dials.len() == 1 => dials.remove(0),
         other => panic!("{other:?}"),
@@ -62,7 +64,7 @@ fn cluster_initiates_at_startup_and_again_after_the_peer_deletes_the_sa() {
     }
     assert_one_tunnel(&mut world);
     let owner = owner(&world);
-    assert!(matches!(the_dial(&mut world, owner).state, DialState::Up { .. }));
+    assert!(matches!(the_dial(&mut world, owner).state, InitiatorState::Up { .. }));
 }
 
 #[test]
@@ -158,7 +160,7 @@ fn connection_start_initiates_the_tunnel_and_reports_the_result() {
     world.run_for_ms(TIMEOUT_MS);
     let member = owner(&world);
     let standby = world.nodes().map(|(id, _)| id).find(|id| *id != member).expect("another");
-    assert_eq!(the_dial(&mut world, member).state, DialState::Down { next: None });
+    assert_eq!(the_dial(&mut world, member).state, InitiatorState::Down { next: None });
     let start = |name: &str| {
         OperatorRequest::Api(RequestKind::StartConnection(StartConnection {
             name: name.to_owned(),
@@ -177,7 +179,10 @@ fn connection_start_initiates_the_tunnel_and_reports_the_result() {
     }
     match ask(&mut world, member, start("site0")) {
         OperatorReply::Dials(dials) => {
-            assert!(matches!(dials[..], [DialReply { state: DialState::Up { .. }, .. }]));
+            assert!(matches!(
+                dials[..],
+                [InitiatorStatus { state: InitiatorState::Up { .. }, .. }]
+            ));
         }
         other => panic!("{other:?}"),
     }

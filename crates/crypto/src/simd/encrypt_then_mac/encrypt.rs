@@ -118,7 +118,7 @@ encrypt_by! {
 /// The progress of the AES-CBC encryption of the packet in one SIMD lane.
 struct Packet<'a> {
     job: usize,
-    octets: &'a mut [u8],
+    bytes: &'a mut [u8],
     /// The offset in the packet of the next block to encrypt.
     at: usize,
     /// The number of the packet's blocks left to encrypt, or zero if the SIMD lane is idle.
@@ -130,7 +130,7 @@ impl Packet<'_> {
     fn take_blocks(&mut self, count: usize) -> *mut [u8; 16] {
         let from = self.at;
         (self.at, self.left) = (from + 16 * count, self.left - count);
-        let blocks = self.octets.get_mut(from..self.at).unwrap_or_else(|| unreachable!());
+        let blocks = self.bytes.get_mut(from..self.at).unwrap_or_else(|| unreachable!());
         blocks.as_mut_ptr().cast()
     }
 }
@@ -151,7 +151,7 @@ pub(super) fn encrypt<E: Encrypt<LANES>, K: Vectors, const ROUNDS: usize, const 
         next: [std::ptr::null_mut(); LANES],
     };
     let mut in_flight: [Packet<'_>; LANES] =
-        std::array::from_fn(|_| Packet { job: 0, octets: &mut [], at: 0, left: 0 });
+        std::array::from_fn(|_| Packet { job: 0, bytes: &mut [], at: 0, left: 0 });
     let mut next = 0;
     let mut has_table = false;
     loop {
@@ -159,18 +159,18 @@ pub(super) fn encrypt<E: Encrypt<LANES>, K: Vectors, const ROUNDS: usize, const 
         for (lane, packet) in in_flight.iter_mut().enumerate() {
             // Loop, because a packet may have no data.
             while packet.left == 0 {
-                packets.give_back(packet.job, mem::take(&mut packet.octets));
+                packets.give_back(packet.job, mem::take(&mut packet.bytes));
                 let Some(job) = packets.at(next) else { break };
                 next += 1;
                 if let Some(own) = packets.keys(job) {
                     lanes.keys[lane] = &own.encrypt;
                 }
                 let iv_at = packets.iv_at(job);
-                let (octets, left) = packets.take(job);
-                if let Some(iv) = octets.get(iv_at..).and_then(<[u8]>::first_chunk) {
+                let (bytes, left) = packets.take(job);
+                if let Some(iv) = bytes.get(iv_at..).and_then(<[u8]>::first_chunk) {
                     lanes.chains[lane] = load(iv);
                 }
-                *packet = Packet { job, octets, at: iv_at + 16, left };
+                *packet = Packet { job, bytes, at: iv_at + 16, left };
             }
             if packet.left > 0 {
                 count = count.min(packet.left);
@@ -184,7 +184,7 @@ pub(super) fn encrypt<E: Encrypt<LANES>, K: Vectors, const ROUNDS: usize, const 
         }
         for (lane, packet) in in_flight.iter().enumerate() {
             // A lane without a packet duplicates a busy lane.
-            if packet.octets.is_empty() {
+            if packet.bytes.is_empty() {
                 lanes.keys[lane] = lanes.keys[busy];
                 lanes.chains[lane] = lanes.chains[busy];
                 lanes.next[lane] = lanes.next[busy];

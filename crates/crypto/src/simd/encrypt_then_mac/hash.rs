@@ -132,7 +132,7 @@ impl<const BLOCK: usize> Lane<BLOCK> {
     #[inline(always)]
     fn blocks<'a, K: Vectors>(&'a self, packets: &'a Packets<'_, '_, K>) -> &'a [[u8; BLOCK]] {
         if self.stage == Stage::Body {
-            let bytes = packets.octets(self.job);
+            let bytes = packets.packet_bytes(self.job);
             bytes.get(self.taken..).unwrap_or_default().as_chunks().0
         } else {
             self.end.get(self.end_taken..).unwrap_or_default()

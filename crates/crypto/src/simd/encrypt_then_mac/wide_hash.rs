@@ -42,7 +42,7 @@ const LANES_MAX: usize = 16;
 /// of eight bytes, as in ESP.
 #[derive(Clone, Copy, Default)]
 struct Padded<'a> {
-    octets: &'a [u8],
+    bytes: &'a [u8],
     /// The eight bytes after the message to hash: any authenticated bytes that are not in the
     /// packet, then the first padding bit.
     end: [u8; 8],
@@ -54,14 +54,14 @@ struct Padded<'a> {
 
 impl<'a> Padded<'a> {
     #[inline(always)]
-    fn new((octets, behind): (&'a [u8], Option<[u8; 4]>), block_len: usize) -> Self {
+    fn new((bytes, behind): (&'a [u8], Option<[u8; 4]>), block_len: usize) -> Self {
         let (end, len) = match behind {
-            Some([a, b, c, d]) => ([a, b, c, d, 0x80, 0, 0, 0], octets.len() + 4),
-            None => ([0x80, 0, 0, 0, 0, 0, 0, 0], octets.len()),
+            Some([a, b, c, d]) => ([a, b, c, d, 0x80, 0, 0, 0], bytes.len() + 4),
+            None => ([0x80, 0, 0, 0, 0, 0, 0, 0], bytes.len()),
         };
         let length = (8 * (block_len + len) as u64).to_be_bytes();
-        let rows = (octets.len() + 8 + block_len / 8).next_multiple_of(block_len) / VECTOR;
-        Self { octets, end, length, rows }
+        let rows = (bytes.len() + 8 + block_len / 8).next_multiple_of(block_len) / VECTOR;
+        Self { bytes, end, length, rows }
     }
 
     /// Loads 64-byte row `number` of the padded message to hash. The result is meaningless beyond
@@ -70,14 +70,14 @@ impl<'a> Padded<'a> {
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn row(&self, number: usize) -> __m512i {
         let from = VECTOR * number;
-        if let Some(whole) = self.octets.get(from..).and_then(<[u8]>::first_chunk) {
+        if let Some(whole) = self.bytes.get(from..).and_then(<[u8]>::first_chunk) {
             return load(whole);
         }
-        let has_end = self.octets.len() / VECTOR == number;
-        let end_at = u8::from(has_end) << (self.octets.len() % VECTOR / 8);
+        let has_end = self.bytes.len() / VECTOR == number;
+        let end_at = u8::from(has_end) << (self.bytes.len() % VECTOR / 8);
         let length_at = u8::from(number + 1 == self.rows) << 7;
         let ended =
-            _mm512_mask_set1_epi64(row(self.octets, from), end_at, i64::from_ne_bytes(self.end));
+            _mm512_mask_set1_epi64(row(self.bytes, from), end_at, i64::from_ne_bytes(self.end));
         _mm512_mask_set1_epi64(ended, length_at, i64::from_ne_bytes(self.length))
     }
 }
@@ -211,7 +211,7 @@ impl<const LONG: bool> Hash<LONG> {
     ) -> [__m512i; 8] {
         let lanes = || messages.iter().take(Self::LANES);
         let longest = lanes().map(|message| message.rows).max().unwrap_or(0);
-        let common = lanes().map(|message| message.octets.len()).min().unwrap_or(0);
+        let common = lanes().map(|message| message.bytes.len()).min().unwrap_or(0);
         let common = common / Self::BLOCK_LEN * Self::ROWS;
         let (mut states, mut first) = (*inner, 0);
         while first <= longest {
@@ -219,7 +219,7 @@ impl<const LONG: bool> Hash<LONG> {
                 // Every lane has a whole block, so no per-lane checks are needed.
                 let mut rows = [_mm512_setzero_si512(); 16];
                 unrolled!(AT in 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 => {
-                    let whole = force_reload(messages)[AT % Self::LANES].octets.as_chunks().0;
+                    let whole = force_reload(messages)[AT % Self::LANES].bytes.as_chunks().0;
                     let row = &whole[first + AT / Self::LANES];
                     _mm_prefetch::<_MM_HINT_T0>(row.as_ptr().wrapping_add(Self::AHEAD_LEN).cast());
                     rows[AT] = Self::swapped(load(row));

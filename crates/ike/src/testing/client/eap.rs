@@ -44,7 +44,7 @@ impl Client {
                     message: &auth.request,
                     nonce: &auth.nonce_r,
                     id: &id,
-                    intermediate: auth.covered.octets(),
+                    intermediate: auth.covered.bytes(),
                 };
                 chain.push(PayloadType::AUTH, auth_body(&ours.mac(msk)));
             }
@@ -56,7 +56,7 @@ impl Client {
                     message: &auth.response,
                     nonce: &auth.nonce_i,
                     id: &auth.id_r,
-                    intermediate: auth.covered.octets(),
+                    intermediate: auth.covered.bytes(),
                 };
                 let (Some(msk), Ok(Some((METHOD_SHARED_KEY, mac)))) = (&peer.msk, contents.auth())
                 else {

@@ -29,7 +29,7 @@ pub(crate) struct Losses {
 }
 
 impl Losses {
-    pub(crate) fn heard(&mut self, now: Nanos, member: MemberId) {
+    pub(crate) fn note_alive(&mut self, now: Nanos, member: MemberId) {
         let is_settling = |since: Nanos| now.ms_since(since) < limits::STATUS_MESSAGE_STALE_MS;
         match self.presence.get(&member) {
             // A member that stops still talks while it hands over, and one fault may be noticed in

@@ -37,14 +37,14 @@ fn told_until(notices: &mut Announcements, end: Nanos) -> Vec<u64> {
 #[test]
 fn owner_announcement_is_retried_with_backoff_until_acknowledged() {
     let mut notices = notices(false, false);
-    notices.hear(Nanos::ZERO, TARGET, TargetEvent::Joined);
+    notices.record_event(Nanos::ZERO, TARGET, TargetEvent::Joined);
     notices.begin(Nanos::ZERO, FIVE);
     let told = told_until(&mut notices, Nanos::from_secs(3));
     assert_eq!(told, [0, 50, 150, 350, 750, 1_550, 2_550]);
     let stale = TargetEvent::Acknowledged { epoch: Epoch(4) };
-    notices.hear(Nanos::from_secs(3), TARGET, stale);
+    notices.record_event(Nanos::from_secs(3), TARGET, stale);
     assert_eq!(told_until(&mut notices, Nanos::from_secs(5)), [3_550, 4_550]);
-    notices.hear(Nanos::from_secs(5), TARGET, TargetEvent::Acknowledged { epoch: FIVE });
+    notices.record_event(Nanos::from_secs(5), TARGET, TargetEvent::Acknowledged { epoch: FIVE });
     assert_eq!(notices.due(), None);
     let news = notices.status(Nanos::from_secs(5), TARGET).unwrap();
     assert_eq!(news.state, NoticeState::Acknowledged { epoch: FIVE });
@@ -56,12 +56,12 @@ fn owner_is_announced_immediately_each_time_a_target_connects() {
     notices.begin(Nanos::ZERO, FIVE);
     assert_eq!(told_until(&mut notices, Nanos::from_secs(9)), Vec::<u64>::new());
     let now = Nanos::from_secs(10);
-    notices.hear(now, TARGET, TargetEvent::Joined);
+    notices.record_event(now, TARGET, TargetEvent::Joined);
     assert_eq!(notices.due_notices(now), [TARGET]);
-    notices.hear(now, TARGET, TargetEvent::Acknowledged { epoch: FIVE });
+    notices.record_event(now, TARGET, TargetEvent::Acknowledged { epoch: FIVE });
     assert!(notices.due_notices(now.plus_secs(9)).is_empty());
-    notices.hear(now, TARGET, TargetEvent::Left);
-    notices.hear(now, TARGET, TargetEvent::Joined);
+    notices.record_event(now, TARGET, TargetEvent::Left);
+    notices.record_event(now, TARGET, TargetEvent::Joined);
     assert_eq!(notices.due_notices(now), [TARGET]);
 }
 
@@ -69,33 +69,33 @@ fn owner_is_announced_immediately_each_time_a_target_connects() {
 fn refused_owner_announcement_is_counted_and_not_retried() {
     let mut notices = notices(true, false);
     let now = Nanos::from_secs(1);
-    notices.hear(now, TARGET, TargetEvent::Joined);
+    notices.record_event(now, TARGET, TargetEvent::Joined);
     notices.begin(now, FIVE);
     assert_eq!(notices.due_notices(now), [TARGET]);
-    notices.hear(now, TARGET, TargetEvent::Refused { epoch: FIVE, known: Epoch(6) });
+    notices.record_event(now, TARGET, TargetEvent::Refused { epoch: FIVE, known: Epoch(6) });
     let news = notices.status(now, TARGET).unwrap();
     assert_eq!((news.state, news.refused), (NoticeState::Refused { known: Epoch(6) }, 1));
     assert!(notices.due_notices(now.plus_secs(60)).is_empty());
     assert!(!notices.review(now).is_empty());
-    assert!(!notices.standing(TARGET).is_open());
+    assert!(!notices.eligibility(TARGET).is_open());
 }
 
 #[test]
 fn gue_target_that_never_acknowledges_the_owner_is_overdue_and_gets_no_new_flows() {
     for (marked, open) in [(true, false), (false, true)] {
         let mut notices = notices(marked, false);
-        notices.hear(Nanos::ZERO, TARGET, TargetEvent::Joined);
+        notices.record_event(Nanos::ZERO, TARGET, TargetEvent::Joined);
         notices.begin(Nanos::ZERO, FIVE);
         let timeout = Nanos::from_ms(limits::ANNOUNCEMENT_TIMEOUT_MS);
         told_until(&mut notices, Nanos::from_ms(limits::ANNOUNCEMENT_TIMEOUT_MS - 1));
-        assert!(notices.standing(TARGET).is_open(), "placement must not change in a takeover");
+        assert!(notices.eligibility(TARGET).is_open(), "placement must not change in a takeover");
         assert!(!notices.status(Nanos::from_ms(1), TARGET).unwrap().overdue);
         told_until(&mut notices, timeout);
-        assert_eq!(notices.standing(TARGET).is_open(), open);
+        assert_eq!(notices.eligibility(TARGET).is_open(), open);
         assert!(notices.status(timeout, TARGET).unwrap().overdue);
-        notices.hear(timeout, TARGET, TargetEvent::Acknowledged { epoch: FIVE });
+        notices.record_event(timeout, TARGET, TargetEvent::Acknowledged { epoch: FIVE });
         notices.review(timeout);
-        assert!(notices.standing(TARGET).is_open());
+        assert!(notices.eligibility(TARGET).is_open());
     }
 }
 
@@ -112,15 +112,15 @@ fn unencapsulated_target_without_an_agent_needs_no_owner_announcement() {
 fn unhealthy_target_gets_no_new_flows_until_its_report_expires() {
     let mut notices = notices(false, false);
     let sick = TargetReport { healthy: false, ..TargetReport::default() };
-    notices.hear(Nanos::ZERO, TARGET, TargetEvent::Joined);
-    notices.hear(Nanos::ZERO, TARGET, TargetEvent::Report(sick));
-    let closed = Standing { healthy: false, follows: true, quarters: 4 };
-    assert_eq!(notices.review(Nanos::ZERO), [Change { target: TARGET, standing: closed }]);
+    notices.record_event(Nanos::ZERO, TARGET, TargetEvent::Joined);
+    notices.record_event(Nanos::ZERO, TARGET, TargetEvent::Report(sick));
+    let closed = Eligibility { healthy: false, follows: true, quarters: 4 };
+    assert_eq!(notices.review(Nanos::ZERO), [Change { target: TARGET, eligibility: closed }]);
     // A report expires if it is not repeated. ARP decides after that.
     let stale = notices.due().unwrap();
     assert_eq!(stale, Nanos::from_ms(limits::REPORT_LIFETIME_MS));
     notices.review(stale);
-    assert!(notices.standing(TARGET).is_open());
+    assert!(notices.eligibility(TARGET).is_open());
 }
 
 #[test]
@@ -131,9 +131,9 @@ fn target_weight_follows_reported_load_in_steps_only_if_enabled() {
     for (follows, expected) in [(true, [4, 3, 3, 1, 1, 2, 4]), (false, [4; 7])] {
         let mut notices = notices(false, follows);
         let quarters = [10, 60, 59, 120, 90, 80, 10].map(|load| {
-            notices.hear(Nanos::ZERO, TARGET, report(load));
+            notices.record_event(Nanos::ZERO, TARGET, report(load));
             notices.review(Nanos::ZERO);
-            notices.standing(TARGET).quarters
+            notices.eligibility(TARGET).quarters
         });
         assert_eq!(quarters, expected);
     }
