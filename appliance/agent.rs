@@ -34,6 +34,7 @@ pub use state::{GueState, OwnerState, StateFile};
 
 use crate::common::agent_protocol::{FromTargetBody, Report, StaleNotice, ToTarget};
 use crate::common::clock;
+use crate::common::log;
 use crate::common::pki::{Credentials, PkiError};
 use crate::common::signals::Signals;
 use crate::config::AgentConfig;
@@ -155,7 +156,7 @@ impl<'a> Agent<'a> {
             .map_err(io("cannot install the signal handlers"))?;
         let links =
             Links::new(&config.name, &config.members, credentials, registry()?, FIRST_LINK_TOKEN);
-        tracing::info!(
+        log::info!(
             version = env!("HOLDFAST_VERSION"),
             target = config.name,
             marked = gue.is_some(),
@@ -232,11 +233,11 @@ impl<'a> Agent<'a> {
         let config = self.config;
         match Credentials::load(&config.ca, &config.certificate, &config.key) {
             Ok(credentials) => {
-                tracing::info!("reloaded the certificates after SIGHUP");
+                log::info!("reloaded the certificates after SIGHUP");
                 self.links.set_credentials(clock::now(), credentials);
             }
             Err(error) => {
-                tracing::error!(%error, "cannot reload the certificates; the previous certificates remain in use")
+                log::error!(%error, "cannot reload the certificates; the previous certificates remain in use")
             }
         }
     }
@@ -257,16 +258,13 @@ impl<'a> Agent<'a> {
     fn handle_notice(&mut self, from: u64, message: &ToTarget) {
         let Some(notice) = Notice::parse(from, message) else {
             self.state.notices_malformed = self.state.notices_malformed.saturating_add(1);
-            tracing::warn!(
-                member = from,
-                "rejected a malformed owner announcement from member {from}"
-            );
+            log::warn!(member = from, "rejected a malformed owner announcement from member {from}");
             return;
         };
         let epoch = notice.owner.epoch.0;
         match self.owner_tracker.evaluate(notice.clone(), clock::unix_ms()) {
             Verdict::Stale { known } => {
-                tracing::warn!(
+                log::warn!(
                     member = from,
                     epoch,
                     known_epoch = known.0,
@@ -310,14 +308,14 @@ impl<'a> Agent<'a> {
         self.announcement_error = outcome.err().map(|error| error.to_string());
         let owner = notice.owner;
         match &self.announcement_error {
-            None => tracing::info!(
+            None => log::info!(
                 member = owner.member.0,
                 epoch = owner.epoch.0,
                 "member {} is the new owner",
                 owner.member.0
             ),
             Some(problem) => {
-                tracing::error!(
+                log::error!(
                     member = owner.member.0,
                     epoch = owner.epoch.0,
                     problem,
@@ -332,10 +330,10 @@ impl<'a> Agent<'a> {
         let Ok(health) = self.health.lock().map(|health| health.clone()) else { return };
         let changed = health.failed != self.latest_health.failed;
         if changed && !health.failed.is_empty() {
-            tracing::warn!(failed = ?health.failed, "health check failed: local services do not accept TCP \
+            log::warn!(failed = ?health.failed, "health check failed: local services do not accept TCP \
                 connections");
         } else if changed {
-            tracing::info!("health check passed: all local services accept TCP connections");
+            log::info!("health check passed: all local services accept TCP connections");
         }
         self.latest_health = health;
         if changed {
@@ -356,12 +354,12 @@ impl<'a> Agent<'a> {
             return;
         }
         match &missing {
-            Some(problem) => tracing::error!(
+            Some(problem) => log::error!(
                 problem,
                 "cannot restore the return route, neighbour entry or nftables filter; reporting this target as \
                  unhealthy"
             ),
-            None => tracing::info!("the return path to the owner works again"),
+            None => log::info!("the return path to the owner works again"),
         }
         self.restore_error = missing;
         self.next_report = Nanos::ZERO;
@@ -417,7 +415,7 @@ impl<'a> Agent<'a> {
             self.state.set_gue_counters(&gue.counts, self.latest_health.clear_dropped);
         }
         if let Err(error) = self.state.write(&self.config.state) {
-            tracing::warn!(path = %self.config.state.display(), %error, "cannot write the state file; \
+            log::warn!(path = %self.config.state.display(), %error, "cannot write the state file; \
                 `holdfast-target status` will be out of date");
         }
     }

@@ -330,3 +330,21 @@ fn no_source_file_exceeds_the_line_limit() {
         assert!(lines <= LINES_MAX, "{} has {lines} lines: split it", file.display());
     }
 }
+
+/// The macros of `tracing` would name a log line after its module, and that name changes when the
+/// module moves.
+#[test]
+fn programs_log_only_through_the_macros_with_stable_names() {
+    let mut files = Vec::new();
+    for part in ["agent", "common", "daemon", "services"] {
+        files.push(root().join(format!("appliance/{part}.rs")));
+        rust_files(&root().join("appliance").join(part), &mut files);
+    }
+    for file in files.iter().filter(|file| !file.ends_with("event_log/reference.rs")) {
+        let text = fs::read_to_string(file).expect("a source file is readable");
+        for level in ["error", "warn", "info", "debug", "trace"] {
+            let is_direct = shipped(&text).contains(&format!("tracing::{level}"));
+            assert!(!is_direct, "{}: use `common::log::{level}!`", file.display());
+        }
+    }
+}

@@ -3,6 +3,7 @@
 use crate::common::agent_protocol::{
     FromTarget, FromTargetBody, Hello, MESSAGE_BYTES_MAX, ToTarget, VERSION_MAJOR,
 };
+use crate::common::log;
 use crate::common::pki::{Credentials, expected_name};
 use crate::common::transport::{
     Channel, CloseReason, QueueLimits, is_connected, set_socket_options,
@@ -218,7 +219,7 @@ impl Links {
             }
             link.backoff_ms = RECONNECT_DELAY_MS.0;
             self.joined.push(link.member);
-            tracing::info!(member = link.member, "connected to member {}", link.member);
+            log::info!(member = link.member, "connected to member {}", link.member);
         }
         outcome
     }
@@ -234,7 +235,7 @@ impl Links {
         let member = link.member;
         match end {
             CloseReason::Refused(refusal) => {
-                tracing::warn!(
+                log::warn!(
                     member,
                     reason = refusal.name(),
                     "cannot use the TLS connection to member {member}: {}",
@@ -242,10 +243,10 @@ impl Links {
                 );
             }
             CloseReason::Lost(error) if was_up => {
-                tracing::warn!(member, %error, "lost the connection to member {member}; reconnecting")
+                log::warn!(member, %error, "lost the connection to member {member}; reconnecting")
             }
             CloseReason::Lost(error) => {
-                tracing::debug!(member, %error, "cannot connect to member {member}")
+                log::debug!(member, %error, "cannot connect to member {member}")
             }
         }
     }

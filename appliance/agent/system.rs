@@ -8,6 +8,7 @@
 
 use super::kernel;
 use super::owner::Notice;
+use crate::common::log;
 use crate::config::{AgentConfig, Network};
 use std::fs;
 use std::io::{self, Write};
@@ -69,7 +70,7 @@ impl<'a> Host<'a> {
             is_repaired = true;
         }
         if is_repaired {
-            tracing::warn!("restored a missing return route or neighbour entry for the owner");
+            log::warn!("restored a missing return route or neighbour entry for the owner");
             self.set_up_devices()?;
         }
         Ok(())
@@ -171,7 +172,7 @@ impl<'a> Host<'a> {
         if announced == self.announced_services {
             return Ok(());
         }
-        tracing::warn!(services = ?announced, "the cluster has service addresses that are missing from `network.service` in the \
+        log::warn!(services = ?announced, "the cluster has service addresses that are missing from `network.service` in the \
             agent's configuration");
         self.announced_services = announced;
         self.install_filter()
@@ -317,7 +318,7 @@ pub(super) fn clear_dropped() -> Option<u64> {
 
 fn best_effort<T>(outcome: io::Result<T>) {
     if let Err(error) = outcome {
-        tracing::warn!(%error, "cannot undo a change to this host's network configuration");
+        log::warn!(%error, "cannot undo a change to this host's network configuration");
     }
 }
 

@@ -9,6 +9,10 @@
 //! Each line is either written completely or dropped. Lines for the journal carry a priority prefix
 //! (sd-daemon(3)). On exit and on panic, the process waits briefly for queued lines to be written.
 
+mod names;
+
+pub(crate) use names::{debug, error, info, log_at, name_of, trace, warn};
+
 use crate::common::event_log::Recorder;
 use crate::config::{self, LogFormat};
 use crossbeam::queue::ArrayQueue;
@@ -81,7 +85,7 @@ impl Log {
     /// Starts logging to standard error with the configured level and format.
     pub fn start(log: &config::Log) -> Self {
         let report = |lines| {
-            tracing::warn!(
+            warn!(
                 event = "log_lines_left_out",
                 lines,
                 "the journal or other reader of holdfastd's log output did not keep up; lines dropped: {lines}"
@@ -312,6 +316,23 @@ mod tests {
         // The writer thread may already have taken one line.
         assert!((999..=1_000).contains(&omitted), "{omitted}");
         assert!((0..most).zip(&lines).all(|(number, line)| *line == format!("{number}\n")));
+    }
+
+    #[test]
+    fn log_filters_and_json_lines_use_the_released_module_names() {
+        assert_eq!(name_of("holdfast::daemon::controller::events"), "holdfast::controller::events");
+        assert_eq!(name_of("holdfast::agent"), "holdfast::target");
+        let ((_, opened), (written, lines)) = (channel(), channel());
+        let queue = LineQueue::new(Gate { opened, written }, false, |_| {});
+        for filter in ["warn,holdfast::log=info", "warn,holdfast::daemon=info"] {
+            let subscriber =
+                tracing_subscriber::fmt().json().with_env_filter(filter).with_writer(queue.clone());
+            tracing::subscriber::with_default(subscriber.finish(), || info!("{filter}"));
+        }
+        queue.wait(Duration::MAX);
+        let lines: Vec<String> = lines.try_iter().collect();
+        let [line] = lines.as_slice() else { panic!("{lines:?}") };
+        assert!(line.contains(r#""target":"holdfast::log""#), "{line}");
     }
 
     #[test]

@@ -37,6 +37,7 @@ pub(crate) use incoming::{IncomingConnections, IncomingLimits};
 pub use redundant::{Addresses, RedundantTransport};
 pub use refusal::{Refusal, RefusalCounters};
 
+use crate::common::log;
 use crate::common::pki::{Credentials, belongs_to, days_left, expected_name};
 use greeting::{GREETING_BYTES, Greeting, Purpose};
 use holdfast_packet::Nanos;
@@ -578,7 +579,7 @@ impl Transport {
                 outgoing.state =
                     OutgoingState::Waiting { until: now.plus_ms(REFUSED_RECONNECT_DELAY_MS) };
                 if let Some(count) = self.refusals().add(refusal) {
-                    tracing::warn!(
+                    log::warn!(
                         member,
                         reason = refusal.name(),
                         count,
@@ -588,11 +589,11 @@ impl Transport {
                 }
             }
             CloseReason::Lost(error) if was_up => {
-                tracing::info!(member, lane = ?outgoing.lane, %error, "lost a cluster connection to member {member}; \
+                log::info!(member, lane = ?outgoing.lane, %error, "lost a cluster connection to member {member}; \
                     reconnecting");
             }
             CloseReason::Lost(error) => {
-                tracing::trace!(member, %error, "cannot connect to member {member}");
+                log::trace!(member, %error, "cannot connect to member {member}");
             }
         }
         if was_up {
@@ -642,7 +643,7 @@ impl Transport {
         if self.retired.contains(&greeting.from) {
             if self.refusals().count(Refusal::RetiredMember) == 0 {
                 let member = greeting.from;
-                tracing::warn!(
+                log::warn!(
                     member,
                     "refused member {member}, which was removed from the cluster; to use that machine again, empty \
                      its data directory and add it with a new member ID"
@@ -682,7 +683,7 @@ impl Transport {
 
     fn close_incoming(&mut self, token: Token, end: &CloseReason) {
         if let Some((member, Purpose::Lane(lane))) = self.incoming.end(token, end) {
-            tracing::debug!(
+            log::debug!(
                 member,
                 ?lane,
                 "an incoming cluster connection from member {member} was closed"

@@ -31,6 +31,7 @@ pub use status::{Context, refusal, reply};
 
 use crate::common::clock;
 use crate::common::fair_queue::{FairQueue, Turn};
+use crate::common::log;
 pub use crate::common::socket_access::Access;
 use crate::common::socket_access::{allow_group_in_dir, bind_for, create_private_dir, find_group};
 use connection::{Connection, Progress, State};
@@ -309,7 +310,7 @@ impl Server {
                     self.accept_failures = self.accept_failures.saturating_add(1);
                     if self.accept_failures.is_power_of_two() {
                         let count = self.accept_failures;
-                        tracing::warn!(%error, count, "cannot accept a client on the control socket");
+                        log::warn!(%error, count, "cannot accept a client on the control socket");
                     }
                     return;
                 }
@@ -346,7 +347,7 @@ impl Server {
             .map(|(token, client)| (*token, client.user));
         self.evictions = self.evictions.saturating_add(1);
         if self.evictions.is_power_of_two() {
-            tracing::warn!(
+            log::warn!(
                 limit = CLIENTS_MAX,
                 uid = victim.map_or(newcomer, |(_, user)| user),
                 count = self.evictions,

@@ -38,7 +38,7 @@ use crate::common::ab_update::TrialWatch;
 use crate::common::clock::{self, UnixTimeConverter};
 use crate::common::event_log::EventHistory;
 use crate::common::guardian_files::GuardianHandle;
-use crate::common::log::Control;
+use crate::common::log::{self, Control};
 use crate::common::os::{CONTROLLER_PRIORITY, set_realtime_priority};
 use crate::common::signals::Signals;
 use crate::common::store::{StorageReport, StorageThread};
@@ -272,7 +272,7 @@ impl Controller {
     /// no longer hold the lease when this returns.
     pub fn run(mut self) -> Result<(), ControllerError> {
         if let Err(error) = set_realtime_priority(CONTROLLER_PRIORITY) {
-            tracing::info!(%error, "cannot use real-time scheduling; high CPU load on this machine may delay a failover");
+            log::info!(%error, "cannot use real-time scheduling; high CPU load on this machine may delay a failover");
         }
         let (lease, wake) = (self.parts.lease.clone(), self.parts.event_loop.wake());
         let locks = self.parts.guardian.as_ref().map(GuardianHandle::locks);
@@ -284,7 +284,7 @@ impl Controller {
             wake();
         };
         if let Err(error) = self.rollback.listen(end_lease) {
-            tracing::info!(%error, "cannot read the kernel log, so a rollback of this virtual machine will not be detected while holdfastd runs");
+            log::info!(%error, "cannot read the kernel log, so a rollback of this virtual machine will not be detected while holdfastd runs");
         }
         let outcome = self.run_loop();
         // Whatever the outcome, the workers must stop serving the common address.
@@ -387,14 +387,12 @@ impl Controller {
 
     fn handle_signals(&mut self) {
         if self.signals.take_hangup() {
-            tracing::info!(
-                "received SIGHUP; reloading the configuration file and the certificates"
-            );
+            log::info!("received SIGHUP; reloading the configuration file and the certificates");
             self.reload_file(None);
             self.reload_certificates(None);
         }
         if self.signals.take_stop() && self.exit_at.is_none() {
-            tracing::info!(
+            log::info!(
                 "received a stop signal; if this member is the owner, it switches over first"
             );
             self.service.stopping();
@@ -442,8 +440,8 @@ impl Controller {
 
     fn handle_disk_space(&mut self, shortage: Option<String>) {
         match (&self.disk_shortage, &shortage) {
-            (None, Some(shortage)) => tracing::warn!(event = "disk_short", "{shortage}"),
-            (Some(_), None) => tracing::info!(
+            (None, Some(shortage)) => log::warn!(event = "disk_short", "{shortage}"),
+            (Some(_), None) => log::info!(
                 event = "disk_well",
                 "the data directory has enough free disk space again"
             ),
@@ -466,7 +464,7 @@ impl Controller {
                     Input::SnapshotDelivered { to: MemberId(to), delivered }
                 }
                 TransportEvent::Up(member) => {
-                    tracing::info!(member, "connected to member {member}");
+                    log::info!(member, "connected to member {member}");
                     continue;
                 }
             };
@@ -608,7 +606,7 @@ impl Controller {
         }
         self.parts.workers.poll_ports();
         if self.parts.workers.any_port_lost() && !self.port_lost {
-            tracing::warn!(
+            log::warn!(
                 event = "port_lost",
                 "a NIC was reset or removed; holdfastd will exit, after a switchover if this member is the owner"
             );
@@ -623,10 +621,10 @@ impl Controller {
             let has_moved = std::mem::replace(&mut self.links_up[at], links) != links;
             if self.ports_up[at].replace(up) != Some(up) {
                 let state = if up { "up" } else { "down" };
-                tracing::info!(side = side.name(), up, "the {} link is {state}", side.name());
+                log::info!(side = side.name(), up, "the {} link is {state}", side.name());
                 self.handle(Input::PortState { side, up })?;
             } else if has_moved {
-                tracing::warn!(
+                log::warn!(
                     event = "bond",
                     side = side.name(),
                     links = format!("{links:b}"),
@@ -648,7 +646,7 @@ impl Controller {
             let Some(known) = self.stuck.get_mut(worker as usize) else { continue };
             if std::mem::replace(known, stalled) != stalled {
                 let state = if stalled { "has stalled" } else { "is processing packets again" };
-                tracing::warn!(worker, stalled, "worker thread {worker} {state}");
+                log::warn!(worker, stalled, "worker thread {worker} {state}");
                 self.handle(Input::WorkerStalled { worker, stalled })?;
             }
         }
@@ -785,7 +783,7 @@ impl Controller {
             match address.parse() {
                 Ok(address) => drop(addresses.insert(member.0, address)),
                 Err(_) => {
-                    tracing::warn!(%member, address, "cannot connect to member {member}: its address is not of the form IP:PORT")
+                    log::warn!(%member, address, "cannot connect to member {member}: its address is not of the form IP:PORT")
                 }
             }
         }
@@ -824,7 +822,12 @@ impl Controller {
     fn handle_shutdown_reply(&mut self, reply: &OperatorReply) {
         let handed_over = matches!(reply, OperatorReply::Done(_));
         let how = if handed_over { "after" } else { "without" };
-        tracing::info!(outcome = ?reply, "shutting down {how} a switchover");
+        let outcome = match reply {
+            OperatorReply::Done(done) => format!("Done: {}", done.text),
+            OperatorReply::Refused(failure) => format!("Refused: {}", failure.message),
+            _ => String::new(),
+        };
+        log::info!(outcome, "shutting down {how} a switchover");
         let forwarding_ms = if handed_over { SHUTDOWN_FORWARDING_MS } else { 0 };
         self.exit_at = Some(clock::now().plus_ms(forwarding_ms));
     }

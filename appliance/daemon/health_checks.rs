@@ -12,6 +12,7 @@
 //! last result, and [`Checker::local_fault`] returns the reason.
 
 use crate::common::deadline::DeadlineStream;
+use crate::common::log;
 use crate::config::Traffic;
 use holdfast_cluster::TargetId;
 use holdfast_member::{Check, TargetConfig};
@@ -215,9 +216,9 @@ impl Checker {
         };
         // A shortage hits the checks of all targets at once, and is logged once.
         match self.local_fault() {
-            Some(fault) if !had_fault => tracing::warn!(event = "check", "{fault}"),
+            Some(fault) if !had_fault => log::warn!(event = "check", "{fault}"),
             None if had_fault => {
-                tracing::info!(event = "check", "this member can run health checks again")
+                log::info!(event = "check", "this member can run health checks again")
             }
             _ => {}
         }
@@ -275,13 +276,11 @@ impl TargetMonitor {
         let Some(serves) = self.debouncer.record(answer.is_ok()) else { return };
         match answer {
             Err(error) => {
-                tracing::warn!(event = "check", target = name, %error, "target {name} failed its health check");
+                log::warn!(event = "check", target = name, %error, "target {name} failed its health check");
             }
-            Ok(()) => tracing::info!(
-                event = "check",
-                target = name,
-                "target {name} passed its health check"
-            ),
+            Ok(()) => {
+                log::info!(event = "check", target = name, "target {name} passed its health check")
+            }
         }
         report(CheckReport::Healthy(serves));
     }

@@ -19,6 +19,7 @@
 mod applied_file;
 mod translator;
 
+use crate::common::log;
 use crate::common::pki::Credentials;
 use crate::config::shared::{Document, needs_restart, shown_name};
 use crate::config::{Config, ConfigError, Problem, Warning};
@@ -299,7 +300,7 @@ fn find_file_edits(
 
 fn note(outcome: io::Result<()>) {
     if let Err(error) = outcome {
-        tracing::warn!(event = "configuration", %error, "cannot record in the data directory which edits of the \
+        log::warn!(event = "configuration", %error, "cannot record in the data directory which edits of the \
             configuration file have been applied; check the directory's free space and permissions");
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::common::guardian_files::{CredentialPaths, GuardianHandle};
 use crate::common::life_locks::LifeLocks;
-use crate::common::log::Control;
+use crate::common::log::{self, Control};
 use crate::common::os::lock_memory;
 use crate::common::pki::{Credentials, PkiError};
 use crate::common::replica::replica_config;
@@ -88,7 +88,7 @@ pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError>
     choose_aead(config.traffic.as_ref().and_then(|traffic| traffic.dpdk.aead))
         .map_err(DaemonError::SelfTest)?;
     if let Err(error) = lock_memory() {
-        tracing::info!(%error, "cannot lock memory; keys may be written to swap, and swapping may delay heartbeats");
+        log::info!(%error, "cannot lock memory; keys may be written to swap, and swapping may delay heartbeats");
     }
     if let Some(demand) = config.traffic.as_ref().and_then(config::packet_memory::Demand::of) {
         vacate_worker_cpus(demand.cpus());
@@ -99,7 +99,7 @@ pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError>
     let credentials = Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key)?;
     let store = open_store(&config, &credentials)?;
     if clock::stops_during_vm_pause() {
-        tracing::warn!(
+        log::warn!(
             "the clock of this virtual machine (kvm-clock) stops while the machine is paused: if this member is \
              the owner, run `holdfast switchover` before you pause, migrate or snapshot the machine"
         );
@@ -107,7 +107,7 @@ pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError>
     let shared = StartupConfig::of(config, path, &store)?;
     let parts = assemble(shared, store, credentials, log)?;
     Controller::new(parts).map_err(io("cannot start the controller thread"))?.run()?;
-    tracing::info!("holdfastd stopped");
+    log::info!("holdfastd stopped");
     Ok(())
 }
 
@@ -119,11 +119,11 @@ fn vacate_worker_cpus(cpus: &[usize]) {
     }
     match worker::vacate(cpus) {
         Ok(true) => {}
-        Ok(false) => tracing::warn!(
+        Ok(false) => log::warn!(
             "dpdk.cpus lists every available CPU, so the controller thread interrupts workers; leave one CPU free"
         ),
         Err(error) => {
-            tracing::warn!(%error, "cannot keep the other threads off the CPUs in dpdk.cpus")
+            log::warn!(%error, "cannot keep the other threads off the CPUs in dpdk.cpus")
         }
     }
 }
@@ -132,11 +132,11 @@ fn vacate_worker_cpus(cpus: &[usize]) {
 fn choose_aead(configured: Option<Level>) -> Result<(), CryptoError> {
     let (fastest, _) = Level::fastest();
     for (level, error) in Level::broken() {
-        tracing::warn!(%level, %error, "the {level} implementation of AES-GCM failed its self-test on this CPU and is not used");
+        log::warn!(%level, %error, "the {level} implementation of AES-GCM failed its self-test on this CPU and is not used");
     }
     let level = configured.unwrap_or(fastest);
     level.choose()?;
-    tracing::info!(%level, "using the {level} implementation of AES-GCM, which passed its self-test");
+    log::info!(%level, "using the {level} implementation of AES-GCM, which passed its self-test");
     holdfast_crypto::self_test()
 }
 
@@ -147,7 +147,7 @@ pub(crate) fn open_store(config: &Config, credentials: &Credentials) -> Result<S
     let store = Store::open(dir, &member)?;
     vote_promise::wait_for_previous_promise(dir, &timing, store.incarnation)?;
     if let Some(torn) = &store.torn_tail {
-        tracing::warn!(
+        log::warn!(
             segment = torn.segment,
             offset = torn.offset,
             bytes = torn.bytes,
@@ -179,7 +179,7 @@ impl StartupConfig {
             && !config.is_witness()
             && let Ok(config) = document.config(logged.active())
         {
-            tracing::info!(
+            log::info!(
                 revision = generation,
                 "starting with revision {generation} of the cluster-wide configuration"
             );
@@ -265,7 +265,7 @@ fn assemble(
     let speaker = outside.filter(|port| port.kernel.is_some()).and_then(|port| port.address);
     let host_monitor =
         HostMonitor::start(speaker).map_err(io("cannot start the host monitoring thread"))?;
-    tracing::info!(
+    log::info!(
         version = env!("HOLDFAST_VERSION"),
         member = config.member.id,
         incarnation,
@@ -303,7 +303,7 @@ fn create_guardian_handle(config: &Config, process: u64) -> Option<GuardianHandl
     let config::Cluster { ca, certificate, key, .. } = config.cluster.clone();
     let (member, credentials) = (&config.member, CredentialPaths { ca, certificate, key });
     let guardian = GuardianHandle::new(&member.socket, member.id, process, credentials);
-    guardian.inspect_err(|error| tracing::warn!(%error, "the guardian (crash monitor) cannot watch this daemon; the other members will take longer to detect a crash")).ok()
+    guardian.inspect_err(|error| log::warn!(%error, "the guardian (crash monitor) cannot watch this daemon; the other members will take longer to detect a crash")).ok()
 }
 
 fn fresh_seed() -> Result<Zeroizing<[u8; 32]>, DaemonError> {

@@ -23,6 +23,7 @@ mod link;
 
 use crate::common::guardian_files::{WatchInfo, lock_file_path};
 use crate::common::life_locks::WatchedLocks;
+use crate::common::log;
 use crate::common::service_commands::WithoutCloneDetection;
 use crate::common::vm_rollback::KernelLog;
 use clones::CloneCheck;
@@ -93,7 +94,7 @@ impl ProcessWatch {
         // machines.
         if watched.wait_for_death() && self.clones().allows_report() {
             let _sent = rustix::io::write(&self.signal, &1u64.to_ne_bytes());
-            tracing::info!(
+            log::info!(
                 event = "died",
                 process = format!("{:x}", self.process),
                 "holdfastd has exited; notifying the other members"
@@ -153,14 +154,14 @@ fn update_watch(
         // This reads the records that the log already has, before there is any hurry.
         clones.allows_report();
         if let Some(problem) = clones.problem() {
-            tracing::warn!(event = "silent", "{}; {}", problem.what, problem.next_action);
+            log::warn!(event = "silent", "{}; {}", problem.what, problem.next_action);
         }
         let watch = Arc::new(ProcessWatch::of(process, clones)?);
         let (watched_death, path) = (Arc::downgrade(&watch), socket.to_owned());
         start("report", move || report(&path, &watched_death))?;
         let of_thread = Arc::clone(&watch);
         start("locks", move || of_thread.wait_for_exit(watched))?;
-        tracing::info!(
+        log::info!(
             event = "watching",
             process = info.process,
             locks = info.locks,

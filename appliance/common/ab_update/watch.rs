@@ -2,6 +2,7 @@
 //! without any file access on the controller thread.
 
 use super::Boot;
+use crate::common::log;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, thread};
@@ -21,7 +22,7 @@ impl TrialWatch {
     pub(crate) fn start() -> io::Result<Self> {
         let on_trial = Boot::without_mounting().filter(|boot| boot.is_on_trial().unwrap_or(false));
         let Some(boot) = on_trial else { return Ok(Self::default()) };
-        tracing::info!(
+        log::info!(
             "this system image is on trial after an upgrade; the cluster's feature level does not \
              rise until the trial has passed"
         );

@@ -1,6 +1,6 @@
 //! Generates `docs/events.md`.
 //!
-//! The names, log levels and fields of events are read from the `tracing` calls in the source code,
+//! The names, log levels and fields of events are read from the logging calls in the source code,
 //! so an event cannot be added without a description here.
 
 use crate::common::reference_pages::{cell, check};

@@ -17,6 +17,7 @@
 //! follow.
 
 use super::files::{DataDir, DiskSpace, Files};
+use crate::common::log;
 use crate::common::os::set_realtime_priority;
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded, select, tick, unbounded};
 use holdfast_datapath::{RingReceiver, RingSender, ring};
@@ -275,7 +276,7 @@ fn encoder_ended() -> io::Error {
 /// Writes a Raft snapshot to disk and returns its log index.
 pub(super) fn store_snapshot(dir: &DataDir, task: &SnapshotTask) -> io::Result<u64> {
     if let FileOp::Replace { name, bytes } = task.seal().map_err(io::Error::other)? {
-        tracing::debug!(name, bytes = bytes.len(), "snapshot encoded");
+        log::debug!(name, bytes = bytes.len(), "snapshot encoded");
         dir.replace(&name, &bytes)?;
     }
     Ok(task.index())
@@ -333,7 +334,7 @@ impl<W: Fn()> Storage<W> {
     fn run(mut self) {
         // Votes and commits wait for this thread, and it does little but wait for the disk.
         if let Err(error) = set_realtime_priority(REAL_TIME_PRIORITY) {
-            tracing::debug!(%error, "cannot enable real-time scheduling for the storage thread");
+            log::debug!(%error, "cannot enable real-time scheduling for the storage thread");
         }
         let mut outcome = self.check_disk_space();
         let space_checks = tick(SPACE_CHECK_INTERVAL);

@@ -11,6 +11,7 @@ use super::refusal::{Refusal, RefusalCounters};
 use super::set_socket_options;
 use crate::common::clock;
 use crate::common::fair_queue::FairQueue;
+use crate::common::log;
 use crossbeam::queue::ArrayQueue;
 use holdfast_packet::Nanos;
 use mio::net::{TcpListener, TcpStream};
@@ -272,7 +273,7 @@ impl Acceptor {
                 self.accept_failures = self.accept_failures.saturating_add(1);
                 if self.accept_failures.is_power_of_two() {
                     let count = self.accept_failures;
-                    tracing::warn!(kind = self.kind, %error, count, "cannot accept an incoming TCP connection");
+                    log::warn!(kind = self.kind, %error, count, "cannot accept an incoming TCP connection");
                 }
             }
         }

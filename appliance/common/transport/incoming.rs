@@ -9,6 +9,7 @@
 use super::channel::{Channel, CloseReason, Drained, QueueLimits};
 use super::handshakes::{Handshakes, Incoming, eviction_candidate};
 use super::refusal::{Refusal, RefusalCounters};
+use crate::common::log;
 use crate::common::pki::Credentials;
 use holdfast_packet::Nanos;
 use mio::{Interest, Registry, Token};
@@ -103,7 +104,7 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         // was sent.
         let interest = Interest::READABLE | Interest::WRITABLE;
         if let Err(error) = self.registry.register(channel.stream_mut(), token, interest) {
-            tracing::warn!(kind = self.kind, %from, %error, "cannot register an incoming TLS connection with the \
+            log::warn!(kind = self.kind, %from, %error, "cannot register an incoming TLS connection with the \
                 event loop");
             return true;
         }

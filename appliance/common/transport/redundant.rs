@@ -11,6 +11,7 @@
 //! link, or of an earlier release, is reached over the first link only.
 
 use super::{Transport, TransportEvent};
+use crate::common::log;
 use crate::common::pki::Credentials;
 use holdfast_packet::Nanos;
 use holdfast_replica::{Lane, MessageBytes};
@@ -75,7 +76,7 @@ let registry = registry.try_clone().ok()?;
                     Some(SecondLink { transport, addresses: others, connected: BTreeSet::new() })
                 }
                 Err(error) => {
-                    tracing::error!(event = "second_way", %address, %error, "cannot listen on `second_address`; \
+                    log::error!(event = "second_way", %address, %error, "cannot listen on `second_address`; \
                         cluster traffic uses only the first link");
                     None
                 }
@@ -212,14 +213,14 @@ let registry = registry.try_clone().ok()?;
         };
         let now: BTreeSet<u64> = transport.connected_members().collect();
         for member in now.difference(connected) {
-            tracing::info!(
+            log::info!(
                 event = "second_way",
                 member,
                 "the second cluster link to member {member} is up"
             );
         }
         for member in connected.difference(&now) {
-            tracing::warn!(
+            log::warn!(
                 event = "second_way",
                 member,
                 "the second cluster link to member {member} is down"

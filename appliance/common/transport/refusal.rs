@@ -1,5 +1,6 @@
 //! The reasons for refusing a connection, and their counters.
 
+use crate::common::log;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -87,7 +88,7 @@ impl RefusalCounters {
     /// Counts the refusal of an incoming connection, and logs it when [`Self::add`] says so.
     pub(super) fn report(&self, kind: &str, from: SocketAddr, refusal: Refusal) {
         if let Some(count) = self.add(refusal) {
-            tracing::warn!(kind, %from, reason = refusal.name(), count, "refused a connection to the {kind} port: \
+            log::warn!(kind, %from, reason = refusal.name(), count, "refused a connection to the {kind} port: \
                 {}", refusal.description());
         }
     }

@@ -16,6 +16,7 @@ mod server_config;
 #[cfg(test)]
 mod tests;
 
+use crate::common::log;
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::radius::{Answer, Authorization, Conversation, Question};
 use holdfast_eap::{CertificateFault, Received, TlsFragments};
@@ -115,7 +116,7 @@ impl TlsServer {
         self.config = trust.and_then(|trust| match server_config::build(&trust, credentials, &self.identities) {
             Ok(config) => Some((trust, Arc::new(config))),
             Err(error) => {
-                tracing::error!(event = "eap_tls", %error, "cannot set up TLS, so all EAP-TLS logins will fail");
+                log::error!(event = "eap_tls", %error, "cannot set up TLS, so all EAP-TLS logins will fail");
                 None
             }
         });
@@ -253,7 +254,7 @@ impl Handshake {
     fn process(&mut self, peer: SocketAddr, bytes: &[u8]) -> Result<(), CertificateFault> {
         let outcome = self.feed(bytes);
         if let Err(error) = &outcome {
-            tracing::info!(event = "eap_tls", %peer, %error, "an EAP-TLS login failed during the TLS handshake");
+            log::info!(event = "eap_tls", %peer, %error, "an EAP-TLS login failed during the TLS handshake");
             self.fault = Some(fault_of(error));
         }
         let mut output = Vec::new();

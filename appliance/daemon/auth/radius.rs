@@ -12,6 +12,7 @@
 
 mod accounting;
 
+use crate::common::log;
 use accounting::AccountingQueue;
 use holdfast_eap::radius::{
     Accounting, Answer, Client, Datagram, Origin, Question, SOCKETS, Server,
@@ -141,7 +142,7 @@ impl RadiusSockets {
             sent.map_err(|error| error.to_string())
         });
         if let Err(error) = sent {
-            tracing::warn!(event = "radius", %error, "cannot create a RADIUS Access-Request, so the user's login \
+            log::warn!(event = "radius", %error, "cannot create a RADIUS Access-Request, so the user's login \
                 fails");
             self.unanswerable.push_back(ike.0);
         }
@@ -237,7 +238,7 @@ impl RadiusSockets {
             if let Err(error) = self.send_one(&datagram) {
                 // The request will be retransmitted, perhaps to another server.
                 let server = datagram.server;
-                tracing::warn!(event = "radius", %server, %error, "cannot send a request to the RADIUS server");
+                log::warn!(event = "radius", %server, %error, "cannot send a request to the RADIUS server");
             }
         }
     }

@@ -3,6 +3,7 @@
 use super::Controller;
 use super::backlog::PendingCommand;
 use crate::common::clock;
+use crate::common::log;
 use crate::daemon::api::{CaptureParams, refusal};
 use holdfast_api::{CaptureInterface, CapturePage, CapturedPacket, FailureKind, ResponseKind};
 use holdfast_datapath::{CaptureReader, Captured, WorkerCommand, tap};
@@ -63,7 +64,7 @@ impl Controller {
         let unix_offset_ns = unix_ns().saturating_sub(clock::now().0);
         let snap_len = params.snap_len;
         self.capture = Some(Capture { client, readers, snap_len, unix_offset_ns });
-        tracing::info!(filter = ?params.filter, "a packet capture has begun");
+        log::info!(filter = ?params.filter, "a packet capture has begun");
         self.next_captured(request)
     }
 
@@ -107,7 +108,7 @@ impl Controller {
         for worker in 0..self.parts.workers.count() {
             self.backlog.push(PendingCommand::Command(worker, WorkerCommand::Capture(None)));
         }
-        tracing::info!("the packet capture has ended");
+        log::info!("the packet capture has ended");
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::Controller;
 use crate::common::clock;
+use crate::common::log;
 use crate::common::pki::{Credentials, PkiError};
 use crate::daemon::api::refusal;
 use crossbeam::channel::{Receiver, Sender, unbounded};
@@ -82,8 +83,8 @@ impl Controller {
 
     fn report_certificates(&mut self, request_id: Option<u64>, outcome: Result<&str, String>) {
         match &outcome {
-            Ok(what) => tracing::info!(event = "certificates", "{what}"),
-            Err(problem) => tracing::error!(
+            Ok(what) => log::info!(event = "certificates", "{what}"),
+            Err(problem) => log::error!(
                 event = "certificates",
                 "cannot reload this member's certificates, so the previous certificates stay in use: {problem}"
             ),

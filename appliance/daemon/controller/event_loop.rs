@@ -3,6 +3,7 @@
 use super::{
     AGENTS_FIRST, KERNEL_FIRST, KernelPorts, RADIUS_FIRST, SERVER_FIRST, TRANSPORT_FIRST, WAKE,
 };
+use crate::common::log;
 use crate::common::pki::Credentials;
 use crate::common::socket_access::group_of;
 use crate::common::transport::{Addresses, RedundantTransport};
@@ -58,7 +59,7 @@ impl EventLoop {
                 Err(error) if !is_requested && error.kind() == io::ErrorKind::NotFound => {}
                 // Root still has access, and running the member matters more than monitoring it.
                 Err(error) => {
-                    tracing::warn!(event = "socket_group", group, %error, "cannot give group {group} access to the control socket, so its users cannot run `holdfast` commands");
+                    log::warn!(event = "socket_group", group, %error, "cannot give group {group} access to the control socket, so its users cannot run `holdfast` commands");
                 }
                 Ok(()) => {}
             }

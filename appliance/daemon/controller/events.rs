@@ -5,6 +5,7 @@
 //! events of each kind are logged, and the rest are summarized.
 
 use super::target_names::TargetNames;
+use crate::common::log;
 use crate::common::plural::counted;
 use crate::config::Config;
 use holdfast_member::MemberEvent;
@@ -61,7 +62,7 @@ impl EventLog {
         self.period_ends = now.plus_ms(PERIOD_MS);
         let limited = self.kinds.drain(..).filter(|kind| kind.omitted > 0);
         for KindCounts { omitted: left_out, last, .. } in limited {
-            tracing::info!(
+            log::info!(
                 event = "more_of_a_kind",
                 left_out,
                 "omitted {} from the log to limit its rate; the last was: {last}",
@@ -90,7 +91,7 @@ impl EventLog {
 /// Logs one event. Ownership changes and events that need an operator's attention are warnings.
 fn log(event: &MemberEvent) {
     match event {
-        MemberEvent::OwnershipTaken { owner, previous, child_sas } => tracing::warn!(
+        MemberEvent::OwnershipTaken { owner, previous, child_sas } => log::warn!(
             event = "ownership_taken",
             member = owner.member.0,
             incarnation = owner.incarnation.0,
@@ -100,21 +101,21 @@ fn log(event: &MemberEvent) {
             "{event}"
         ),
         MemberEvent::KeysSpent { child_sas } => {
-            tracing::warn!(event = "keys_spent", child_sas, "{event}");
+            log::warn!(event = "keys_spent", child_sas, "{event}");
         }
-        MemberEvent::OwnershipLost { owner, .. } => tracing::warn!(
+        MemberEvent::OwnershipLost { owner, .. } => log::warn!(
             event = "ownership_lost",
             member = owner.member.0,
             epoch = owner.epoch.0,
             "{event}"
         ),
-        MemberEvent::OwnerChanged { owner } => tracing::info!(
+        MemberEvent::OwnerChanged { owner } => log::info!(
             event = "owner_changed",
             member = owner.member.0,
             epoch = owner.epoch.0,
             "{event}"
         ),
-        MemberEvent::OwnerFailed { owner, cause, detected_in_ms } => tracing::warn!(
+        MemberEvent::OwnerFailed { owner, cause, detected_in_ms } => log::warn!(
             event = "owner_failed",
             member = owner.member.0,
             epoch = owner.epoch.0,
@@ -123,18 +124,18 @@ fn log(event: &MemberEvent) {
             "{event}"
         ),
         MemberEvent::NoSuccessor { address, missing } => {
-            tracing::warn!(event = "no_successor", %address, missing, "{event}");
+            log::warn!(event = "no_successor", %address, missing, "{event}");
         }
         MemberEvent::SuccessorReady { address, ready } => {
-            tracing::info!(event = "successor_ready", %address, ready, "{event}");
+            log::info!(event = "successor_ready", %address, ready, "{event}");
         }
-        MemberEvent::LeaderChanged { term, leader } => tracing::info!(
+        MemberEvent::LeaderChanged { term, leader } => log::info!(
             event = "leader_changed",
             term,
             leader = leader.map(|leader| leader.0),
             "{event}"
         ),
-        MemberEvent::SaEstablished { spi, ike, connection, peer } => tracing::info!(
+        MemberEvent::SaEstablished { spi, ike, connection, peer } => log::info!(
             event = "sa_established",
             %spi,
             ike_spi = %ike,
@@ -143,40 +144,37 @@ fn log(event: &MemberEvent) {
             "{event}"
         ),
         MemberEvent::SaRemoved { spi } => {
-            tracing::info!(event = "sa_removed", %spi, "{event}");
+            log::info!(event = "sa_removed", %spi, "{event}");
         }
         MemberEvent::SaRenewing { spi, urgent } => {
-            tracing::info!(event = "sa_renewing", %spi, urgent, "{event}");
+            log::info!(event = "sa_renewing", %spi, urgent, "{event}");
         }
         MemberEvent::KeyRead { connection, reading } => {
-            tracing::info!(event = "key_read", connection, reading, "{event}");
+            log::info!(event = "key_read", connection, reading, "{event}");
         }
         MemberEvent::Dialled { connection, ike } => {
-            tracing::info!(event = "dialled", connection, ike_spi = %ike, "{event}");
+            log::info!(event = "dialled", connection, ike_spi = %ike, "{event}");
         }
         MemberEvent::NotDialled { connection, address, reason } => {
-            tracing::warn!(event = "not_dialled", connection, peer = %address, reason, "{event}");
+            log::warn!(event = "not_dialled", connection, peer = %address, reason, "{event}");
         }
         MemberEvent::SequenceEnd { spi } => {
-            tracing::warn!(event = "sequence_end", %spi, "{event}");
+            log::warn!(event = "sequence_end", %spi, "{event}");
         }
         MemberEvent::VolumeSpent { spi } => {
-            tracing::warn!(event = "volume_spent", %spi, "{event}");
+            log::warn!(event = "volume_spent", %spi, "{event}");
         }
-        MemberEvent::TargetUp { target, name, mac } => tracing::info!(
+        MemberEvent::TargetUp { target, name, mac } => log::info!(
             event = "target_up",
             target_id = target.0,
             target_name = name,
             %mac,
             "{event}"
         ),
-        MemberEvent::TargetDown { target, name } => tracing::warn!(
-            event = "target_down",
-            target_id = target.0,
-            target_name = name,
-            "{event}"
-        ),
-        MemberEvent::TargetDraining { target, name, draining } => tracing::info!(
+        MemberEvent::TargetDown { target, name } => {
+            log::warn!(event = "target_down", target_id = target.0, target_name = name, "{event}")
+        }
+        MemberEvent::TargetDraining { target, name, draining } => log::info!(
             event = "target_draining",
             target_id = target.0,
             target_name = name,
@@ -184,21 +182,21 @@ fn log(event: &MemberEvent) {
             "{event}"
         ),
         MemberEvent::TargetVacated { target, .. } => {
-            tracing::warn!(event = "target_vacated", target, target_name = target, "{event}");
+            log::warn!(event = "target_vacated", target, target_name = target, "{event}");
         }
-        MemberEvent::FailOpen { active: true } => tracing::warn!(event = "fail_open", "{event}"),
-        MemberEvent::FailOpen { .. } => tracing::info!(event = "fail_open_ended", "{event}"),
+        MemberEvent::FailOpen { active: true } => log::warn!(event = "fail_open", "{event}"),
+        MemberEvent::FailOpen { .. } => log::info!(event = "fail_open_ended", "{event}"),
         MemberEvent::FlowTableFull { worker } => {
-            tracing::warn!(event = "flow_table_full", worker, "{event}");
+            log::warn!(event = "flow_table_full", worker, "{event}");
         }
-        MemberEvent::AddressConflict(conflict) => tracing::warn!(
+        MemberEvent::AddressConflict(conflict) => log::warn!(
             event = "address_conflict",
             address = %conflict.address,
             mac = %conflict.used,
             other_mac = %conflict.other,
             "{event}"
         ),
-        MemberEvent::TargetStanding { target, name, open, quarters } => tracing::info!(
+        MemberEvent::TargetStanding { target, name, open, quarters } => log::info!(
             event = "target_standing",
             target_id = target.0,
             target_name = name,
@@ -206,14 +204,14 @@ fn log(event: &MemberEvent) {
             quarters,
             "{event}"
         ),
-        MemberEvent::TargetAcknowledged { target, name, epoch } => tracing::info!(
+        MemberEvent::TargetAcknowledged { target, name, epoch } => log::info!(
             event = "target_acknowledged",
             target_id = target.0,
             target_name = name,
             epoch = epoch.0,
             "{event}"
         ),
-        MemberEvent::TargetRefused { target, name, epoch, known } => tracing::warn!(
+        MemberEvent::TargetRefused { target, name, epoch, known } => log::warn!(
             event = "target_refused",
             target_id = target.0,
             target_name = name,
@@ -222,24 +220,24 @@ fn log(event: &MemberEvent) {
             "{event}"
         ),
         MemberEvent::AddressClaimed { address, by, .. } => {
-            tracing::warn!(event = "address_claimed", %address, %by, "{event}");
+            log::warn!(event = "address_claimed", %address, %by, "{event}");
         }
         MemberEvent::HealthChanged { fault, present: true } => {
-            tracing::warn!(event = "member_unhealthy", %fault, "{event}");
+            log::warn!(event = "member_unhealthy", %fault, "{event}");
         }
         MemberEvent::HealthChanged { fault, present: false } => {
-            tracing::info!(event = "member_recovered", %fault, "{event}");
+            log::info!(event = "member_recovered", %fault, "{event}");
         }
         MemberEvent::SteppedDown { fault } => {
-            tracing::warn!(event = "stepped_down", %fault, "{event}");
+            log::warn!(event = "stepped_down", %fault, "{event}");
         }
         MemberEvent::HandoverStarted { to, .. } => {
-            tracing::info!(event = "handover_started", to = to.0, "{event}");
+            log::info!(event = "handover_started", to = to.0, "{event}");
         }
         MemberEvent::HandoverFailed { to, .. } => {
-            tracing::warn!(event = "handover_failed", to = to.0, "{event}");
+            log::warn!(event = "handover_failed", to = to.0, "{event}");
         }
-        MemberEvent::HandoverDone { owner, took_us, passed_on_us, frames } => tracing::info!(
+        MemberEvent::HandoverDone { owner, took_us, passed_on_us, frames } => log::info!(
             event = "handover_done",
             to = owner.member.0,
             took_us,
@@ -247,7 +245,7 @@ fn log(event: &MemberEvent) {
             frames,
             "{event}"
         ),
-        MemberEvent::PeerRefused(refused) => tracing::warn!(
+        MemberEvent::PeerRefused(refused) => log::warn!(
             event = "peer_refused",
             peer = %refused.peer,
             identity = refused.identity,
@@ -257,22 +255,22 @@ fn log(event: &MemberEvent) {
             "{event}"
         ),
         MemberEvent::MemberMessageRefused { from, .. } => {
-            tracing::warn!(event = "peer_message_refused", from = from.0, "{event}");
+            log::warn!(event = "peer_message_refused", from = from.0, "{event}");
         }
         MemberEvent::SasOrdered { ike_sas, child_sas, left, .. } => {
-            tracing::info!(event = "sas_ordered", ike_sas, child_sas, left, "{event}");
+            log::info!(event = "sas_ordered", ike_sas, child_sas, left, "{event}");
         }
         MemberEvent::SettingsUsed { generation } => {
-            tracing::info!(event = "configuration", revision = generation, "{event}");
+            log::info!(event = "configuration", revision = generation, "{event}");
         }
         MemberEvent::SettingsUnusable { generation, .. } => {
-            tracing::error!(event = "configuration", revision = generation, "{event}");
+            log::error!(event = "configuration", revision = generation, "{event}");
         }
         MemberEvent::SettingsRefused { .. } => {
-            tracing::warn!(event = "configuration", "{event}");
+            log::warn!(event = "configuration", "{event}");
         }
-        MemberEvent::LeaseRegained => tracing::info!(event = "lease_regained", "{event}"),
-        other => tracing::warn!(event = "member", "{other}"),
+        MemberEvent::LeaseRegained => log::info!(event = "lease_regained", "{event}"),
+        other => log::warn!(event = "member", "{other}"),
     }
 }
 

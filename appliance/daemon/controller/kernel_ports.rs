@@ -10,6 +10,7 @@
 //! address that moves with the ownership, because the kernel would then answer IPsec peers. Workers
 //! transmit only kernel frames that claim no other addresses.
 
+use crate::common::log;
 use crate::common::os::{TapAddress, open_tap};
 use crate::config::Traffic;
 use crate::daemon::platform::route::RouteKeeper;
@@ -109,7 +110,7 @@ impl KernelPorts {
             _ => (false, false),
         };
         if is_wanted && let Err(error) = port.file.write(frame) {
-            tracing::debug!(side = side.name(), %error, "cannot pass a frame to the kernel interface; the frame is dropped");
+            log::debug!(side = side.name(), %error, "cannot pass a frame to the kernel interface; the frame is dropped");
         }
         is_alone
     }

@@ -9,6 +9,7 @@
 
 use super::{Controller, ControllerError};
 use crate::common::clock;
+use crate::common::log;
 use crate::common::plural::counted;
 use crate::daemon::api::refusal;
 use crate::daemon::settings::{Findings, Names, Removals, Task, Version, in_one_line};
@@ -188,7 +189,7 @@ impl Controller {
                     "this member's configuration file was rejected, and nothing was changed: {problem}"
                 );
                 if purpose != Purpose::Review {
-                    tracing::error!(event = "configuration", "{what}");
+                    log::error!(event = "configuration", "{what}");
                 }
                 let next_action = "correct the file, then run `holdfast config reload`".to_owned();
                 self.file_edits.held.clear();
@@ -207,7 +208,7 @@ impl Controller {
         let Findings { edits, removals, version, at_next_start } = findings;
         let file = &mut self.file_edits;
         if !version.held.is_empty() && version.held != file.held {
-            tracing::warn!(event = "configuration", "{}", held_removals(&version.held).what);
+            log::warn!(event = "configuration", "{}", held_removals(&version.held).what);
         }
         (file.held, file.at_next_start) = (version.held.clone(), at_next_start);
         if purpose == Purpose::Reload {
@@ -224,7 +225,7 @@ impl Controller {
             return Ok(());
         }
         file.stage = Stage::Submitted(version);
-        tracing::info!(
+        log::info!(
             event = "configuration",
             edits = edits.len(),
             "this member's configuration file was edited; submitting the changes to the cluster"
@@ -245,7 +246,7 @@ impl Controller {
         let Stage::Submitted(version) = std::mem::take(&mut self.file_edits.stage) else { return };
         match reply {
             OperatorReply::Done(done) => {
-                tracing::info!(event = "configuration", "{}", done.text);
+                log::info!(event = "configuration", "{}", done.text);
                 self.parts.settings.submit(Task::FileApplied(version));
                 self.finish_reload(Ok(done.clone()));
             }
@@ -262,10 +263,10 @@ impl Controller {
         );
         let problem = Problem { what, next_action: refused.next_action.clone() };
         if refused.kind() == FailureKind::Usage {
-            tracing::error!(event = "configuration", "{}; {}", problem.what, problem.next_action);
+            log::error!(event = "configuration", "{}; {}", problem.what, problem.next_action);
             return self.finish_reload(Err(problem));
         }
-        tracing::info!(event = "configuration", "{}", problem.what);
+        log::info!(event = "configuration", "{}", problem.what);
         self.file_edits.schedule_retry();
         // A member that has just started often finds no owner or no revision yet. `status` already
         // reports that.

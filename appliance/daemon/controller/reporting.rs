@@ -2,6 +2,7 @@
 
 use super::Controller;
 use crate::common::clock;
+use crate::common::log;
 use crate::daemon::api::refusal;
 use holdfast_api::{Done, FailureKind, ResponseKind, SetLogLevel};
 use holdfast_cluster::{MemberId, level};
@@ -56,7 +57,7 @@ impl Controller {
             .filter(|(id, _)| all_accept || member.supports_crash_reports(MemberId(**id)));
         let others = supporting.map(|(id, first)| (*id, addresses(*id, *first))).collect();
         if let Err(error) = guardian.write_members(others) {
-            tracing::warn!(%error, "cannot pass the list of members to the guardian (crash monitor); a crash of this daemon may be detected later");
+            log::warn!(%error, "cannot pass the list of members to the guardian (crash monitor); a crash of this daemon may be detected later");
         }
     }
 
@@ -70,7 +71,7 @@ impl Controller {
         let seconds = params.seconds.min(TEMPORARY_LEVEL_S_MAX);
         self.log_level_expires = Some(clock::now().plus_secs(seconds.into()));
         let text = format!("the log level is {} for the next {seconds} s", params.filter);
-        tracing::info!(event = "log_level", filter = params.filter, seconds, "{text}");
+        log::info!(event = "log_level", filter = params.filter, seconds, "{text}");
         ResponseKind::Done(Done { operation: 0, text })
     }
 
@@ -78,7 +79,7 @@ impl Controller {
         if self.log_level_expires.take_if(|until| *until <= now).is_some()
             && let Err(error) = self.parts.log.set_filter(None)
         {
-            tracing::warn!(error, "cannot restore the configured log level");
+            log::warn!(error, "cannot restore the configured log level");
         }
     }
 }

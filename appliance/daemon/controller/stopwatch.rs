@@ -4,6 +4,7 @@
 //! thread was busy, or was waiting for a CPU or for a paused machine.
 
 use crate::common::clock::{self, thread_cpu_time};
+use crate::common::log;
 use holdfast_packet::Nanos;
 
 /// The elapsed time and the CPU time at the start of an iteration of the controller's event loop.
@@ -24,7 +25,7 @@ impl Stopwatch {
         if took_ns > most_ns {
             let worked_us = thread_cpu_time().since(self.cpu_time_at_start) / 1_000;
             let took_us = took_ns / 1_000;
-            tracing::info!(
+            log::info!(
                 event = "long_turn",
                 took_us,
                 worked_us,

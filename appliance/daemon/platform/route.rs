@@ -26,6 +26,7 @@
 //! they restart. The kernel drops an interface's routes with its last address, so the routes are
 //! restored too.
 
+use crate::common::log;
 use holdfast_cluster::Epoch;
 use rustix::net::netdevice::name_to_index;
 use rustix::net::netlink::SocketAddrNetlink;
@@ -110,7 +111,7 @@ impl RouteKeeper {
                     if let Err(error) =
                         change(&interface, |index| request(message_type, *to, index, metric))
                     {
-                        tracing::error!(event = "route", common = %to, interface, %error, "cannot update the kernel \
+                        log::error!(event = "route", common = %to, interface, %error, "cannot update the kernel \
                             route for the common address");
                     }
                 }
@@ -142,7 +143,7 @@ fn maintain_address(
         // Binding a socket would not show a missing address on hosts with `ip_nonlocal_bind`.
         let outcome = match add(CREATE_IF_MISSING) {
             Ok(()) => {
-                tracing::warn!(
+                log::warn!(
                     event = "route",
                     interface,
                     "another program removed the address of interface {interface}; Holdfast has restored the address"
@@ -157,7 +158,7 @@ fn maintain_address(
         };
         let had_failed = std::mem::replace(&mut has_failed, outcome.is_err());
         if !had_failed && let Err(error) = outcome {
-            tracing::warn!(event = "route", interface, %error, "cannot verify or restore the address of interface \
+            log::warn!(event = "route", interface, %error, "cannot verify or restore the address of interface \
                 {interface}");
         }
     });

@@ -3,6 +3,7 @@
 //! The controller is a real-time thread. On a worker's CPU, it would stop that worker for longer
 //! than a receive ring lasts.
 
+use crate::common::log;
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 use std::{fs, io};
 
@@ -31,7 +32,7 @@ pub(super) fn on_all_nodes<T>(start: impl FnOnce() -> T) -> T {
     let _ = sched_setaffinity(None, &all);
     let started = start();
     if let Err(error) = confine(&before) {
-        tracing::warn!(%error, "cannot restore the CPU affinity of the daemon's threads");
+        log::warn!(%error, "cannot restore the CPU affinity of the daemon's threads");
     }
     started
 }

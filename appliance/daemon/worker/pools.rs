@@ -2,6 +2,7 @@
 //! compromise.
 
 use super::affinity::on_all_nodes;
+use crate::common::log;
 use crate::common::topology;
 use crate::config;
 use crate::config::packet_memory::{Allocation, Demand, Layout, Pages};
@@ -79,7 +80,7 @@ impl Pools {
         let options = MempoolOptions { numa_node, ..layout.pool };
         let packets = match create(eal, "packets", options) {
             Err(error) if options.buffers > layout.buffers_min => {
-                tracing::warn!(%error, "DPDK could not allocate all of dpdk.memory_mb, so fast tunnels may lose packets \
+                log::warn!(%error, "DPDK could not allocate all of dpdk.memory_mb, so fast tunnels may lose packets \
                     while they wait for replication; reserve more hugepages or lower dpdk.memory_mb");
                 layout.pool.buffers = layout.buffers_min;
                 create(eal, "packets", MempoolOptions { numa_node, ..layout.pool })?
@@ -96,21 +97,21 @@ impl Pools {
         let Layout { halvings, pool, .. } = self.layout;
         let held = demand.held(halvings, pool.buffers, self.packets.in_use());
         let ([from_idle, switchover], ideal_mb) = (demand.covered_pps(held), demand.ideal_mb());
-        tracing::info!(
+        log::info!(
             memory_mb = self.memory_mb,
             hugepages = self.eal.has_hugepages(),
             "each worker has {held} holding buffers; with commits of {commit_ms} ms, they cover {switchover} packets \
              per second during a switchover and {from_idle} for a tunnel that starts from idle"
         );
         if let Some(peak) = demand.peak_pps().filter(|_| held < demand.held_wanted()) {
-            tracing::warn!(
+            log::warn!(
                 "the holding buffers cover less than {peak} packets per second (dpdk.peak_pps_per_worker), so a \
                  switchover at that rate loses packets; `holdfast doctor` prints the fix"
             );
         }
         if !demand.nics().is_empty() && demand.rings(halvings) != demand.rings(0) {
             let [receive, transmit] = demand.rings(halvings);
-            tracing::warn!(
+            log::warn!(
                 "the NICs' rings are reduced to {receive} receive and {transmit} transmit descriptors to fit the \
                  packet memory, so bursts may be lost; the default sizes need {ideal_mb} MiB of hugepages"
             );
@@ -124,7 +125,7 @@ fn create(eal: Eal, name: &str, options: MempoolOptions) -> Result<Mempool, Dpdk
     match (Mempool::new(eal, name, &options), options.numa_node) {
         (Err(_), Some(node)) => {
             let pool = Mempool::new(eal, name, &MempoolOptions { numa_node: None, ..options })?;
-            tracing::warn!(
+            log::warn!(
                 pool = name,
                 "packet buffers do not fit on the NIC's NUMA node {node} and use other nodes, \
                 which reduces throughput; run `holdfast host prepare` and restart holdfastd"
@@ -148,14 +149,14 @@ fn warn_of_shortage(Allocation { memory_mb, pages }: &Allocation, wanted_mb: u32
         }
         _ => return,
     };
-    tracing::warn!("{shortage}; run `holdfast host prepare` and restart holdfastd");
+    log::warn!("{shortage}; run `holdfast host prepare` and restart holdfastd");
 }
 
 fn warn_of_far_cpus(root: &Path, cpus: &[usize], node: u16) {
     let near = topology::cpus_of_node(root, node);
     let far: Vec<&usize> = cpus.iter().filter(|cpu| !near.contains(cpu)).collect();
     if !far.is_empty() {
-        tracing::warn!(cpus = ?far, node, "some CPUs in dpdk.cpus are on a different NUMA node than the NIC and its \
+        log::warn!(cpus = ?far, node, "some CPUs in dpdk.cpus are on a different NUMA node than the NIC and its \
             packet buffers, which reduces throughput; choose CPUs on node {node}");
     }
 }

@@ -3,6 +3,7 @@
 use super::pools::Pools;
 use super::port_monitor::PortQueries;
 use super::{WorkerError, WorkerOptions};
+use crate::common::log;
 use crate::common::os::interface_mtu;
 use crate::config::packet_memory::{Demand, MTU_STANDARD};
 use holdfast_dpdk_wrap::{
@@ -214,7 +215,7 @@ fn start(
     for refusal in handle.refusals() {
         let without = "the NIC refused promiscuous mode, all-multicast mode or a MAC filter; if it refused a filter, \
             IPv6 or the virtual MAC address may not work until the virtual function is trusted";
-        tracing::warn!(port = handle.name(), %refusal, "{without}");
+        log::warn!(port = handle.name(), %refusal, "{without}");
     }
     let mac = queues.first().map_or(MacAddr::ZERO, |queue| queue.mac());
     let interface = device.interface().map(str::to_owned);

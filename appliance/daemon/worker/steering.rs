@@ -1,6 +1,7 @@
 //! The settings that decide which frames a NIC receives, and on which queue.
 
 use super::WorkerOptions;
+use crate::common::log;
 use crate::config;
 use holdfast_datapath::VirtualRouter;
 use holdfast_dpdk_wrap::{DpdkError, EspRule, MacFilters, Port, Started, Stopped};
@@ -82,7 +83,7 @@ pub(super) fn set_filters(
 pub(super) fn steer_esp(port: &Port<Started>, workers: u16, udp_port: u16) -> EspKinds {
     let Steering { by_spi, by_hash, refusal } = steer(&mut Nic(port), workers, udp_port);
     if let Some(refusal) = refusal {
-        tracing::warn!(port = port.name(), %refusal, "the outside NIC refused the RSS key or table, so ESP that no \
+        log::warn!(port = port.name(), %refusal, "the outside NIC refused the RSS key or table, so ESP that no \
             flow rule steers may have to change workers, which reduces throughput");
     }
     if workers > 1 {
@@ -95,7 +96,7 @@ pub(super) fn steer_esp(port: &Port<Started>, workers: u16, udp_port: u16) -> Es
             |[v4, v6]: [bool; 2], [or_v4, or_v6]: [bool; 2]| (method(v4, or_v4), method(v6, or_v6));
         let (esp, esp_ipv6) = methods(by_spi.plain, by_hash.plain);
         let (esp_in_udp, esp_in_udp_ipv6) = methods(by_spi.in_udp, by_hash.in_udp);
-        tracing::info!(
+        log::info!(
             esp,
             esp_ipv6,
             esp_in_udp,

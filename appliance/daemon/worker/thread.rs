@@ -5,6 +5,7 @@ use super::idle::{Idle, IdlePolicy, Pause, PortWakeup};
 use super::sleep::Sleep;
 use crate::common::clock;
 use crate::common::life_locks::LifeLocks;
+use crate::common::log;
 use holdfast_datapath::PollResult;
 use holdfast_dpdk_wrap::{Eal, RegisteredThread};
 use holdfast_member::ThreadState;
@@ -210,7 +211,7 @@ fn set_up_this_thread(eal: Eal, options: &ThreadOptions) -> Result<RegisteredThr
     // This must happen before the thread can send. If it fails, the crash monitor cannot report a
     // crash, but everything else works.
     if let Some(Err(error)) = options.locks.map(LifeLocks::hold) {
-        tracing::warn!(worker = options.worker, %error, "cannot register this worker thread with the guardian, so the \
+        log::warn!(worker = options.worker, %error, "cannot register this worker thread with the guardian, so the \
             guardian will not report a crash of this daemon");
     }
     if let Some(cpu) = options.cpu {

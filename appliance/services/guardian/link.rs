@@ -3,6 +3,7 @@
 
 use super::ProcessWatch;
 use crate::common::guardian_files::CredentialPaths;
+use crate::common::log;
 use crate::common::pki::{Credentials, expected_name};
 use crate::common::transport::guardians_greeting;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -43,7 +44,7 @@ pub(super) fn maintain(recipient: Recipient, credentials: &CredentialPaths, watc
         match connect(recipient, credentials) {
             Ok(mut connection) => {
                 pause_ms = RECONNECT_DELAY_MS.0;
-                tracing::info!(
+                log::info!(
                     event = "connected",
                     member = recipient.to,
                     "connected to member {}; ready to report a crash of the local daemon",
@@ -55,7 +56,7 @@ pub(super) fn maintain(recipient: Recipient, credentials: &CredentialPaths, watc
                 }
             }
             Err(error) => {
-                tracing::debug!(member = recipient.to, %error, "cannot connect to the member");
+                log::debug!(member = recipient.to, %error, "cannot connect to the member");
                 pause_ms = pause_ms.saturating_mul(2).min(RECONNECT_DELAY_MS.1);
             }
         }

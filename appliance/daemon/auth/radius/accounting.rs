@@ -4,6 +4,7 @@
 //! only its latest interim update. Late records carry their delay in Acct-Delay-Time. The queue is
 //! lost when the process exits.
 
+use crate::common::log;
 use holdfast_eap::radius::{Accounting, Status};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +55,7 @@ impl AccountingQueue {
             self.due.remove(&older);
         }
         if self.messages.len() >= MESSAGES_MAX {
-            tracing::warn!(event = "radius", %session, "dropped a RADIUS accounting record because {MESSAGES_MAX} \
+            log::warn!(event = "radius", %session, "dropped a RADIUS accounting record because {MESSAGES_MAX} \
                 records are already queued; check that the accounting servers respond");
             return;
         }
