@@ -57,7 +57,8 @@ pub(crate) struct Counts {
     pub(crate) missed: u64,
     /// Packets that the switch sent to a killed member.
     pub(crate) unreachable: u64,
-    /// ESP packets whose sequence number did not exceed that of the preceding packet of the same SA.
+    /// ESP packets that directly follow a packet of the same SA and do not have a higher sequence
+    /// number.
     pub(crate) misnumbered: u64,
     pub(crate) longest_gap_ns: u64,
     /// The number of times that the machine took the CPU from the worker.
@@ -155,7 +156,8 @@ impl Switch {
         Ok(mapped >= TEMPLATES + 2 * tunnels * stride)
     }
 
-    /// Selects the template for each packet of the pattern of sizes.
+    /// Sets the traffic generator's repeating mix of packet sizes. Each entry is the offset and
+    /// length of a prebuilt frame.
     pub(crate) fn set_pattern(&self, pattern: &[Place]) -> Result {
         let numbers = pattern.iter().flat_map(|&(offset, length)| [offset as u32, length as u32]);
         let bytes: Vec<u8> = numbers.flat_map(u32::to_ne_bytes).collect();

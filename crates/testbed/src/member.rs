@@ -387,7 +387,8 @@ impl Cluster {
     /// Sends `signal` to member `number` and returns the time at which it was sent.
     ///
     /// # Errors
-    /// Fails if there is no such member or it is not running.
+    /// Fails if there is no such member or it has no process. Sends nothing if the process has
+    /// exited.
     pub fn signal(&mut self, number: u8, signal: Signal) -> Result<Timestamp, TestbedError> {
         let process = self.member(number)?.process.as_mut().ok_or_else(|| no_member(number))?;
         let at = Timestamp::now();

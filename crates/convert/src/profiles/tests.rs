@@ -301,6 +301,7 @@ fn the_strongswan_profile_requests_a_virtual_ip_only_with_a_pool() {
     let leased = text(PEOPLE);
     assert!(leased.contains("vips = 0.0.0.0\n") && !leased.contains("local_ts"), "{}", *leased);
     let own = text("psk = \"abc\"\nremote_ts = [\"10.80.0.0/16\"]\nesn = \"require\"");
+    assert!(!own.contains("vips"), "{}", *own);
     for line in [
         "remote_addrs = 198.51.100.100",
         "local_ts = 10.80.0.0/16",

@@ -280,7 +280,7 @@ fn changing_auth_or_remote_id_ends_a_session_but_renaming_the_connection_does_no
 }
 
 #[test]
-fn radius_server_cannot_authenticate_a_peer_under_the_name_of_a_local_user() {
+fn radius_session_ends_when_radius_is_replaced_by_a_local_user_of_the_same_name() {
     let mut pair = log_in(gateway(&["radius"]), peer_for("radius").0);
     let mut config = gateway(&["eap"]);
     config.users.insert("Bob".to_owned(), PasswordHash::of("another"));

@@ -29,8 +29,8 @@ impl Aggregation {
         packet / u64::from(self.packets)
     }
 
-    /// Returns the number of the last packet that a simulated frame represents, or the packets in a
-    /// number of frames.
+    /// Converts simulated frames to real packets. For a frame's sequence number, the result is that
+    /// of the frame's last packet.
     fn last(self, frame: u64) -> u64 {
         frame.saturating_mul(self.packets.into())
     }

@@ -110,7 +110,8 @@ impl Drop for RebuiltSchedule {
     }
 }
 
-/// Encrypts or decrypts one packet of any length that GCM allows, with the half-size key `half`.
+/// Encrypts or decrypts one packet of any length that GCM allows, after rebuilding the full key
+/// schedule from `half`, which stores only the lower powers of the GHASH key.
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn run_one<J: Job>(

@@ -232,8 +232,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         join(blocks)
     }
 
-    /// Returns the first block of a packet that shares a vector with the other packets, for
-    /// writing.
+    /// Returns, for writing, the 16-byte block that follows the packet's `OWN` whole vectors. It is
+    /// processed in one vector with the same block of the other three packets.
     #[inline]
     fn full_mut<'a, J: Job>(job: &'a mut &mut J) -> &'a mut [u8; 16] {
         let Some(full) = job.data_mut().as_chunks_mut().0.get_mut(4 * OWN) else { unreachable!() };
