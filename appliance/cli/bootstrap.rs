@@ -150,8 +150,8 @@ pub fn generate_psk() -> Result<Zeroizing<String>, BootstrapError> {
 /// Creates `directory` with all files for `plan`, and returns any warnings about the configuration.
 ///
 /// # Errors
-/// Fails if `directory` exists and is not empty, if the configuration is invalid, or if a file cannot
-/// be created.
+/// Fails if `directory` exists and is not empty, if the configuration is invalid, or if a file
+/// cannot be created.
 pub fn write(plan: &Plan, directory: &Path) -> Result<Vec<String>, BootstrapError> {
     let draft = Draft::beside(directory)?;
     let ca = draft.path.join("authority");

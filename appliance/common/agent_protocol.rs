@@ -15,7 +15,7 @@
 //! owner to accept.
 //!
 //! Guarantees:
-//! * A [`TargetEvent`] comes from the target that its connection's certificate names.
+//! * A `TargetEvent` comes from the target that its connection's certificate names.
 //! * A member's certificate is not accepted as a target's, or vice versa.
 //! * Nothing blocks. A target that does not read is disconnected.
 //! * Targets and unauthenticated connections each get a bounded part of a turn and of the

@@ -323,7 +323,7 @@ impl Transport {
     }
 
     /// Sends a message to a member, or drops the message if the connection for its class (lane) is
-    /// down. A [`Lane::Heartbeat`] message is sent twice; see [`Transport::send_heartbeat_copy`].
+    /// down. A [`Lane::Heartbeat`] message is sent twice; see `Transport::send_heartbeat_copy`.
     pub fn send(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
         let copy = (lane == Lane::Heartbeat).then(|| bytes.clone());
         self.send_on_lane(now, to, lane, bytes);

@@ -1,5 +1,6 @@
-//! The baseline of the cluster benchmark: the daemon's worker without a controller, a lease that ends, or a limit on its
-//! sequence numbers. The benchmark starts it as `holdfast-bare-worker SA_FILE MEMORY_MB BUFFERS`.
+//! The baseline of the cluster benchmark: the daemon's worker without a controller, a lease that
+//! ends, or a limit on its sequence numbers. The benchmark starts it as `holdfast-bare-worker
+//! SA_FILE MEMORY_MB BUFFERS`.
 #![allow(clippy::print_stdout, reason = "the harness waits for a line")]
 
 #[path = "../support/boot_time.rs"]
@@ -87,7 +88,8 @@ fn main() -> Result<()> {
     }
 }
 
-/// Parses the SPI, key and salt of the inbound and of the outbound SA, and the peer's inner address, all in decimal.
+/// Parses the SPI, key and salt of the inbound and of the outbound SA, and the peer's inner
+/// address, all in decimal.
 fn parse_sa(line: &str) -> Result<ChildSaParameters> {
     let numbers = line.split(' ').map(str::parse).collect::<std::result::Result<Vec<u128>, _>>()?;
     let [spi_in, key_in, salt_in, spi_out, key_out, salt_out, host] = numbers[..] else {
@@ -119,7 +121,8 @@ fn parse_sa(line: &str) -> Result<ChildSaParameters> {
     })
 }
 
-/// Returns the commands that install a pair of SAs. Like a member, it halves the keys once there are many.
+/// Returns the commands that install a pair of SAs. Like a member, it halves the keys once there
+/// are many.
 fn installation((index, sa): (usize, &ChildSaParameters)) -> [WorkerCommand; 2] {
     let mut inbound = Box::new(InboundSa::new(sa, 0, LAST_NUMBER));
     let mut outbound = Box::new(OutboundSa::new(sa, SequenceRange::new(1, LAST_NUMBER)));

@@ -104,8 +104,8 @@ impl Case {
     /// The commit time at which the rates have targets.
     pub(crate) const USUAL_COMMIT_US: u64 = 2_000;
 
-    /// Returns the cases that the words select, with rising numbers of tunnels. Each word belongs to one property of a
-    /// case. A property that no word names has its default values.
+    /// Returns the cases that the words select, with rising numbers of tunnels. Each word belongs
+    /// to one property of a case. A property that no word names has its default values.
     pub(crate) fn select(words: &[String]) -> Result<Vec<Self>> {
         let events = Kind::ALL[1..].iter().map(|kind| kind.name());
         let events = events.filter(|_| words.iter().any(|word| word == "events"));
@@ -154,8 +154,9 @@ impl Case {
         [kind, direction, size, tunnels.to_string(), self.commit()]
     }
 
-    /// Returns for each of [`Self::words`] whether a complete run includes it. Small packets need the most sequence
-    /// numbers per commit, so they stand for all sizes in the events and at the unusual commit times.
+    /// Returns for each of [`Self::words`] whether a complete run includes it. Small packets need
+    /// the most sequence numbers per commit, so they stand for all sizes in the events and at the
+    /// unusual commit times.
     fn defaults(&self) -> [bool; 5] {
         let (is_rate, is_small) = (self.kind == Kind::Rate, self.load.size == Size::Small);
         let commit = match self.kind {

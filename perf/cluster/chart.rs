@@ -19,7 +19,8 @@ const AFTER_MS: i64 = 450;
 const BIN_MS: i64 = 5;
 const TICK_MS: usize = 100;
 
-/// Draws the events of the first load that has some, with a preference for decryption. Returns `None` without events.
+/// Draws the events of the first load that has some, with a preference for decryption. Returns
+/// `None` without events.
 pub(crate) fn svg(findings: &[(Case, Finding)]) -> Option<String> {
     let events = || findings.iter().filter(|(case, _)| case.kind != Kind::Rate);
     let (first, _) = events().min_by_key(|(case, _)| case.load.direction != Direction::Decrypt)?;

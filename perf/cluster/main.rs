@@ -1,5 +1,6 @@
-//! The cluster benchmark: the zero-loss rate of three real members against a bare worker's, and the packets lost at a
-//! start from idle, a rekey, a switchover and a kill. `perf/README.md` describes the method.
+//! The cluster benchmark: the zero-loss rate of three real members against a bare worker's, and the
+//! packets lost at a start from idle, a rekey, a switchover and a kill. `perf/README.md` describes
+//! the method.
 //!
 //! ```text
 //!   swarm ==IKE over the testbed's network==> holdfastd x 3 <==Raft==>     bare worker
@@ -46,13 +47,14 @@ const KILLS: u8 = 3;
 /// `perf/cluster/run` reserves four times as much.
 const MEMORY_MB: u32 = 1_536;
 
-/// Measure the zero-loss rate of a three-member cluster, and its losses at a start from idle, a rekey, a switchover
-/// and a kill.
+/// Measure the zero-loss rate of a three-member cluster, and its losses at a start from idle, a
+/// rekey, a switchover and a kill.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-cluster-bench", version, args_override_self = true)]
 struct Arguments {
-    /// Measure only the cases that match these comma-separated words: rate, idle, rekey, switchover, kill, events;
-    /// encrypt, decrypt; 64, imix, 1420 (bytes); 1, 1000, 100000 (tunnels); 0.5ms, 2ms, 10ms (commit time).
+    /// Measure only the cases that match these comma-separated words: rate, idle, rekey,
+    /// switchover, kill, events; encrypt, decrypt; 64, imix, 1420 (bytes); 1, 1000, 100000
+    /// (tunnels); 0.5ms, 2ms, 10ms (commit time).
     #[arg(long, value_name = "WORDS", value_delimiter = ',')]
     only: Vec<String>,
     /// Run each trial of a search for this long, and three times as long with 100000 tunnels.
@@ -118,7 +120,8 @@ fn perform(arguments: &Arguments) -> Result {
     let (many, few): (Vec<Case>, _) =
         cases.into_iter().partition(|case| case.load.has_many_tunnels());
     let mut findings = Vec::new();
-    // The three controllers share their CPUs. With many tunnels, they delay each other by more than the default lease.
+    // The three controllers share their CPUs. With many tunnels, they delay each other by more than
+    // the default lease.
     let measured = measure_all(arguments, Profile::Default, few, &mut findings)
         .and_then(|()| measure_all(arguments, Profile::Relaxed, many, &mut findings));
     // The cases before a failure took minutes, so they are reported too.

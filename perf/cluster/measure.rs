@@ -134,8 +134,8 @@ impl<'a> Bench<'a> {
         Ok(median)
     }
 
-    /// Returns the zero-loss rate of each system. The systems take turns on a descending staircase, which is quicker than
-    /// a bisection because a trial ends at its first loss.
+    /// Returns the zero-loss rate of each system. The systems take turns on a descending staircase,
+    /// which is quicker than a bisection because a trial ends at its first loss.
     fn search<const N: usize>(&mut self, load: Load, systems: [System; N]) -> Result<[f64; N]> {
         let seconds = self.arguments.seconds
             * if load.has_many_tunnels() { MANY_TUNNELS_FACTOR } else { 1.0 };
@@ -164,7 +164,8 @@ impl<'a> Bench<'a> {
         }
     }
 
-    /// Returns the packets per second of its own time that the bare worker handles with full bursts.
+    /// Returns the packets per second of its own time that the bare worker handles with full
+    /// bursts.
     fn saturation(&mut self) -> Result<f64> {
         let trial = Trial::start(&mut self.rig, System::Bare, 0.0)?;
         // The first packets of each tunnel create its flow.
@@ -309,7 +310,8 @@ struct Staircase {
     pps: f64,
     is_over: bool,
     failures: u32,
-    /// The failures in which a member dropped packets. They take a whole trial, so each one makes the steps larger.
+    /// The failures in which a member dropped packets. They take a whole trial, so each one makes
+    /// the steps larger.
     drops: u32,
     last_failure: Option<Outcome>,
 }

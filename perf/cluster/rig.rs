@@ -1,4 +1,5 @@
-//! The processes under test: three members, the peers and the bare worker, and the CPUs that they run on.
+//! The processes under test: three members, the peers and the bare worker, and the CPUs that they
+//! run on.
 
 use crate::case::{Direction, Load};
 use crate::switch::{BARE_WORKER, Setting, Switch};
@@ -23,12 +24,14 @@ use std::time::Duration;
 const SETTLE_LIMIT: Duration = Duration::from_secs(180);
 /// With more negotiations at once, the gateway would demand cookies.
 const AT_ONCE: usize = 24;
-/// Each trial moves a worker to another CPU, whose caches are then cold until every SA has had a packet.
+/// Each trial moves a worker to another CPU, whose caches are then cold until every SA has had a
+/// packet.
 const WARM_UP_NS: u64 = 10_000_000;
 const WARM_UP_NS_PER_TUNNEL: u64 = 1_000;
 /// Inbound SAs also start from idle in each trial, which is measured as a case of its own.
 const INBOUND_WARM_UP_NS: u64 = 100_000_000;
-/// The time for which an idle worker sleeps. Wake-ups are costly in a virtual machine, so only events have short naps.
+/// The time for which an idle worker sleeps. Wake-ups are costly in a virtual machine, so only
+/// events have short naps.
 pub(crate) const NAP_NS: u64 = 1_000_000;
 pub(crate) const EVENT_NAP_NS: u64 = 300_000;
 
@@ -39,7 +42,8 @@ struct Bare {
     negotiated: u64,
 }
 
-/// Everything that runs. The fields are dropped in order, so the processes end before their namespaces.
+/// Everything that runs. The fields are dropped in order, so the processes end before their
+/// namespaces.
 #[derive(Debug)]
 pub(crate) struct Rig {
     pub(crate) switch: Arc<Switch>,
@@ -139,7 +143,8 @@ impl Rig {
             self.switch.set(Setting::SyncNs, 0)?;
             self.confine_to(self.cpus)?;
             self.swarm.grow_to(load.tunnels)?;
-            // The last CPU belongs to the worker that carries the traffic, which `switch.c` moves there.
+            // The last CPU belongs to the worker that carries the traffic, which `switch.c` moves
+            // there.
             self.confine_to(self.cpus - 1)?;
         }
         self.traffic().load(load)?;
@@ -154,7 +159,8 @@ impl Rig {
 
     /// Waits until every member could take over, and returns the owner.
     pub(crate) fn settle(&mut self) -> Result<u8> {
-        // The status lists only the first SAs, and after a failover the others may still wait for their rekey.
+        // The status lists only the first SAs, and after a failover the others may still wait for
+        // their rekey.
         let tunnels = self.swarm.established() as u64;
         let owner = wait_until("every tunnel to have one SA that is ready", SETTLE_LIMIT, || {
             let owner = self.cluster.wait_until_warm(SETTLE_LIMIT)?;
@@ -166,7 +172,8 @@ impl Rig {
         Ok(owner)
     }
 
-    /// Makes sure that the bare worker runs with the current SAs and with a pool as large as a member's.
+    /// Makes sure that the bare worker runs with the current SAs and with a pool as large as a
+    /// member's.
     pub(crate) fn prepare_bare(&mut self) -> Result {
         let negotiated = self.traffic().negotiated;
         if self.bare.as_ref().is_none_or(|bare| bare.negotiated != negotiated) {
@@ -220,7 +227,8 @@ impl Rig {
         Ok(drops)
     }
 
-    /// Returns the number of entries that a member has seen committed, and their total latency in microseconds.
+    /// Returns the number of entries that a member has seen committed, and their total latency in
+    /// microseconds.
     pub(crate) fn commits(&self, member: u8) -> Result<[u64; 2]> {
         let status = self.cluster.status(member)?.0;
         Ok(["commits", "commits_us"]

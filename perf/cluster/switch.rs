@@ -164,8 +164,8 @@ impl Switch {
         Ok(self.file.write_all_at(&bytes, PATTERN)?)
     }
 
-    /// Writes the templates of the tunnel at `position`. Those of a new SA replace the old ones at once, also while a
-    /// trial runs, and start at sequence number 1.
+    /// Writes the templates of the tunnel at `position`. Those of a new SA replace the old ones at
+    /// once, also while a trial runs, and start at sequence number 1.
     pub(crate) fn set_templates(&self, position: usize, bytes: &[u8], is_new_sa: bool) -> Result {
         let tunnel = TUNNEL + position as u64 * TUNNEL_BYTES;
         let [tunnels, stride] = self.read_words(Setting::Tunnels as u64 * 8)?;

@@ -19,7 +19,8 @@ const UDP_HEADERS_LEN: usize = ipv4::HEADER_LEN + udp::HEADER_LEN;
 const KEY_LEN: usize = 16;
 const TAG_LEN: usize = 16;
 const NEXT_HEADER_IPV4: u8 = 4;
-/// The receiver of an extended sequence number infers its upper half. No SA of a run gets further than this.
+/// The receiver of an extended sequence number infers its upper half. No SA of a run gets further
+/// than this.
 const UPPER_HALF_MAX: u32 = 3;
 const CACHE_LINE: usize = 64;
 
@@ -55,7 +56,8 @@ struct Tunnel {
 pub(crate) struct Traffic {
     switch: Arc<Switch>,
     tunnels: HashMap<usize, Tunnel>,
-    /// The peers' keys by their inbound SPI and their number, including those that a rekey has replaced.
+    /// The peers' keys by their inbound SPI and their number, including those that a rekey has
+    /// replaced.
     from_gateway: HashMap<u32, Vec<(usize, Half)>>,
     /// The place of each peer in the order of sending.
     positions: Vec<usize>,
@@ -110,7 +112,8 @@ impl Traffic {
         if self.load == Some(load) {
             return Ok(());
         }
-        // The source visits its templates in order, whereas the worker meets its SAs in no order that helps its caches.
+        // The source visits its templates in order, whereas the worker meets its SAs in no order
+        // that helps its caches.
         self.positions.extend(shuffled((self.positions.len()..load.tunnels).collect()));
         let (first, places) = self.templates(load, 0)?;
         let shares = load.size.mix().iter().zip(places);
@@ -163,8 +166,8 @@ impl Traffic {
         Ok(text)
     }
 
-    /// Fails unless every sampled frame carries a packet that the source sent. ESP must pass OpenSSL's check under the
-    /// key of the right peer, with sequence numbers that rise.
+    /// Fails unless every sampled frame carries a packet that the source sent. ESP must pass
+    /// OpenSSL's check under the key of the right peer, with sequence numbers that rise.
     pub(crate) fn check(&self, samples: &[Vec<u8>]) -> Result {
         let load = self.load.ok_or("no traffic is loaded")?;
         if let Some(fault) = &self.fault {
@@ -242,8 +245,9 @@ fn udp_packet((from, to): (Ipv4Addr, Ipv4Addr), port: u16, payload: &[u8]) -> Ve
     frame::ipv4_packet(&ipv4::Repr::new(from, to, ipv4::PROTOCOL_UDP, 0), &datagram)
 }
 
-/// Returns the change of the tag that bit 63 of the sequence number causes, and the frame for sequence number 0. All
-/// frames of an SA share one IV, which is acceptable only because these keys protect nothing.
+/// Returns the change of the tag that bit 63 of the sequence number causes, and the frame for
+/// sequence number 0. All frames of an SA share one IV, which is acceptable only because these keys
+/// protect nothing.
 fn esp_template(sa: &Half, mut clear: Vec<u8>) -> Result<([u8; TAG_LEN], Vec<u8>)> {
     let padding = ((clear.len() + 2).next_multiple_of(4) - clear.len() - 2) as u8;
     clear.extend((1..=padding).chain([padding, NEXT_HEADER_IPV4]));

@@ -1,4 +1,5 @@
-//! One trial: traffic at a fixed rate through the cluster or the bare worker, and an account of every packet.
+//! One trial: traffic at a fixed rate through the cluster or the bare worker, and an account of
+//! every packet.
 
 use crate::Result;
 use crate::rig::Rig;
@@ -32,9 +33,11 @@ pub(crate) enum System {
 pub(crate) struct Outcome {
     pub(crate) pps: f64,
     pub(crate) counts: Counts,
-    /// The lost packets by drop reason, with `ring_full`, `dead_member` and `unexplained` beside Holdfast's reasons.
+    /// The lost packets by drop reason, with `ring_full`, `dead_member` and `unexplained` beside
+    /// Holdfast's reasons.
     pub(crate) losses: BTreeMap<String, u64>,
-    /// The longest time for which the machine kept the controllers' CPU from even the most urgent thread.
+    /// The longest time for which the machine kept the controllers' CPU from even the most urgent
+    /// thread.
     pub(crate) control_stall: Duration,
     /// The packets received in each millisecond.
     pub(crate) timeline: Vec<u32>,
@@ -45,8 +48,9 @@ impl Outcome {
         self.counts.outstanding()
     }
 
-    /// Returns whether the machine may have caused the loss. The kernel does not learn of every interruption by the
-    /// hypervisor, so some stalls look like one long poll. A long poll of Holdfast's own recurs when the trial is repeated.
+    /// Returns whether the machine may have caused the loss. The kernel does not learn of every
+    /// interruption by the hypervisor, so some stalls look like one long poll. A long poll of
+    /// Holdfast's own recurs when the trial is repeated.
     pub(crate) fn is_disturbed(&self) -> bool {
         let Counts { missed, longest_poll_ns, .. } = self.counts;
         if missed < self.lost() {
@@ -55,7 +59,8 @@ impl Outcome {
         missed > 0 && longest_poll_ns as f64 * 1e-9 * self.pps > RX_DESCRIPTORS as f64
     }
 
-    /// Returns the longest gap in the output, or the time that the lost packets stand for if that is longer.
+    /// Returns the longest gap in the output, or the time that the lost packets stand for if that
+    /// is longer.
     pub(crate) fn outage_ms(&self) -> f64 {
         (self.counts.longest_gap_ns as f64 / 1e6).max(self.lost() as f64 / self.pps * 1e3)
     }
@@ -117,7 +122,8 @@ impl Trial {
         Ok(Self { pps, drops_before, watch })
     }
 
-    /// Lets the source send for `seconds` more, or until `is_over` says so. Returns the counters at that moment.
+    /// Lets the source send for `seconds` more, or until `is_over` says so. Returns the counters at
+    /// that moment.
     pub(crate) fn run(
         &self,
         rig: &Rig,
@@ -141,7 +147,8 @@ impl Trial {
         }
     }
 
-    /// Stops the source, waits for the packets that members still hold, and checks the sampled output.
+    /// Stops the source, waits for the packets that members still hold, and checks the sampled
+    /// output.
     pub(crate) fn finish(self, rig: &Rig) -> Result<Outcome> {
         rig.switch.set(Setting::Packets, 0)?;
         let (mut received, mut since) = (0, Instant::now());
@@ -171,8 +178,8 @@ impl Trial {
                 *losses.entry(key.1).or_default() += packets.saturating_sub(earlier);
             }
         }
-        // Members also drop a few real frames, such as broadcasts at a standby. The largest counts therefore explain
-        // the loss first, and what exceeds it is left out.
+        // Members also drop a few real frames, such as broadcasts at a standby. The largest counts
+        // therefore explain the loss first, and what exceeds it is left out.
         let mut unexplained = counts.inside_members();
         let mut largest_first: Vec<&mut u64> = losses.values_mut().collect();
         largest_first.sort_by(|a, b| b.cmp(a));
@@ -197,8 +204,8 @@ impl Trial {
     }
 }
 
-/// A thread on the controllers' CPU that measures how late it wakes. It outranks every thread of Holdfast, so only the
-/// machine can delay it.
+/// A thread on the controllers' CPU that measures how late it wakes. It outranks every thread of
+/// Holdfast, so only the machine can delay it.
 #[derive(Debug)]
 struct StallWatch {
     longest_ns: Arc<AtomicU64>,

@@ -287,7 +287,7 @@ impl<'a> Demand<'a> {
 
     /// Returns the number of mbufs in which each worker can hold waiting packets, in a pool of
     /// `buffers` from which the started ports have taken `taken`. A worker without enough of its
-    /// own borrows [`MARGIN_MIN`]; more could leave a receive ring without buffers.
+    /// own borrows `MARGIN_MIN`; more could leave a receive ring without buffers.
     pub fn held(&self, halvings: u32, buffers: u32, taken: u32) -> usize {
         // Some drivers take more than their descriptors: vmxnet3 fills two rings for each receive
         // queue.

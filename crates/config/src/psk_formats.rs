@@ -11,7 +11,7 @@
 //!         \--> warnings for the operator
 //! ```
 //!
-//! The first reading depends only on the bytes. There are at most [`INTERPRETATIONS_MAX`] readings,
+//! The first reading depends only on the bytes. There are at most `INTERPRETATIONS_MAX` readings,
 //! and none is empty. No warning contains any part of the key.
 
 use crate::encoding::{Encoding, is_invisible, to_utf8};

@@ -7,8 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 
 const EXAMPLE: &str = include_str!("example.toml");
 
-/// Writes the pre-shared key file that the example configuration names into `directory`, and returns
-/// that configuration.
+/// Writes the pre-shared key file that the example configuration names into `directory`, and
+/// returns that configuration.
 fn example_in(directory: &Path) -> String {
     let key = directory.join("road.psk");
     fs::write(&key, "swordfish-swordfish\n").unwrap();

@@ -9,8 +9,8 @@
 //! The import does not look at this machine's addresses, uses no network and writes no file.
 //!
 //! Contract:
-//! * every option is translated, listed as harmless in [`options`], or reported;
-//! * every default that differs from Holdfast's is translated or reported (see [`defaults`]);
+//! * every option is translated, listed as harmless in `options`, or reported;
+//! * every default that differs from Holdfast's is translated or reported (see `defaults`);
 //! * whatever is not a comment in the result passes the checks of [`holdfast_config`], with the
 //!   same keys;
 //! * no error and no remark contains a secret, though a section that cannot be used is a comment

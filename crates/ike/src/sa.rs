@@ -187,7 +187,7 @@ pub(crate) enum Task {
     RekeyChild(Spi),
     RekeyIke,
     /// A queued request for an additional Child SA, identified by its index in
-    /// [`Connection::child_selectors`].
+    /// `Connection::child_selectors`.
     OpenChild(u16),
     ReportStaleSpi(StaleSpi),
     Liveness,

@@ -18,8 +18,8 @@
 //!   files are deleted after it is synced. A checkpoint without its end marker is ignored.
 //! * Only the last write can be **torn**. A truncated or invalid record in the last segment, with
 //!   no intact record after it, is dropped and reported. Any other invalid data is **corruption**:
-//!   [`recover`] fails and names the segment and offset, because a member that lost synced entries
-//!   must not vote.
+//!   [`recover()`] fails and names the segment and offset, because a member that lost synced
+//!   entries must not vote.
 
 mod record;
 mod recover;

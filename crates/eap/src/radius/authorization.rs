@@ -37,7 +37,7 @@ pub struct Authorization {
     /// Whether the name is only the peer's claim: the server accepted the peer, but nothing ties
     /// its proof to the name.
     pub is_name_unproven: bool,
-    /// Whether the accepting server has [`Server::trust_user_name`]. The authenticator consumes
+    /// Whether the accepting server has `Server::trust_user_name`. The authenticator consumes
     /// this flag.
     pub trusts_user_name: bool,
     /// The encoded certificate path of an EAP-TLS peer that the gateway verified itself; empty
