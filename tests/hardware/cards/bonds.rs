@@ -1,27 +1,27 @@
 //! Link failures in a bond of two NICs on each side, with and without LACP.
 
-use crate::common::{Plan, assert_wire_invariants};
-use crate::{Lab, MACHINE, PATIENCE, Tried, text};
-use holdfast_testbed::machine::{Card, Side};
+use crate::common::{TestPlan, assert_wire_invariants};
+use crate::{Lab, MACHINE, TIMEOUT, Tried, text};
+use holdfast_testbed::machine::{NicModel, Side};
 use holdfast_testbed::process::Process;
 use holdfast_testbed::wait::wait_until;
 use std::fs;
 use std::path::PathBuf;
 
 /// The emulated NIC models that form the two links of the bond under test, in order.
-const LINKS: [Card; 2] = [Card::Virtio, Card::E1000e];
+const LINKS: [NicModel; 2] = [NicModel::Virtio, NicModel::E1000e];
 const SIDES: [Side; 2] = [Side::Outside, Side::Inside];
 
 #[test]
 fn bonded_member_keeps_serving_when_one_link_fails() {
-    let mut lab = Lab::build(&LINKS, Plan { captured: true, ..Plan::default() });
+    let mut lab = Lab::build(&LINKS, TestPlan { captured: true, ..TestPlan::default() });
     for side in SIDES {
         // The switch must not forward frames from one link of a bond to the other.
         LINKS.iter().for_each(|&link| set_port(&lab, link, side, "isolated on"));
     }
-    tell(&lab, "active and backup", serve_by(&lab, "mode=1"));
+    print_progress(&lab, "active and backup", serve_by(&lab, "mode=1"));
     let switch = Switch::start(&lab);
-    tell(&lab, "LACP", serve_by(&lab, "mode=4,xmit_policy=l34"));
+    print_progress(&lab, "LACP", serve_by(&lab, "mode=4,xmit_policy=l34"));
     assert!(switch.was_in_sync(), "the links were bundled");
     let outside = lab.setup.captured().outside().expect("captures are readable");
     assert!(outside.esp_of_member.contains_key(&MACHINE), "the capture has what the bonds sent");
@@ -31,7 +31,7 @@ fn bonded_member_keeps_serving_when_one_link_fails() {
 fn print_progress(lab: &Lab, what: &str, tried: Tried) {
     println!("bond, {what}: {tried:?}");
     if let Err(fault) = tried {
-        lab.explain();
+        lab.print_logs();
         panic!("{what}: {fault}");
     }
 }
@@ -40,16 +40,16 @@ fn print_progress(lab: &Lab, what: &str, tried: Tried) {
 /// hands over if both fail.
 fn serve_by(lab: &Lab, options: &str) -> Tried {
     let (testbed, cluster) = (&lab.setup.testbed, &lab.setup.cluster);
-    lab.insist(|| lab.machine.serve_through_bonds(testbed, cluster, LINKS, options))?;
-    SIDES.into_iter().for_each(|side| bring_to(lab, side, LINKS[0]));
-    lab.wait_until_fit()?;
+    lab.retry(|| lab.machine.serve_through_bonds(testbed, cluster, LINKS, options))?;
+    SIDES.into_iter().for_each(|side| flood_through(lab, side, LINKS[0]));
+    lab.wait_until_eligible()?;
     lab.own()?;
     lab.expect_connections()?;
     let download = testbed.start_download().map_err(text)?;
     for side in SIDES {
         for (lost, left) in [(LINKS[0], LINKS[1]), (LINKS[1], LINKS[0])] {
             lab.machine.plug(lost, side, false).map_err(text)?;
-            bring_to(lab, side, left);
+            flood_through(lab, side, left);
             set_port(lab, lost, side, "fdb_flush");
             let served = lab.wait_for("connections through the link that is left", || {
                 lab.expect_connections().is_ok()
@@ -60,7 +60,7 @@ fn serve_by(lab: &Lab, options: &str) -> Tried {
             if owner != Some(MACHINE) {
                 return Err(format!("without {} {}: {owner:?} owns", side.name(), lost.name()));
             }
-            lab.wait_until_fit()?;
+            lab.wait_until_eligible()?;
         }
     }
     lab.wait_for("the end of the download", || download.is_done())?;
@@ -80,14 +80,14 @@ fn serve_by(lab: &Lab, options: &str) -> Tried {
 
 /// Makes the switch flood broadcast, multicast and unknown unicast frames through only one link of
 /// a bond.
-fn flood_through(lab: &Lab, side: Side, link: Card) {
+fn flood_through(lab: &Lab, side: Side, link: NicModel) {
     for nic in LINKS {
         let flood = if nic == link { "on" } else { "off" };
         set_port(lab, nic, side, &format!("flood {flood} mcast_flood {flood} bcast_flood {flood}"));
     }
 }
 
-fn set_port(lab: &Lab, nic: Card, side: Side, setting: &str) {
+fn set_port(lab: &Lab, nic: NicModel, side: Side, setting: &str) {
     let device = format!("{}-{}", nic.name(), side.name());
     let command = format!("ip link set {device} type bridge_slave {setting}");
     let host = lab.setup.testbed.topology.member(MACHINE).expect("its namespace");
@@ -103,12 +103,12 @@ impl Switch {
             let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/hardware/cards/lacp.py");
             let devices = LINKS.map(|nic| format!("{}-{}", nic.name(), side.name()));
             let words = ["/usr/bin/python3", script, &devices[0], &devices[1]];
-            let log = lab.setup.testbed.folder(&format!("lacp-{}.log", side.name()));
+            let log = lab.setup.testbed.dir(&format!("lacp-{}.log", side.name()));
             let host = lab.setup.testbed.topology.member(MACHINE).expect("its namespace");
             let process =
                 Process::start(host, "lacp", &log, &[], &words).expect("the program starts");
             let is_ready = || Ok(says(&log, "ready").then_some(()));
-            wait_until("the switch", PATIENCE, is_ready).expect("it is ready");
+            wait_until("the switch", TIMEOUT, is_ready).expect("it is ready");
             (log, process)
         }))
     }

@@ -16,10 +16,10 @@ mod table;
 #[path = "../../support/common/mod.rs"]
 mod common;
 
-use common::{Plan, Scene, allow_ipv6, programs};
+use common::{TestPlan, TestSetup, allow_ipv6, programs};
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::fetch::short_connections;
-use holdfast_testbed::machine::{Card, Machine, Side};
+use holdfast_testbed::machine::{Machine, NicModel, Side};
 use holdfast_testbed::namespace::Namespace;
 use holdfast_testbed::topology::{COMMON, COMMON_V6, INSIDE, INSIDE_V6};
 use holdfast_testbed::wait::wait_until;
@@ -27,7 +27,7 @@ use serde_json::Value;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
-use table::{Finding, Row, Table};
+use table::{CheckResult, Row, Table};
 
 /// The environment variable that lists the NIC models to test, separated by spaces. The default is
 /// all models.
@@ -47,27 +47,27 @@ const NEAR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
 #[test]
 fn member_serves_traffic_through_every_nic_model() {
     let nics = wanted();
-    let mut lab = Lab::build(&nics, Plan::default());
-    let mut rows: Vec<Row> = nics.iter().map(|&nic| lab.look_at(nic)).collect();
+    let mut lab = Lab::build(&nics, TestPlan::default());
+    let mut rows: Vec<Row> = nics.iter().map(|&nic| lab.check_nic(nic)).collect();
     lab.give_other_members_jumbo_ports().expect("the other members restart");
     for Row(nic, [started, _, _, _, jumbo, ..]) in &mut rows {
-        if *started == Finding::Yes {
+        if *started == CheckResult::Yes {
             *jumbo = lab.answer_jumbo(*nic).into();
             println!("{}: jumbo: {jumbo:?}", nic.name());
         }
     }
     println!("\n{}\n", Table(&rows));
-    assert!(rows.iter().all(Row::is_well), "a NIC failed a check");
+    assert!(rows.iter().all(Row::passed), "a NIC failed a check");
 }
 
-fn wanted() -> Vec<Card> {
-    let named = std::env::var(CARDS_VARIABLE).unwrap_or_default();
+fn wanted() -> Vec<NicModel> {
+    let named = std::env::var(NICS_VARIABLE).unwrap_or_default();
     let of_name = |name: &str| {
-        let nic = Card::ALL.into_iter().find(|nic| nic.name() == name);
-        nic.unwrap_or_else(|| panic!("no card {name}: {:?}", Card::ALL.map(Card::name)))
+        let nic = NicModel::ALL.into_iter().find(|nic| nic.name() == name);
+        nic.unwrap_or_else(|| panic!("no card {name}: {:?}", NicModel::ALL.map(NicModel::name)))
     };
-    let nics: Vec<Card> = named.split_whitespace().map(of_name).collect();
-    if nics.is_empty() { Card::ALL.to_vec() } else { nics }
+    let nics: Vec<NicModel> = named.split_whitespace().map(of_name).collect();
+    if nics.is_empty() { NicModel::ALL.to_vec() } else { nics }
 }
 
 type Tried = Result<(), String>;
@@ -77,12 +77,12 @@ struct Lab {
     machine: Machine,
     far: Namespace,
     near: Namespace,
-    setup: Scene,
+    setup: TestSetup,
 }
 
 impl Lab {
-    fn build(nics: &[Card], plan: Plan) -> Self {
-        let plan = Plan { large_file_bytes: 12 << 20, limit_bytes_per_s: 1 << 20, ..plan };
+    fn build(nics: &[NicModel], plan: TestPlan) -> Self {
+        let plan = TestPlan { large_file_bytes: 12 << 20, limit_bytes_per_s: 1 << 20, ..plan };
         let setup = plan
             .build_with(|cluster, testbed| {
                 [1, 2].into_iter().try_for_each(|n| cluster.start(testbed, n))
@@ -96,7 +96,7 @@ impl Lab {
             [(&far, "2001:db8:1::77/64 dev outside"), (&near, "fd00::77/64 dev inside")]
         {
             allow_ipv6(host);
-            host.links(&format!("addr add {address} nodad\n")).expect("an address");
+            host.ip_batch(&format!("addr add {address} nodad\n")).expect("an address");
         }
         let programs = programs().holdfastd;
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -107,25 +107,25 @@ impl Lab {
                 .expect("the machine boots");
         machine
             .wait_until_up(&setup.testbed)
-            .inspect_err(|_| println!("{}", machine.last_words(40)))
+            .inspect_err(|_| println!("{}", machine.log_tail(40)))
             .expect("it starts");
         let topology = &setup.testbed.topology;
         let member = topology.member(MACHINE).expect("its namespace");
-        for host in [&topology.wires, member, &far, &near] {
+        for host in [&topology.bridges, member, &far, &near] {
             enable_jumbo_frames(host).expect("the links accept jumbo frames");
         }
         Self { machine, far, near, setup }
     }
 
-    fn check_nic(&self, nic: Card) -> Row {
+    fn check_nic(&self, nic: NicModel) -> Row {
         let report = |question: &str, tried: Tried| {
             println!("{}: {question}: {tried:?}", nic.name());
-            Finding::from(tried)
+            CheckResult::from(tried)
         };
         let started = report("started", self.serve_through(nic, None));
-        if started != Finding::Yes {
-            self.explain();
-            let missing = || Finding::NotTried("it did not start");
+        if started != CheckResult::Yes {
+            self.print_logs();
+            let missing = || CheckResult::NotTried("it did not start");
             return Row(
                 nic,
                 std::array::from_fn(|n| if n == 0 { started.clone() } else { missing() }),
@@ -139,14 +139,14 @@ impl Lab {
         let link = report("link loss seen", self.lose_links(nic));
         let reset = self.survive_reset(nic);
         println!("{}: reset survived: {reset:?}", nic.name());
-        let jumbo = Finding::NotTried("the other members have no jumbo ports yet");
+        let jumbo = CheckResult::NotTried("the other members have no jumbo ports yet");
         Row(nic, [started, served, ipv6, vlan, jumbo, link, reset, handed_over])
     }
 
-    fn serve_through(&self, nic: Card, mtu: Option<u16>) -> Tried {
-        let Scene { testbed, cluster, .. } = &self.setup;
-        self.insist(|| self.machine.serve_through(testbed, cluster, nic, mtu))?;
-        self.wait_until_fit()
+    fn serve_through(&self, nic: NicModel, mtu: Option<u16>) -> Tried {
+        let TestSetup { testbed, cluster, .. } = &self.setup;
+        self.retry(|| self.machine.serve_through(testbed, cluster, nic, mtu))?;
+        self.wait_until_eligible()
     }
 
     /// Waits until the daemon in the emulated machine runs and is eligible to become the active
@@ -178,7 +178,7 @@ impl Lab {
     /// Makes `member` the active node with a switchover. Retries, because the switchover is refused
     /// until every SA is ready there, and while the active node is too busy.
     fn hand_over_to(&self, member: u8) -> Tried {
-        let Scene { testbed, cluster, .. } = &self.setup;
+        let TestSetup { testbed, cluster, .. } = &self.setup;
         let to = member.to_string();
         self.wait_for(&format!("member {member} to own"), || {
             let owner = self.owner();
@@ -187,7 +187,7 @@ impl Lab {
                 Some(MACHINE) => {
                     self.machine.run(testbed, &format!("holdfast handover --to {to}")).map(drop)
                 }
-                Some(owner) => cluster.ask(owner, &["handover", "--to", &to]).map(drop),
+                Some(owner) => cluster.run_cli(owner, &["handover", "--to", &to]).map(drop),
                 None => Ok(()),
             };
             false
@@ -197,7 +197,7 @@ impl Lab {
     /// Starts a download while the machine is the owner (active node), and finishes it after a
     /// switchover. Returns the results of serving and of the switchover.
     fn serve_and_hand_over(&self) -> (Tried, Tried) {
-        let Scene { testbed, .. } = &self.setup;
+        let TestSetup { testbed, .. } = &self.setup;
         let started = self.own().and_then(|()| self.expect_connections());
         let download = match started.and_then(|()| testbed.start_download().map_err(text)) {
             Ok(download) => download,
@@ -241,7 +241,7 @@ impl Lab {
 
     /// Checks that the machine hands over when either link goes down, and is eligible again when
     /// the link returns.
-    fn lose_links(&self, nic: Card) -> Tried {
+    fn lose_links(&self, nic: NicModel) -> Tried {
         for side in [Side::Outside, Side::Inside] {
             self.own()?;
             self.machine.plug(nic, side, false).map_err(text)?;
@@ -252,37 +252,37 @@ impl Lab {
             });
             let served = seen.and_then(|()| self.expect_connections());
             self.machine.plug(nic, side, true).map_err(text)?;
-            served.and_then(|()| self.wait_until_fit())?;
+            served.and_then(|()| self.wait_until_eligible())?;
         }
         Ok(())
     }
 
-    fn survive_reset(&self, nic: Card) -> Finding {
+    fn survive_reset(&self, nic: NicModel) -> CheckResult {
         if !nic.is_virtual_function() {
-            return Finding::NotTried("it is no virtual function");
+            return CheckResult::NotTried("it is no virtual function");
         }
         if let Err(fault) = self.reset(nic) {
-            return Finding::No(fault);
+            return CheckResult::No(fault);
         }
         let mut output = false;
-        let asked = self.insist(|| {
-            output = self.machine.was_told(&self.setup.testbed, nic)?;
+        let asked = self.retry(|| {
+            output = self.machine.has_received_interrupt(&self.setup.testbed, nic)?;
             Ok(())
         });
         match asked.map(|()| output) {
-            Ok(true) => self.wait_until_fit().and_then(|()| self.own()).into(),
-            Ok(false) => Finding::NotTried(
+            Ok(true) => self.wait_until_eligible().and_then(|()| self.own()).into(),
+            Ok(false) => CheckResult::NotTried(
                 "the emulator did not tell the function: another member took over, and this one waits for a restart",
             ),
-            Err(fault) => Finding::No(fault),
+            Err(fault) => CheckResult::No(fault),
         }
     }
 
     /// Resets the NIC while the machine is the owner (active node), and checks that another member
     /// takes over.
-    fn reset(&self, nic: Card) -> Tried {
+    fn reset(&self, nic: NicModel) -> Tried {
         self.own()?;
-        self.insist(|| self.machine.reset(&self.setup.testbed, nic))?;
+        self.retry(|| self.machine.reset(&self.setup.testbed, nic))?;
         self.wait_for("another owner", || matches!(self.owner(), Some(1 | 2)))?;
         self.expect_connections()
     }
@@ -290,7 +290,7 @@ impl Lab {
     /// Restarts members 1 and 2 with the jumbo MTU. A cluster member is unhealthy if no other
     /// member answers its full-size probes.
     fn give_other_members_jumbo_ports(&mut self) -> Result<(), TestbedError> {
-        let Scene { testbed, cluster, .. } = &mut self.setup;
+        let TestSetup { testbed, cluster, .. } = &mut self.setup;
         cluster.stop();
         cluster.change_settings(|text| {
             ["outside", "inside"].iter().fold(text.to_owned(), |text, side| {
@@ -307,7 +307,7 @@ impl Lab {
         })
     }
 
-    fn answer_jumbo(&self, nic: Card) -> Tried {
+    fn answer_jumbo(&self, nic: NicModel) -> Tried {
         self.serve_through(nic, Some(JUMBO_MTU))?;
         self.own()?;
         let whole = ["-M", "do", "-s", JUMBO_PING];
@@ -333,7 +333,7 @@ impl Lab {
     }
 
     fn wait_for(&self, what: &str, mut condition: impl FnMut() -> bool) -> Tried {
-        wait_until(what, PATIENCE, || Ok(condition().then_some(()))).map_err(text)
+        wait_until(what, TIMEOUT, || Ok(condition().then_some(()))).map_err(text)
     }
 
     /// Prints the logs of the machine and of the other cluster members.
@@ -341,7 +341,7 @@ impl Lab {
         let journal =
             "journalctl --no-pager -u holdfastd -u holdfast-host | tail -40; dmesg | tail";
         let journal = self.machine.run(&self.setup.testbed, journal);
-        println!("{}\n{}", journal.unwrap_or_else(text), self.setup.cluster.last_words(10));
+        println!("{}\n{}", journal.unwrap_or_else(text), self.setup.cluster.log_tail(10));
     }
 }
 

@@ -1,9 +1,9 @@
 //! Two queues on the Intel 82576, the only emulated NIC on which both QEMU and DPDK's driver
 //! implement RSS.
 
-use crate::common::Plan;
+use crate::common::TestPlan;
 use crate::{Lab, Tried, text};
-use holdfast_testbed::machine::Card;
+use holdfast_testbed::machine::NicModel;
 use holdfast_testbed::topology::COMMON;
 use serde_json::Value;
 
@@ -13,17 +13,17 @@ const DATAGRAMS: u64 = 200;
 
 #[test]
 fn esp_reaches_the_worker_of_its_sa_through_a_nic_with_rss() {
-    let lab = Lab::build(&[Card::Igb], Plan::default());
+    let lab = Lab::build(&[NicModel::Igb], TestPlan::default());
     if let Err(fault) = serve_without_handoffs(&lab) {
-        lab.explain();
+        lab.print_logs();
         panic!("{fault}");
     }
 }
 
 fn serve_without_handoffs(lab: &Lab) -> Tried {
     let (testbed, cluster) = (&lab.setup.testbed, &lab.setup.cluster);
-    lab.insist(|| lab.machine.serve_with_queues(testbed, cluster, Card::Igb, 2))?;
-    lab.wait_until_fit()?;
+    lab.retry(|| lab.machine.serve_with_queues(testbed, cluster, NicModel::Igb, 2))?;
+    lab.wait_until_eligible()?;
     lab.own()?;
     lab.expect_connections()?;
     let refusals =

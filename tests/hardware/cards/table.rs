@@ -1,6 +1,6 @@
 //! The table of test results for each NIC.
 
-use holdfast_testbed::machine::Card;
+use holdfast_testbed::machine::NicModel;
 use std::fmt;
 
 /// The checks that are run with each NIC, which are also the column headings.
@@ -24,7 +24,7 @@ pub(crate) enum CheckResult {
 }
 
 /// The results of all checks for one NIC.
-pub(crate) struct Row(pub(crate) Card, pub(crate) [CheckResult; QUESTIONS.len()]);
+pub(crate) struct Row(pub(crate) NicModel, pub(crate) [CheckResult; CHECKS.len()]);
 
 impl From<Result<(), String>> for CheckResult {
     fn from(tried: Result<(), String>) -> Self {
@@ -65,18 +65,18 @@ pub(crate) struct Table<'a>(pub(crate) &'a [Row]);
 impl fmt::Display for Table<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:9}", "driver")?;
-        QUESTIONS.iter().try_for_each(|request| write!(f, "  {request}"))?;
+        CHECKS.iter().try_for_each(|request| write!(f, "  {request}"))?;
         for Row(nic, findings) in self.0 {
             write!(f, "\n{:9}", nic.name())?;
-            for (finding, request) in findings.iter().zip(QUESTIONS) {
-                write!(f, "  {:1$}", finding.word(), request.len())?;
+            for (finding, request) in findings.iter().zip(CHECKS) {
+                write!(f, "  {:1$}", finding.label(), request.len())?;
             }
         }
         writeln!(f)?;
         for Row(nic, findings) in self.0 {
-            for (finding, request) in findings.iter().zip(QUESTIONS) {
+            for (finding, request) in findings.iter().zip(CHECKS) {
                 let Some(reason) = finding.reason() else { continue };
-                write!(f, "\n{}, {request}: {}, {reason}", nic.name(), finding.word())?;
+                write!(f, "\n{}, {request}: {}, {reason}", nic.name(), finding.label())?;
             }
         }
         Ok(())

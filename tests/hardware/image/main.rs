@@ -11,14 +11,14 @@ mod simulated_appliances;
 #[path = "../../support/common/mod.rs"]
 mod common;
 
-use common::{PATIENCE, Plan, Scene, programs};
+use common::{TIMEOUT, TestPlan, TestSetup, programs};
 use holdfast_testbed::error::TestbedError;
-use holdfast_testbed::machine::{Card, Machine};
+use holdfast_testbed::machine::{Machine, NicModel};
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::probe::Prober;
 use holdfast_testbed::process::run;
 use holdfast_testbed::testbed::Testbed;
-use holdfast_testbed::time::Wall;
+use holdfast_testbed::time::Timestamp;
 use holdfast_testbed::wait::wait_until;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -34,7 +34,8 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[test]
 fn appliance_image_boots_serves_as_owner_and_fails_over() {
-    let plan = Plan { large_file_bytes: 24 << 20, limit_bytes_per_s: 1 << 20, ..Plan::default() };
+    let plan =
+        TestPlan { large_file_bytes: 24 << 20, limit_bytes_per_s: 1 << 20, ..TestPlan::default() };
     let setup = plan
         .build_with(|cluster, testbed| {
             [1, 2].into_iter().try_for_each(|n| cluster.start(testbed, n))
@@ -44,33 +45,39 @@ fn appliance_image_boots_serves_as_owner_and_fails_over() {
     let programs = programs().holdfastd;
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let programs = programs.parent().expect("a directory");
-    let mut machine =
-        Machine::start(&setup.testbed, &setup.cluster, MACHINE, &[Card::Virtio], root, programs)
-            .expect("the machine boots");
+    let mut machine = Machine::start(
+        &setup.testbed,
+        &setup.cluster,
+        MACHINE,
+        &[NicModel::Virtio],
+        root,
+        programs,
+    )
+    .expect("the machine boots");
     machine
         .wait_until_up(&setup.testbed)
-        .inspect_err(|_| explain(&setup, &machine))
+        .inspect_err(|_| print_logs(&setup, &machine))
         .expect("it starts");
     let fit = || Ok(setup.cluster.status(1)?.all_healthy().then_some(()));
-    wait_until("the machine to be fit", STARTING, fit)
-        .inspect_err(|_| explain(&setup, &machine))
+    wait_until("the machine to be fit", STARTUP_TIMEOUT, fit)
+        .inspect_err(|_| print_logs(&setup, &machine))
         .expect("the machine is a healthy member");
 
     let kept = machine.run(&setup.testbed, "df -h /var").expect("a disk");
     assert!(kept.contains(" 7."), "what is kept has the rest of the disk: {kept}");
 
-    give_to_machine(&setup);
-    machine.rewind(&setup.testbed).expect("the machine resumes from its snapshot");
+    hand_over_to_machine(&setup);
+    machine.restore_from_snapshot(&setup.testbed).expect("the machine resumes from its snapshot");
     setup.wait_for("a successor", |setup| matches!(owner_by(setup, 1), Some(1 | 2)));
     setup.expect_traffic();
     let output = "journalctl --no-pager -b -u holdfastd | grep 'rolled back to a snapshot'";
-    wait_until("the machine to say what befell it", STARTING, || {
+    wait_until("the machine to say what befell it", STARTUP_TIMEOUT, || {
         Ok(machine.run(&setup.testbed, output).ok())
     })
-    .inspect_err(|_| explain(&setup, &machine))
+    .inspect_err(|_| print_logs(&setup, &machine))
     .expect("the kernel reports the value");
-    wait_until("the machine to be fit again", STARTING, fit)
-        .inspect_err(|_| explain(&setup, &machine))
+    wait_until("the machine to be fit again", STARTUP_TIMEOUT, fit)
+        .inspect_err(|_| print_logs(&setup, &machine))
         .expect("the machine is a healthy member");
 
     let services = "systemctl is-active holdfast-hooks && python3 -c 'import ssl, urllib.request as it; \
@@ -78,29 +85,31 @@ fn appliance_image_boots_serves_as_owner_and_fails_over() {
         test -x /usr/share/holdfast/move-address-aws";
     let metrics = machine.run(&setup.testbed, services).expect("the hooks and the exporter run");
     assert!(metrics.contains("holdfast_up 1"), "{metrics}");
-    give_to_machine(&setup);
+    hand_over_to_machine(&setup);
     // The emulator has a generation ID device, so the default guardian reports crashes.
     setup.wait_for("the machine's guardian", |setup| {
-        let status = setup.cluster.ask(1, &["cluster", "status"]);
+        let status = setup.cluster.run_cli(1, &["cluster", "status"]);
         status.is_ok_and(|status| status["members"][2]["guardian_connected"] == true)
     });
     machine.run(&setup.testbed, "systemctl kill -s KILL holdfastd").expect("the daemon runs");
     let proof = "journalctl --no-pager -b -u holdfast-guardian | grep 'holdfastd has exited'";
-    wait_until("the guardian's report", STARTING, || Ok(machine.run(&setup.testbed, proof).ok()))
-        .expect("the guardian reports the crash");
-    wait_until_fit(&setup, &machine);
+    wait_until("the guardian's report", STARTUP_TIMEOUT, || {
+        Ok(machine.run(&setup.testbed, proof).ok())
+    })
+    .expect("the guardian reports the crash");
+    wait_until_eligible(&setup, &machine);
 
     let download = setup.testbed.start_download().expect("a download starts");
-    give_to_machine(&setup);
+    hand_over_to_machine(&setup);
     setup.expect_traffic();
     let status = machine.run(&setup.testbed, "holdfast status || [ $? = 3 ]").expect("a status");
     println!("{status}");
     assert!(status.contains("is owned by member 3"), "{status}");
 
-    machine.pull_the_plug();
+    machine.power_off();
     setup.wait_for("a successor", |setup| matches!(owner_by(setup, 1), Some(1 | 2)));
     setup.expect_traffic();
-    wait_until("the end of the download", PATIENCE, || Ok(download.is_done().then_some(())))
+    wait_until("the end of the download", TIMEOUT, || Ok(download.is_done().then_some(())))
         .expect("it ends");
     let download = download.finish().expect("a download");
     assert_eq!((download.failure, download.sha256), (None, setup.testbed.content.sha256.clone()));
@@ -108,7 +117,7 @@ fn appliance_image_boots_serves_as_owner_and_fails_over() {
 
 #[test]
 fn appliance_upgrades_and_rolls_back_a_bad_release_automatically() {
-    let plan = Plan { limit_bytes_per_s: 1 << 20, ..Plan::default() };
+    let plan = TestPlan { limit_bytes_per_s: 1 << 20, ..TestPlan::default() };
     let setup = plan
         .build_with(|cluster, testbed| {
             [1, 2].into_iter().try_for_each(|n| cluster.start(testbed, n))
@@ -118,40 +127,40 @@ fn appliance_upgrades_and_rolls_back_a_bad_release_automatically() {
     let programs = programs().holdfastd;
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let programs = programs.parent().expect("a directory");
-    let (testbed, cluster, nics) = (&setup.testbed, &setup.cluster, &[Card::Virtio]);
+    let (testbed, cluster, nics) = (&setup.testbed, &setup.cluster, &[NicModel::Virtio]);
     let machine =
         Machine::start_with(testbed, cluster, MACHINE, nics, root, programs, with_one_system)
             .expect("the machine boots");
-    wait_until_fit(&setup, &machine);
-    let release = setup.testbed.folder("disks").join("holdfast.system");
+    wait_until_eligible(&setup, &machine);
+    let release = setup.testbed.dir("disks").join("holdfast.system");
     machine.send(&setup.testbed, &release, FILE).expect("the release fits on the machine");
 
-    give_to_machine(&setup);
+    hand_over_to_machine(&setup);
     let prober = setup.testbed.start_prober().expect("a prober");
     setup.wait_for("an answer", |_| prober.answered() > 0);
-    let plainly = lost_by(&setup, &prober, || {
+    let plainly = probes_lost_during(&setup, &prober, || {
         machine.run(&setup.testbed, "holdfast handover").expect("the switchover succeeds");
     });
-    give_to_machine(&setup);
+    hand_over_to_machine(&setup);
     // This is the procedure in docs/appliance.md for a release that lacks the upgrade command.
     let first = format!("{{ mountpoint -q /mnt || mount {FILE} /mnt; }} && /mnt/usr/bin/holdfast");
-    let upgraded = lost_by(&setup, &prober, || {
+    let upgraded = probes_lost_during(&setup, &prober, || {
         upgrade(&setup, &machine, &first);
         wait_for_system(&setup, &machine, 2, "kept");
     });
 
     machine.run(&setup.testbed, "holdfast system rollback").expect("the rollback succeeds");
     wait_for_system(&setup, &machine, 2, "given_up");
-    wait_until_fit(&setup, &machine);
+    wait_until_eligible(&setup, &machine);
 
-    let bad = bad_release(&setup, source.0);
+    let bad = bad_release(&setup, Path::new(env!("CARGO_MANIFEST_DIR")));
     machine.send(&setup.testbed, &bad, FILE).expect("the release fits on the machine");
-    give_to_machine(&setup);
-    let returned = lost_by(&setup, &prober, || {
+    hand_over_to_machine(&setup);
+    let returned = probes_lost_during(&setup, &prober, || {
         upgrade(&setup, &machine, "holdfast");
         // The bad release reuses the slot and the number of the release that was rolled back.
         wait_for_system(&setup, &machine, 2, "given_up");
-        wait_until_fit(&setup, &machine);
+        wait_until_eligible(&setup, &machine);
     });
     println!("lost by a handover: {plainly}, by an upgrade: {upgraded}, by a bad one: {returned}");
     let status = machine.run(&setup.testbed, "holdfast system status").expect("a status");
@@ -162,7 +171,7 @@ fn appliance_upgrades_and_rolls_back_a_bad_release_automatically() {
 
 #[test]
 fn rolling_upgrade_stops_at_a_member_that_does_not_come_back() {
-    let plan = Plan { limit_bytes_per_s: 1 << 20, ..Plan::default() };
+    let plan = TestPlan { limit_bytes_per_s: 1 << 20, ..TestPlan::default() };
     let start = |cluster: &mut Cluster, testbed: &Testbed| {
         [1, 2]
             .into_iter()
@@ -172,23 +181,29 @@ fn rolling_upgrade_stops_at_a_member_that_does_not_come_back() {
     setup.connect_all().expect("the tunnel comes up");
     let programs = plan.programs.holdfastd.parent().expect("a directory");
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let machine =
-        Machine::start(&setup.testbed, &setup.cluster, MACHINE, &[Card::Virtio], root, programs)
-            .expect("the machine boots");
-    wait_until_fit(&setup, &machine);
+    let machine = Machine::start(
+        &setup.testbed,
+        &setup.cluster,
+        MACHINE,
+        &[NicModel::Virtio],
+        root,
+        programs,
+    )
+    .expect("the machine boots");
+    wait_until_eligible(&setup, &machine);
 
     let prober = setup.testbed.start_prober().expect("a prober");
     setup.wait_for("an answer", |_| prober.answered() > 0);
-    give(&setup, &machine, 2);
-    let plainly = lost_by(&setup, &prober, || give(&setup, &machine, 1));
+    hand_over_to(&setup, &machine, 2);
+    let plainly = probes_lost_during(&setup, &prober, || hand_over_to(&setup, &machine, 1));
     let first = [1, 2].map(|member| started(&setup, member));
-    let release = setup.testbed.folder("disks").join("holdfast.system");
+    let release = setup.testbed.dir("disks").join("holdfast.system");
     let mut output = None;
-    let upgraded = lost_by(&setup, &prober, || {
+    let upgraded = probes_lost_during(&setup, &prober, || {
         output = Some(upgrade_all(&setup, &machine, &release));
     });
     println!("lost by a handover: {plainly}, by the upgrade of all: {upgraded}");
-    let output = output.expect("an answer").inspect_err(|_| explain(&setup, &machine));
+    let output = output.expect("an answer").inspect_err(|_| print_logs(&setup, &machine));
     let output = output.expect("all come back");
     assert_eq!(output["upgraded"], json!([2, 3, 1]), "the owner last");
     assert_eq!(state_of(&setup, &machine, 2).as_deref(), Some("kept"));
@@ -196,10 +211,10 @@ fn rolling_upgrade_stops_at_a_member_that_does_not_come_back() {
     assert!(first[0] != second[0] && first[1] != second[1], "{first:?} {second:?}");
     setup.expect_traffic();
 
-    give(&setup, &machine, 2);
-    let bad = bad_release(&setup, source.0);
+    hand_over_to(&setup, &machine, 2);
+    let bad = bad_release(&setup, Path::new(env!("CARGO_MANIFEST_DIR")));
     let mut output = None;
-    let returned = lost_by(&setup, &prober, || {
+    let returned = probes_lost_during(&setup, &prober, || {
         output = Some(upgrade_all(&setup, &machine, &bad));
     });
     println!("lost by the bad one: {returned}");
@@ -214,14 +229,14 @@ fn rolling_upgrade_stops_at_a_member_that_does_not_come_back() {
     assert_eq!(state_of(&setup, &machine, 3).as_deref(), Some("given_up"));
     let third = [1, 2].map(|member| started(&setup, member));
     assert!(third[0] != second[0] && third[1] == second[1], "{second:?} {third:?}");
-    wait_until_fit(&setup, &machine);
+    wait_until_eligible(&setup, &machine);
     setup.expect_traffic();
     assert!(upgraded.max(returned) <= plainly, "more than by a handover");
 }
 
 /// Runs `holdfast cluster upgrade` for all members and returns its JSON output.
-fn upgrade_all(setup: &Scene, machine: &Machine, file: &Path) -> Result<Value, TestbedError> {
-    let visit = simulated_appliances::visit(&setup.testbed, machine)?;
+fn upgrade_all(setup: &TestSetup, machine: &Machine, file: &Path) -> Result<Value, TestbedError> {
+    let visit = simulated_appliances::ssh_script(&setup.testbed, machine)?;
     let (holdfast, file) = (programs().holdfast, file.display().to_string());
     let holdfast = holdfast.display().to_string();
     let command = [&holdfast, "--json", "cluster", "upgrade", &file, "--at", "root@10.99.0.1"];
@@ -231,15 +246,15 @@ fn upgrade_all(setup: &Scene, machine: &Machine, file: &Path) -> Result<Value, T
 }
 
 /// Returns the start time of the daemon of a cluster node that runs outside the emulated machine.
-fn started(setup: &Scene, member: u8) -> u64 {
+fn started(setup: &TestSetup, member: u8) -> u64 {
     let status = setup.cluster.status(member).expect("it answers");
     status.0["started_unix_ms"].as_u64().expect("a time")
 }
 
 /// Returns the number of probe packets lost from the start of `command` until a node other than the
 /// emulated machine serves traffic.
-fn probes_lost_during(setup: &Scene, prober: &Prober, command: impl FnOnce()) -> u64 {
-    let from = Wall::now();
+fn probes_lost_during(setup: &TestSetup, prober: &Prober, command: impl FnOnce()) -> u64 {
+    let from = Timestamp::now();
     command();
     setup.wait_for("a successor", |setup| matches!(owner_by(setup, 1), Some(1 | 2)));
     let some_answers = || {
@@ -247,14 +262,14 @@ fn probes_lost_during(setup: &Scene, prober: &Prober, command: impl FnOnce()) ->
         setup.wait_for("answers through it", |_| prober.answered() > before + 100);
     };
     some_answers();
-    let to = Wall::now();
+    let to = Timestamp::now();
     // The most recent probes are still in flight.
     some_answers();
     let outage = prober.log().outage(from, to);
     if outage.probes_lost > 0 {
         println!("{:.0} ms after the order: {outage:?}", outage.from.ms_since(from));
         for member in [1, 2] {
-            println!("{:#?}", setup.cluster.ask(member, &["events", "--since", "1h"]));
+            println!("{:#?}", setup.cluster.run_cli(member, &["events", "--since", "1h"]));
         }
     }
     outage.probes_lost
@@ -262,28 +277,28 @@ fn probes_lost_during(setup: &Scene, prober: &Prober, command: impl FnOnce()) ->
 
 /// Makes the machine install the release in [`FILE`] with the binary `holdfast`. Retries, because
 /// the command is refused while the emulator is too busy for its member to respond in time.
-fn upgrade(setup: &Scene, machine: &Machine, holdfast: &str) {
+fn upgrade(setup: &TestSetup, machine: &Machine, holdfast: &str) {
     let command = format!("{holdfast} system upgrade {FILE} 2>&1");
     let mut refusal = None;
-    let output = wait_until("the machine to install a release", STARTING, || {
+    let output = wait_until("the machine to install a release", STARTUP_TIMEOUT, || {
         let output = machine.run(&setup.testbed, &command);
         Ok(output.map_err(|error| refusal = Some(error)).ok())
     });
-    let output = output.inspect_err(|_| explain(setup, machine));
+    let output = output.inspect_err(|_| print_logs(setup, machine));
     println!("{}", output.unwrap_or_else(|error| panic!("{error}: {refusal:?}")));
 }
 
 /// Waits until `holdfast system status` reports `state` for the installation `version`.
-fn wait_for_system(setup: &Scene, machine: &Machine, version: u64, state: &str) {
+fn wait_for_system(setup: &TestSetup, machine: &Machine, version: u64, state: &str) {
     let is_so = || Ok((state_of(setup, machine, version).as_deref() == Some(state)).then_some(()));
-    wait_until("the machine to decide about a release", STARTING * 2, is_so)
-        .inspect_err(|_| explain(setup, machine))
+    wait_until("the machine to decide about a release", STARTUP_TIMEOUT * 2, is_so)
+        .inspect_err(|_| print_logs(setup, machine))
         .expect("it does");
 }
 
 /// Returns the state of an installation from `holdfast system status`, or `None` while the machine
 /// does not respond.
-fn state_of(setup: &Scene, machine: &Machine, version: u64) -> Option<String> {
+fn state_of(setup: &TestSetup, machine: &Machine, version: u64) -> Option<String> {
     let text = machine.run(&setup.testbed, "holdfast system status --json").ok()?;
     let status: Value = serde_json::from_str(&text).expect("JSON");
     let systems = status["systems"].as_array().expect("a list");
@@ -302,68 +317,68 @@ fn with_one_system(disk: &Path) -> Result<(), TestbedError> {
 
 /// Builds a release that contains the Holdfast binaries but cannot boot, because its kernel finds
 /// no init.
-fn bad_release(setup: &Scene, source: &Path) -> PathBuf {
+fn bad_release(setup: &TestSetup, source: &Path) -> PathBuf {
     let script = "set -e; . scripts/lib/common.sh; . scripts/lib/disk.sh
         root=$TARGET/image/system/root; mkdir -p \"$1/boot\" \"$1/usr/bin\"
         cp \"$root\"/boot/{vmlinuz,initrd.img} \"$1/boot\"
         cp \"$root\"/usr/bin/{holdfast,holdfastd} \"$1/usr/bin\"
         mksquashfs \"$1\" \"$1.system\" -quiet -no-progress; label_system \"$1.system\" 0.0.0";
-    let dir = setup.testbed.folder("bad");
+    let dir = setup.testbed.dir("bad");
     let created =
         Command::new("bash").current_dir(source).args(["-c", script, "bash"]).arg(&dir).status();
     assert!(created.expect("bash runs").success());
     dir.with_extension("system")
 }
 
-fn wait_until_eligible(setup: &Scene, machine: &Machine) {
+fn wait_until_eligible(setup: &TestSetup, machine: &Machine) {
     let fit = || {
         let status = setup.cluster.status(1)?;
         Ok((status.all_healthy() && machine.run(&setup.testbed, "true").is_ok()).then_some(()))
     };
-    wait_until("the machine to be fit", STARTING * 2, fit)
-        .inspect_err(|_| explain(setup, machine))
+    wait_until("the machine to be fit", STARTUP_TIMEOUT * 2, fit)
+        .inspect_err(|_| print_logs(setup, machine))
         .expect("the machine is a healthy member");
 }
 
 /// Makes the emulated machine the active node with a switchover. Retries, because the switchover is
 /// refused until every SA is ready there, and while the emulator is too busy to respond in time.
-fn hand_over_to_machine(setup: &Scene) {
-    let given = wait_until("the machine to own", STARTING, || {
+fn hand_over_to_machine(setup: &TestSetup) {
+    let given = wait_until("the machine to own", STARTUP_TIMEOUT, || {
         if let Some(owner) = owner_by(setup, 1) {
-            let _order = setup.cluster.ask(owner, &["handover", "--to", "3"]);
+            let _order = setup.cluster.run_cli(owner, &["handover", "--to", "3"]);
         }
         Ok((owner_by(setup, 1) == Some(MACHINE)).then_some(()))
     });
-    given.inspect_err(|_| setup.explain()).expect("the switchover succeeds");
+    given.inspect_err(|_| setup.print_logs()).expect("the switchover succeeds");
 }
 
 /// Makes a cluster node outside the emulated machine the active node with a switchover.
-fn hand_over_to(setup: &Scene, machine: &Machine, member: u8) {
+fn hand_over_to(setup: &TestSetup, machine: &Machine, member: u8) {
     let to = member.to_string();
-    let given = wait_until("the member to own", STARTING, || {
+    let given = wait_until("the member to own", STARTUP_TIMEOUT, || {
         match owner_by(setup, member) {
             Some(owner) if owner == member => return Ok(Some(())),
             Some(MACHINE) => {
                 let _order = machine.run(&setup.testbed, &format!("holdfast handover --to {to}"));
             }
             Some(owner) => {
-                let _order = setup.cluster.ask(owner, &["handover", "--to", &to]);
+                let _order = setup.cluster.run_cli(owner, &["handover", "--to", &to]);
             }
             None => {}
         }
         Ok(None)
     });
-    given.inspect_err(|_| setup.explain()).expect("the switchover succeeds");
+    given.inspect_err(|_| setup.print_logs()).expect("the switchover succeeds");
 }
 
-fn owner_by(setup: &Scene, member: u8) -> Option<u8> {
+fn owner_by(setup: &TestSetup, member: u8) -> Option<u8> {
     setup.cluster.status(member).ok()?.owner()
 }
 
-fn print_logs(setup: &Scene, machine: &Machine) {
-    println!("machine:\n{}", machine.last_words(40));
+fn print_logs(setup: &TestSetup, machine: &Machine) {
+    println!("machine:\n{}", machine.log_tail(40));
     let journal = machine
         .run(&setup.testbed, "journalctl --no-pager -b -u holdfastd -u holdfast-host | tail -40");
     println!("{journal:?}");
-    setup.explain();
+    setup.print_logs();
 }

@@ -27,11 +27,11 @@ pub(crate) fn start(
     number: u8,
     programs: &Programs,
 ) -> Result<(), TestbedError> {
-    let own = testbed.folder(FOLDER).join(number.to_string());
+    let own = testbed.dir(DIRECTORY).join(number.to_string());
     prepare_dir(&own, &cluster.socket(number), programs)
         .map_err(|error| TestbedError::file("prepare", &own, error))?;
     let keeper = own.join("keeper").display().to_string();
-    cluster.start_under(testbed, number, &["sh", &keeper])
+    cluster.start_wrapped(testbed, number, &["sh", &keeper])
 }
 
 fn prepare_dir(own: &Path, socket: &Path, programs: &Programs) -> std::io::Result<()> {
@@ -47,7 +47,7 @@ fn prepare_dir(own: &Path, socket: &Path, programs: &Programs) -> std::io::Resul
 /// Returns the path of a script that replaces the SSH client and reaches the simulated appliances
 /// and the emulated `machine`.
 pub(crate) fn ssh_script(testbed: &Testbed, machine: &Machine) -> Result<String, TestbedError> {
-    let dir = testbed.folder(FOLDER);
+    let dir = testbed.dir(DIRECTORY);
     let visit = dir.join("visit");
     let written = fs::write(dir.join("ssh"), machine.ssh())
         .and_then(|()| fs::copy(source("visit.sh"), &visit));
