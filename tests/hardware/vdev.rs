@@ -20,6 +20,7 @@ use holdfast_dpdk_wrap::{
     Device, DpdkError, Eal, EalConfig, EspRule, Hugepages, MacFilters, Mbuf, Mempool,
     MempoolOptions, Port, PortOptions, QueuePair, RegisteredThread, Started,
 };
+use holdfast_packet::testing::Prng;
 use holdfast_packet::{
     BURST, HEADROOM, HeapBuf, LONG_FRAME_MAX, MacAddr, PacketBuf, Port as PacketPort, TAILROOM,
 };
@@ -97,7 +98,7 @@ fn dpdk_mbuf_matches_a_reference_buffer_under_random_operations() {
         const SEED: u64 = 0x1dea;
         println!("seed {SEED}");
         let (pool, _port, _queue) = one_port("net_ring0");
-        let mut random = SEED;
+        let mut random = Prng::new(SEED);
         for _ in 0..2_000 {
             compare_with_model(&pool, &mut random);
         }
@@ -533,8 +534,8 @@ fn frame(number: u32, len: usize) -> Vec<u8> {
 
 /// Applies the same random operations to a DPDK mbuf and to a reference buffer, and compares the
 /// results.
-fn compare_with_model(pool: &Mempool, random: &mut u64) {
-    let bytes = frame(*random as u32, 60 + draw(random, 1_400));
+fn compare_with_model(pool: &Mempool, random: &mut Prng) {
+    let bytes = frame(random.next_u64() as u32, 60 + draw(random, 1_400));
     let mut mbuf = pool.alloc(bytes.len()).unwrap();
     mbuf.bytes_mut().copy_from_slice(&bytes);
     let mut model = HeapBuf::with_room(&bytes, mbuf.headroom(), mbuf.tailroom());
@@ -571,11 +572,8 @@ fn mark(mbuf: &mut Mbuf, model: &mut HeapBuf, value: u8) {
     model.bytes_mut().fill(value);
 }
 
-/// Returns a number below `bound` from a 64-bit linear congruential generator (Knuth's constants).
-fn draw(random: &mut u64, bound: u64) -> usize {
-    *random =
-        random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-    ((*random >> 33) % bound) as usize
+fn draw(random: &mut Prng, bound: u64) -> usize {
+    random.below(bound) as usize
 }
 
 fn write_pcap(path: &Path, frames: &[Vec<u8>]) {

@@ -236,12 +236,7 @@ fn interface_mac(interface: &str) -> Result<MacAddr, WorkerError> {
 }
 
 fn parse_mac(text: &str) -> Option<MacAddr> {
-    let mut bytes = text.split(':').map(|byte| u8::from_str_radix(byte, 16));
-    let mut mac = [0; 6];
-    for byte in &mut mac {
-        *byte = bytes.next()?.ok()?;
-    }
-    bytes.next().is_none().then_some(MacAddr(mac))
+    text.parse().ok()
 }
 
 #[cfg(test)]

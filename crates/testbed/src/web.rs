@@ -6,6 +6,7 @@ use crate::probe::is_transient;
 use crate::process::Process;
 use crate::topology::{COMMON, ECHO_PORT, HTTP_PORT};
 use crate::wait::wait_until;
+use holdfast_packet::testing::Prng;
 use rustix::process::Signal;
 use sha2::{Digest, Sha256};
 use std::fs::{self, File};
@@ -47,15 +48,12 @@ impl Content {
 fn write_random_data(path: &Path, bytes: u64) -> io::Result<String> {
     let mut file = BufWriter::with_capacity(1 << 20, File::create(path)?);
     let mut digest = Sha256::new();
-    let mut state: u64 = 0x9e37_79b9_7f4a_7c15;
+    let mut random = Prng::new(0);
     let mut left = bytes;
     let mut block = [0u8; 8192];
     while left > 0 {
         for word in block.chunks_exact_mut(8) {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            word.copy_from_slice(&state.to_le_bytes());
+            word.copy_from_slice(&random.next_u64().to_le_bytes());
         }
         let length = usize::try_from(left).unwrap_or(usize::MAX).min(block.len());
         let part = block.get(..length).unwrap_or_default();

@@ -153,7 +153,7 @@ fn appliance_upgrades_and_rolls_back_a_bad_release_automatically() {
     wait_for_system(&setup, &machine, 2, "given_up");
     wait_until_eligible(&setup, &machine);
 
-    let bad = bad_release(&setup, Path::new(env!("CARGO_MANIFEST_DIR")));
+    let bad = bad_release(&setup, root);
     machine.send(&setup.testbed, &bad, FILE).expect("the release fits on the machine");
     hand_over_to_machine(&setup);
     let returned = probes_lost_during(&setup, &prober, || {
@@ -212,7 +212,7 @@ fn rolling_upgrade_stops_at_a_member_that_does_not_come_back() {
     setup.expect_traffic();
 
     hand_over_to(&setup, &machine, 2);
-    let bad = bad_release(&setup, Path::new(env!("CARGO_MANIFEST_DIR")));
+    let bad = bad_release(&setup, root);
     let mut output = None;
     let returned = probes_lost_during(&setup, &prober, || {
         output = Some(upgrade_all(&setup, &machine, &bad));

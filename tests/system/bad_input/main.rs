@@ -13,6 +13,7 @@ mod scapy;
 mod takeover;
 
 use common::{TIMEOUT, TestSetup, log_keys, logged_key};
+use holdfast_packet::testing::Prng;
 use holdfast_testbed::capture::{Capture, Direction, read_frames};
 use holdfast_testbed::hostile::{
     ClientCapture, Kind, Message, OUTSIDE_HOST, PORT_IKE, PORT_NAT_TRAVERSAL, PROTOCOL_ESP,
@@ -83,7 +84,7 @@ fn hostile_input_is_counted_by_drop_reason_and_does_not_disturb_the_tunnel() {
 /// A connected client, and a hostile host that can capture its traffic.
 struct Fixture {
     scapy: Scapy,
-    random: Random,
+    random: Prng,
     owner: u8,
     deliveries: Vec<Capture>,
     client_capture: ClientCapture,
@@ -109,7 +110,7 @@ impl Fixture {
         let owner = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
         Self {
             scapy,
-            random: Random(0x5eed),
+            random: Prng::new(0x5eed),
             owner,
             deliveries,
             client_capture,
@@ -121,7 +122,7 @@ impl Fixture {
     /// Sends random datagrams to the gateway.
     fn noise(&mut self) {
         let noise: Vec<Vec<u8>> =
-            (0..PACKETS_PER_KIND).map(|i| self.random.bytes(40 + i * 7)).collect();
+            (0..PACKETS_PER_KIND).map(|i| random_bytes(&mut self.random, 40 + i * 7)).collect();
         let ike = |datagram: &Vec<u8>| udp(OWN, PORT_IKE, datagram);
         let ike_names = ["ike_version", "ike_malformed"];
         self.send_and_expect_drops("noise on port 500", noise.iter().map(ike), &ike_names);
@@ -255,7 +256,7 @@ impl Fixture {
         let numbers = ahead.into_iter().chain([u32::MAX]);
         let forged: Vec<Vec<u8>> = numbers
             .flat_map(|number| (0..20).map(move |step| number.wrapping_sub(step)))
-            .map(|number| with_head(&self.random.bytes(120), spi, number))
+            .map(|number| with_head(&random_bytes(&mut self.random, 120), spi, number))
             .collect();
         let bare = forged.iter().map(|esp| ipv4(CLIENT_OUTER, PROTOCOL_ESP, esp));
         self.send_and_expect_drops("forged bare ESP", bare, &["icv_mismatch"]);
@@ -590,21 +591,9 @@ fn flipped(bytes: &[u8], bit: usize) -> Vec<u8> {
     bytes
 }
 
-/// A deterministic random number generator (xorshift).
-struct Random(u64);
-
-impl Random {
-    /// Returns random bytes that do not start with a non-ESP marker and are not a NAT keepalive.
-    fn bytes(&mut self, length: usize) -> Vec<u8> {
-        let mut bytes: Vec<u8> = (0..length).map(|_| self.octet()).collect();
-        bytes[0] |= 1;
-        bytes
-    }
-
-    fn octet(&mut self) -> u8 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0.to_le_bytes()[4]
-    }
+/// Returns random bytes that do not start with a non-ESP marker and are not a NAT keepalive.
+fn random_bytes(random: &mut Prng, length: usize) -> Vec<u8> {
+    let mut bytes: Vec<u8> = (0..length).map(|_| random.next_u64().to_le_bytes()[0]).collect();
+    bytes[0] |= 1;
+    bytes
 }

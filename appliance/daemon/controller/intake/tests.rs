@@ -28,8 +28,8 @@ struct Machine {
     /// The later work that each punted frame causes, as a percentage of the time that handling the
     /// frame takes.
     follow_up: u64,
-    /// The class and arrival time of a lone punted frame that waits at the last worker during a
-    /// flood.
+    /// The class and arrival time of a probe frame that the last worker has queued for the
+    /// controller. The test measures how long a flood delays that frame.
     single: Option<(PuntClass, Nanos)>,
     events: [u64; WORKERS as usize],
     punts: [u64; WORKERS as usize],

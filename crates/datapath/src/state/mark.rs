@@ -71,7 +71,8 @@ impl MarkKey {
         self.0.as_bytes()
     }
 
-    /// Computes the GUE authentication tag of the packet `inner` for `epoch`.
+    /// Computes the GUE authentication tag over `epoch`, the length of the packet `inner` and its
+    /// first 56 bytes (64 for IPv6). The rest of the packet is not authenticated.
     #[must_use]
     pub fn tag(&self, epoch: u64, inner: &[u8]) -> u64 {
         let [k0, k1] = words(self.as_bytes());

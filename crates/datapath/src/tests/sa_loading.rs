@@ -256,7 +256,7 @@ fn requests_for_missing_sas_over_the_per_poll_limit_are_sent_in_later_polls() {
 }
 
 #[test]
-fn full_event_ring_delays_sa_requests_without_losing_any() {
+fn full_event_ring_delays_a_workers_requests_to_load_sas_but_loses_none() {
     let mut bench = Bench::bare(Handoff::mesh(1).remove(0), 2);
     let pairs: Vec<_> = (0..8).map(|n| parameters(n, Encapsulation::Esp)).collect();
     add_policies(&mut bench, &pairs);

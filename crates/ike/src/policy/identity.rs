@@ -231,12 +231,7 @@ impl Identity {
 }
 
 fn from_hex(digits: &str) -> Option<Vec<u8>> {
-    let values: Vec<u32> = digits.chars().map(|it| it.to_digit(16)).collect::<Option<_>>()?;
-    let bytes = values.chunks(2).map(|pair| match pair {
-        [high, low] => u8::try_from(high << 4 | low).ok(),
-        _ => None,
-    });
-    bytes.collect::<Option<Vec<u8>>>().filter(|bytes| !bytes.is_empty())
+    hex::decode(digits).ok().filter(|bytes| !bytes.is_empty())
 }
 
 /// An identity with wildcards: a domain name or e-mail address that starts with `*`, or a subject
