@@ -4,6 +4,7 @@ pub(crate) mod accounting;
 pub(crate) mod encryption;
 pub(crate) mod half_open;
 pub(crate) mod keys;
+pub(crate) mod lifetime;
 pub(crate) mod liveness;
 pub(crate) mod reassembly;
 pub(crate) mod table;
@@ -17,20 +18,23 @@ use holdfast_ipsec::{ChildSaParameters, Encapsulation, Spi};
 use holdfast_packet::Nanos;
 
 use crate::addressing::nat::Nat;
-use crate::codec::{ExchangeType, Header};
+use crate::codec::{ExchangeType, Header, PayloadType};
+use crate::context::SaContext;
 use crate::exchanges::auth::Authenticated;
 use crate::exchanges::follow_up::{AwaitedFollowUp, FollowUp};
 use crate::exchanges::follow_up_child::ChildFollowUp;
+use crate::exchanges::message::Message;
 use crate::exchanges::rekey_child::{ChildRekey, RekeyFailures};
 use crate::exchanges::rekey_ike::IkeRekey;
-use crate::failover::counter_sync::{MessageIdSync, SyncSupport};
+use crate::failover::counter_sync::{MessageIdSync, SyncState};
 use crate::failover::stale_records::Recovery;
 use crate::policy::algorithm::IkeSuite;
 use crate::policy::subnet_pairs::AdditionalChild;
 use crate::ready::KEEPALIVE;
 use crate::sa::accounting::AccountingSession;
-use crate::sa::encryption::DirectionKeys;
+use crate::sa::encryption::{DirectionKeys, IvCounter};
 use crate::sa::keys::IkeKeys;
+use crate::sa::lifetime::Lifetime;
 use crate::sa::liveness::Liveness;
 use crate::sa::reassembly::Reassembly;
 use crate::sa::table::IndexKeys;
@@ -252,12 +256,23 @@ pub(crate) struct Outstanding {
 }
 
 /// An authenticated IKE SA.
+///
+/// State with an invariant of its own is kept in parts whose fields are private: [`IvCounter`],
+/// [`Window`], [`Lifetime`], [`Liveness`], [`SyncState`] and [`AccountingSession`]. The crate can
+/// reach these parts in order to call their methods. Other fields are visible to the crate for one
+/// of two reasons:
+///
+/// - Nearly every exchange and the record codec use the SA's identity and negotiated parameters,
+///   `path`, `phase`, `children`, `tasks` and `outstanding`. Each exchange is an `impl IkeSa` block
+///   in its own module and often borrows several fields at once, which accessors would prevent.
+/// - Fields such as `recovery`, `awaited_follow_up`, `additional_child`, `previous_path` and
+///   `address_conflict` hold the state of one feature, whose module outside `sa` maintains them.
 #[derive(Debug)]
 pub(crate) struct IkeSa {
     pub(crate) local_spi: IkeSpi,
-    pub(crate) remote_spi: u64,
+    remote_spi: u64,
     /// Whether we initiated the exchange that created this IKE SA.
-    pub(crate) original_initiator: bool,
+    original_initiator: bool,
     pub(crate) authenticated: Authenticated,
     pub(crate) path: Path,
     pub(crate) nat: Nat,
@@ -265,11 +280,10 @@ pub(crate) struct IkeSa {
     pub(crate) fragmentation: bool,
     pub(crate) suite: IkeSuite,
     pub(crate) keys: IkeKeys,
-    /// The IV counter for AES-GCM, incremented for each encrypted message.
-    pub(crate) iv_counter: u64,
+    pub(crate) iv_counter: IvCounter,
     pub(crate) window: Window,
-    pub(crate) request_fragments: Option<Box<Reassembly>>,
-    pub(crate) response_fragments: Option<Box<Reassembly>>,
+    request_fragments: Option<Box<Reassembly>>,
+    response_fragments: Option<Box<Reassembly>>,
     pub(crate) recovery: Recovery,
     pub(crate) liveness: Liveness,
     pub(crate) rekey_failures: RekeyFailures,
@@ -289,27 +303,18 @@ pub(crate) struct IkeSa {
     /// The accounting session of a RADIUS-authenticated user.
     pub(crate) account: Option<Box<AccountingSession>>,
     pub(crate) phase: Phase,
-    /// The RFC 6311 synchronization that both ends support.
-    pub(crate) sync: SyncSupport,
-    /// The next Message ID that the peer proposed (M1 in RFC 6311) in its last synchronization
-    /// request.
-    pub(crate) sync_seen: Option<u32>,
-    /// The time at which we rekey the IKE SA, or delete it if it has been replaced.
-    pub(crate) rekey_at: Option<Nanos>,
-    /// The time after which the IKE SA must not be used.
-    pub(crate) expire_at: Option<Nanos>,
+    pub(crate) sync: SyncState,
+    pub(crate) lifetime: Lifetime,
     /// The pending request for an additional Child SA. Not replicated: a new owner (the active node
     /// after a failover) works out which Child SAs are missing.
     pub(crate) additional_child: Option<AdditionalChild>,
-    /// The time of the next NAT keepalive. Only set if we are behind a NAT.
-    pub(crate) keepalive_at: Option<Nanos>,
     /// The time of the peer's last address change, and its previous UDP endpoints. Boxed, because
     /// few peers move.
     pub(crate) previous_path: Option<Box<(Nanos, Path)>>,
     /// The Message ID of a Child SA request that waits for liveness checks of the peers that hold
     /// the requested inner addresses, and the time at which it began to wait.
     pub(crate) address_conflict: Option<(u32, Nanos)>,
-    pub(crate) index_keys: IndexKeys,
+    index_keys: IndexKeys,
 }
 
 /// The initial values of a new IKE SA. All other fields start empty or at zero.
@@ -339,7 +344,7 @@ impl IkeSa {
             fragmentation: seed.fragmentation,
             suite: seed.suite,
             keys: seed.keys,
-            iv_counter: 0,
+            iv_counter: IvCounter::default(),
             window: Window::default(),
             request_fragments: None,
             response_fragments: None,
@@ -354,16 +359,21 @@ impl IkeSa {
             lease: Vec::new(),
             account: None,
             phase: Phase::Established,
-            sync: SyncSupport::NONE,
-            sync_seen: None,
-            rekey_at: None,
-            expire_at: None,
+            sync: SyncState::default(),
+            lifetime: Lifetime::default(),
             additional_child: None,
-            keepalive_at: None,
             previous_path: None,
             address_conflict: None,
             index_keys: IndexKeys::default(),
         }
+    }
+
+    pub(crate) const fn remote_spi(&self) -> u64 {
+        self.remote_spi
+    }
+
+    pub(crate) const fn is_original_initiator(&self) -> bool {
+        self.original_initiator
     }
 
     /// Returns the SPI of the original initiator.
@@ -414,14 +424,35 @@ impl IkeSa {
         DirectionKeys::new(&self.suite, &self.keys, self.original_initiator)
     }
 
+    /// Decrypts and reassembles a request from the peer, as [`Message::open`] describes.
+    pub(crate) fn decrypt_request(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        message: Message<'_>,
+        repeated: bool,
+    ) -> Option<(PayloadType, Vec<u8>)> {
+        let keys = DirectionKeys::new(&self.suite, &self.keys, !self.original_initiator);
+        message.open(cx.now, cx.out, keys, &mut self.request_fragments, repeated)
+    }
+
+    /// Decrypts and reassembles a response from the peer, whose fragments may arrive between those
+    /// of a request.
+    pub(crate) fn decrypt_response(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        message: Message<'_>,
+    ) -> Option<(PayloadType, Vec<u8>)> {
+        let keys = DirectionKeys::new(&self.suite, &self.keys, !self.original_initiator);
+        message.open(cx.now, cx.out, keys, &mut self.response_fragments, false)
+    }
+
     /// Returns the earliest timer deadline of this SA and its Child SAs.
     pub(crate) fn deadline(&self) -> Option<Nanos> {
         let waiting = self.outstanding.as_ref().map(|outstanding| outstanding.deadline);
         let liveness = self.liveness.deadline();
         let session = self.account.as_ref().and_then(|account| account.deadline());
         let session = session.filter(|_| self.phase == Phase::Established);
-        let own = [waiting, self.rekey_at, self.expire_at, liveness, self.keepalive_at, session];
-        let own = own.into_iter();
+        let own = [waiting, self.lifetime.deadline(), liveness, session].into_iter();
         let children = self.children.values().flat_map(|child| [child.rekey_at, child.expire_at]);
         own.chain(children).flatten().min()
     }

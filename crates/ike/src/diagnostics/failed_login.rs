@@ -151,7 +151,7 @@ impl IkeSa {
         // The workers were asked for the ESP counters before the last retransmission. A Child SA
         // that has ended took its counters with it, so nothing is known about its packets.
         let is_esp_known = self.phase == Phase::Established && !self.children.is_empty();
-        if self.liveness.is_unconfirmed && is_dpd && is_esp_known {
+        if self.liveness.is_unconfirmed() && is_dpd && is_esp_known {
             self.report_established(out, SILENCE);
         }
     }

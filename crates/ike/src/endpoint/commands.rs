@@ -179,7 +179,7 @@ impl Ike {
                 sa.request_sync(cx, sa.delta_data(delta));
                 cx.out.step.dirty.insert(spi);
             });
-        } else if counters || sa.sync.message_id && !sa.window.made_sa_last() {
+        } else if counters || sa.sync.support().message_id && !sa.window.made_sa_last() {
             self.add_task(now, spi, Task::Synchronise(delta));
         }
         if counters { Ok(()) } else { Err(IkeError::CannotSync(spi)) }

@@ -15,7 +15,7 @@ use crate::exchanges::initiate_auth::AUTH_ID;
 use crate::exchanges::initiate_jobs::{AuthResponse, InitResults, Response};
 use crate::exchanges::message::Message;
 use crate::exchanges::responder::Responder;
-use crate::failover::counter_sync::SyncSupport;
+use crate::failover::counter_sync::{SyncState, SyncSupport};
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::PeerProof;
 use crate::policy::subnet_pairs;
@@ -334,7 +334,7 @@ impl Ike {
             }
         };
         let mut sa = auth.established(spi, proof, datagram);
-        sa.sync = SyncSupport::announced(contents).and(connection.sync_support());
+        sa.sync = SyncState::new(SyncSupport::announced(contents).and(connection.sync_support()));
         self.out.counters.established += 1;
         self.out.report_psk_interpretation(&connection, key);
         sa.start_timers(&mut self.sa_context(now));

@@ -87,7 +87,7 @@ impl Ike {
             },
             lease: sa.lease.clone(),
             children: sa.children.keys().copied().collect(),
-            sync: sa.sync,
+            sync: sa.sync.support(),
         })
     }
 

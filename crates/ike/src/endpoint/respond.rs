@@ -11,7 +11,7 @@ use crate::diagnostics::failed_login::Ending;
 use crate::exchanges::auth::{Accepted, Stop};
 use crate::exchanges::eap::{SYNTAX, Stage};
 use crate::exchanges::message::Message;
-use crate::failover::counter_sync::SyncSupport;
+use crate::failover::counter_sync::{SyncState, SyncSupport};
 use crate::sa::accounting::AccountingSession;
 use crate::sa::half_open::Request;
 use crate::sa::keys::Nonces;
@@ -107,7 +107,7 @@ impl Ike {
         };
         let (nonce_i, nonce_r) = (half_open.nonce_i.clone(), half_open.nonce_r.clone());
         let mut sa = IkeSa::establish(authenticated, seed);
-        sa.iv_counter = half_open.iv_counter;
+        sa.iv_counter = half_open.iv_counter.clone();
         // An EAP client has already accepted our AUTH, or it would not have continued.
         let is_unconfirmed = half_open.eap.is_none();
         let success = half_open.eap.as_ref().and_then(|rounds| rounds.success());
@@ -132,8 +132,8 @@ impl Ike {
         sa.window.expect_from(header.message_id);
         // A responder announces only capabilities that the initiator announced (RFC 6311 section
         // 5).
-        sa.sync = SyncSupport::announced(contents).and(connection.sync_support());
-        sa.sync.append(&mut chain);
+        sa.sync = SyncState::new(SyncSupport::announced(contents).and(connection.sync_support()));
+        sa.sync.support().append(&mut chain);
         mobike::agree(&mut sa, contents, &mut chain);
         if contents.notify(NotifyType::INITIAL_CONTACT).is_some() {
             sa.handle_initial_contact(&mut self.sa_context(now), &connection, since);
@@ -141,7 +141,9 @@ impl Ike {
         self.out.counters.established += 1;
         self.out.report_psk_interpretation(&connection, key);
         sa.start_timers(&mut self.sa_context(now));
-        sa.liveness.is_unconfirmed = is_unconfirmed;
+        if is_unconfirmed {
+            sa.liveness.await_confirmation();
+        }
         let nonces = Nonces { i: &nonce_i, r: &nonce_r };
         if sa.grant_lease(&mut self.sas, lease, &mut chain) {
             sa.first_child(&mut self.sa_context(now), &connection, contents, nonces, &mut chain);

@@ -3,9 +3,6 @@
 
 use holdfast_crypto::{CryptoError, Group, PrivateKey, SecretBytes};
 use holdfast_ipsec::{ChildSaParameters, Mode, SaKey, Selectors, Spi, TrafficSelector, narrow};
-use holdfast_packet::Nanos;
-use rand_chacha::ChaCha20Rng;
-use rand_core::Rng;
 
 use crate::Refusal;
 use crate::addressing::transport_mode::{ModeAndSelectors, use_transport};
@@ -20,6 +17,7 @@ use crate::policy::algorithm::{ChildRequest, ChildSuite, choose_child};
 use crate::policy::config::Connection;
 use crate::policy::per_worker::PerWorker;
 use crate::sa::keys::{ChildKeys, Nonces};
+use crate::sa::lifetime::lifetime;
 use crate::sa::{Child, IkeSa, SaTable, Task};
 
 /// The maximum number of traffic selectors per side of a Child SA. Each selector costs a comparison
@@ -366,21 +364,4 @@ pub(crate) fn proposed(body: &[u8]) -> Result<Vec<TrafficSelector>, Malformed> {
     let mut proposed = parse_selectors(body)?;
     proposed.truncate(PROPOSED_SELECTORS_MAX);
     Ok(proposed)
-}
-
-/// Returns the rekey time and the expiry time of an SA that is created now. The rekey is due at 90%
-/// of the lifetime, minus a random jitter of up to 10% so that not all SAs are due at once
-/// (RFC 7296 section 2.8).
-pub(crate) fn lifetime(
-    random: &mut ChaCha20Rng,
-    now: Nanos,
-    lifetime_s: u32,
-) -> (Option<Nanos>, Option<Nanos>) {
-    if lifetime_s == 0 {
-        return (None, None);
-    }
-    let life_ms = u64::from(lifetime_s) * 1000;
-    let jitter_ms = random.next_u64() % (life_ms / 10).max(1);
-    let rekey = now.plus_ms((life_ms / 10 * 9).saturating_sub(jitter_ms));
-    (Some(rekey), Some(now.plus_ms(life_ms)))
 }

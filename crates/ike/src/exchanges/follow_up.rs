@@ -180,7 +180,7 @@ impl IkeSa {
         let Some(mut new) = new else { return self.ike_rekey_failed(cx, contents, None) };
         cx.out.counters.ike_rekeys += 1;
         self.hand_over_to(cx, &mut new);
-        self.rekey_at = None;
+        self.lifetime.cancel_rekey();
         self.tasks.insert(Task::CloseIke);
         cx.sas.keep(cx.out, new);
     }

@@ -24,6 +24,7 @@ use crate::overload::fairness::Source;
 use crate::overload::job::{Computed, Exchanged, Work};
 use crate::policy::algorithm::IkeSuite;
 use crate::policy::credentials::announce;
+use crate::sa::encryption::IvCounter;
 use crate::sa::half_open::{Admission, HalfOpen, PendingInit, Seen};
 use crate::sa::keys::{IkeKeys, Nonces, skeyseed};
 use crate::sa::{Path, SaTable};
@@ -244,7 +245,7 @@ impl Responder {
                 fragmentation,
                 hashes,
                 fragments: None,
-                iv_counter: 0,
+                iv_counter: IvCounter::default(),
                 request_fingerprint: None,
                 address_conflict_since: None,
                 proof: None,

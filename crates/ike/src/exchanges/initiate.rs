@@ -38,7 +38,7 @@ use crate::overload::job::Work;
 use crate::policy::algorithm::{IkeSuite, choose_ike};
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::{OwnProof, push_auth};
-use crate::sa::encryption::{DirectionKeys, IvSource};
+use crate::sa::encryption::{DirectionKeys, IvCounter, IvSource};
 use crate::sa::keys::{IkeKeys, Nonces, skeyseed};
 use crate::sa::reassembly::Reassembly;
 use crate::sa::{Path, SaTable};
@@ -239,7 +239,7 @@ impl Initiation {
             nat,
             fragmentation: contents.notify(NotifyType::FRAGMENTATION_SUPPORTED).is_some(),
             fragments: None,
-            iv_counter: 0,
+            iv_counter: IvCounter::default(),
             has_initial_contact: is_first_contact(sas),
             messages: Vec::new(),
         };
@@ -341,7 +341,7 @@ pub(crate) struct Auth {
     pub(crate) nat: Nat,
     pub(crate) fragmentation: bool,
     pub(crate) fragments: Option<Box<Reassembly>>,
-    pub(crate) iv_counter: u64,
+    pub(crate) iv_counter: IvCounter,
     /// Whether our IKE_AUTH request is known to carry INITIAL_CONTACT. The flag is not replicated,
     /// so it is false after a failover.
     pub(crate) has_initial_contact: bool,

@@ -65,7 +65,7 @@ impl Auth {
             keys: self.keys.clone(),
         };
         let mut sa = IkeSa::establish(proof, seed);
-        sa.iv_counter = self.iv_counter;
+        sa.iv_counter = self.iv_counter.clone();
         sa.window.send_from(AUTH_ID + 1);
         sa
     }
@@ -86,7 +86,7 @@ impl Auth {
         }
         let chain = Chain::of(&Notify::new(NotifyType::AUTHENTICATION_FAILED, &[]));
         let header = Header::request(spi.0, self.spi_r, ExchangeType::Informational, AUTH_ID + 1);
-        let mut sealed = self.iv_counter;
+        let mut sealed = self.iv_counter.clone();
         let mut iv = IvSource { counter: &mut sealed, random };
         let keys = DirectionKeys::new(&self.suite, &self.keys, true);
         // This is not retransmitted. If it is lost, the peer's DPD closes the IKE SA.

@@ -12,8 +12,10 @@ use crate::exchanges::follow_up::{PendingIkeSa, PendingSa};
 use crate::exchanges::init::draw_nonce;
 use crate::exchanges::intermediate::accept;
 use crate::exchanges::rekey_child::{RETRY_REFUSED_MS, RETRY_TEMPORARY_MS};
+use crate::failover::counter_sync::SyncState;
 use crate::policy::algorithm::{IkeSuite, choose_ike};
 use crate::sa::keys::{IkeKeys, Nonces, skeyseed_of_rekey};
+use crate::sa::lifetime::Lifetime;
 use crate::sa::{Collision, IkeSa, IkeSaParams, Pending, Phase, Task};
 use crate::{IkeSpi, Refusal};
 
@@ -78,7 +80,7 @@ impl IkeSa {
     pub(crate) fn start_ike_rekey(&mut self, cx: &mut SaContext<'_>) {
         if cx.settings.connection_of(self).is_none() {
             // Without a connection, there is no lifetime for the new SA.
-            self.rekey_at = Some(cx.now.plus_ms(RETRY_REFUSED_MS));
+            self.lifetime.schedule_rekey(cx.now.plus_ms(RETRY_REFUSED_MS));
             return;
         }
         let suite = self.suite;
@@ -128,13 +130,13 @@ impl IkeSa {
             }
             competing => {
                 self.hand_over_to(cx, &mut new);
-                self.rekey_at = None;
+                self.lifetime.cancel_rekey();
                 self.tasks.insert(Task::CloseIke);
                 if let Some((mut competing, _)) = competing {
                     // The peer should delete its redundant IKE SA. If it does not, we do so after a
                     // timeout.
                     competing.phase = Phase::Replaced;
-                    competing.rekey_at = Some(cx.now.plus_ms(REPLACED_MS));
+                    competing.lifetime.schedule_rekey(cx.now.plus_ms(REPLACED_MS));
                     cx.sas.keep(cx.out, competing);
                 }
             }
@@ -181,7 +183,7 @@ impl IkeSa {
             }
         }
         let wait_ms = if temporary { RETRY_TEMPORARY_MS } else { RETRY_REFUSED_MS };
-        self.rekey_at = Some(cx.now.plus_ms(wait_ms));
+        self.lifetime.schedule_rekey(cx.now.plus_ms(wait_ms));
     }
 
     /// Abandons our rekey of an IKE SA that the peer is deleting. If the peer also rekeyed the SA,
@@ -224,7 +226,7 @@ impl IkeSa {
             keys,
         };
         let mut new = Self::establish(self.authenticated.clone(), seed);
-        (new.sync, new.mobike) = (self.sync, self.mobike);
+        (new.sync, new.mobike) = (SyncState::new(self.sync.support()), self.mobike);
         cx.sas.take_lease(&mut new, self.lease.clone());
         new.start_timers(cx);
         Ok(new)
@@ -252,8 +254,7 @@ impl IkeSa {
         cx.out.step.rekeyed.push((self.local_spi, new.local_spi));
         new.account = self.account.take();
         self.phase = Phase::Replaced;
-        self.rekey_at = Some(cx.now.plus_ms(REPLACED_MS));
-        self.expire_at = None;
+        self.lifetime = Lifetime::replaced(cx.now.plus_ms(REPLACED_MS));
         self.liveness.schedule(cx.now, None);
         cx.out.step.dirty.extend([self.local_spi, new.local_spi]);
         new.start_next(cx);

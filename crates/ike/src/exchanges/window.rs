@@ -9,19 +9,15 @@ use crate::codec::{
     Chain, Delete, ExchangeType, Header, Notify, NotifyType, PayloadType, Payloads,
 };
 use crate::context::{Outbox, SaContext, Settings};
-use crate::exchanges::child_negotiation::lifetime;
 use crate::exchanges::message::Message;
 use crate::exchanges::rekey_child::ChildRekey;
 use crate::sa::encryption::{DirectionKeys, IvSource};
+use crate::sa::lifetime::Lifetime;
 use crate::sa::{ChildPhase, Fate, IkeSa, Outstanding, Path, Pending, Phase, Task};
 use crate::{Datagram, Outcome, Refusal};
 
 /// The DPD interval, in seconds, for an IKE SA whose connection was removed.
 const LIVENESS_S: u32 = 30;
-
-/// The NAT keepalive interval in seconds, which is the default of RFC 3948 section 4. This crate
-/// does not know whether ESP was sent in the meantime, and an extra datagram is harmless.
-const KEEPALIVE_S: u64 = 20;
 
 pub(crate) const INFORMATIONAL: ExchangeType = ExchangeType::Informational;
 
@@ -75,8 +71,7 @@ impl IkeSa {
             cx.out.counters.count(Refusal::MessageId);
             return None;
         }
-        let keys = DirectionKeys::new(&self.suite, &self.keys, !self.original_initiator);
-        let request = message.open(cx.now, cx.out, keys, &mut self.request_fragments, repeated)?;
+        let request = self.decrypt_request(cx, message, repeated)?;
 
         if repeated {
             self.repeat_response(cx.out, datagram);
@@ -208,7 +203,7 @@ impl IkeSa {
         chain: &Chain,
     ) -> Option<Vec<Vec<u8>>> {
         let room = cx.settings.unfragmented_len(path.local_port, self.path.remote.ip());
-        let keys = DirectionKeys::new(&self.suite, &self.keys, self.original_initiator);
+        let keys = DirectionKeys::new(&self.suite, &self.keys, self.is_original_initiator());
         let mut iv = IvSource { counter: &mut self.iv_counter, random: cx.random };
         let messages =
             keys.seal(header, chain, self.fragmentation.then_some(room), &mut iv).ok()?;
@@ -261,8 +256,7 @@ impl IkeSa {
             cx.out.counters.count(Refusal::UnexpectedResponse);
             return Fate::Keep;
         }
-        let keys = DirectionKeys::new(&self.suite, &self.keys, !self.original_initiator);
-        let opened = message.open(cx.now, cx.out, keys, &mut self.response_fragments, false);
+        let opened = self.decrypt_response(cx, message);
         let Some((first, content)) = opened else { return Fate::Keep };
         if !self.fits_sync(&Payloads::parse(first, &content, 0).unwrap_or_default()) {
             cx.out.counters.count(Refusal::UnexpectedResponse);
@@ -378,15 +372,15 @@ impl IkeSa {
         let connection = settings.connection(self.authenticated.connection());
         let after = connection.map_or(Some(LIVENESS_S), |connection| connection.liveness_s);
         self.liveness.record_alive(now, after.map(|after| u64::from(after) * 1000));
-        if self.nat.local && self.keepalive_at.is_none() {
-            self.keepalive_at = Some(now.plus_secs(KEEPALIVE_S));
+        if self.nat.local {
+            self.liveness.start_keepalives(now);
         }
     }
 
     /// Sets the rekey, expiry and DPD timers of a new IKE SA.
     pub(crate) fn start_timers(&mut self, cx: &mut SaContext<'_>) {
         let life_s = cx.settings.connection_of(self).map_or(0, |it| it.ike_lifetime_s);
-        (self.rekey_at, self.expire_at) = lifetime(cx.random, cx.now, life_s);
+        self.lifetime = Lifetime::start(cx.random, cx.now, life_s);
         self.note_alive(cx.settings, cx.now);
     }
 
@@ -439,12 +433,12 @@ impl IkeSa {
         if self.phase == Phase::Established {
             self.session_timeout(cx);
         }
-        if due(&mut self.expire_at) {
+        if self.lifetime.take_due_expiry(now) {
             self.remove_children(cx.out, cx.sas);
             self.start_closing();
             cx.out.step.dirty.insert(self.local_spi);
         }
-        if due(&mut self.rekey_at) {
+        if self.lifetime.take_due_rekey(now) {
             let replaced = self.phase != Phase::Established;
             self.tasks.insert(if replaced { Task::CloseIke } else { Task::RekeyIke });
         }
@@ -455,8 +449,7 @@ impl IkeSa {
         if is_check_due && self.outstanding.is_none() {
             self.tasks.insert(Task::Liveness);
         }
-        if due(&mut self.keepalive_at) {
-            self.keepalive_at = Some(cx.now.plus_secs(KEEPALIVE_S));
+        if self.liveness.take_due_keepalive(now) {
             cx.out.step.datagrams.push(self.path.keepalive());
         }
         let mut expired = Vec::new();

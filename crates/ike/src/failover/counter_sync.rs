@@ -15,6 +15,7 @@ use crate::context::{Outbox, SaContext};
 use crate::exchanges::message::Message;
 use crate::exchanges::rekey_child::ChildRekey;
 use crate::exchanges::window::INFORMATIONAL;
+use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::sa::{IkeSa, Outstanding, Pending, Phase, SaTable, Task};
 use crate::{Outcome, Refusal};
 
@@ -60,6 +61,40 @@ impl SyncSupport {
             message_id: self.message_id && other.message_id,
             replay_counter: self.replay_counter && other.replay_counter,
         }
+    }
+}
+
+/// The RFC 6311 state of an IKE SA.
+#[derive(Debug, Default)]
+pub(crate) struct SyncState {
+    support: SyncSupport,
+    /// The next Message ID that the peer proposed (M1 in RFC 6311) in its last synchronization
+    /// request. It only grows, because a request that does not exceed it is a replay.
+    last_proposed: Option<u32>,
+}
+
+impl SyncState {
+    /// Creates the state of a new IKE SA whose ends both have these capabilities.
+    pub(crate) const fn new(support: SyncSupport) -> Self {
+        Self { support, last_proposed: None }
+    }
+
+    pub(crate) const fn support(&self) -> SyncSupport {
+        self.support
+    }
+
+    /// Writes the state to an IKE SA record. The state was added in format 2.
+    pub(crate) fn write(&self, out: &mut RecordWriter) {
+        out.writer.u8(self.support.message_id.into()).u8(self.support.replay_counter.into());
+        out.optional(self.last_proposed, |out, message_id| {
+            out.writer.u32(message_id);
+        });
+    }
+
+    pub(crate) fn read(input: &mut RecordReader<'_>) -> Read<Self> {
+        let support = SyncSupport { message_id: input.flag()?, replay_counter: input.flag()? };
+        let last_proposed = if input.flag()? { Some(input.cursor.u32()?) } else { None };
+        Ok(Self { support, last_proposed })
     }
 }
 
@@ -109,7 +144,7 @@ impl IkeSa {
     /// Encodes `delta` for an IPSEC_REPLAY_COUNTER_SYNC notification, or returns `None` if this SA
     /// cannot use it.
     pub(crate) fn delta_data(&self, delta: u64) -> Option<Vec<u8>> {
-        let esn = self.sync.replay_counter.then(|| self.uniform_esn()).flatten()?;
+        let esn = self.sync.support.replay_counter.then(|| self.uniform_esn()).flatten()?;
         match (esn, u32::try_from(delta)) {
             (true, _) => Some(delta.to_be_bytes().to_vec()),
             (false, Ok(delta)) => Some(delta.to_be_bytes().to_vec()),
@@ -120,13 +155,13 @@ impl IkeSa {
     /// Returns the highest Message ID seen in a request from the peer, including earlier
     /// synchronizations.
     fn highest_seen(&self) -> Option<u32> {
-        self.window.expected_request().checked_sub(1).max(self.sync_seen)
+        self.window.expected_request().checked_sub(1).max(self.sync.last_proposed)
     }
 
     /// Sends an RFC 6311 counter synchronization request. No other request may be outstanding.
     pub(crate) fn start_sync(&mut self, cx: &mut SaContext<'_>, delta: u64) {
         let data = self.delta_data(delta);
-        if self.sync.message_id && !self.window.made_sa_last() {
+        if self.sync.support.message_id && !self.window.made_sa_last() {
             self.request_sync(cx, data);
         } else if let Some(data) = data {
             // Without Message ID synchronization, this is an ordinary request (RFC 6311 section 5,
@@ -228,7 +263,7 @@ impl IkeSa {
         message: Message<'_>,
     ) -> Option<()> {
         let Message { datagram, header, payloads: outer } = message;
-        let possible = self.sync.message_id
+        let possible = self.sync.support.message_id
             && header.message_id == 0
             && header.exchange == ExchangeType::Informational;
         if !possible {
@@ -254,7 +289,7 @@ impl IkeSa {
         let unused = self.recovery.end_search().max(self.window.next_request());
         let answer =
             MessageIdSync { nonce: sync.nonce, send: sync.receive.max(unused), receive: sync.send };
-        self.sync_seen = Some(sync.send);
+        self.sync.last_proposed = Some(sync.send);
         self.window.expect_from(answer.receive);
         self.window.send_from(answer.send);
 
@@ -297,7 +332,7 @@ impl IkeSa {
             (Some(false), 4) => notify.data.try_into().map(u32::from_be_bytes).map(u64::from).ok(),
             _ => None,
         };
-        let Some(packets) = packets.filter(|_| self.sync.replay_counter) else {
+        let Some(packets) = packets.filter(|_| self.sync.support.replay_counter) else {
             return out.counters.count(Refusal::Malformed);
         };
         let children: Vec<Spi> = self.children.keys().copied().collect();

@@ -40,7 +40,7 @@ use crate::Outcome;
 use crate::codec::{Chain, ExchangeType};
 use crate::context::{Outbox, SaContext};
 use crate::persist::record::{Read, RecordReader, RecordWriter};
-use crate::sa::encryption::IvSource;
+use crate::sa::encryption::{IvCounter, IvSource};
 use crate::sa::{IkeSa, Outstanding, Pending, SaTable};
 
 /// Whether the Message ID that the peer expects next is known, lost in a stale restore, or
@@ -146,7 +146,7 @@ fn last_of_round(sa: &IkeSa, attempt: u32) -> u32 {
 impl IkeSa {
     /// Prepares a restored IKE SA for use when its replicated record may be out of date.
     pub(crate) fn mark_stale(&mut self, random: &mut ChaCha20Rng, sas: &mut SaTable) {
-        self.iv_counter = random.next_u64();
+        self.iv_counter = IvCounter::random(random);
         self.recovery.state = MessageIdState::Unknown;
         let Some(outstanding) = self.outstanding.take() else { return };
         // The peer may not have received the outstanding request.
@@ -265,7 +265,7 @@ fn probe(sa: &IkeSa, message_id: u32) -> Option<Vec<u8>> {
     let header = sa.request_header(ExchangeType::Informational, message_id);
     let drawn = sa.suite.prf.prf(sa.keys.d.as_bytes(), &[PROBE, &message_id.to_be_bytes()]);
     let mut random = ChaCha20Rng::from_seed(*drawn.as_bytes().first_chunk()?);
-    let mut counter = random.next_u64();
+    let mut counter = IvCounter::random(&mut random);
     let mut iv = IvSource { counter: &mut counter, random: &mut random };
     sa.outbound_keys().seal(&header, &Chain::new(), None, &mut iv).ok()?.pop()
 }

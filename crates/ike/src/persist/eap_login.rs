@@ -18,6 +18,7 @@ use crate::persist::record::{
     KIND_EAP, KIND_SA, Read, RecordFormat, RecordReader, RecordWriter, VERSION, VERSION_1,
 };
 use crate::policy::config::Identity;
+use crate::sa::encryption::IvCounter;
 use crate::sa::half_open::{Fingerprint, HalfOpen};
 
 /// Serializes an EAP login with its remaining time, and returns the connection name and the record.
@@ -47,7 +48,8 @@ pub(crate) fn encode_eap_login(
     out.suite(&half_open.suite);
     out.keys(&half_open.keys);
     out.writer.u8(half_open.nat.local.into()).u8(half_open.nat.remote.into());
-    out.writer.u8(half_open.fragmentation.into()).u64(half_open.iv_counter);
+    out.writer.u8(half_open.fragmentation.into());
+    half_open.iv_counter.write(&mut out);
     out.bytes(half_open.intermediate.covered.bytes());
     out.bytes(rounds.connection.as_bytes());
     out.writer.u8(rounds.first.0.0);
@@ -117,7 +119,7 @@ impl RecordReader<'_> {
             keys: self.keys()?,
             nat: Nat { local: self.flag()?, remote: self.flag()? },
             fragmentation: self.flag()?,
-            iv_counter: self.cursor.u64()?,
+            iv_counter: IvCounter::read(self)?,
             intermediate: Intermediate::from_record(self.bytes()?),
             // The peer already has our AUTH payload, so its signature hashes are no longer needed.
             hashes: Hashes::NONE,

@@ -1,9 +1,6 @@
 //! Optional fields at the end of an IKE SA record. Each field has its own tag, so that adding a
 //! field does not need a new format version. Tags are never reused.
 
-use holdfast_eap::radius::Traffic;
-
-use crate::IkeSpi;
 use crate::codec::Malformed;
 use crate::failover::stale_records::{MessageIdState, Recovery};
 use crate::persist::record::{Read, RecordFormat, RecordReader, RecordWriter};
@@ -49,7 +46,7 @@ impl RecordWriter {
         }
         if let Some(account) = sa.account.as_ref().filter(|_| known >= RecordFormat::Accounts) {
             self.writer.u16(ACCOUNT);
-            self.account(account);
+            account.write(self);
         }
         if let Some(own) = sa.path.local {
             self.writer.u16(OWN_ADDRESS);
@@ -62,15 +59,6 @@ impl RecordWriter {
             self.login(login);
         }
         self.writer.u16(0);
-    }
-
-    fn account(&mut self, account: &AccountingSession) {
-        self.writer.u64(account.session.0).u64(account.began_unix_s);
-        self.writer.u32(account.interim_s).u32(account.idle_s);
-        self.writer.u64(account.ends_unix_s);
-        let Traffic { octets_in, octets_out, packets_in, packets_out } = account.recorded;
-        self.writer.u64(octets_in).u64(octets_out).u64(packets_in).u64(packets_out);
-        self.messages(&account.class);
     }
 }
 
@@ -93,27 +81,9 @@ impl RecordReader<'_> {
                 MOBIKE => sa.mobike = true,
                 OWN_ADDRESS => sa.path.local = Some(self.host()?),
                 LOGIN => sa.authenticated.login = Some(self.login()?.into()),
-                ACCOUNT => sa.account = Some(Box::new(self.account()?)),
+                ACCOUNT => sa.account = Some(Box::new(AccountingSession::read(self)?)),
                 _ => return Err(Malformed::Value),
             }
         }
-    }
-
-    fn account(&mut self) -> Read<AccountingSession> {
-        Ok(AccountingSession {
-            session: IkeSpi(self.cursor.u64()?),
-            began_unix_s: self.cursor.u64()?,
-            interim_s: self.cursor.u32()?,
-            idle_s: self.cursor.u32()?,
-            ends_unix_s: self.cursor.u64()?,
-            recorded: Traffic {
-                octets_in: self.cursor.u64()?,
-                octets_out: self.cursor.u64()?,
-                packets_in: self.cursor.u64()?,
-                packets_out: self.cursor.u64()?,
-            },
-            class: self.messages()?,
-            ..AccountingSession::default()
-        })
     }
 }

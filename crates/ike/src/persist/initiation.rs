@@ -12,6 +12,7 @@ use crate::exchanges::initiate::{Auth, InitiateParams, Initiation, Stage};
 use crate::persist::record::{KIND_INITIATION, Read, RecordReader, RecordWriter, VERSION};
 use crate::policy::config::Identity;
 use crate::sa::Path;
+use crate::sa::encryption::IvCounter;
 
 /// Serializes an IKE SA that we are initiating. Returns `None` before the IKE_AUTH stage, when
 /// there is nothing to replicate.
@@ -56,7 +57,8 @@ impl RecordWriter {
         self.bytes(&auth.response);
         self.writer.u32(auth.inbound.get());
         self.writer.u8(auth.nat.local.into()).u8(auth.nat.remote.into());
-        self.writer.u8(auth.fragmentation.into()).u64(auth.iv_counter);
+        self.writer.u8(auth.fragmentation.into());
+        auth.iv_counter.write(self);
         self.messages(&auth.messages);
     }
 }
@@ -105,7 +107,7 @@ impl RecordReader<'_> {
             inbound: self.spi()?,
             nat: Nat { local: self.flag()?, remote: self.flag()? },
             fragmentation: self.flag()?,
-            iv_counter: self.cursor.u64()?,
+            iv_counter: IvCounter::read(self)?,
             messages: self.messages()?,
             fragments: None,
             has_initial_contact: false,

@@ -23,12 +23,14 @@ use crate::exchanges::auth::Authenticated;
 use crate::exchanges::initiate::Initiation;
 use crate::exchanges::rekey_child::ChildRekey;
 use crate::exchanges::rekey_ike::IkeRekey;
-use crate::failover::counter_sync::{MessageIdSync, SyncSupport};
+use crate::failover::counter_sync::{MessageIdSync, SyncState};
 use crate::failover::stale_records::{MessageIdState, Recovery};
 use crate::policy::algorithm::{ChildSuite, IkeEncryption, IkeSuite};
 use crate::policy::config::Identity;
+use crate::sa::encryption::IvCounter;
 use crate::sa::half_open::HalfOpen;
 use crate::sa::keys::IkeKeys;
+use crate::sa::lifetime::Lifetime;
 use crate::sa::window::Window;
 use crate::sa::{
     Child, ChildPhase, Collision, IkeSa, IkeSaParams, Outstanding, Path, Pending, Phase, Task,
@@ -38,7 +40,7 @@ pub(crate) use crate::persist::eap_login::encode_eap_login;
 pub(crate) use crate::persist::initiation::encode_initiation;
 
 /// Version 1 of the IKE SA record format, which lacks the RFC 6311 state that
-/// [`RecordWriter::sa_end`] writes.
+/// [`SyncState::write`] writes.
 pub(crate) const VERSION_1: u16 = 1;
 /// Version 2 of the IKE SA record format, which adds a record kind after the version and the
 /// RFC 6311 state at the end.
@@ -109,22 +111,22 @@ pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes
     out.identity(sa);
     out.suite(&sa.suite);
     out.keys(&sa.keys);
-    out.writer.u64(sa.iv_counter).u32(sa.window.expected_request()).u32(sa.window.next_request());
+    sa.iv_counter.write(&mut out);
+    out.writer.u32(sa.window.expected_request()).u32(sa.window.next_request());
     out.messages(sa.window.last_response());
     out.writer.u8(match sa.phase {
         Phase::Established => 0,
         Phase::Replaced => 1,
         Phase::Closing => 2,
     });
-    out.deadline(sa.rekey_at);
-    out.deadline(sa.expire_at);
+    sa.lifetime.write(&mut out);
     out.writer.u32(u32::try_from(sa.children.len()).unwrap_or(u32::MAX));
     for child in sa.children.values() {
         out.child(child);
     }
     // A Message ID search is stored with the optional fields at the end.
     out.outstanding(sa.outstanding.as_deref().filter(|_| !sa.recovery.is_lost()));
-    out.sa_end(sa);
+    sa.sync.write(&mut out);
     if transport || version >= VERSION_5 {
         out.modes(sa);
     }
@@ -219,7 +221,7 @@ impl RecordWriter {
         }
     }
 
-    fn deadline(&mut self, at: Option<Nanos>) {
+    pub(crate) fn deadline(&mut self, at: Option<Nanos>) {
         match at {
             None => self.writer.u8(0),
             Some(at) => self.writer.u8(1).u64(at.ms_since(self.now)),
@@ -227,7 +229,7 @@ impl RecordWriter {
     }
 
     fn identity(&mut self, sa: &IkeSa) {
-        self.writer.u64(sa.remote_spi).u8(sa.original_initiator.into());
+        self.writer.u64(sa.remote_spi()).u8(sa.is_original_initiator().into());
         self.bytes(&sa.authenticated.identity().emit());
         self.bytes(sa.authenticated.connection().as_bytes());
         self.writer.u16(sa.path.local_port);
@@ -266,7 +268,7 @@ impl RecordWriter {
     }
 
     pub(crate) fn keys(&mut self, keys: &IkeKeys) {
-        for key in [&keys.d, &keys.ai, &keys.ar, &keys.ei, &keys.er, &keys.pi, &keys.pr] {
+        for key in keys.in_order() {
             self.bytes(key.as_bytes());
         }
     }
@@ -385,16 +387,6 @@ impl RecordWriter {
         self.collision(collision.as_ref().map(|it| (it.made.get().into(), &it.lowest)));
     }
 
-    /// Writes the RFC 6311 synchronization state to an IKE SA record. The state was added in format
-    /// 2.
-    fn sa_end(&mut self, sa: &IkeSa) {
-        self.writer.u8(sa.sync.message_id.into()).u8(sa.sync.replay_counter.into());
-        match sa.sync_seen {
-            None => self.writer.u8(0),
-            Some(seen) => self.writer.u8(1).u32(seen),
-        };
-    }
-
     fn collision(&mut self, collision: Option<(u64, &Vec<u8>)>) {
         self.optional(collision, |out, (made, lowest)| {
             out.writer.u64(made);
@@ -471,7 +463,7 @@ impl<'a> RecordReader<'a> {
         self.list(|input| input.bytes().map(<[u8]>::to_vec))
     }
 
-    fn deadline(&mut self) -> Read<Option<Nanos>> {
+    pub(crate) fn deadline(&mut self) -> Read<Option<Nanos>> {
         let present = self.flag()?;
         Ok(if present { Some(self.now.plus_ms(self.cursor.u64()?)) } else { None })
     }
@@ -499,7 +491,7 @@ impl<'a> RecordReader<'a> {
         match self.cursor.u8()? {
             KIND_SA => {
                 let mut sa = self.sa(spi)?;
-                self.sa_end(&mut sa)?;
+                sa.sync = SyncState::read(self)?;
                 if version >= VERSION_4 {
                     self.modes(&mut sa)?;
                 }
@@ -519,12 +511,6 @@ impl<'a> RecordReader<'a> {
             KIND_EAP => Ok(Record::EapLogin(Box::new(self.rounds(spi)?))),
             _ => Err(Malformed::Value),
         }
-    }
-
-    fn sa_end(&mut self, sa: &mut IkeSa) -> Read<()> {
-        sa.sync = SyncSupport { message_id: self.flag()?, replay_counter: self.flag()? };
-        sa.sync_seen = if self.flag()? { Some(self.cursor.u32()?) } else { None };
-        Ok(())
     }
 
     /// Reads the peer's SPI, the original initiator flag and the peer's identity from an IKE SA
@@ -547,7 +533,7 @@ impl<'a> RecordReader<'a> {
             keys: self.keys()?,
         };
         let mut sa = IkeSa::establish(authenticated, seed);
-        sa.iv_counter = self.cursor.u64()?;
+        sa.iv_counter = IvCounter::read(self)?;
         sa.window = Window::new(self.cursor.u32()?, self.cursor.u32()?, self.messages()?);
         sa.phase = match self.cursor.u8()? {
             0 => Phase::Established,
@@ -555,8 +541,7 @@ impl<'a> RecordReader<'a> {
             2 => Phase::Closing,
             _ => return Err(Malformed::Value),
         };
-        sa.rekey_at = self.deadline()?;
-        sa.expire_at = self.deadline()?;
+        sa.lifetime = Lifetime::read(self)?;
         let children = self.list(Self::child)?;
         sa.children =
             children.into_iter().map(|c| (c.parameters.inbound_spi, Box::new(c))).collect();
@@ -595,19 +580,6 @@ impl<'a> RecordReader<'a> {
             prf,
             group: group.ok_or(Malformed::Value)?,
             additional,
-        })
-    }
-
-    pub(crate) fn keys(&mut self) -> Read<IkeKeys> {
-        let mut key = || self.bytes().map(SecretBytes::from);
-        Ok(IkeKeys {
-            d: key()?,
-            ai: key()?,
-            ar: key()?,
-            ei: key()?,
-            er: key()?,
-            pi: key()?,
-            pr: key()?,
         })
     }
 
@@ -788,7 +760,7 @@ fn resume_tasks(sa: &mut IkeSa) {
         Phase::Closing => true,
         // The side that initiated the rekey deletes the old SA. If no timer is set, that side is
         // us.
-        Phase::Replaced => sa.rekey_at.is_none(),
+        Phase::Replaced => !sa.lifetime.is_rekey_scheduled(),
     };
     if wants_close && !closing_ike {
         sa.tasks.insert(Task::CloseIke);

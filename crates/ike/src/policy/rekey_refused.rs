@@ -10,9 +10,9 @@ use holdfast_ipsec::Spi;
 use crate::Outcome;
 use crate::codec::{Chain, Notify, NotifyType, Payloads};
 use crate::context::{SaContext, Settings};
-use crate::exchanges::child_negotiation::lifetime;
 use crate::exchanges::window::INFORMATIONAL;
 use crate::policy::credentials::RemoteAuth;
+use crate::sa::lifetime::{Lifetime, lifetime};
 use crate::sa::{IkeSa, Pending, Phase};
 
 impl IkeSa {
@@ -33,11 +33,8 @@ impl IkeSa {
         }
         let end =
             cx.now.plus_ms(cx.settings.config.retransmit.total_timeout_ms().saturating_add(1));
-        let expire_at = match child {
-            Some(spi) => self.children.get_mut(&spi).and_then(|child| child.expire_at.as_mut()),
-            None => self.expire_at.as_mut(),
-        };
-        if let Some(at) = expire_at {
+        let Some(spi) = child else { return self.lifetime.extend_to(end) };
+        if let Some(at) = self.children.get_mut(&spi).and_then(|child| child.expire_at.as_mut()) {
             *at = end.max(*at);
         }
     }
@@ -65,7 +62,7 @@ impl IkeSa {
             return false;
         }
         let life_s = cx.settings.connection_of(self).map_or(0, |it| it.ike_lifetime_s);
-        (self.rekey_at, self.expire_at) = lifetime(cx.random, cx.now, life_s);
+        self.lifetime = Lifetime::start(cx.random, cx.now, life_s);
         true
     }
 

@@ -19,6 +19,7 @@ use holdfast_packet::Nanos;
 
 use crate::codec::{Chain, Notify, NotifyType};
 use crate::context::{Outbox, SaContext, Settings};
+use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::sa::{IkeSa, Phase};
 use crate::{IkeSpi, Outcome};
 
@@ -36,29 +37,29 @@ const RESUMED_WITHIN_MS: u64 = 30_000;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AccountingSession {
     /// The SPI of the session's first IKE SA, which is the session ID for the RADIUS servers.
-    pub(crate) session: IkeSpi,
-    pub(crate) class: Vec<Vec<u8>>,
-    pub(crate) began_unix_s: u64,
+    session: IkeSpi,
+    class: Vec<Vec<u8>>,
+    began_unix_s: u64,
     /// The RADIUS interim update interval and the idle timeout, in seconds. 0 disables either.
-    pub(crate) interim_s: u32,
-    pub(crate) idle_s: u32,
+    interim_s: u32,
+    idle_s: u32,
     /// The end of the user's RADIUS session in Unix seconds, or 0 for never. The time is absolute
     /// because a record may be old when it is restored.
-    pub(crate) ends_unix_s: u64,
+    ends_unix_s: u64,
     /// The traffic counters of a RADIUS accounting session, as last written to the IKE SA's
     /// replicated record.
-    pub(crate) recorded: Traffic,
+    recorded: Traffic,
     /// The traffic counters of an accounting session at the time that this node restored it after a
     /// failover. This field and the following ones are not replicated.
-    pub(crate) before: Traffic,
-    pub(crate) ends_at: Option<Nanos>,
-    pub(crate) poll_at: Option<Nanos>,
-    pub(crate) interim_at: Option<Nanos>,
-    pub(crate) seen: Traffic,
-    pub(crate) last_traffic_at: Nanos,
-    pub(crate) cause: Option<Cause>,
+    before: Traffic,
+    ends_at: Option<Nanos>,
+    poll_at: Option<Nanos>,
+    interim_at: Option<Nanos>,
+    seen: Traffic,
+    last_traffic_at: Nanos,
+    cause: Option<Cause>,
     /// The attributes that the RADIUS server assigned to the user.
-    pub(crate) radius_attributes: Authorization,
+    radius_attributes: Authorization,
 }
 
 /// An event in a user's RADIUS accounting session, such as its start or its end.
@@ -155,6 +156,33 @@ impl AccountingSession {
         self.last_traffic_at = now;
         self.schedule_poll(now);
     }
+
+    pub(crate) fn write(&self, out: &mut RecordWriter) {
+        out.writer.u64(self.session.0).u64(self.began_unix_s);
+        out.writer.u32(self.interim_s).u32(self.idle_s);
+        out.writer.u64(self.ends_unix_s);
+        let Traffic { octets_in, octets_out, packets_in, packets_out } = self.recorded;
+        out.writer.u64(octets_in).u64(octets_out).u64(packets_in).u64(packets_out);
+        out.messages(&self.class);
+    }
+
+    pub(crate) fn read(input: &mut RecordReader<'_>) -> Read<Self> {
+        Ok(Self {
+            session: IkeSpi(input.cursor.u64()?),
+            began_unix_s: input.cursor.u64()?,
+            interim_s: input.cursor.u32()?,
+            idle_s: input.cursor.u32()?,
+            ends_unix_s: input.cursor.u64()?,
+            recorded: Traffic {
+                octets_in: input.cursor.u64()?,
+                octets_out: input.cursor.u64()?,
+                packets_in: input.cursor.u64()?,
+                packets_out: input.cursor.u64()?,
+            },
+            class: input.messages()?,
+            ..Self::default()
+        })
+    }
 }
 
 impl IkeSa {
@@ -234,7 +262,7 @@ impl IkeSa {
         let Some(account) = &mut self.account else { return };
         if account.ends_at.take_if(|at| *at <= now).is_some() {
             account.cause = Some(Cause::SessionTimeout);
-            self.expire_at = Some(now);
+            self.lifetime.expire(now);
             return;
         }
         if account.poll_at.take_if(|at| *at <= now).is_none() {
@@ -264,7 +292,7 @@ impl IkeSa {
         let idle_ms = u64::from(account.idle_s).saturating_mul(1_000);
         if idle_ms > 0 && now.ms_since(account.last_traffic_at) >= idle_ms {
             account.cause = Some(Cause::IdleTimeout);
-            self.expire_at = Some(now);
+            self.lifetime.expire(now);
         }
         if is_interim && account.recorded != traffic {
             account.recorded = traffic;

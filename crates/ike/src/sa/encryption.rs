@@ -8,6 +8,7 @@ use rand_core::Rng;
 use crate::codec::{
     Chain, Cursor, Encrypted, HEADER_LEN, Header, PAYLOAD_HEADER_LEN, PayloadType, payload_header,
 };
+use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::policy::algorithm::{IkeEncryption, IkeSuite};
 use crate::sa::keys::IkeKeys;
 
@@ -38,15 +39,47 @@ pub(crate) struct Opened {
     pub(crate) fragment: Option<FragmentNumber>,
 }
 
-/// The sources of IVs for encrypting IKE messages.
+/// The last AES-GCM IV that was used under one key. Only encryption advances the counter.
 ///
-/// CBC uses random IVs. GCM uses a counter, so that an IV never repeats under one key: the counter
-/// is part of the replicated record, and every encrypted message is committed before it is sent. If
-/// the record may be stale, the counter restarts at a random value (see the `stale_records`
-/// module).
+/// An IV must never repeat under one key. The counter is therefore part of the replicated record,
+/// and every encrypted message is committed before it is sent. If the record may be stale, the
+/// counter restarts at a random value (see the `stale_records` module). A clone is only for
+/// continuing the count when the original will encrypt nothing more.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct IvCounter(u64);
+
+impl IvCounter {
+    /// Starts at a random value, for a key under which an unknown number of IVs has been used.
+    pub(crate) fn random(random: &mut ChaCha20Rng) -> Self {
+        Self(random.next_u64())
+    }
+
+    /// Returns an unused IV. The counter may start at any value, and is never used often enough to
+    /// repeat.
+    const fn advance(&mut self) -> [u8; GCM_IV_LEN] {
+        self.0 = self.0.wrapping_add(1);
+        self.0.to_be_bytes()
+    }
+
+    /// Injects a fault that makes the next message repeat the last IV.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) const fn step_back(&mut self) {
+        self.0 = self.0.saturating_sub(1);
+    }
+
+    pub(crate) fn write(&self, out: &mut RecordWriter) {
+        out.writer.u64(self.0);
+    }
+
+    pub(crate) fn read(input: &mut RecordReader<'_>) -> Read<Self> {
+        input.cursor.u64().map(Self)
+    }
+}
+
+/// The sources of IVs for encrypting IKE messages. GCM uses the counter, and CBC uses random IVs.
 #[derive(Debug)]
 pub(crate) struct IvSource<'a> {
-    pub(crate) counter: &'a mut u64,
+    pub(crate) counter: &'a mut IvCounter,
     pub(crate) random: &'a mut ChaCha20Rng,
 }
 
@@ -163,9 +196,7 @@ impl<'a> DirectionKeys<'a> {
         iv: &mut IvSource<'_>,
     ) -> Result<Vec<u8>, CryptoError> {
         if let IkeEncryption::Gcm(algorithm) = self.suite.encryption {
-            // The counter may start at any value, and is never used often enough to repeat.
-            *iv.counter = iv.counter.wrapping_add(1);
-            let explicit = iv.counter.to_be_bytes();
+            let explicit = iv.counter.advance();
             let (key, nonce) = self.gcm(algorithm, explicit)?;
             let tag = key.seal_one(&nonce, &message, &mut data)?;
             message.extend_from_slice(&explicit);
@@ -278,7 +309,7 @@ mod tests {
             let padding = blocks * 16 - 5;
             let data = [&b"text"[..], &vec![9; padding.into()], &[padding]].concat();
             let front = vec![0; 32];
-            let mut iv = IvSource { counter: &mut 0, random: &mut random };
+            let mut iv = IvSource { counter: &mut IvCounter::default(), random: &mut random };
             let message = keys.encrypt(front, data, &mut iv).unwrap();
             let (first, body) = (PayloadType::NONE, &message[32..]);
             let encrypted = Encrypted { first, fragment: false, body, offset: 32 };

@@ -27,6 +27,7 @@ use crate::overload::fairness::{FairQueue, FairTable, Source};
 use crate::overload::job::{Computed, Work};
 use crate::policy::algorithm::IkeSuite;
 use crate::policy::config::Identity;
+use crate::sa::encryption::IvCounter;
 use crate::sa::keys::IkeKeys;
 use crate::sa::reassembly::Reassembly;
 use crate::{Datagram, IkeSpi};
@@ -72,7 +73,7 @@ pub(crate) struct HalfOpen {
     pub(crate) fragments: Option<Box<Reassembly>>,
     /// The number of messages that a half-open IKE SA has encrypted so far, which is the IV
     /// counter.
-    pub(crate) iv_counter: u64,
+    pub(crate) iv_counter: IvCounter,
     /// The fingerprint of the IKE_AUTH request or of its first fragment, for recognising
     /// retransmissions (RFC 7383 section 2.6.1).
     pub(crate) request_fingerprint: Option<Fingerprint>,
@@ -512,7 +513,7 @@ mod tests {
             fragmentation: true,
             hashes: Hashes::NONE,
             fragments: None,
-            iv_counter: 0,
+            iv_counter: IvCounter::default(),
             request_fingerprint: Some(Fingerprint::of(b"IKE_AUTH")),
             address_conflict_since: None,
             held: None,

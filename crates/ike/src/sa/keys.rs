@@ -4,16 +4,17 @@ use holdfast_crypto::{AeadAlgorithm, CryptoError, PrfAlgorithm, SecretBytes};
 use holdfast_ipsec::SaKey;
 
 use crate::codec::Cursor;
+use crate::persist::record::{Read, RecordReader};
 use crate::policy::algorithm::IkeSuite;
 
 /// The seven secrets of an IKE SA, named as in RFC 7296 section 2.14.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct IkeKeys {
     pub(crate) d: SecretBytes,
-    pub(crate) ai: SecretBytes,
-    pub(crate) ar: SecretBytes,
-    pub(crate) ei: SecretBytes,
-    pub(crate) er: SecretBytes,
+    pub(super) ai: SecretBytes,
+    pub(super) ar: SecretBytes,
+    pub(super) ei: SecretBytes,
+    pub(super) er: SecretBytes,
     pub(crate) pi: SecretBytes,
     pub(crate) pr: SecretBytes,
 }
@@ -77,6 +78,26 @@ impl IkeKeys {
             er: next(e)?,
             pi: next(p)?,
             pr: next(p)?,
+        })
+    }
+
+    /// Returns the secrets in the order of their derivation, which is also their order in a record.
+    pub(crate) const fn in_order(&self) -> [&SecretBytes; 7] {
+        [&self.d, &self.ai, &self.ar, &self.ei, &self.er, &self.pi, &self.pr]
+    }
+}
+
+impl RecordReader<'_> {
+    pub(crate) fn keys(&mut self) -> Read<IkeKeys> {
+        let mut key = || self.bytes().map(SecretBytes::from);
+        Ok(IkeKeys {
+            d: key()?,
+            ai: key()?,
+            ar: key()?,
+            ei: key()?,
+            er: key()?,
+            pi: key()?,
+            pr: key()?,
         })
     }
 }

@@ -1,5 +1,5 @@
 //! Dead peer detection (DPD, RFC 7296 section 2.4): the signs of life of a peer and the timer of
-//! its next liveness check.
+//! its next liveness check. The timer of NAT keepalives is also here.
 //!
 //! A *probe* is a fast liveness check of a *holder*: a peer that holds an address or a device slot
 //! that another peer needs.
@@ -43,7 +43,11 @@ const START_MS: u64 = 400;
 /// check changes a record, and all share one entry of the replicated log.
 pub(crate) const STARTS_MAX: usize = 32;
 
-/// The dead peer detection (DPD) timers and state of an IKE SA.
+/// The NAT keepalive interval in seconds, which is the default of RFC 3948 section 4. This crate
+/// does not know whether ESP was sent in the meantime, and an extra datagram is harmless.
+const KEEPALIVE_S: u64 = 20;
+
+/// The dead peer detection (DPD) timers and state of an IKE SA, and its NAT keepalive timer.
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
     /// The time of the next liveness check (DPD).
@@ -56,10 +60,12 @@ pub(crate) struct Liveness {
     /// Whether this cluster member answered the peer's only IKE_AUTH request and has had no sign of
     /// life since. Not part of the record: a new owner (the active node after a failover) cannot
     /// know which ESP packets the previous owner accepted.
-    pub(crate) is_unconfirmed: bool,
+    is_unconfirmed: bool,
     /// The latest fast liveness check of this peer, made because another peer needs its address.
     /// Not replicated.
     probe: Option<Probe>,
+    /// The time of the next NAT keepalive. Only set if we are behind a NAT.
+    keepalive_at: Option<Nanos>,
 }
 
 impl Liveness {
@@ -88,8 +94,32 @@ impl Liveness {
         }
     }
 
-    pub(crate) fn deadline(&self) -> Option<Nanos> {
-        self.traffic_check_at.or(self.check_at)
+    /// Notes that we answered the peer's only IKE_AUTH request. The peer's next sign of life
+    /// confirms that it accepted the response.
+    pub(crate) const fn await_confirmation(&mut self) {
+        self.is_unconfirmed = true;
+    }
+
+    pub(crate) const fn is_unconfirmed(&self) -> bool {
+        self.is_unconfirmed
+    }
+
+    /// Starts the NAT keepalive timer, unless it is running.
+    pub(crate) fn start_keepalives(&mut self, now: Nanos) {
+        self.keepalive_at.get_or_insert_with(|| now.plus_secs(KEEPALIVE_S));
+    }
+
+    /// Returns whether a NAT keepalive is due, and schedules the next one if so.
+    pub(crate) fn take_due_keepalive(&mut self, now: Nanos) -> bool {
+        let is_due = self.keepalive_at.is_some_and(|at| at <= now);
+        if is_due {
+            self.keepalive_at = Some(now.plus_secs(KEEPALIVE_S));
+        }
+        is_due
+    }
+
+    pub(super) fn deadline(&self) -> Option<Nanos> {
+        [self.traffic_check_at.or(self.check_at), self.keepalive_at].into_iter().flatten().min()
     }
 
     /// Stops the expired DPD timers. Returns whether it is time to ask the caller about ESP

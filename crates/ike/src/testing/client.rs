@@ -28,11 +28,12 @@ use crate::exchanges::init::{InitExtras, draw_nonce, plain_message};
 use crate::exchanges::intermediate::{IntAuth, updated_keys};
 use crate::exchanges::message::Message;
 use crate::exchanges::retransmit::RetransmitSchedule;
+use crate::failover::counter_sync::SyncState;
 use crate::policy::algorithm::{ChildSuite, IkeEncryption, IkeSuite};
 use crate::policy::config::{Connection, Identity, IkeConfig};
 use crate::policy::credentials::{LocalAuth, PeerProof, RemoteAuth};
 use crate::policy::ike_suites::suites_of;
-use crate::sa::encryption::{DirectionKeys, IvSource};
+use crate::sa::encryption::{DirectionKeys, IvCounter, IvSource};
 use crate::sa::keys::{ChildKeys, IkeKeys, Nonces, skeyseed};
 
 use crate::sa::{IkeSa, IkeSaParams, Path, Pending, Phase};
@@ -223,7 +224,7 @@ struct Auth {
     /// The signature hash algorithms that the gateway accepts.
     hashes: Hashes,
     fragments: Option<Box<crate::sa::reassembly::Reassembly>>,
-    sealed: u64,
+    iv_counter: IvCounter,
     /// The number of IKE_AUTH requests that the test client sent before the current one.
     rounds: u32,
     messages: Vec<Vec<u8>>,
@@ -443,7 +444,7 @@ impl Client {
     /// Returns the gateway's SPIs of the IKE SAs on which the client has an outstanding request.
     pub fn waiting(&self) -> impl Iterator<Item = IkeSpi> {
         let waiting = self.ike.sas.by_spi.values().filter(|sa| sa.outstanding.is_some());
-        waiting.map(|sa| IkeSpi(sa.remote_spi))
+        waiting.map(|sa| IkeSpi(sa.remote_spi()))
     }
 
     /// Returns all Child SAs, from the test client's point of view.
@@ -577,7 +578,7 @@ impl Client {
             fragmentation: contents.notify(NotifyType::FRAGMENTATION_SUPPORTED).is_some(),
             hashes: contents.hashes(),
             fragments: None,
-            sealed: 0,
+            iv_counter: IvCounter::default(),
             rounds: 0,
             messages: Vec::new(),
             repeat: Repeat::starting(now, self.config.retransmit),
@@ -698,7 +699,7 @@ impl Client {
     fn seal(&mut self, auth: &mut Auth, header: &Header, chain: &Chain) -> Option<Vec<Vec<u8>>> {
         let headers = if self.config.address.is_ipv4() { 32 } else { 52 };
         let limit = usize::from(self.config.fragment_size).saturating_sub(headers);
-        let mut iv = IvSource { counter: &mut auth.sealed, random: &mut self.ike.random };
+        let mut iv = IvSource { counter: &mut auth.iv_counter, random: &mut self.ike.random };
         DirectionKeys::new(&auth.suite, &auth.keys, true)
             .seal(header, chain, auth.fragmentation.then_some(limit), &mut iv)
             .ok()
@@ -821,9 +822,9 @@ impl Client {
             }
         }
         let mut sa = IkeSa::establish(proof, seed);
-        sa.iv_counter = auth.sealed;
+        sa.iv_counter = auth.iv_counter.clone();
         sa.window.send_from(auth.header(ExchangeType::IkeAuth).message_id + 1);
-        sa.sync = SyncSupport::announced(contents).and(self.config.sync);
+        sa.sync = SyncState::new(SyncSupport::announced(contents).and(self.config.sync));
         if let Some((parameters, suite)) = self.child(auth, &sa, contents)
             && let Some(connection) = self.ike.settings.config.connections.first().cloned()
         {

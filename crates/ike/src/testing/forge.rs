@@ -65,7 +65,7 @@ impl Client {
     ) -> Option<Vec<u8>> {
         let Ike { sas: SaTable { by_spi, closed, .. }, random, .. } = self.ike();
         let sa = by_spi.get_mut(&own).or_else(|| closed.get_mut(&own))?;
-        let mut sealed = sa.iv_counter;
+        let mut sealed = sa.iv_counter.clone();
         let mut iv = IvSource { counter: &mut sealed, random };
         let keys = sa.outbound_keys();
         let message = keys.seal_one(header, PayloadType(first), content, fragment, &mut iv).ok();

@@ -32,7 +32,7 @@ pub(crate) fn falsify(mut sa: IkeSa) -> IkeSa {
         let (mut expected, mut next) = (sa.window.expected_request(), sa.window.next_request());
         let mut response = sa.window.last_response().to_vec();
         match mutation {
-            Mutation::IvBehind => sa.iv_counter = sa.iv_counter.saturating_sub(1),
+            Mutation::IvBehind => sa.iv_counter.step_back(),
             Mutation::AnswerForgotten => response.clear(),
             Mutation::AnsweredBehind => expected = expected.saturating_sub(1),
             Mutation::AnsweredAhead => expected = expected.saturating_add(1),

@@ -355,7 +355,8 @@ fn debug_output_contains_no_keys_of_an_eap_login() {
     else {
         panic!("{half_open:?}");
     };
-    for key in [&half_open.keys.er, &half_open.keys.pi, &success.msk] {
+    let [.., er, pi, _] = half_open.keys.in_order();
+    for key in [er, pi, &success.msk] {
         let key = key.as_bytes();
         assert!(record.windows(key.len()).any(|window| window == key), "the record has it");
         assert!(!text.contains(format!("{key:?}").trim_matches(['[', ']'])), "Debug has it");

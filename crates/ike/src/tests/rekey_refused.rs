@@ -51,7 +51,7 @@ fn connected(stubborn: RekeyRefusal, seed: u64) -> Pair {
     // Disable the client's own rekeys, which would happen long after the period under test.
     (of_client.child_lifetime_s, of_client.ike_lifetime_s) = (0, 0);
     for sa in pair.client.ike().sas.by_spi.values_mut() {
-        (sa.rekey_at, sa.expire_at) = (None, None);
+        sa.lifetime = crate::sa::lifetime::Lifetime::default();
         sa.children.values_mut().for_each(|it| (it.rekey_at, it.expire_at) = (None, None));
     }
     pair.client.refuse_rekeys(stubborn);

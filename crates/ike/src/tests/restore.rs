@@ -158,7 +158,8 @@ fn debug_output_contains_no_ike_key_material() {
     let text = format!("{:?}", pair.gateway);
     let record = pair.committed.ike_sas.values().next().unwrap().as_bytes().to_vec();
     let sa = pair.gateway.sas.by_spi.values().next().unwrap();
-    for key in [&sa.keys.d, &sa.keys.ei, &sa.keys.er, &sa.keys.pi, &sa.keys.pr] {
+    let [d, _, _, ei, er, pi, pr] = sa.keys.in_order();
+    for key in [d, ei, er, pi, pr] {
         let key = key.as_bytes();
         assert!(record.windows(key.len()).any(|window| window == key), "the record has it");
         let as_list = format!("{key:?}");
