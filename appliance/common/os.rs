@@ -111,6 +111,9 @@ fn create_tun_or_tap(name: &str, kind: libc::c_int) -> io::Result<File> {
     if outcome == 0 { Ok(file) } else { Err(io::Error::last_os_error()) }
 }
 
+/// The file of a TAP interface. Unlike other files it never blocks, so the controller may use it.
+pub type Tap = File;
+
 /// The settings of an interface created by [`open_tap`].
 #[derive(Debug, Clone, Copy)]
 pub struct TapAddress {
@@ -129,7 +132,7 @@ pub struct TapAddress {
 ///
 /// # Errors
 /// Fails if the kernel lacks TAP support, the process lacks `CAP_NET_ADMIN`, or the name is in use.
-pub fn open_tap(name: &str, address: &TapAddress) -> io::Result<File> {
+pub fn open_tap(name: &str, address: &TapAddress) -> io::Result<Tap> {
     let file = create_tun_or_tap(name, libc::IFF_TAP)?;
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     let change = |ioctl: libc::Ioctl, value: libc::__c_anonymous_ifr_ifru| {

@@ -11,7 +11,7 @@
 //! transmit only kernel frames that claim no other addresses.
 
 use crate::common::log;
-use crate::common::os::{TapAddress, open_tap};
+use crate::common::os::{Tap, TapAddress, open_tap};
 use crate::config::Traffic;
 use crate::daemon::platform::route::RouteKeeper;
 use holdfast_cluster::Epoch;
@@ -19,7 +19,6 @@ use holdfast_datapath::PortMacs;
 use holdfast_packet::{MacAddr, Side, arp, ethernet, ipv4};
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
-use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
@@ -39,7 +38,7 @@ pub struct KernelPorts {
 
 #[derive(Debug)]
 struct KernelPort {
-    file: File,
+    file: Tap,
     own: Ipv4Addr,
     mac: MacAddr,
     /// Whether a TAP interface may have unread frames that no poll event will signal.
