@@ -293,11 +293,11 @@ impl Lab {
         let TestSetup { testbed, cluster, .. } = &mut self.setup;
         cluster.stop();
         cluster.change_settings(|text| {
-            ["outside", "inside"].iter().fold(text.to_owned(), |text, side| {
-                let rings = "framesz=16384,blocksz=16384,framecnt=256";
+            ["outside", "inside"].iter().enumerate().fold(text.to_owned(), |text, (port, side)| {
+                // DPDK's af_packet driver refuses frames above 1518 bytes, and pcap does not.
                 text.replace(
-                    &format!("iface={side}\"\n"),
-                    &format!("iface={side},{rings}\"\nmtu = {JUMBO_MTU}\n"),
+                    &format!("net_af_packet{port},iface={side}\"\n"),
+                    &format!("net_pcap{port},iface={side},phy_mac=1\"\nmtu = {JUMBO_MTU}\n"),
                 )
             })
         })?;
