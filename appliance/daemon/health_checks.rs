@@ -602,6 +602,7 @@ mod tests {
 
     fn target(id: u64, check: Check) -> TargetConfig {
         TargetConfig {
+            in_default_service: true,
             id: TargetId(id),
             name: format!("web{id}"),
             address: HERE.into(),

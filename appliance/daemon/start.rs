@@ -378,6 +378,7 @@ fn member_config(
                 ..ike_config(traffic, workers.count())
             },
             targets: traffic.targets.clone(),
+            services: traffic.services.clone(),
             workers: workers.count(),
             tunnel: traffic.tunnel,
         }),
@@ -404,6 +405,7 @@ pub(crate) fn shared_config(
         users: config.users.clone(),
         radius: config.radius.clone(),
         targets: config.targets.clone(),
+        services: config.services.clone(),
         tunnel: config.tunnel,
         succession: succession(cluster, &config.takeover),
         at_next_start,

@@ -26,6 +26,7 @@ pub(crate) fn config() -> MemberConfig {
         level_by_hand: false,
         timing: Timing::DEFAULT,
         traffic: Some(Traffic {
+            services: Vec::new(),
             addresses: Addresses {
                 v6: None,
                 common: COMMON,

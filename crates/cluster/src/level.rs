@@ -15,7 +15,7 @@
 
 /// The highest cluster feature level (version of the replicated data formats) that this release
 /// supports.
-pub const LEVEL: u32 = LARGE_GRANTS;
+pub const LEVEL: u32 = SERVICES;
 
 /// Returns descriptions, for operators, of the features in the levels above `from` up to and
 /// including `to`.
@@ -39,6 +39,7 @@ pub fn new_features(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
             "peers get the connection that matches them most specifically, revoking a certificate closes its SAs",
         ),
         (LARGE_GRANTS, "enough sequence numbers for tunnels at line rate"),
+        (SERVICES, "services, groups, access rules, downloaded CRLs, larger configurations"),
     ];
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
 }
@@ -116,15 +117,32 @@ pub const ACCESS_RULES: u32 = 15;
 /// numbers, and [`crate::StateChange::ReserveNumbers`].
 pub const LARGE_GRANTS: u32 = 16;
 
+/// The cluster feature level that introduces named services, groups, access rules, mapped prefixes,
+/// downloaded CRLs, peers by DNS name and configurations with more than 4096 settings.
+pub const SERVICES: u32 = 17;
+
 /// The cluster-wide options that were added after [`SETTINGS`], each with the level from which
 /// every member can parse it.
-const OPTIONS: [(&str, u32); 6] = [
+const OPTIONS: &[(&str, u32)] = &[
     ("tunnel.fail_open", SAFE_OPERATIONS),
     ("authority.allow_missing_crl", ACCESS_RULES),
     ("pool.devices_per_user", ACCESS_RULES),
     ("pool.reserved", ACCESS_RULES),
     ("radius.timeout_s", ACCESS_RULES),
     ("radius.trust_user_name", ACCESS_RULES),
+    // Every entry of a list has a name, so these stand for the whole list.
+    ("service.name", SERVICES),
+    ("group.name", SERVICES),
+    ("target.default_service", SERVICES),
+    ("connection.allow", SERVICES),
+    ("connection.map_remote", SERVICES),
+    ("connection.groups", SERVICES),
+    ("connection.allowed_sources", SERVICES),
+    ("connection.disconnect_at_expiry", SERVICES),
+    ("user.groups", SERVICES),
+    ("authority.crl_url", SERVICES),
+    ("authority.crl_refresh_s", SERVICES),
+    ("radius.disconnect_port", SERVICES),
 ];
 
 /// Returns an option in the setting `name` that a member at `level` could not parse, and the level
@@ -138,7 +156,7 @@ pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(&'static str
             line.strip_prefix(option.as_bytes()).is_some_and(|it| it.starts_with(b" ="))
         })
     };
-    OPTIONS.into_iter().find(|(option, needed)| {
+    OPTIONS.iter().copied().find(|(option, needed)| {
         let within = option.split_once('.').filter(|(of, _)| *of == section);
         *needed > level && (*option == name || within.is_some_and(|(_, option)| is_set(option)))
     })

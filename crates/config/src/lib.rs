@@ -150,6 +150,8 @@ pub struct Traffic {
     pub radius: Vec<Server>,
     /// The targets (backend servers).
     pub targets: Vec<TargetConfig>,
+    /// The named services.
+    pub services: Vec<holdfast_member::ServiceConfig>,
     /// The address on which this member listens for `holdfast-target` agents, or `None` if no
     /// target runs the agent.
     pub agent_listen_address: Option<SocketAddr>,

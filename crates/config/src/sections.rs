@@ -275,6 +275,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
         users: users?,
         radius: radius?,
         targets,
+        services: Vec::new(),
         agent_listen_address,
     })
 }
@@ -679,6 +680,8 @@ fn connection(
         unique,
         common,
         remote_addresses: remote_addresses.value,
+        allow: None,
+        prefix_maps: Vec::new(),
         start,
         metric,
         per_subnet_pair,
@@ -738,6 +741,7 @@ fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
     s.finish();
     let name = name?.value;
     Some(TargetConfig {
+        in_default_service: true,
         id: TargetId(target_id(&name)),
         name,
         address: address?.value,

@@ -60,6 +60,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod access;
 mod drop_reason;
 mod error;
 mod esp;
@@ -67,6 +68,7 @@ mod inbound;
 mod limit;
 mod outbound;
 mod parameters;
+mod prefix_map;
 mod processing_path;
 mod replay;
 mod selector;
@@ -74,6 +76,7 @@ mod sequence;
 mod spd;
 mod spi;
 
+pub use access::{AccessRule, ServiceId};
 pub use drop_reason::DropReason;
 pub use error::IpsecError;
 pub use esp::{ESP_HEADER_LEN, ICV_LEN};
@@ -84,6 +87,7 @@ pub use inbound::{
 pub use limit::{Limiter, Limits};
 pub use outbound::{EtmEncapsulator, OutboundSa, Sealing};
 pub use parameters::{ChildSaParameters, Encapsulation, FULL_SIZE_KEY_PAIRS_MAX, Mode, SaKey};
+pub use prefix_map::PrefixMap;
 pub use replay::{
     Replay, ReplaySnapshot, ReplayWindow, UNSEEN_RUNS_MAX, WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN,
 };

@@ -1,5 +1,9 @@
 //! The configuration that a member is started with.
 
+mod service;
+
+pub use service::{Backend, ServiceConfig};
+
 use crate::sas::volume::VolumeLifetime;
 use holdfast_cluster::{Incarnation, MemberId, SettingMap, TargetId};
 use holdfast_datapath::{
@@ -79,6 +83,8 @@ pub struct Traffic {
     pub ike: IkeConfig,
     /// The targets (backends), at most [`crate::limits::TARGETS_MAX`].
     pub targets: Vec<TargetConfig>,
+    /// The named services, at most [`crate::limits::SERVICES_MAX`].
+    pub services: Vec<ServiceConfig>,
     /// The number of workers, a power of two. The low bits of a Child SA's SPI select its worker.
     pub workers: u32,
     /// The rules for packets that enter or leave tunnels.
@@ -110,6 +116,8 @@ pub struct SharedConfig {
     pub radius: Vec<Server>,
     /// The targets (backends).
     pub targets: Vec<TargetConfig>,
+    /// The named services.
+    pub services: Vec<ServiceConfig>,
     /// The rules for packets that enter or leave tunnels.
     pub tunnel: TunnelRules,
     /// The policy for choosing the owner among eligible members.
@@ -134,6 +142,12 @@ impl MemberConfig {
     /// Returns the configured load-balancing targets. A witness has none.
     pub(crate) fn targets(&self) -> &[TargetConfig] {
         self.traffic.as_ref().map_or(&[], |traffic| &traffic.targets)
+    }
+
+    /// Returns the named services. A witness has none.
+    #[must_use]
+    pub fn services(&self) -> &[ServiceConfig] {
+        self.traffic.as_ref().map_or(&[], |traffic| &traffic.services)
     }
 
     /// Returns the name of a target for the log. A witness knows no names, and the log may mention
@@ -411,6 +425,8 @@ pub struct TargetConfig {
     /// The slow-start period. A target that becomes healthy gets a quarter of its share of new
     /// flows at once, and its full share after this time.
     pub slow_start_ms: u64,
+    /// Whether the target gets flows of the default service.
+    pub in_default_service: bool,
 }
 
 /// An active health check of a target.

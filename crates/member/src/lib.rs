@@ -138,8 +138,8 @@ mod tests;
 mod workers;
 
 pub use config::{
-    Addresses, Check, Delivery, MemberConfig, SharedConfig, SuccessionPolicy, Takeback,
-    TargetConfig, Traffic,
+    Addresses, Backend, Check, Delivery, MemberConfig, ServiceConfig, SharedConfig,
+    SuccessionPolicy, Takeback, TargetConfig, Traffic,
 };
 pub use error::MemberError;
 pub use event::{FailureCause, HandoverCause, LossCause, MemberEvent, VacateCause};

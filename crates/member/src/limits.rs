@@ -4,6 +4,13 @@
 /// rows.
 pub const TARGETS_MAX: usize = 512;
 
+/// The maximum number of named services.
+pub const SERVICES_MAX: usize = 1_024;
+
+/// The maximum number of targets in all named services together, where a target counts once for
+/// each of its services. Each has its own health check.
+pub const BACKENDS_MAX: usize = 4_096;
+
 /// The size of the Maglev table: a prime above 100 times the number of targets, which balances to
 /// within 1%.
 pub const MAGLEV_ROWS: usize = 65_537;

@@ -54,6 +54,7 @@ fn config() -> MemberConfig {
         level_by_hand: false,
         timing: Timing::DEFAULT,
         traffic: Some(Traffic {
+            services: Vec::new(),
             addresses: Addresses {
                 common: COMMON,
                 inside: Ipv4Addr::new(192, 0, 2, 100),

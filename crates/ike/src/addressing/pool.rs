@@ -85,6 +85,8 @@ impl Connection {
             esp_proposals: self.esp_proposals.clone(),
             rekey_groups: self.rekey_groups.clone(),
             remote_addresses: self.remote_addresses.clone(),
+            allow: self.allow.clone(),
+            prefix_maps: self.prefix_maps.clone(),
             ..*self
         }
     }

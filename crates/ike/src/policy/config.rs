@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use holdfast_crypto::{AeadAlgorithm, Group, SecretBytes};
 use holdfast_eap::PasswordHash;
-use holdfast_ipsec::{Limits, Spi, TrafficSelector};
+use holdfast_ipsec::{AccessRule, Limits, PrefixMap, Spi, TrafficSelector};
 use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
 use holdfast_pki::Credential;
 
@@ -104,6 +104,11 @@ pub struct Connection {
     /// The limits on each Child SA's traffic rate and share of a worker, which the datapath
     /// enforces.
     pub limits: Limits,
+    /// The destinations that peers may reach, which the datapath enforces whatever selectors were
+    /// negotiated. `None` allows everything within the selectors.
+    pub allow: Option<Arc<[AccessRule]>>,
+    /// The translations of the peer's networks, which the datapath applies.
+    pub prefix_maps: Vec<PrefixMap>,
 }
 
 /// The handling of an identity's other IKE SAs when a peer sends INITIAL_CONTACT (RFC 7296 section
@@ -375,6 +380,8 @@ impl Connection {
             start: Start::Never,
             metric: 0,
             limits: Limits::default(),
+            allow: None,
+            prefix_maps: Vec::new(),
             per_subnet_pair: false,
         }
     }

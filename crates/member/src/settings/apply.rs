@@ -202,6 +202,7 @@ impl Member {
         traffic.ike.users = shared.users;
         traffic.tunnel = shared.tunnel;
         traffic.targets = shared.targets;
+        traffic.services = shared.services;
         self.cx.config.succession = shared.succession;
         self.initiator.follow(now, self.cx.config.connections());
         self.networks.set_targets(now, self.cx.config.targets());

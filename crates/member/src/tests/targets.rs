@@ -27,6 +27,7 @@ fn finish_writes(member: &mut Member, now: Nanos) -> Vec<(u64, OperatorReply)> {
 fn target_drain_refused_for_too_many_pending_changes_does_not_take_effect() {
     let mut config = config();
     config.traffic.as_mut().unwrap().targets.push(TargetConfig {
+        in_default_service: true,
         id: TARGET,
         name: "web".into(),
         address: Ipv4Addr::new(192, 0, 2, 11).into(),

@@ -118,6 +118,7 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
         users: users.collect(),
         radius: Vec::new(),
         targets: targets.collect(),
+        services: Vec::new(),
         tunnel: TunnelRules {
             spread,
             fail_open: settings.contains_key("tunnel.fail_open"),

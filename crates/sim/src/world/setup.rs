@@ -386,6 +386,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
         level_by_hand: false,
         timing: setup.timing,
         traffic: Some(Traffic {
+            services: Vec::new(),
             addresses: Addresses {
                 common: COMMON,
                 inside: INSIDE,
@@ -408,6 +409,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
             ike,
             targets: (0..setup.targets)
                 .map(|number| TargetConfig {
+                    in_default_service: true,
                     id: TargetId(u64::from(number) + 1),
                     name: format!("t{}", number + 1),
                     address: target_address(number).into(),

@@ -8,6 +8,7 @@ const FIVE: Epoch = Epoch(5);
 fn notices(marked: bool, follows_load: bool) -> Announcements {
     let delivery = if marked { Delivery::Marked } else { Delivery::Clear };
     Announcements::new(&[TargetConfig {
+        in_default_service: true,
         id: TARGET,
         name: "t1".into(),
         address: Ipv4Addr::new(192, 0, 2, 11).into(),

@@ -1,0 +1,54 @@
+//! The configuration of a named service: the traffic that it gets and the targets that serve it.
+
+use super::Check;
+use holdfast_cluster::TargetId;
+use holdfast_datapath::Affinity;
+use holdfast_ipsec::ServiceId;
+use std::net::IpAddr;
+
+/// A named service, whose flows are balanced over its own targets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceConfig {
+    /// The stable ID of the service, which is never [`ServiceId::DEFAULT`].
+    pub id: ServiceId,
+    /// The service's unique name, which is shown to the operator.
+    pub name: String,
+    /// The addresses at which peers reach the service. There is at least one.
+    pub addresses: Vec<IpAddr>,
+    /// The IP protocols of the service. An empty list means all protocols.
+    pub protocols: Vec<u8>,
+    /// The sorted, disjoint, inclusive ranges of destination ports. An empty list means all ports.
+    pub ports: Vec<(u16, u16)>,
+    /// The port on which the targets listen, if it differs from the service's only port.
+    pub target_port: Option<u16>,
+    /// The service's targets.
+    pub backends: Vec<Backend>,
+    /// The health check that decides whether a target is healthy for this service.
+    pub check: Option<Check>,
+    /// The affinity by which the service's new flows are balanced.
+    pub affinity: Affinity,
+}
+
+/// One target in one named service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Backend {
+    /// The ID under which flows, health checks and drains refer to this target in this service; see
+    /// [`Backend::id_of`].
+    pub id: TargetId,
+    /// The ID of the target.
+    pub target: TargetId,
+    /// The target's relative share of the service's new flows; 0 for none.
+    pub weight: u32,
+    /// Whether the target gets new flows only while no regular target of the service is healthy.
+    pub is_backup: bool,
+}
+
+impl Backend {
+    /// Returns the ID of a target in a service. In the default service, this is the target's own
+    /// ID. The replicated log stores these IDs, so the function must never change.
+    #[must_use]
+    pub const fn id_of(service: ServiceId, target: TargetId) -> TargetId {
+        // The odd multiplier keeps the IDs of one target in different services apart.
+        TargetId(target.0 ^ service.0.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29))
+    }
+}
