@@ -27,6 +27,7 @@ fn config_previews_count_affected_sas_in_batches_and_are_limited_in_number() {
     assert!(matches!(&refused[..], [(_, OperatorReply::Refused(it))] if it.is_temporary()));
 
     let without_connections = SharedConfig {
+        services: Vec::new(),
         credentials: Vec::new(),
         connections: Vec::new(),
         connection_digests: None,
