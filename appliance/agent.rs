@@ -159,6 +159,7 @@ impl<'a> Agent<'a> {
         log::info!(
             version = env!("HOLDFAST_VERSION"),
             target = config.name,
+            target_name = config.name,
             marked = gue.is_some(),
             "holdfast-target started"
         );

@@ -141,7 +141,7 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
             ("target_down", "A target no longer answers ARP or neighbour discovery."),
             (
                 "check",
-                "The health check of `target` has begun to fail (warn) or passes again (info). Without `target`, a local fault prevents this member from running health checks (warn), or that fault has cleared (info).",
+                "The health check of `target` has begun to fail (warn) or passes again (info). With `service`, the check is that of this service. Without `target`, a local fault prevents this member from running health checks (warn), or that fault has cleared (info).",
             ),
             (
                 "target_standing",
@@ -273,7 +273,8 @@ Hooks also receive the event `state` after the hook runner or the daemon has sta
 missed. Its fields are `role`, `member`, `owner`, `common_address` and `further_common_addresses`.
 
 In the tables, `member`, `leader`, `previous`, `from` and `to` are member IDs. `target` and `target_name` are the
-configured name of a target, and `target_id` is a hash of that name.
+configured name of a target, and `target_id` is a hash of that name. In JSON log lines, read `target_name`, because
+the key `target` also holds the name of the module that wrote the line.
 ";
 
 /// The log levels and fields with which the code emits one event.

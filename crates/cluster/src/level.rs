@@ -156,15 +156,41 @@ pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(&'static str
             line.strip_prefix(option.as_bytes()).is_some_and(|it| it.starts_with(b" ="))
         })
     };
+    if level < SERVICES && section == "target" && has_udp_check(text) {
+        return Some(("target.check with dns or udp", SERVICES));
+    }
     OPTIONS.iter().copied().find(|(option, needed)| {
         let within = option.split_once('.').filter(|(of, _)| *of == section);
         *needed > level && (*option == name || within.is_some_and(|(_, option)| is_set(option)))
     })
 }
 
+/// Returns whether a target's `check` is of a kind that [`SERVICES`] introduces.
+fn has_udp_check(text: &[u8]) -> bool {
+    let mut values = text.split(|byte| *byte == b'\n').filter_map(|it| it.strip_prefix(b"check ="));
+    values.any(|value| {
+        let kind = value.iter().skip_while(|byte| b" \"'".contains(byte)).take(4);
+        kind.clone().eq(b"dns:") || kind.eq(b"udp:")
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dns_and_udp_health_checks_of_a_target_need_the_level_of_services() {
+        for (check, is_new) in
+            [("\"dns:53/a\"", true), ("'udp:514'", true), ("\"http:80/udp:\"", false)]
+        {
+            let text = format!("name = \"web1\"\ncheck = {check}\n");
+            let needed = |level| option_above(level, "target.web1", text.as_bytes()).map(|it| it.1);
+            assert_eq!(
+                (needed(LARGE_GRANTS), needed(SERVICES)),
+                (is_new.then_some(SERVICES), None)
+            );
+        }
+    }
 
     #[test]
     fn new_config_option_in_a_list_entry_needs_its_feature_level() {

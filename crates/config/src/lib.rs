@@ -47,6 +47,7 @@ mod sections;
 pub mod shared;
 pub mod text;
 pub mod topology;
+mod udp_checks;
 mod users;
 
 pub use additional_vips::AdditionalVip;

@@ -756,12 +756,13 @@ fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
     })
 }
 
-/// Parses a health check: `tcp:80`, `http:80/health` or `tls:443/www.example.org`.
+/// Parses a health check: `tcp:80`, `http:80/health`, `tls:443/www.example.org`,
+/// `dns:53/www.example.org` or `udp:514`.
 fn health_check(value: &DeValue<'_>) -> Result<Check, String> {
     let text = text(value)?;
     let wrong = || {
         format!(
-            "{text:?} is not a health check such as \"tcp:80\", \"http:80/health\" or \"tls:443/www.example.org\""
+            "{text:?} is not a health check such as \"tcp:80\", \"http:80/health\", \"tls:443/www.example.org\", \"dns:53/www.example.org\" or \"udp:514\""
         )
     };
     let (kind, rest) = text.split_once(':').ok_or_else(wrong)?;
@@ -776,6 +777,8 @@ fn health_check(value: &DeValue<'_>) -> Result<Check, String> {
         ("tls", Some(name)) if !name.is_empty() && is_plain(name) => {
             Ok(Check::Tls { port, name: name.to_owned() })
         }
+        ("dns", Some(name)) => crate::udp_checks::dns(port, name),
+        ("udp", bytes) => crate::udp_checks::udp(port, bytes),
         _ => Err(wrong()),
     }
 }

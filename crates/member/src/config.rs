@@ -430,7 +430,7 @@ pub struct TargetConfig {
 }
 
 /// An active health check of a target.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
     /// A health check in which the target must accept a TCP connection.
     Tcp {
@@ -450,6 +450,22 @@ pub enum Check {
         port: u16,
         /// The name that the TLS health check expects in the target's certificate.
         name: String,
+    },
+    /// The target must answer a DNS query over UDP with the response code NOERROR.
+    Dns {
+        /// The UDP port that the query is sent to.
+        port: u16,
+        /// The domain name whose A record is requested.
+        name: String,
+    },
+    /// The target must not answer a UDP datagram with an ICMP error.
+    Udp {
+        /// The UDP port that the datagram is sent to.
+        port: u16,
+        /// The payload of the datagram, which may be empty.
+        payload: Vec<u8>,
+        /// The bytes with which the target's answer must start; `None` if it need not answer.
+        answer: Option<Vec<u8>>,
     },
 }
 

@@ -1,0 +1,279 @@
+//! One run of a health check on a non-blocking socket.
+
+use super::http::{self, StatusParser};
+use super::schedule::TargetCheck;
+use super::{dns, tls};
+use holdfast_member::Check;
+use mio::net::{TcpStream, UdpSocket};
+use mio::{Interest, Registry, Token};
+use rustix::io::Errno;
+use rustls::ClientConnection;
+use socket2::{Domain, Socket, Type};
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::{Duration, Instant};
+
+/// A health check's timeout for connecting, for each read and for the answer to a datagram.
+pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time limit for a health check's whole exchange after connecting, so that a target cannot
+/// keep its check open by answering slowly.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The size of a read. It exceeds the longest expected answer and a DNS response without EDNS.
+const READ_BYTES: usize = 2_048;
+/// The maximum size of a server's TLS handshake, so that one target cannot occupy the thread. Long
+/// certificate chains have a tenth of this size.
+const HANDSHAKE_BYTES_MAX: usize = 256 * 1_024;
+/// The maximum number of unrelated datagrams that are skipped in a row, for the same reason.
+const STRAY_DATAGRAMS_MAX: usize = 16;
+
+/// The reason why a health check of a target failed.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// This member could not run the health check, so the result says nothing about the target.
+    Local(io::Error),
+    /// The backend server did not answer the health check, or answered wrongly.
+    Target(io::Error),
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        match Errno::from_io_error(&error) {
+            Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS) => Self::Local(error),
+            _ => Self::Target(error),
+        }
+    }
+}
+
+/// A health check in progress.
+#[derive(Debug)]
+pub(super) struct Probe {
+    transport: Transport,
+    deadline: Instant,
+}
+
+#[derive(Debug)]
+enum Transport {
+    Tcp(Connection),
+    Udp { socket: UdpSocket, expected: Expected },
+}
+
+/// The TCP connection of a health check.
+#[derive(Debug)]
+struct Connection {
+    stream: TcpStream,
+    exchange: Exchange,
+    /// The time at which the connection was established.
+    connected: Option<Instant>,
+    received_bytes: usize,
+}
+
+/// The exchange that follows the TCP handshake.
+#[derive(Debug)]
+enum Exchange {
+    Nothing,
+    Http { unsent: Vec<u8>, parser: StatusParser },
+    Tls(Box<ClientConnection>),
+}
+
+/// The reaction to a datagram with which a target passes its check.
+#[derive(Debug)]
+enum Expected {
+    /// Any answer or none, but no ICMP error.
+    NoError,
+    /// An answer that starts with these bytes.
+    Prefix(Vec<u8>),
+    /// A successful response to this DNS query.
+    DnsResponse(Vec<u8>),
+}
+
+/// Returns a function that marks an error as this member's fault. That is true of any failure
+/// before the first packet is sent: no descriptor, no source address or port, no route.
+fn local(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> Failure {
+    move |error| Failure::Local(io::Error::new(error.kind(), format!("cannot {what}: {error}")))
+}
+
+impl Probe {
+    /// Sends the first packet of a health check from the address `own`, and registers the socket.
+    pub(super) fn start(
+        own: Ipv4Addr,
+        check: &TargetCheck,
+        registry: &Registry,
+        token: Token,
+        now: Instant,
+    ) -> Result<Self, Failure> {
+        let to = |port: &u16| SocketAddr::from((check.address, *port));
+        let mut transport = match &check.check {
+            Check::Tcp { port } => Transport::connect(own, to(port), Exchange::Nothing)?,
+            Check::Http { port, path } => {
+                let (unsent, parser) =
+                    (http::request(check.address, path), StatusParser::default());
+                Transport::connect(own, to(port), Exchange::Http { unsent, parser })?
+            }
+            Check::Tls { port, name } => {
+                Transport::connect(own, to(port), Exchange::Tls(Box::new(tls::client(name)?)))?
+            }
+            Check::Dns { port, name } => {
+                let mut id = [0; 2];
+                let drawn = getrandom::fill(&mut id).map_err(|it| io::Error::other(it.to_string()));
+                drawn.map_err(local("get a random query ID"))?;
+                let query = dns::query(id, name);
+                Transport::send(own, to(port), &query, Expected::DnsResponse(query.clone()))?
+            }
+            Check::Udp { port, payload, answer } => {
+                let expected = answer.clone().map_or(Expected::NoError, Expected::Prefix);
+                Transport::send(own, to(port), payload, expected)?
+            }
+        };
+        let registered = match &mut transport {
+            Transport::Tcp(Connection { stream, .. }) => {
+                registry.register(stream, token, Interest::READABLE | Interest::WRITABLE)
+            }
+            Transport::Udp { socket, .. } => registry.register(socket, token, Interest::READABLE),
+        };
+        registered.map_err(local("watch a socket"))?;
+        Ok(Self { transport, deadline: now + IO_TIMEOUT })
+    }
+
+    /// Returns the time at which [`Self::advance`] must be called if the socket has no event.
+    pub(super) const fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Does the I/O that is possible now, and returns the outcome once there is one. The socket is
+    /// read before the deadline is applied, so that a delay on this member does not fail a target.
+    pub(super) fn advance(&mut self, now: Instant) -> Option<Result<(), Failure>> {
+        let outcome = match &mut self.transport {
+            Transport::Udp { socket, expected } => expected.receive(socket),
+            Transport::Tcp(connection) => {
+                let before = (connection.connected, connection.received_bytes);
+                let outcome = connection.advance(now);
+                if let Some(connected) = connection.connected
+                    && before != (connection.connected, connection.received_bytes)
+                {
+                    self.deadline = (now + IO_TIMEOUT).min(connected + EXCHANGE_TIMEOUT);
+                }
+                outcome
+            }
+        };
+        if !outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+            return Some(outcome.map_err(Failure::from));
+        }
+        (self.deadline <= now).then(|| match self.transport {
+            Transport::Udp { expected: Expected::NoError, .. } => Ok(()),
+            _ => Err(Failure::Target(ErrorKind::TimedOut.into())),
+        })
+    }
+}
+
+impl Transport {
+    fn connect(own: Ipv4Addr, target: SocketAddr, exchange: Exchange) -> Result<Self, Failure> {
+        let socket = open(Type::STREAM, own, target)?;
+        // Closing with a reset leaves no socket in TIME-WAIT, where checks would use up the ports.
+        socket.set_linger(Some(Duration::ZERO))?;
+        let stream = TcpStream::from_std(socket.into());
+        Ok(Self::Tcp(Connection { stream, exchange, connected: None, received_bytes: 0 }))
+    }
+
+    fn send(
+        own: Ipv4Addr,
+        target: SocketAddr,
+        payload: &[u8],
+        expected: Expected,
+    ) -> Result<Self, Failure> {
+        // Only a connected socket receives ICMP errors.
+        let socket = UdpSocket::from_std(open(Type::DGRAM, own, target)?.into());
+        socket.send(payload).map_err(local(format_args!("send to {target}")))?;
+        Ok(Self::Udp { socket, expected })
+    }
+}
+
+/// Opens a socket and starts to connect it to the target.
+fn open(kind: Type, own: Ipv4Addr, target: SocketAddr) -> Result<Socket, Failure> {
+    let socket =
+        Socket::new(Domain::IPV4, kind.nonblocking(), None).map_err(local("open a socket"))?;
+    let source = SocketAddr::from((own, 0));
+    socket.bind(&source.into()).map_err(local(format_args!("bind to {own}")))?;
+    let Err(error) = socket.connect(&target.into()) else { return Ok(socket) };
+    match Errno::from_io_error(&error) {
+        Some(Errno::INPROGRESS) => Ok(socket),
+        // A target on this host can refuse at once.
+        Some(Errno::CONNREFUSED) => Err(Failure::Target(error)),
+        _ => Err(local(format!("send to {target}"))(error)),
+    }
+}
+
+impl Connection {
+    /// Continues the check. Fails with [`ErrorKind::WouldBlock`] until there is an outcome.
+    fn advance(&mut self, now: Instant) -> io::Result<()> {
+        let Self { stream, exchange, connected, received_bytes } = self;
+        if connected.is_none() {
+            if let Some(error) = stream.take_error()? {
+                return Err(error);
+            }
+            stream.peer_addr().map_err(|_| io::Error::from(ErrorKind::WouldBlock))?;
+            *connected = Some(now);
+        }
+        let mut count = |length: usize| {
+            *received_bytes += length;
+            match length {
+                0 => Err(io::Error::other("the target closed the connection too early")),
+                _ if *received_bytes > HANDSHAKE_BYTES_MAX => {
+                    Err(io::Error::other("the target's response is too long"))
+                }
+                _ => Ok(length),
+            }
+        };
+        match exchange {
+            Exchange::Nothing => Ok(()),
+            Exchange::Http { unsent, parser } => {
+                while !unsent.is_empty() {
+                    let length = stream.write(unsent)?;
+                    unsent.drain(..length);
+                }
+                let mut buffer = [0; READ_BYTES];
+                loop {
+                    let length = count(stream.read(&mut buffer)?)?;
+                    match parser.parse(&buffer[..length])? {
+                        None => {}
+                        Some(200..400) => return Ok(()),
+                        Some(status) => {
+                            let reason = format!("the target returned HTTP status {status}");
+                            return Err(io::Error::other(reason));
+                        }
+                    }
+                }
+            }
+            Exchange::Tls(tls) => loop {
+                while tls.wants_write() {
+                    tls.write_tls(stream)?;
+                }
+                if !tls.is_handshaking() {
+                    return Ok(());
+                }
+                count(tls.read_tls(stream)?)?;
+                tls.process_new_packets().map_err(io::Error::other)?;
+            },
+        }
+    }
+}
+
+impl Expected {
+    /// Reads the target's answer. Fails with [`ErrorKind::WouldBlock`] until there is one.
+    fn receive(&self, socket: &UdpSocket) -> io::Result<()> {
+        let mut buffer = [0; READ_BYTES];
+        for _ in 0..STRAY_DATAGRAMS_MAX {
+            let length = socket.recv(&mut buffer)?;
+            let answer = &buffer[..length];
+            let verdict = match self {
+                Self::NoError => Some(Ok(())),
+                Self::Prefix(prefix) if answer.starts_with(prefix) => Some(Ok(())),
+                Self::Prefix(_) => break,
+                Self::DnsResponse(query) => dns::verdict(query, answer),
+            };
+            if let Some(verdict) = verdict {
+                return verdict;
+            }
+        }
+        Err(io::Error::other("the target's answer is not the expected one"))
+    }
+}
