@@ -87,7 +87,7 @@ pub use inbound::{
 pub use limit::{Limiter, Limits};
 pub use outbound::{EtmEncapsulator, OutboundSa, Sealing};
 pub use parameters::{ChildSaParameters, Encapsulation, FULL_SIZE_KEY_PAIRS_MAX, Mode, SaKey};
-pub use prefix_map::PrefixMap;
+pub use prefix_map::{PrefixMap, mapped_selectors};
 pub use replay::{
     Replay, ReplaySnapshot, ReplayWindow, UNSEEN_RUNS_MAX, WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN,
 };

@@ -44,6 +44,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+pub mod address_translation;
 pub mod arp;
 mod buffer;
 pub mod checksum;
@@ -75,6 +76,7 @@ pub mod tcp;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod time;
+mod translation;
 pub mod udp;
 pub mod vlan;
 

@@ -1,80 +1,10 @@
 //! Port translation for TCP and UDP packets, and for ICMP errors that quote such packets.
 
-use crate::field::{put, u8_at, u16_at};
-use crate::fragment_v6::Fragment;
-use crate::{checksum, icmp, icmpv6, ipv4, ipv6, tcp, udp};
+use crate::field::{put, u16_at};
+pub use crate::translation::End;
+use crate::translation::{PayloadInfo, correct};
+use crate::{ipv4, ipv6, tcp, udp};
 use std::net::IpAddr;
-
-/// The source or destination end of a packet.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
-    /// The packet's source address and port.
-    Source,
-    /// The packet's destination address and port.
-    Destination,
-}
-
-impl End {
-    const fn opposite(self) -> Self {
-        match self {
-            Self::Source => Self::Destination,
-            Self::Destination => Self::Source,
-        }
-    }
-
-    /// Returns the offset of this end's port, which is the same in TCP and UDP headers.
-    const fn port_at(self) -> usize {
-        match self {
-            Self::Source => 0,
-            Self::Destination => 2,
-        }
-    }
-}
-
-/// The payload offset, protocol and addresses of an IP packet.
-struct PayloadInfo {
-    at: usize,
-    protocol: u8,
-    ends: [IpAddr; 2],
-}
-
-impl PayloadInfo {
-    /// Locates the payload of an IP packet. Returns `None` for invalid packets and for non-initial
-    /// fragments, which have no ports.
-    fn in_packet(packet: &[u8]) -> Option<Self> {
-        if packet.first()? >> 4 == 6 {
-            let ip = ipv6::View::parse(packet).ok()?;
-            let is_first = ip.fragment().is_none() || Fragment::of(&ip)?.offset == 0;
-            let ends = [ip.source().into(), ip.destination().into()];
-            return is_first.then(|| Self { at: ip.headers_len(), protocol: ip.protocol(), ends });
-        }
-        let ip = ipv4::View::parse(packet).ok()?;
-        let ends = [ip.source().into(), ip.destination().into()];
-        let payload_info = Self { at: ip.header_len(), protocol: ip.protocol(), ends };
-        (ip.fragment_offset() == 0).then_some(payload_info)
-    }
-
-    /// Parses the packet quoted in an ICMP error, which may be truncated after its ports.
-    fn in_quote(quote: &[u8]) -> Option<Self> {
-        if quote.first()? >> 4 == 6 {
-            let address = |at: usize| quote.get(at..at + 16)?.first_chunk::<16>().copied();
-            let ends = [address(8)?.into(), address(24)?.into()];
-            return Some(Self { at: ipv6::HEADER_LEN, protocol: u8_at(quote, 6), ends });
-        }
-        let address = |at: usize| quote.get(at..at + 4)?.first_chunk::<4>().copied();
-        let at = usize::from(quote.first()? & 0x0f) * 4;
-        let ends = [address(12)?.into(), address(16)?.into()];
-        (u16_at(quote, 6) & 0x1fff == 0).then_some(Self { at, protocol: u8_at(quote, 9), ends })
-    }
-
-    const fn address(&self, end: End) -> IpAddr {
-        let [source, destination] = self.ends;
-        match end {
-            End::Source => source,
-            End::Destination => destination,
-        }
-    }
-}
 
 /// Rewrites the source or destination port of the IP packet in `packet` and updates the checksum
 /// (RFC 1624). Returns whether the port was rewritten.
@@ -91,8 +21,8 @@ pub fn change_port(
 }
 
 fn changed(packet: &mut [u8], end: End, change: impl Fn(IpAddr, u16) -> Option<u16>) -> Option<()> {
-    let payload_info = PayloadInfo::in_packet(packet)?;
-    let payload = packet.get_mut(payload_info.at..)?;
+    let payload_info = PayloadInfo::in_packet(packet).filter(PayloadInfo::is_first)?;
+    let payload = payload_info.payload(packet)?;
     let checksum_at = match payload_info.protocol {
         ipv4::PROTOCOL_TCP if payload.len() >= tcp::HEADER_LEN => 16,
         ipv4::PROTOCOL_UDP if payload.len() >= udp::HEADER_LEN => 6,
@@ -114,13 +44,8 @@ fn quoted(
     end: End,
     change: impl Fn(IpAddr, u16) -> Option<u16>,
 ) -> Option<()> {
-    let message_type = *message.first()?;
-    let is_error = match payload_info.protocol {
-        ipv6::PROTOCOL_ICMPV6 => icmpv6::is_error(message_type),
-        _ => icmp::is_error(message_type),
-    };
-    let (head, quote) = message.split_at_mut_checked(icmp::HEADER_LEN).filter(|_| is_error)?;
-    let about = PayloadInfo::in_quote(quote)?;
+    let (head, quote) = payload_info.split_error(message)?;
+    let about = PayloadInfo::in_quote(quote).filter(PayloadInfo::is_first)?;
     let (there, at) = (end.opposite(), about.at + end.opposite().port_at());
     let has_ports = matches!(about.protocol, ipv4::PROTOCOL_TCP | ipv4::PROTOCOL_UDP);
     let old = quote.get(at..at + 2).filter(|_| has_ports).map(|port| u16_at(port, 0))?;
@@ -132,21 +57,10 @@ fn quoted(
     Some(())
 }
 
-/// Updates a checksum after one word has changed. An absent (zero) UDP checksum stays zero.
-fn correct(header: &mut [u8], at: usize, old: u16, new: u16, is_udp: bool) {
-    let before = u16_at(header, at);
-    if is_udp && before == 0 {
-        return;
-    }
-    let sum = checksum::update(before, old, new);
-    let sum = if is_udp && sum == 0 { u16::MAX } else { sum };
-    put(header, at, &sum.to_be_bytes());
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame;
+    use crate::{frame, icmp, icmpv6};
     use proptest::prelude::*;
     use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -209,5 +123,22 @@ mod tests {
         let quoted = message.data();
         assert_eq!(quoted[..24], about(443)[..24]);
         assert!(!change_port(&mut changed, End::Source, of_service(8443, 443)));
+    }
+
+    #[test]
+    fn port_quoted_behind_an_ipv6_fragment_header_is_translated_in_first_fragments_only() {
+        let (IpAddr::V6(peer), IpAddr::V6(service)) = (PEER[1], SERVICE[1]) else { panic!() };
+        let error = |port: u16, place: u8| {
+            let fragment_header = [ipv4::PROTOCOL_UDP, 0, 0, place, 0, 0, 0, 9];
+            let udp = [[0, 7], port.to_be_bytes(), [5, 0], [1, 1]].concat();
+            let header = ipv6::Repr::new(peer, service, crate::fragment_v6::FRAGMENT, 0);
+            let packet = frame::ipv6_packet(&header, &[&fragment_header[..], &udp].concat());
+            let message = icmpv6::Repr::PacketTooBig { mtu: 1_280, packet: &packet };
+            frame::icmpv6_packet(service, peer, &message)
+        };
+        let mut first = error(8443, 1);
+        assert!(change_port(&mut first, End::Source, of_service(8443, 443)));
+        assert_eq!(first, error(443, 1));
+        assert!(!change_port(&mut error(8443, 8), End::Source, of_service(8443, 443)));
     }
 }
