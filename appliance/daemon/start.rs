@@ -407,6 +407,7 @@ pub(crate) fn shared_config(
         targets: config.targets.clone(),
         services: config.services.clone(),
         tunnel: config.tunnel,
+        groups: config.groups.clone(),
         succession: succession(cluster, &config.takeover),
         at_next_start,
     }
@@ -464,5 +465,6 @@ fn ike_config(config: &config::Traffic, workers: u32) -> IkeConfig {
     ike.credentials.clone_from(&config.credentials);
     ike.connections.clone_from(&config.connections);
     ike.users.clone_from(&config.users);
+    ike.groups.clone_from(&config.groups);
     ike
 }

@@ -186,6 +186,10 @@ fn sa_list(list: &SaList, width: Width) -> String {
         .column(Column::Text("STATE"), |sa| dash(&sa.state))
         .column(Column::WideText("POLICY"), |sa| dash(shown_value("policy", &sa.policy)))
         .column(Column::Key("READY"), |sa| yes_no(sa.takeover_ready));
+    let ike = match list.ike_sas.iter().any(|sa| !sa.groups.is_empty()) {
+        true => ike.column(Column::Text("GROUPS"), |sa| sa.groups.join(", ")),
+        false => ike,
+    };
     let children = child_table(list, width);
     let ready = list.child_sas.iter().filter(|sa| sa.takeover_ready).count();
     let summary = format!(

@@ -28,8 +28,29 @@ pub(super) enum UserCommand {
     #[command(after_help = examples!["holdfast user list"])]
     List(ListOptions),
     /// Add a user who can log in to connections with `auth = "eap"`.
-    #[command(after_help = examples!["holdfast user add alice --password-file alice.txt"])]
-    Add(UserArguments),
+    #[command(after_help = examples!["holdfast user add alice --password-file alice.txt --group staff"])]
+    Add {
+        #[command(flatten)]
+        user: UserArguments,
+        /// Put the user into this group. Repeat the option for several groups.
+        #[arg(long = "group", value_name = "NAME")]
+        groups: Vec<String>,
+    },
+    /// Replace a user's groups. Connected devices move to another connection or are disconnected if
+    /// the new groups require it.
+    #[command(after_help = examples!["holdfast user groups alice --group staff --group admins", "holdfast user groups alice --none"])]
+    Groups {
+        /// The user's name.
+        name: String,
+        /// Put the user into this group. Repeat the option for several groups.
+        #[arg(long = "group", value_name = "NAME", required_unless_present = "none")]
+        groups: Vec<String>,
+        /// Remove the user from all groups.
+        #[arg(long, conflicts_with = "groups")]
+        none: bool,
+        #[command(flatten)]
+        trial: ChangeOptions,
+    },
     /// Change a user's password and disconnect the user's devices.
     #[command(after_help = examples!["holdfast user passwd alice --password-file alice.txt --keep-connected"])]
     Passwd {
@@ -92,6 +113,8 @@ pub(super) struct UserArguments {
 #[derive(Debug, serde::Serialize)]
 struct UserRow {
     name: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    groups: Vec<String>,
 }
 
 /// Runs a `holdfast user` subcommand.
@@ -104,7 +127,13 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
             text_of(&settings, LIST, &name)?;
             devices.change(socket, &name, None, &trial)
         }
-        UserCommand::Add(UserArguments { name, password_file, trial }) => {
+        UserCommand::Groups { name, groups, trial, .. } => {
+            let settings = fetch(socket, false)?;
+            let name = spelling(names(&settings), &name).unwrap_or(name);
+            let entry = with_groups(entry_of(&settings, LIST, &name)?, groups);
+            put(socket, LIST, &name, entry, &trial)
+        }
+        UserCommand::Add { user: UserArguments { name, password_file, trial }, groups } => {
             if let Some(name) = spelling(names(&fetch(socket, false)?), &name) {
                 return Err(Fault::usage(
                     format!("user {name:?} already exists"),
@@ -112,7 +141,7 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
                 ));
             }
             let entry = Table::from_iter([("name".to_owned(), Value::from(name.as_str()))]);
-            put(socket, LIST, &name, with_password(entry, &password_file)?, &trial)
+            put(socket, LIST, &name, with_password(with_groups(entry, groups), &password_file)?, &trial)
         }
         UserCommand::Passwd { user: UserArguments { name, password_file, trial }, devices } => {
             let settings = fetch(socket, false)?;
@@ -136,6 +165,20 @@ fn spelling<'a>(names: impl Iterator<Item = &'a str>, name: &str) -> Option<Stri
     similar.max_by_key(|known| (*known == name, *known)).map(str::to_owned)
 }
 
+/// Replaces the groups in a user's entry. An empty list is left out, because members of an older
+/// release do not know the option.
+fn with_groups(mut entry: Table, groups: Vec<String>) -> Table {
+    entry.remove("groups");
+    entry.extend((!groups.is_empty()).then(|| ("groups".to_owned(), Value::from(groups))));
+    entry
+}
+
+/// Returns the groups in the text of a user's entry.
+fn groups_in(text: &str) -> Vec<String> {
+    let groups = toml::from_str::<Table>(text).ok().and_then(|mut entry| entry.remove("groups"));
+    groups.and_then(|groups| groups.try_into().ok()).unwrap_or_default()
+}
+
 fn with_password(mut entry: Table, file: &Path) -> Result<Table, Fault> {
     let bytes: Zeroizing<Vec<u8>> = read_secret(file)?;
     let password = only_line(&bytes).map_err(|what| {
@@ -151,8 +194,11 @@ fn with_password(mut entry: Table, file: &Path) -> Result<Table, Fault> {
 
 fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     let settings = fetch(socket, false)?;
-    let mut rows: Vec<UserRow> =
-        names(&settings).map(|name| UserRow { name: name.to_owned() }).collect();
+    let rows = settings.settings.iter().filter_map(|setting| {
+        let name = setting.name.strip_prefix("user.")?.to_owned();
+        Some(UserRow { name, groups: groups_in(setting.text.as_deref().unwrap_or_default()) })
+    });
+    let mut rows: Vec<UserRow> = rows.collect();
     let picked = view.pick_rows(&mut rows, "user");
     let answer = Answer::new(table(&rows, width), &json!({ "users": rows }))?;
     Ok(picked.complete(answer))
@@ -164,12 +210,27 @@ fn table(rows: &[UserRow], width: Width) -> String {
         return "No user is configured.".to_owned();
     }
     let table = render::Table::new(width, rows).column(Column::Text("USER"), |row| &row.name);
+    let table = match rows.iter().any(|row| !row.groups.is_empty()) {
+        true => table.column(Column::Text("GROUPS"), |row| row.groups.join(", ")),
+        false => table,
+    };
     format!("{}\n{}.", table.render(), counted(rows.len(), "user"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn user_groups_are_replaced_removed_and_listed() {
+        let entry: Table = toml::from_str("name = 'ann'\ngroups = ['old']").unwrap();
+        let groups = vec!["staff".to_owned(), "Domain Admins".to_owned()];
+        let text = with_groups(entry.clone(), groups.clone()).to_string();
+        assert_eq!(groups_in(&text), groups);
+        assert_eq!(with_groups(entry, Vec::new()).to_string(), "name = \"ann\"\n");
+        let shown = table(&[UserRow { name: "ann".to_owned(), groups }], Width::Any);
+        assert!(shown.contains("GROUPS") && shown.contains("staff, Domain Admins"), "{shown}");
+    }
 
     #[test]
     fn user_commands_find_a_user_by_the_normalized_name() {

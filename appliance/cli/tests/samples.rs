@@ -59,6 +59,7 @@ pub(super) fn sa_list(count: u32) -> SaList {
         policy: "renew".into(),
         refused: String::new(),
         lease: Vec::new(),
+        groups: Vec::new(),
     };
     SaList {
         ike_sas: (1..=count).map(ike_sa).collect(),

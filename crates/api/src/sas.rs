@@ -115,6 +115,10 @@ pub struct IkeSa {
     #[prost(string, repeated, tag = "91")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lease: Vec<String>,
+    /// The peer's groups; empty unless the responding member is the owner (active node).
+    #[prost(string, repeated, tag = "92")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
 }
 
 /// The description of one pair of Child SAs in a list of security associations.

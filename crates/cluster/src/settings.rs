@@ -49,6 +49,13 @@ impl Setting {
         Self(Arc::new(Content { rank, text, digest }))
     }
 
+    /// Returns the lines of a user's setting on which a login depends. A change of the user's groups
+    /// revokes no login, because the review of the SAs applies it.
+    fn login_lines(&self) -> impl Iterator<Item = &[u8]> {
+        let lines = self.text().as_bytes().split(|byte| *byte == b'\n');
+        lines.filter(|line| !line.starts_with(b"groups = "))
+    }
+
     /// Returns the configuration setting's position among the settings of the same list.
     #[must_use]
     pub fn rank(&self) -> u64 {
@@ -419,7 +426,7 @@ impl Settings {
     fn revoke_logins(&mut self, undo: &[SettingEdit]) {
         for SettingEdit { name, to: before } in undo {
             if let Some((user, before)) = name.strip_prefix(USER).zip(before.as_ref())
-                && self.active.get(name).map(Setting::text) != Some(before.text())
+                && self.active.get(name).is_none_or(|now| !now.login_lines().eq(before.login_lines()))
             {
                 self.revocations.insert(user.to_owned(), self.generation);
             }

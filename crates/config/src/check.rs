@@ -218,6 +218,7 @@ fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     algorithms(config, places, problems);
     weak_algorithms(config, places, problems);
     super::peers::check(config, at, problems);
+    super::groups::check(config, at, problems);
     super::additional_vips::check(config, places.addresses, at, problems);
     if config.connections.is_empty() {
         let remedy = "add at least one connection";

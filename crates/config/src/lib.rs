@@ -31,6 +31,7 @@ pub mod durable;
 pub mod encoding;
 pub mod files;
 mod findings;
+mod groups;
 mod lints;
 mod mapped_ports;
 mod overlaps;
@@ -147,6 +148,8 @@ pub struct Traffic {
     pub connections: Vec<Connection>,
     /// The local users, who log in with a name and a password.
     pub users: Users,
+    /// The group memberships of local users and certificates.
+    pub groups: Arc<holdfast_ike::Groups>,
     /// The RADIUS servers, which authenticate other users.
     pub radius: Vec<Server>,
     /// The targets (backend servers).

@@ -129,7 +129,7 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
             "connection {name:?} is never used: all its peers are assigned to connection {winner:?}, which matches \
              the same peers and takes precedence"
         );
-        let remedy = "give one of the two connections its own remote_id, key, CA or common address, or remove one";
+        let remedy = "give one of the two connections its own remote_id, groups, key, CA or common address, or remove one";
         problems.fault(offset, what, remedy);
     }
     for Reassignment { connection, previous } in changed_by_level(connections, &config.users) {
@@ -267,7 +267,7 @@ const fn is_impossible_in_certificate(identity: &Identity) -> bool {
 
 /// Returns the name and a suggested fix if an identity uses a notation that only other products
 /// understand. An EAP user name may be any text, so fewer checks apply if `is_login` is set.
-fn unsupported_notation(identity: &Identity, is_login: bool) -> Option<(&str, &'static str)> {
+pub(super) fn unsupported_notation(identity: &Identity, is_login: bool) -> Option<(&str, &'static str)> {
     let (Identity::Fqdn(name) | Identity::Email(name)) = identity else { return None };
     let is_domain = !is_login && matches!(identity, Identity::Fqdn(_));
     let address = name.split(['/', '-']).next().unwrap_or_default();

@@ -154,6 +154,7 @@ fn count_entries(table: &DeTable<'_>, problems: &Problems<'_>) {
         ("ca", super::AUTHORITIES_MAX),
         ("connection", CONNECTIONS_MAX),
         ("user", super::USERS_MAX),
+        ("group", super::groups::CERTIFICATE_NAMES_MAX),
         ("radius", super::RADIUS_MAX),
         ("target", TARGETS_MAX),
     ] {
@@ -239,7 +240,8 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
             Some(connection)
         })
         .collect::<Option<Vec<_>>>();
-    let users = users::users(file, origin);
+    let (users, user_groups) = users::users(file, origin).unzip();
+    let groups = super::groups::groups(file, user_groups.unwrap_or_default());
     let targets = file.tables("target", TARGETS_MAX);
     places.targets = targets.iter().map(Section::offset).collect();
     let targets: Option<Vec<_>> = targets.into_iter().map(target).collect();
@@ -273,6 +275,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
         credentials: certificates.credentials,
         connections: connections?,
         users: users?,
+        groups,
         radius: radius?,
         targets,
         services: Vec::new(),
@@ -281,7 +284,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
 }
 
 /// The names of the configuration sections for carrying traffic, which a witness must not have.
-const TRAFFIC: [&str; 16] = [
+const TRAFFIC: [&str; 17] = [
     "takeover",
     "addresses",
     "outside",
@@ -295,6 +298,7 @@ const TRAFFIC: [&str; 16] = [
     "ca",
     "connection",
     "user",
+    "group",
     "radius",
     "target",
     "targets",
@@ -616,6 +620,7 @@ fn connection(
         &[("never", Start::Never), ("on-traffic", Start::OnTraffic), ("now", Start::Now)];
     let name = s.required("name", text);
     let (remote_identity, previous_remote_id) = super::peers::remote_id(&s);
+    let admission = super::groups::admission(&s);
     let auth = certificates.of_connection(&s, has_radius);
     let is_keyed = !matches!(
         &auth,
@@ -659,6 +664,7 @@ fn connection(
         previous_remote_id,
         local_auth,
         remote_auth,
+        admission,
         psk,
         other_keys,
         local_ts,

@@ -3,6 +3,7 @@
 
 use super::encoding::to_utf8;
 use super::files::{SECRET_BYTES_MAX, read_secret};
+use super::groups::{self, UserGroups};
 use super::read::{At, Section, flag, number, text};
 use super::sections::{Origin, path_in};
 use super::{RADIUS_MAX, USERS_MAX, Users};
@@ -28,15 +29,18 @@ const PASSWORD_CHARS_MAX: usize = 256;
 /// The default RADIUS authentication port. Accounting uses the authentication port + 1.
 const PORT_ACCESS: u16 = 1_812;
 
-/// Reads all local users from the configuration and hashes their passwords.
-pub(super) fn users(file: &Section<'_, '_>, origin: Origin<'_>) -> Option<Users> {
+/// Reads all local users from the configuration with their groups, and hashes their passwords.
+pub(super) fn users(file: &Section<'_, '_>, origin: Origin<'_>) -> Option<(Users, UserGroups)> {
+    let mut memberships = UserGroups::new();
     let mut users = Users::new();
     let mut spellings = BTreeMap::new();
     let mut is_whole = true;
     for section in file.tables("user", USERS_MAX) {
         let (offset, problems) = (section.offset(), section.problems());
+        let groups = groups::of_user(&section);
         match user(section, origin) {
             Some((name, password)) => {
+                memberships.extend((!groups.is_empty()).then(|| (name.clone(), groups)));
                 if users.insert(name.clone(), password).is_some() {
                     let remedy = "remove or rename one of the [[user]] entries";
                     problems.add(offset, format!("the user {name:?} is defined twice"), remedy);
@@ -49,7 +53,7 @@ pub(super) fn users(file: &Section<'_, '_>, origin: Origin<'_>) -> Option<Users>
             None => is_whole = false,
         }
     }
-    is_whole.then_some(users)
+    is_whole.then_some((users, memberships))
 }
 
 fn user(s: Section<'_, '_>, origin: Origin<'_>) -> Option<(String, PasswordHash)> {

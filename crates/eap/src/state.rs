@@ -19,6 +19,8 @@ const VERSION_2: u8 = 2;
 /// The version of the saved format for an EAP login result that also records whether the name is
 /// authenticated, and the certificate path.
 const VERSION_3: u8 = 3;
+/// The version of the saved format for an EAP login result that also has the RADIUS groups.
+const VERSION_4: u8 = 4;
 /// The values of [`Authenticator::server_failure`], indexed by their serialized numbers.
 const SERVER_FAILURES: [Option<Failure>; 4] =
     [None, Some(Failure::Rejected), Some(Failure::NoAnswer), Some(Failure::InvalidAnswer)];
@@ -51,6 +53,8 @@ pub enum SuccessFormat {
     /// The third format of a saved EAP login result, which adds [`Authorization::is_name_unproven`]
     /// and [`Authorization::certificate_path`].
     Evidence,
+    /// The fourth format of a saved EAP login result, which adds [`Authorization::groups`].
+    Groups,
 }
 
 impl Authenticator {
@@ -114,11 +118,13 @@ impl Success {
     /// format `known`, which all cluster members can read, does not have.
     #[must_use]
     pub fn save(&self, known: SuccessFormat) -> SecretBytes {
-        let mut out = Vec::with_capacity(2 * CAPACITY + self.terms.certificate_path.len());
+        let names: usize = self.terms.groups.iter().map(|name| name.len() + 2).sum();
+        let mut out = Vec::with_capacity(2 * CAPACITY + self.terms.certificate_path.len() + names);
         let Authorization {
             address,
             address_v6,
             class,
+            groups,
             session_timeout_s,
             idle_timeout_s,
             interim_s,
@@ -129,6 +135,7 @@ impl Success {
         } = &self.terms;
         let version = match (self.proof, known) {
             (Proof::Password, _) | (Proof::Server, SuccessFormat::Basic) => VERSION,
+            (_, SuccessFormat::Groups) => VERSION_4,
             (_, SuccessFormat::Evidence) => VERSION_3,
             // Members that cannot read this version cannot be configured for EAP-TLS.
             _ => VERSION_2,
@@ -156,6 +163,10 @@ impl Success {
             out.extend(u32::try_from(certificate_path.len()).unwrap_or(u32::MAX).to_be_bytes());
             out.extend(certificate_path);
         }
+        if version >= VERSION_4 {
+            out.extend(u16::try_from(groups.len()).unwrap_or(u16::MAX).to_be_bytes());
+            groups.iter().for_each(|name| put(&mut out, name.as_bytes()));
+        }
         for class in class {
             put(&mut out, class);
         }
@@ -174,7 +185,7 @@ impl Success {
 fn read_success(saved: &[u8]) -> Result<Success, EapError> {
     let mut reader = Reader::new(saved);
     let version = reader.u8()?;
-    if !matches!(version, VERSION..=VERSION_3) {
+    if !matches!(version, VERSION..=VERSION_4) {
         return Err(EapError::State);
     }
     let packet = reader.length_prefixed()?.to_vec();
@@ -202,6 +213,9 @@ fn read_success(saved: &[u8]) -> Result<Success, EapError> {
         terms.is_name_unproven = reader.u8()? != 0;
         let len = usize::try_from(u32::from_be_bytes(reader.array()?)).unwrap_or(usize::MAX);
         terms.certificate_path = reader.take(len)?.to_vec();
+    }
+    if version >= VERSION_4 {
+        terms.groups = (0..reader.u16()?).map(|_| reader.text()).collect::<Result<_, _>>()?;
     }
     while !reader.is_empty() {
         terms.class.push(reader.length_prefixed()?.to_vec());

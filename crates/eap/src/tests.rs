@@ -274,6 +274,10 @@ fn older_saved_eap_login_result_formats_omit_the_newer_fields() {
     let full = Success { terms, ..success.clone() };
     let restored = |known| Success::restore(full.save(known).as_bytes()).unwrap();
     assert_eq!(restored(SuccessFormat::Evidence), full);
+    let mut member = full.clone();
+    member.terms.groups = vec!["admins".into(), "Domain Users".into()];
+    assert_eq!(member.save(SuccessFormat::Evidence), full.save(SuccessFormat::Evidence));
+    assert_eq!(Success::restore(member.save(SuccessFormat::Groups).as_bytes()), Ok(member));
     assert_eq!(full.save(SuccessFormat::Accounts).as_bytes()[0], 2);
     assert_eq!(restored(SuccessFormat::Accounts), success);
     let terms = Authorization { idle_timeout_s: None, dns: Vec::new(), ..success.terms };

@@ -305,6 +305,9 @@ pub(crate) struct IkeSa {
     pub(crate) phase: Phase,
     pub(crate) sync: SyncState,
     pub(crate) lifetime: Lifetime,
+    /// The time at which the expiry of the peer's certificate is compared with the clock. Not
+    /// replicated: a new owner derives it from the recorded expiry.
+    pub(crate) expiry_check_at: Option<Nanos>,
     /// The pending request for an additional Child SA. Not replicated: a new owner (the active node
     /// after a failover) works out which Child SAs are missing.
     pub(crate) additional_child: Option<AdditionalChild>,
@@ -361,6 +364,7 @@ impl IkeSa {
             phase: Phase::Established,
             sync: SyncState::default(),
             lifetime: Lifetime::default(),
+            expiry_check_at: None,
             additional_child: None,
             previous_path: None,
             address_conflict: None,
@@ -452,7 +456,7 @@ impl IkeSa {
         let liveness = self.liveness.deadline();
         let session = self.account.as_ref().and_then(|account| account.deadline());
         let session = session.filter(|_| self.phase == Phase::Established);
-        let own = [waiting, self.lifetime.deadline(), liveness, session].into_iter();
+        let own = [waiting, self.lifetime.deadline(), liveness, session, self.expiry_check_at].into_iter();
         let children = self.children.values().flat_map(|child| [child.rekey_at, child.expire_at]);
         own.chain(children).flatten().min()
     }

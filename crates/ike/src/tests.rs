@@ -5,6 +5,7 @@ mod addresses;
 mod admission;
 mod assigned;
 mod auto_start;
+mod certificate_expiry;
 mod certificates;
 mod child_expiry;
 mod clients;
@@ -30,11 +31,13 @@ mod renamed;
 mod requirements;
 mod restore;
 mod secondary_vips;
+mod sources;
 mod stale_records;
 mod sync;
 mod transport;
 mod unconfirmed;
 mod unknown_spi;
+mod user_groups;
 
 use std::net::Ipv4Addr;
 

@@ -133,6 +133,33 @@ fn ike_sa_record_of_version_7_keeps_the_pool_address() {
     assert_eq!(child.selectors.remote, [TrafficSelector::host(address)]);
 }
 
+/// Appends the optional fields 6 and 7 of feature level 17, as `docs/formats.md` describes them, to
+/// a record of an earlier release.
+#[test]
+fn ike_sa_record_of_level_17_keeps_the_groups_of_a_radius_user_and_of_a_certificate() {
+    let radius = "03 00000003 626f62";
+    let certificate = "01 0000003f 02 01 \
+        00000000000000000000000000000000 0000000000000000 0000000000000000 01 07 \
+        000000006b2b4c00 01 03 000f 300d310b3009060355040b13024954";
+    for (login, groups, wanted) in
+        [(radius, "00000001 00000005 7374616666", "staff"), (certificate, "00000000", "it")]
+    {
+        let golden = Golden(include_str!("golden/afe1ae7-v7.txt"));
+        let (spi, old) = (IkeSpi(golden.number("spi")), golden.bytes("record"));
+        let fields = format!("0006 {login} 01 c6336464 0007 c633640a 00 {groups} 0000");
+        let fields = hex::decode(fields.replace(' ', "")).unwrap();
+        let record = [&old[..old.len() - 2], &fields].concat();
+        let mut gateway = Ike::new(config(), [1; 32]);
+        assert_eq!(gateway.restore(NOW, [(spi, &record[..])].into_iter()), []);
+        assert_eq!(gateway.groups_of(spi), [wanted]);
+        gateway.check_liveness(NOW, spi).unwrap();
+        let mut changes = std::iter::from_fn(|| gateway.poll_ready()).flat_map(|it| it.changes);
+        assert!(changes.any(
+            |it| matches!(it, Change::PutIkeSa { state, .. } if state.as_bytes().ends_with(&fields))
+        ));
+    }
+}
+
 #[test]
 fn initiator_restored_from_an_older_releases_record_accepts_the_ike_auth_response() {
     let golden = Golden(include_str!("golden/5a55c69-initiation.txt"));

@@ -120,6 +120,8 @@ pub struct SharedConfig {
     pub services: Vec<ServiceConfig>,
     /// The rules for packets that enter or leave tunnels.
     pub tunnel: TunnelRules,
+    /// The group memberships of local users and certificates.
+    pub groups: Arc<holdfast_ike::Groups>,
     /// The policy for choosing the owner among eligible members.
     pub succession: SuccessionPolicy,
     /// The changed configuration sections that take effect at this member's next start, for example

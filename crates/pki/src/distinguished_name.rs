@@ -6,6 +6,8 @@ use std::str::FromStr;
 use x509_parser::der_parser::asn1_rs::{Any, FromDer, Tag};
 use x509_parser::x509::X509Name;
 
+/// The object identifier of the attribute OU (organizational unit).
+const UNIT: &[u8] = &[0x55, 4, 11];
 /// The distinguished name attributes that have short names, and their object identifiers.
 const ATTRIBUTES: &[(&str, &[u8])] = &[
     ("CN", &[0x55, 4, 3]),
@@ -16,7 +18,7 @@ const ATTRIBUTES: &[(&str, &[u8])] = &[
     ("ST", &[0x55, 4, 8]),
     ("street", &[0x55, 4, 9]),
     ("O", &[0x55, 4, 10]),
-    ("OU", &[0x55, 4, 11]),
+    ("OU", UNIT),
     ("title", &[0x55, 4, 12]),
     ("GN", &[0x55, 4, 42]),
     ("emailAddress", &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 1]),
@@ -97,6 +99,12 @@ impl DistinguishedName {
         self.parts.iter().flatten().filter(|attribute| attribute.is_wildcard()).count()
     }
 
+    /// Returns the value of every OU (organizational unit) attribute that is text.
+    pub fn units(&self) -> impl Iterator<Item = String> {
+        let units = self.parts.iter().flatten().filter(|attribute| attribute.oid == UNIT);
+        units.filter_map(Attribute::text)
+    }
+
     /// Returns a normalized form that ignores string types, ASCII case, white space and the order
     /// of attributes. The form is used to find the CA of a CRL, and never to compare peers. Its
     /// hash is stored in [`CertificatePath`](crate::CertificatePath), so the form must not change.
@@ -115,6 +123,17 @@ impl DistinguishedName {
 }
 
 impl Attribute {
+    /// Returns the value as text. Older Windows CAs write text that is not ASCII as a BMPString.
+    fn text(&self) -> Option<String> {
+        if self.is_text {
+            return String::from_utf8(self.value.clone()).ok();
+        }
+        let wide = self.value.strip_prefix(&Tag::BmpString.0.to_be_bytes())?;
+        let (units, []) = wide.as_chunks::<2>() else { return None };
+        let units = units.iter().copied().map(u16::from_be_bytes);
+        char::decode_utf16(units).collect::<Result<_, _>>().ok()
+    }
+
     fn is_wildcard(&self) -> bool {
         self.is_text && self.value == b"*"
     }

@@ -2,14 +2,17 @@
 //!
 //! ```text
 //!   record = version 1 | count | count x link | subject in DER, if any
+//!          | version 2 | count | count x link | holder | subject in DER, if any
 //!   link   = issuer key 16 | issuer name 8 | issuer key ID 8 | length | serial
 //! ```
 
-use crate::DistinguishedName;
 use crate::certificate::Certificate;
+use crate::{DistinguishedName, Holder};
 use openssl::sha::sha256;
 
 const VERSION: u8 = 1;
+/// The version of a stored certificate path that includes the [`Holder`].
+const VERSION_2: u8 = 2;
 /// The maximum number of certificates in a stored certificate path: as many as a peer may send,
 /// plus the same number of configured CAs above them.
 pub(crate) const LINKS_MAX: usize = 16;
@@ -103,11 +106,24 @@ pub struct CertificatePath {
     /// [`LINKS_MAX`].
     pub(crate) links: Vec<Link>,
     subject: Option<DistinguishedName>,
+    holder: Option<Holder>,
 }
 
 impl CertificatePath {
-    pub(crate) fn new(links: impl Iterator<Item = Link>) -> Self {
-        Self { links: links.take(LINKS_MAX).collect(), subject: None }
+    pub(crate) fn new(links: impl Iterator<Item = Link>, holder: Holder) -> Self {
+        Self { links: links.take(LINKS_MAX).collect(), subject: None, holder: Some(holder) }
+    }
+
+    /// Returns the names in the peer's certificate and the expiry of the path, or `None` if the
+    /// path was stored in version 1.
+    #[must_use]
+    pub const fn holder(&self) -> Option<&Holder> {
+        self.holder.as_ref()
+    }
+
+    /// Removes the [`Holder`], so that the path is stored in version 1, which older releases read.
+    pub fn forget_holder(&mut self) {
+        self.holder = None;
     }
 
     /// Records that an EAP-TLS user is known by this certificate subject. Returns `None` if the
@@ -124,14 +140,18 @@ impl CertificatePath {
     }
 
     /// Serializes the verified certificate path. It takes at most 53 bytes for each typical
-    /// certificate below the root, plus the subject if there is one.
+    /// certificate below the root, plus the holder and the subject if there are any.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = vec![VERSION, self.links.len() as u8];
+        let version = if self.holder.is_some() { VERSION_2 } else { VERSION };
+        let mut bytes = vec![version, self.links.len() as u8];
         for Link { issuer, hint, serial } in &self.links {
             bytes.extend(issuer.iter().chain(&hint.name).chain(&hint.key_id));
             bytes.push(serial.len() as u8);
             bytes.extend(serial);
+        }
+        if let Some(holder) = &self.holder {
+            holder.write(&mut bytes);
         }
         bytes.extend(self.subject.iter().flat_map(DistinguishedName::der));
         bytes
@@ -142,7 +162,7 @@ impl CertificatePath {
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (&[version, count], mut rest) = bytes.split_first_chunk()?;
-        if version != VERSION || !(1..=LINKS_MAX).contains(&usize::from(count)) {
+        if !matches!(version, VERSION | VERSION_2) || !(1..=LINKS_MAX).contains(&usize::from(count)) {
             return None;
         }
         let mut links = Vec::new();
@@ -155,7 +175,8 @@ impl CertificatePath {
             }
             links.push(Link { issuer, hint: IssuerHint { name, key_id }, serial });
         }
-        let path = Self { links, subject: None };
+        let holder = if version == VERSION_2 { Some(Holder::read(&mut rest)?) } else { None };
+        let path = Self { links, subject: None, holder };
         match rest {
             [] => Some(path),
             subject => path.with_subject(DistinguishedName::from_der(subject)?),
@@ -163,6 +184,6 @@ impl CertificatePath {
     }
 }
 
-fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+pub(crate) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     bytes.split_off(..N)?.try_into().ok()
 }

@@ -5,7 +5,7 @@ use crate::path::candidates;
 use crate::record::{KeyHash, Link};
 use crate::signature::verify;
 use crate::store::Ca;
-use crate::{CaEntry, CaStore, CertificatePath, CrlProblem, Name, PkiError};
+use crate::{CaEntry, CaStore, CertificatePath, CrlProblem, Holder, Name, PkiError};
 use openssl::sha::{sha1, sha256};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
@@ -252,6 +252,7 @@ impl Trust {
     ) -> Result<CertificatePath, PkiError> {
         let below_anchor = chain.len();
         chain.push(&anchor.certificate);
+        let holder = Holder::new(chain.first().ok_or(PkiError::Missing)?, &chain);
         // Also record the CAs above the anchor, so that the peer stays connected if the anchor is
         // replaced by its root CA.
         chain.extend(self.store.above(anchor));
@@ -278,7 +279,7 @@ impl Trust {
             }
             links.push(link);
         }
-        unknown.map_or_else(|| Ok(CertificatePath::new(links.into_iter())), Err)
+        unknown.map_or_else(|| Ok(CertificatePath::new(links.into_iter(), holder)), Err)
     }
 
     /// Returns all data that affects the verification of a peer: for each entry of the store,

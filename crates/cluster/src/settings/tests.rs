@@ -287,6 +287,15 @@ fn vpn_login_is_revoked_only_by_a_later_config_change_to_its_user() {
 }
 
 #[test]
+fn changing_only_the_groups_of_a_user_revokes_no_login() {
+    let mut log = Log::new();
+    log.change(vec![to("user.ann", "password = 1\n"), to("user.bob", "password = 1\n")], 0);
+    let grouped = |password| format!("groups = [\"staff\"]\npassword = {password}\n");
+    log.change(vec![to("user.ann", &grouped(1)), to("user.bob", &grouped(2))], 0);
+    assert_eq!(["ann", "bob"].map(|it| log.state.settings().is_login_revoked(it, 1)), [false, true]);
+}
+
+#[test]
 fn oldest_login_revocations_are_forgotten_at_the_limit() {
     let mut log = Log::new();
     for round in 0..3 {

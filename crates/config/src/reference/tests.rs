@@ -25,6 +25,7 @@ tunnel = {}
 pool = [{ name = "a", addresses = ["10.9.0.0/24"] }]
 connection = [{ name = "a", psk = "hush", remote_ts = ["10.77.0.0/16"] }]
 user = [{ name = "a", password = "hush" }]
+group = [{ name = "a", certificate_names = ["*.example.org"] }]
 radius = [{ name = "a", address = "10.99.0.20", secret = "hush" }]
 target = [{ name = "a", address = "192.0.2.11" }]
 targets = { listen = "10.99.0.1:7001" }

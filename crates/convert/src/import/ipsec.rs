@@ -257,6 +257,9 @@ impl Conn<'_> {
         let hosts = loose.unwrap_or(hosts);
         end.addresses = source.addresses(side, hosts, !is_local && !is_open);
         self.certificates(source, side, &mut end);
+        if !is_local && !self.is_libreswan() {
+            end.groups = source.groups(&format!("{side}groups"), self.of(side, "groups"), end.method);
+        }
 
         let named = self
             .of(side, "id")

@@ -295,7 +295,7 @@ fn import_translates_or_flags_access_restrictions_in_ipsec_conf() {
         ("leftprotoport=17/1701".into(), &["REFUSED leftprotoport = 17/1701: L2TP"]),
         (
             "rightgroups=a; leftgroups=b".into(),
-            &["WIDER rightgroups = a: Holdfast does not check group membership", "!WIDER left"],
+            &["REFUSED rightgroups: peers with a pre-shared key are in no group", "!REFUSED left"],
         ),
         ("rigthid=x".into(), &["# rigthid: unknown option"]),
         ("ikelifetime=soon".into(), &["# ikelifetime = soon: this value cannot be read"]),
@@ -369,9 +369,9 @@ fn import_translates_or_flags_access_restrictions_in_swanctl_conf() {
             &["!remote_id", "WIDER remote: id = laptops"],
         ),
         (
-            "auth = eap-mschapv2; groups = admins",
+            "auth = eap-mschapv2; groups = admins, Domain Users",
             "",
-            &["WIDER remote: groups = admins: Holdfast does not check group membership"],
+            &["groups = [\"admins\", \"Domain Users\"]", "# remote: groups: the imported users are in no group"],
         ),
         (
             "auth = eap-tls; cacerts = ours.pem",
@@ -454,8 +454,10 @@ fn import_merges_connections_only_if_they_served_the_same_peers() {
         &groups,
         &[
             AS_WRITTEN,
-            "WIDER peers of connection b are assigned",
-            "REFUSED peers that initiate are assigned to connection a",
+            "groups = [\"admins\"]",
+            "groups = [\"guests\"]",
+            "!WIDER peers of connection b are assigned",
+            "!REFUSED ",
         ],
     );
 }

@@ -76,9 +76,6 @@ enum Effect {
     Unsupported(When, Obstacle, &'static str),
 }
 
-const GROUPS: Effect = Restriction(
-    "Holdfast does not check group membership; every peer that authenticates can use this connection",
-);
 const POLICY: Effect = Restriction("certificate policies are not checked");
 const ROUTED: Effect = Widening(
     On,
@@ -190,7 +187,7 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::End, Both, SCRIPT, "updown"),
     (Place::End, StrongSwan, SCRIPT, "firewall"),
     (Place::End, Both, PORT, "ikeport"),
-    (Place::End, StrongSwan, GROUPS, "groups"),
+    (Place::End, StrongSwan, Translated, "groups"),
     (Place::End, StrongSwan, POLICY, "certpolicy"),
     (Place::End, Libreswan, KIND, "cat"),
     (Place::End, Libreswan, Unsupported(On, Obstacle::Eap, "XAuth is not supported"), "xauthclient xauthserver"),
@@ -238,7 +235,7 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Round, StrongSwan, Translated, "auth id eap_id certs cacerts ca_id revocation"),
     (Place::Round, StrongSwan, Harmless, "round xauth_id"),
     (Place::Round, StrongSwan, EAP_SERVER, "aaa_id"),
-    (Place::Round, StrongSwan, GROUPS, "groups"),
+    (Place::Round, StrongSwan, Translated, "groups"),
     (Place::Round, StrongSwan, POLICY, "cert_policy"),
     (Place::Round, StrongSwan, Unsupported(On, Obstacle::Certificates, "raw public keys are not supported; use certificates"), "pubkeys"),
 

@@ -45,6 +45,8 @@ pub(super) struct Section {
     pub(super) methods: (AuthMethod, AuthMethod),
     /// The CAs that issue the peers' certificates. An empty list means all of them.
     pub(super) cas: Vec<String>,
+    /// The groups of which a peer must be in at least one.
+    pub(super) groups: Vec<String>,
     pub(super) credential: Option<String>,
     pub(super) local_ids: Vec<String>,
     pub(super) local_addresses: Vec<IpAddr>,
@@ -65,7 +67,7 @@ pub(super) struct Section {
 }
 
 /// Everything by which Holdfast selects a connection for a peer.
-type PeerSelection = (Option<String>, Option<Vec<u8>>, AuthMethod, Vec<String>);
+type PeerSelection = (Option<String>, Option<Vec<u8>>, AuthMethod, Vec<String>, BTreeSet<String>);
 
 impl Section {
     pub(super) fn is_usable(&self) -> bool {
@@ -90,6 +92,7 @@ impl Section {
             &self.remarks,
             &self.wider,
             &self.dropped,
+            &self.groups,
             &self.options.ike,
             &self.options.esp,
         ];
@@ -100,7 +103,8 @@ impl Section {
         let psk = self.psk.as_ref().filter(|_| self.methods.1 == AuthMethod::Key);
         let psk = psk.map(|psk| psk.as_bytes().to_vec());
         let remote = self.remote.as_ref().map(|id| id.to_lowercase());
-        (remote, psk, self.methods.1, self.cas.clone())
+        let groups = self.groups.iter().map(|group| holdfast_ike::normal_group(group)).collect();
+        (remote, psk, self.methods.1, self.cas.clone(), groups)
     }
 
     /// Returns the conditions on peers that the import drops, without their `left` or `right` side,
@@ -369,6 +373,7 @@ fn section(
         psk,
         methods: (source.local.method, source.remote.method),
         cas: source.cas.clone(),
+        groups: source.remote.groups.clone(),
         credential: source.own_certificate.clone(),
         local_ids: own_id
             .into_iter()

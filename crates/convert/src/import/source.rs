@@ -217,6 +217,8 @@ pub(super) struct End {
     pub(super) cas: Vec<String>,
     /// Whether this end's certificate must have the same issuer as the gateway's.
     pub(super) has_our_issuer: bool,
+    /// The groups of which this end must be in at least one.
+    pub(super) groups: Vec<String>,
     /// The outer IP addresses of this end of the imported connection, as far as they are known.
     pub(super) addresses: Vec<IpAddr>,
     /// The traffic selectors of this end of the imported connection.
@@ -283,6 +285,7 @@ impl Source {
         for end in [&mut self.local, &mut self.remote] {
             end.certificates.clear();
             end.cas.clear();
+            end.groups.clear();
         }
         self.dropped.clear();
         // The peer initiates, so the remark about its unknown address is not needed.
@@ -311,6 +314,29 @@ impl Source {
 
     pub(super) fn remark(&mut self, what: impl Into<String>) {
         self.remarks.push(what.into());
+    }
+
+    /// Returns the groups in the option `key`, which the peers with this method must be in.
+    pub(super) fn groups(&mut self, key: &str, list: Option<&str>, method: AuthMethod) -> Vec<String> {
+        let groups: Vec<String> = list.into_iter().flat_map(items).map(str::to_owned).collect();
+        match method {
+            _ if groups.is_empty() => {}
+            AuthMethod::Key => self.reject(
+                Obstacle::Kind,
+                format!("{key}: peers with a pre-shared key are in no group"),
+            ),
+            AuthMethod::Passwords => self.remark(format!(
+                "{key}: the imported users are in no group; add groups to each [[user]]"
+            )),
+            AuthMethod::Certificate | AuthMethod::EapTls => self.wider.push(format!(
+                "{key}: Holdfast takes the groups from the OUs of the peer's certificate and from \
+                 [[group]], not from attribute certificates"
+            )),
+            AuthMethod::Relay => self.remark(format!(
+                "{key}: Holdfast reads groups from both Class and Filter-Id, and ignores their case"
+            )),
+        }
+        groups
     }
 
     /// Records the imported connection's action after a DPD timeout or a Delete.

@@ -160,6 +160,9 @@ fn end(source: &mut Source, section: &Section, side: &str) -> End {
     }
     let Some(round) = rounds.first() else { return end };
     certificates(source, side, round, &mut end);
+    if is_peer {
+        end.groups = source.groups("remote: groups", round.get("groups"), end.method);
+    }
     let named = round.get("id").map(IdentityMatch::of);
     end.is_named = named.is_some();
     end.id_match = match (named, end.addresses.as_slice()) {

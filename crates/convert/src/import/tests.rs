@@ -649,9 +649,10 @@ fn certificates_users_and_pools_are_imported_with_their_connections() {
          that way."
     ));
     assert!(said(
-        "# allows more than before: remote: groups = sales: Holdfast does not check group \
-         membership; every peer that authenticates can use this connection"
+        "# allows more than before: remote: groups: Holdfast takes the groups from the OUs of the \
+         peer's certificate and from [[group]], not from attribute certificates"
     ));
+    assert_eq!(offices.admission.groups, ["sales"]);
     let left_out = import.left_out.join("\n");
     assert!(left_out.contains("broken.pem: ") && left_out.contains("pools.v4.split_include: "));
 }

@@ -237,6 +237,7 @@ fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
     // Scripts that were written against earlier releases look for this name of `cas`.
     add("authorities", texts(&section.cas));
     add("remote_id", section.remote.as_ref().map(|id| quoted(id).to_string()));
+    add("groups", texts(&section.groups));
     add("psk", section.psk.as_ref().map(|psk| key(psk.as_bytes()).to_string()));
     add("local_ts", texts(&section.local_ts));
     add("remote_ts", texts(&section.remote_ts));

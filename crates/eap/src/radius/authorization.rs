@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::packet::{
-    ACCT_INTERIM_INTERVAL, CLASS, DNS_SERVER_IPV6_ADDRESS, FRAMED_INTERFACE_ID, FRAMED_IP_ADDRESS,
+    ACCT_INTERIM_INTERVAL, CLASS, DNS_SERVER_IPV6_ADDRESS, FILTER_ID, FRAMED_INTERFACE_ID, FRAMED_IP_ADDRESS,
     FRAMED_IPV6_ADDRESS, FRAMED_IPV6_PREFIX, IDLE_TIMEOUT, MS_DNS, Packet, SESSION_TIMEOUT,
 };
 
@@ -26,6 +26,9 @@ pub struct Authorization {
     pub address_v6: Option<Ipv6Addr>,
     /// The opaque Class attributes to include in every accounting message (RFC 2865 section 5.25).
     pub class: Vec<Vec<u8>>,
+    /// The groups that the Class and Filter-Id attributes name. The size of a RADIUS packet, 4096
+    /// bytes, bounds the list. None is dropped, because a group can also restrict a user.
+    pub groups: Vec<String>,
     /// The number of seconds until the peer must authenticate again.
     pub session_timeout_s: Option<u32>,
     /// The number of seconds without traffic after which the peer is disconnected.
@@ -62,11 +65,37 @@ pub(super) fn read_authorization(packet: &Packet<'_>) -> Authorization {
             .find_map(sixteen)
             .or_else(|| address_from_prefix(packet)),
         class: all(CLASS).take(CLASSES_MAX).map(|(_, value)| value.to_vec()).collect(),
+        groups: packet.attributes().flat_map(|(kind, value)| groups_in(kind, value)).collect(),
         session_timeout_s: number(SESSION_TIMEOUT).filter(|s| *s > 0),
         idle_timeout_s: number(IDLE_TIMEOUT).filter(|s| *s > 0),
         interim_s: number(ACCT_INTERIM_INTERVAL).filter(|s| *s > 0),
         dns: dns.chain(dns_v6).filter(|server| !server.is_unspecified()).take(DNS_MAX).collect(),
         ..Authorization::default()
+    }
+}
+
+/// Returns the groups that an attribute names. A Filter-Id is one name. A Class is a list of names
+/// that are separated by semicolons, each of which may be written as `OU=name`. A binary Class,
+/// with which Microsoft NPS identifies a session, names no group.
+fn groups_in(kind: u8, value: &[u8]) -> Vec<String> {
+    // Some servers include the terminator of a C string.
+    let text = str::from_utf8(value).unwrap_or_default().trim_end_matches('\0');
+    let names = match kind {
+        _ if text.contains(char::is_control) => Vec::new(),
+        FILTER_ID => vec![text.trim()],
+        CLASS => text.split(';').map(|part| without_unit_prefix(part.trim())).collect(),
+        _ => Vec::new(),
+    };
+    names.into_iter().filter(|name| !name.is_empty()).map(str::to_owned).collect()
+}
+
+/// Returns the name in `OU=name`. A whole distinguished name stays as it is.
+fn without_unit_prefix(text: &str) -> &str {
+    match text.split_once('=') {
+        Some((prefix, name)) if prefix.eq_ignore_ascii_case("OU") && !name.contains('=') => {
+            name.trim()
+        }
+        _ => text,
     }
 }
 
@@ -87,4 +116,26 @@ fn address_from_prefix(packet: &Packet<'_>) -> Option<Ipv6Addr> {
         _ => return None,
     }
     Some(bytes.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn radius_groups_come_from_class_and_filter_id_but_not_from_binary_values() {
+        for (kind, value, wanted) in [
+            (CLASS, &b"guests"[..], &["guests"][..]),
+            (CLASS, b"OU=Domain Admins;", &["Domain Admins"]),
+            (CLASS, b"ou=a; b;;OU=c\0", &["a", "b", "c"]),
+            (CLASS, b"OU=Sales,DC=example", &["OU=Sales,DC=example"]),
+            (CLASS, b"\x8c\x12;admins;", &[]),
+            (CLASS, b"\x01\x37;admins", &[]),
+            (FILTER_ID, b" a;b ", &["a;b"]),
+            (FILTER_ID, b"", &[]),
+            (SESSION_TIMEOUT, b"root", &[]),
+        ] {
+            assert_eq!(groups_in(kind, value), wanted, "{}", value.escape_ascii());
+        }
+    }
 }

@@ -19,6 +19,7 @@ pub(super) const ACCESS_CHALLENGE: u8 = 11;
 pub(super) const USER_NAME: u8 = 1;
 pub(super) const SERVICE_TYPE: u8 = 6;
 pub(super) const FRAMED_IP_ADDRESS: u8 = 8;
+pub(super) const FILTER_ID: u8 = 11;
 pub(super) const FRAMED_MTU: u8 = 12;
 pub(super) const STATE: u8 = 24;
 pub(super) const CLASS: u8 = 25;

@@ -301,6 +301,7 @@ fn access_accept_yields_the_msk_and_the_authorization_attributes() {
                 address: Some([10, 0, 0, 9].into()),
                 address_v6: None,
                 class: vec![b"a".to_vec(), b"b".to_vec()],
+                groups: vec!["a".into(), "b".into()],
                 session_timeout_s: Some(256),
                 idle_timeout_s: Some(9),
                 interim_s: Some(60),

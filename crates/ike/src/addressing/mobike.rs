@@ -51,11 +51,15 @@ impl IkeSa {
         chain: &mut Chain,
     ) {
         let own = cx.settings.config.local_end(Path::of(datagram));
+        // Without MOBIKE the notification is an unknown status type, which must be ignored.
+        let is_move = self.mobike && contents.notify(NotifyType::UPDATE_SA_ADDRESSES).is_some();
         if cx.settings.has_forbidden_nat(datagram, contents) {
             chain.notify(&Notify::new(NotifyType::UNEXPECTED_NAT_DETECTED, &[]));
+        } else if is_move && self.refuse_move(cx, datagram.remote) {
+            chain.notify(&Notify::new(NotifyType::UNACCEPTABLE_ADDRESSES, &[]));
         } else {
             let detects = contents.notify(NotifyType::NAT_DETECTION_SOURCE_IP).is_some();
-            if contents.notify(NotifyType::UPDATE_SA_ADDRESSES).is_some() {
+            if is_move {
                 let nat = Nat::detect(contents, self.spi_i(), self.spi_r(), own, datagram.remote);
                 self.nat = if detects { nat } else { self.nat };
                 self.relocate(cx, Path::of(datagram));

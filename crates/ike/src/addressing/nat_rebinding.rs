@@ -57,10 +57,10 @@ impl IkeSa {
     }
 
     /// Moves the IKE SA and its Child SAs to the path of an authenticated, non-replayed message.
-    /// Does nothing if the gateway is behind a NAT, or if the peer uses MOBIKE and so announces
-    /// address changes itself (RFC 4555 section 3.8).
+    /// Does nothing if the gateway is behind a NAT, if the peer uses MOBIKE and so announces
+    /// address changes itself (RFC 4555 section 3.8), or if its connection forbids the address.
     pub(crate) fn follow_peer(&mut self, cx: &mut SaContext<'_>, path: Path) {
-        if !self.nat.local && !self.mobike && self.path != path {
+        if !self.nat.local && !self.mobike && self.path != path && !self.refuse_move(cx, path.remote) {
             self.relocate(cx, path);
         }
     }

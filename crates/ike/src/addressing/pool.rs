@@ -77,6 +77,7 @@ impl Connection {
             remote_identity: self.remote_identity.clone(),
             previous_remote_id: self.previous_remote_id.clone(),
             remote_auth: self.remote_auth.clone(),
+            admission: self.admission.clone(),
             psk: self.psk.clone(),
             other_keys: self.other_keys.clone(),
             local_ts: self.local_ts.clone(),

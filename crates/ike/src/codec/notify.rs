@@ -18,6 +18,8 @@ impl NotifyType {
     pub(crate) const INTERNAL_ADDRESS_FAILURE: Self = Self(36);
     pub(crate) const FAILED_CP_REQUIRED: Self = Self(37);
     pub(crate) const TS_UNACCEPTABLE: Self = Self(38);
+    /// The MOBIKE error for a move to an address that the policy forbids (RFC 4555 section 4.1.1).
+    pub(crate) const UNACCEPTABLE_ADDRESSES: Self = Self(40);
     /// The MOBIKE error for a NAT on a path on which the peer forbids one (RFC 4555 section 4.1.2).
     pub(crate) const UNEXPECTED_NAT_DETECTED: Self = Self(41);
     pub(crate) const TEMPORARY_FAILURE: Self = Self(43);

@@ -56,6 +56,8 @@ holdfast_packet::counter_enum! {
         ServerAnswerInvalid, "server_answer_invalid", "The RADIUS server's responses failed verification: the shared secret differs, or the Message-Authenticator attribute is missing.";
         NameUnproven, "name_unproven", "A RADIUS server accepted the login without confirming the user name that the peer claimed, but the connection's remote_id matches only confirmed names (see trust_user_name in [[radius]]).";
         AddressOutsidePool, "address_outside_pool", "The RADIUS server assigned an address that is not in the connection's pool.";
+        GroupMissing, "group_missing", "The peer authenticated, but is not in any group that a connection for it requires.";
+        SourceForbidden, "source_forbidden", "The peer logged in from, or tried to move to, an outer address that allowed_sources of its connection does not list.";
     }
 }
 

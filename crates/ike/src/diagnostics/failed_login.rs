@@ -26,6 +26,8 @@ pub(crate) enum Ending<'a> {
     /// The gateway refuses an IKE request of the login, whose payloads are given if they could be
     /// parsed.
     Refused(Refusal, Option<&'a Payloads<'a>>),
+    /// The peer has authenticated, but no connection accepts its groups or its address.
+    Excluded(&'a RefusedPeer),
     /// The login ends because EAP authentication has failed.
     Eap(Failure),
     /// The client gives up with an INFORMATIONAL request, with or without AUTHENTICATION_FAILED.
@@ -129,7 +131,7 @@ impl Outbox {
         self.count_and_remark(row);
     }
 
-    fn count_and_remark(&mut self, row: RefusedPeer) {
+    pub(crate) fn count_and_remark(&mut self, row: RefusedPeer) {
         // These two are counted where they happen, whatever the cause in the row is.
         if !matches!(row.reason, Refusal::HalfOpenTimeout | Refusal::HalfOpenEvicted) {
             self.counters.count(row.reason);
@@ -170,6 +172,7 @@ impl HalfOpen {
     ) -> RefusedPeer {
         let stage = self.eap.as_ref().map(|rounds| &rounds.stage);
         let user = match (stage, ending) {
+            (_, Ending::Excluded(report)) => return report.clone(),
             (None, Ending::Refused(reason, contents)) => {
                 return settings.refused_auth(peer, reason, contents);
             }
@@ -216,6 +219,7 @@ fn cause(half_open: &HalfOpen, ending: Ending<'_>) -> Cause {
             "a confirmed user name, or any name if trust_user_name = true is set in [[radius]]",
         ),
         (Ending::Refused(reason, _), _) => (reason, "", reason.acceptable()),
+        (Ending::Excluded(report), _) => (report.reason, "", ""),
         (Ending::Eap(failure), _) => cause_of_failure(failure),
         (Ending::Evicted, _) => (
             Refusal::HalfOpenEvicted,

@@ -236,6 +236,7 @@ impl Refusal {
             Self::DeviceLimit => {
                 "this device only after another device of the same user has disconnected (see devices_per_user in the pool)"
             }
+            Self::SourceForbidden => "peers at an address in allowed_sources of their connection",
             Self::CertificateMissing => {
                 "a certificate, sent together with its intermediate certificates"
             }

@@ -46,6 +46,12 @@ impl Ike {
         self.settings.user_names = UserNames::new(self.settings.config.users.keys());
     }
 
+    /// Replaces the configured group memberships. The next [review](Self::review) of each IKE SA
+    /// applies them.
+    pub fn set_groups(&mut self, groups: Arc<crate::Groups>) {
+        self.settings.config.groups = groups;
+    }
+
     /// Replaces the gateway's certificates. Existing SAs are not affected.
     pub fn set_credentials(&mut self, credentials: Vec<Arc<Credential>>) {
         self.settings.config.credentials = credentials;

@@ -282,11 +282,18 @@ impl Ike {
         let proof = self.settings.connection(&begun.params.connection).map(|connection| {
             let wanted =
                 [begun.params.identity.as_ref(), connection.remote_id(self.settings.record_format)];
-            verify(auth, connection, wanted, &response, &contents, self.settings.unix_s(now))
+            let unix_s = self.settings.unix_s(now);
+            let (proof, key) = verify(auth, connection, wanted, &response, &contents, unix_s)?;
+            let (rules, source) = (self.settings.rules(), response.datagram.remote.ip());
+            match rules.unmet_by_responder(connection, &proof, source) {
+                Some(refusal) => Err(Stop::Refused((FAILED, refusal))),
+                None => Ok((rules.record(proof, None, source), key)),
+            }
         });
         let proof = match proof {
             None => Err(Refusal::UnknownIdentity),
-            Some(Ok((proof, key))) => Ok((self.settings.rules().record(proof, None), key)),
+            Some(Ok(proven)) => Ok(proven),
+            Some(Err(Stop::Excluded(report))) => Err(report.reason),
             Some(Err(Stop::Refused((_, refusal)))) => Err(refusal),
             Some(Err(Stop::Needs(work))) => {
                 drop(contents);

@@ -8,7 +8,7 @@ use crate::addressing::mobike;
 use crate::addressing::pool::Leased;
 use crate::codec::{Notify, NotifyType, Payloads};
 use crate::diagnostics::failed_login::Ending;
-use crate::exchanges::auth::{Accepted, Stop};
+use crate::exchanges::auth::{Accepted, FAILED, Stop};
 use crate::exchanges::eap::{SYNTAX, Stage};
 use crate::exchanges::message::Message;
 use crate::failover::counter_sync::{SyncState, SyncSupport};
@@ -50,7 +50,7 @@ impl Ike {
                 None if self.responder.is_round(cx.settings, spi, contents) => {
                     self.responder.handle_round(cx, &self.sas, &request, contents)
                 }
-                None => self.responder.authenticate(cx.settings, now, spi, contents),
+                None => self.responder.authenticate(cx.settings, now, spi, datagram.remote, contents),
             },
         };
         let outcome = match (login, &inner) {
@@ -67,6 +67,10 @@ impl Ike {
             }
             Ok(()) => {}
             Err(Stop::Needs(work)) => self.responder.start_job(request, work),
+            Err(Stop::Excluded(report)) => {
+                let (cx, notify) = (&mut context!(self, now), Notify::new(FAILED, &[]));
+                self.responder.refuse_auth(cx, &request, &notify, Ending::Excluded(&report));
+            }
             Err(Stop::Refused((kind, refusal))) => {
                 let ending = Ending::Refused(refusal, inner.as_ref().ok());
                 let cx = &mut context!(self, now);

@@ -45,18 +45,23 @@ impl Ike {
     /// Returns whether the address was updated. It is not updated if it is already `remote`, if it
     /// changed only recently, or if the peer is not behind a NAT. It is also not updated if the
     /// gateway is behind a NAT, because a single packet resent from another address could then
-    /// break the connection.
+    /// break the connection, or if `allowed_sources` of the connection does not list `remote`.
     pub fn update_peer_address(&mut self, now: Nanos, inbound: Spi, remote: SocketAddr) -> bool {
         let Some(sa) = self.sas.of_child(inbound) else { return false };
         let Some(path) = sa.rebound_path(now, inbound, remote) else { return false };
+        let mut is_refused = false;
         self.update(now, sa.local_spi, |sa, cx| {
+            is_refused = sa.refuse_move(cx, remote);
+            if is_refused {
+                return sa.start_next(cx);
+            }
             sa.note_alive(cx.settings, now);
             sa.relocate(cx, path);
             sa.retransmit_now(now);
             sa.start_next(cx);
             cx.out.step.dirty.insert(sa.local_spi);
         });
-        true
+        !is_refused
     }
 
     /// Reports the total traffic of an IKE SA's session, in reply to

@@ -8,7 +8,7 @@ use holdfast_pki::METHOD_SHARED_KEY;
 use crate::codec::{Chain, Encrypted, ExchangeType, Notify, NotifyType, PayloadType, Payloads};
 use crate::context::{Context, Outbox, SaContext};
 use crate::diagnostics::failed_login::Ending;
-use crate::diagnostics::refused::Remark;
+use crate::diagnostics::refused::{RefusedPeer, Remark};
 use crate::exchanges::message::Message;
 use crate::exchanges::responder::Responder;
 use crate::overload::job::Work;
@@ -75,6 +75,8 @@ pub(crate) struct Accepted {
 #[derive(Debug)]
 pub(crate) enum Stop {
     Refused(Refused),
+    /// The peer has authenticated, but no connection accepts its groups or its address.
+    Excluded(Box<RefusedPeer>),
     /// A public-key operation must run before the IKE_AUTH request can be answered. Nothing has
     /// changed, and the request is handled again when the result arrives.
     Needs(Box<Work>),

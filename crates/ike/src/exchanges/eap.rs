@@ -20,7 +20,7 @@ use rand_core::Rng;
 use crate::codec::{Chain, Header, NotifyType, PayloadType, Payloads};
 use crate::context::{Context, Outbox, Settings};
 use crate::diagnostics::failed_login::Ending;
-use crate::exchanges::auth::{Accepted, Refused, Stop, auth_body};
+use crate::exchanges::auth::{Accepted, FAILED, Refused, Stop, auth_body};
 use crate::exchanges::message::Message;
 use crate::exchanges::responder::Responder;
 use crate::overload::fairness::{FairRate, Source};
@@ -113,6 +113,14 @@ impl HalfOpen {
         !asks_elsewhere && self.next_request() == Some(header.message_id)
     }
 
+    /// Returns the refusal for a peer to which no connection offers EAP.
+    fn refusal_without_offers(&self, connections: &[Connection]) -> Refused {
+        match connections.iter().any(|it| it.takes_eap_from_any_source(self)) {
+            true => (FAILED, Refusal::SourceForbidden),
+            false => (NotifyType::NO_PROPOSAL_CHOSEN, Refusal::SuiteForbidden),
+        }
+    }
+
     pub(crate) fn is_recorded(&self) -> bool {
         self.eap.as_ref().is_some_and(|rounds| rounds.is_recorded)
     }
@@ -171,10 +179,10 @@ impl Responder {
             return Ok(None);
         }
         let Stage::InProgress(talk) = &mut rounds.stage else {
-            return self.last_round(cx.settings, IkeSpi(header.spi_r), contents);
+            return self.last_round(cx.settings, IkeSpi(header.spi_r), datagram.remote, contents);
         };
         let (users, names) = (&cx.settings.config.users, &cx.settings.user_names);
-        let has_normal_names = cx.settings.record_format == RecordFormat::Newest;
+        let has_normal_names = cx.settings.record_format >= RecordFormat::Logins;
         let known = |name: &str| {
             let (spelling, password) = names.find(users, name)?;
             let user = User { name: spelling.clone(), password: password.clone() };
@@ -219,7 +227,7 @@ impl Responder {
         let Settings { config, record_format, .. } = cx.settings;
         let offers = Offers::to(&config.connections, half_open, &identity, *record_format);
         let Offers { connection, offer, other, routing, is_tls_only } =
-            offers.ok_or((NotifyType::NO_PROPOSAL_CHOSEN, Refusal::SuiteForbidden))?;
+            offers.ok_or_else(|| half_open.refusal_without_offers(&config.connections))?;
         // strongSwan and iOS send the notification whatever their method is, and RFC 5998 section 3
         // lets us ignore it.
         let is_eap_only = is_tls_only
@@ -396,9 +404,13 @@ impl Responder {
 }
 
 impl Connection {
-    /// Returns whether the connection uses EAP and allows the algorithms and the local address of
-    /// this half-open IKE SA.
+    /// Returns whether the connection uses EAP and allows the algorithms and both addresses of this
+    /// half-open IKE SA.
     pub(crate) fn takes_eap(&self, half_open: &HalfOpen) -> bool {
+        self.takes_eap_from_any_source(half_open) && self.admission.allows_source(half_open.remote.ip())
+    }
+
+    fn takes_eap_from_any_source(&self, half_open: &HalfOpen) -> bool {
         self.offer().is_some()
             && self.is_at(half_open.own)
             && self.ike_proposals.iter().any(|it| it.allows(&half_open.suite))

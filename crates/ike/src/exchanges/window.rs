@@ -256,6 +256,11 @@ impl IkeSa {
             cx.out.counters.count(Refusal::UnexpectedResponse);
             return Fate::Keep;
         }
+        // Only a response from an allowed address shows that the peer is still there.
+        if self.forbids_source(&cx.settings.rules(), message.datagram.remote.ip()).is_some() {
+            cx.out.counters.count(Refusal::SourceForbidden);
+            return Fate::Keep;
+        }
         let opened = self.decrypt_response(cx, message);
         let Some((first, content)) = opened else { return Fate::Keep };
         if !self.fits_sync(&Payloads::parse(first, &content, 0).unwrap_or_default()) {
@@ -381,6 +386,7 @@ impl IkeSa {
     pub(crate) fn start_timers(&mut self, cx: &mut SaContext<'_>) {
         let life_s = cx.settings.connection_of(self).map_or(0, |it| it.ike_lifetime_s);
         self.lifetime = Lifetime::start(cx.random, cx.now, life_s);
+        self.watch_expiry(cx, false);
         self.note_alive(cx.settings, cx.now);
     }
 
@@ -433,6 +439,7 @@ impl IkeSa {
         if self.phase == Phase::Established {
             self.session_timeout(cx);
         }
+        self.check_expiry(cx);
         if self.lifetime.take_due_expiry(now) {
             self.remove_children(cx.out, cx.sas);
             self.start_closing();

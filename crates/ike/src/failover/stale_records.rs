@@ -247,6 +247,7 @@ impl IkeSa {
             self.resume_session(cx.settings, cx.now, random);
         }
         self.follow_renamed_connection(cx);
+        self.watch_expiry(cx, true);
         cx.sas.add_all_claims(cx.settings, &self);
         if behind {
             self.mark_stale(cx.random, cx.sas);

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::{Authenticator, Success, SuccessFormat};
 use holdfast_packet::Nanos;
-use holdfast_pki::Hashes;
+use holdfast_pki::{CertificatePath, Hashes};
 
 use crate::IkeSpi;
 use crate::addressing::nat::Nat;
@@ -35,9 +35,11 @@ pub(crate) fn encode_eap_login(
     // freed memory.
     let answer: usize = rounds.answer.iter().map(|message| message.len() + 8).sum();
     let messages = half_open.request.len() + half_open.response.len() + rounds.first.1.len();
-    let path = rounds.success().map_or(0, |success| success.terms.certificate_path.len());
+    let terms = rounds.success().map_or(0, |Success { terms, .. }| {
+        terms.certificate_path.len() + terms.groups.iter().map(|it| it.len() + 2).sum::<usize>()
+    });
     let mut out =
-        RecordWriter { now, writer: Writer::with_capacity(8_192 + answer + messages + path) };
+        RecordWriter { now, writer: Writer::with_capacity(8_192 + answer + messages + terms) };
     out.writer.u16(VERSION).u8(KIND_EAP).u64(half_open.until.ms_since(now));
     out.writer.u64(half_open.spi_i);
     out.endpoint(half_open.remote);
@@ -66,10 +68,17 @@ pub(crate) fn encode_eap_login(
         Stage::Succeeded(success) => {
             out.writer.u8(1);
             let format = match known {
-                _ if known >= RecordFormat::Newest => SuccessFormat::Evidence,
+                RecordFormat::Newest => SuccessFormat::Groups,
+                RecordFormat::Logins => SuccessFormat::Evidence,
                 RecordFormat::Accounts => SuccessFormat::Accounts,
                 _ => SuccessFormat::Basic,
             };
+            let mut success = success.clone();
+            let path = CertificatePath::from_bytes(&success.terms.certificate_path);
+            if let Some(mut path) = path.filter(|_| known < RecordFormat::Newest) {
+                path.forget_holder();
+                success.terms.certificate_path = path.to_bytes();
+            }
             out.bytes(success.save(format).as_bytes());
         }
     }

@@ -1,6 +1,8 @@
 //! Optional fields at the end of an IKE SA record. Each field has its own tag, so that adding a
 //! field does not need a new format version. Tags are never reused.
 
+use std::sync::Arc;
+
 use crate::codec::Malformed;
 use crate::failover::stale_records::{MessageIdState, Recovery};
 use crate::persist::record::{Read, RecordFormat, RecordReader, RecordWriter};
@@ -25,6 +27,10 @@ const OWN_ADDRESS: u16 = 5;
 /// The tag of the optional IKE SA record field that stores how the peer authenticated. Only logins
 /// from cluster level 15 on have the field.
 const LOGIN: u16 = 6;
+/// The tag of the optional IKE SA record field that follows [`LOGIN`] and stores the peer's address
+/// at its login, its RADIUS groups and whether its certificate has expired. Only logins from
+/// cluster level 17 on have the field.
+const ADMISSION: u16 = 7;
 
 impl RecordWriter {
     pub(crate) fn extras(&mut self, sa: &IkeSa, known: RecordFormat) {
@@ -53,10 +59,14 @@ impl RecordWriter {
             self.host(own);
         }
         if let Some(login) =
-            sa.authenticated.login.as_ref().filter(|_| known == RecordFormat::Newest)
+            sa.authenticated.login.as_ref().filter(|_| known >= RecordFormat::Logins)
         {
             self.writer.u16(LOGIN);
             self.login(login);
+            if let Some(from) = login.from.filter(|_| known == RecordFormat::Newest) {
+                self.writer.u16(ADMISSION);
+                self.admission(from, login);
+            }
         }
         self.writer.u16(0);
     }
@@ -81,6 +91,10 @@ impl RecordReader<'_> {
                 MOBIKE => sa.mobike = true,
                 OWN_ADDRESS => sa.path.local = Some(self.host()?),
                 LOGIN => sa.authenticated.login = Some(self.login()?.into()),
+                ADMISSION => {
+                    let login = sa.authenticated.login.as_mut().ok_or(Malformed::Value)?;
+                    self.admission(Arc::make_mut(login))?;
+                }
                 ACCOUNT => sa.account = Some(Box::new(AccountingSession::read(self)?)),
                 _ => return Err(Malformed::Value),
             }

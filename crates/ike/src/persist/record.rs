@@ -91,6 +91,9 @@ pub enum RecordFormat {
     /// but not how the peer authenticated. Connections are selected by the rules from before
     /// cluster level 15.
     Accounts,
+    /// Every cluster member reads how the peer authenticated, but not its groups, the names and the
+    /// expiry of its certificate, or the address at which it logged in.
+    Logins,
     /// Every cluster member reads all IKE SA record formats of this release.
     Newest,
 }
@@ -192,7 +195,8 @@ fn size_estimate(sa: &IkeSa) -> usize {
         selectors.local.len() + selectors.remote.len()
     };
     let children: usize = sa.children.values().map(|child| 512 + 48 * selectors(child)).sum();
-    8192 + messages(sa.window.last_response()) + outstanding + children
+    let login = sa.authenticated.login.as_ref().map_or(0, |login| login.evidence.variable_len());
+    8192 + messages(sa.window.last_response()) + outstanding + children + login
 }
 
 pub(crate) struct RecordWriter {

@@ -7,16 +7,21 @@
 //! ```
 //!
 //! A review depends on the record and the configuration alone. It reads no clock and does no
-//! public-key work, so every member reaches the same verdict, and an expired certificate or a stale
-//! CRL only refuses new logins.
+//! public-key work, so every member reaches the same verdict, and a stale CRL only refuses new
+//! logins. The expiry of a certificate counts once the owner has added it to the record.
 
+mod admission;
 mod analysis;
 mod evidence;
+mod expiry;
+mod groups;
 mod login;
 mod review;
 mod rules;
 
+pub use admission::Admission;
 pub use analysis::{Reassignment, changed_by_level, shadowed_connections};
 pub(crate) use evidence::Authenticated;
+pub use groups::{Groups, normal_group};
 pub use review::{AccessPolicy, Verdict};
 pub(crate) use rules::ConnectionIndex;

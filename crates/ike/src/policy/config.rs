@@ -15,6 +15,7 @@ use crate::codec::{Proposal, Transform, TransformType};
 use crate::exchanges::retransmit::RetransmitSchedule;
 use crate::failover::counter_sync::SyncSupport;
 use crate::persist::record::RecordFormat;
+use crate::policy::access::{Admission, Groups};
 use crate::policy::algorithm::{ChildSuite, EsnPolicy, EspProposal, IkeProposal};
 use crate::policy::auto_start::Start;
 use crate::policy::credentials::{LocalAuth, RemoteAuth};
@@ -38,6 +39,8 @@ pub struct Connection {
     pub local_auth: LocalAuth,
     /// The method by which this connection's peers must authenticate.
     pub remote_auth: RemoteAuth,
+    /// The conditions on the peers' groups, outer addresses and certificate expiry.
+    pub admission: Admission,
     /// The pre-shared key, for each side that authenticates with one. Empty if neither side does.
     pub psk: SecretBytes,
     /// Alternative pre-shared keys that a peer may use, because the configured text can be
@@ -196,6 +199,8 @@ pub struct IkeConfig {
     pub connections: Vec<Connection>,
     /// The password hashes of EAP users, by user name.
     pub users: BTreeMap<String, PasswordHash>,
+    /// The group memberships that the configuration defines.
+    pub groups: Arc<Groups>,
     /// The number of half-open IKE SAs at which initiators must start proving their reachability
     /// with a COOKIE (RFC 7296 section 2.6).
     pub half_open_cookie_threshold: usize,
@@ -231,6 +236,7 @@ impl IkeConfig {
             credentials: Vec::new(),
             connections: Vec::new(),
             users: BTreeMap::new(),
+            groups: Arc::default(),
             half_open_cookie_threshold: 30,
             half_open_limit: 2000,
             ike_sas_max: usize::MAX,
@@ -303,7 +309,7 @@ impl Connection {
     /// Returns the peer identity that the connection admits, as interpreted by a cluster whose
     /// members all read the record format `format`.
     pub(crate) fn remote_id(&self, format: RecordFormat) -> Option<&Identity> {
-        let previous = self.previous_remote_id.as_ref().filter(|_| format < RecordFormat::Newest);
+        let previous = self.previous_remote_id.as_ref().filter(|_| format < RecordFormat::Logins);
         previous.or(self.remote_identity.as_ref())
     }
 
@@ -356,6 +362,7 @@ impl Connection {
             previous_remote_id: None,
             local_auth: LocalAuth::Psk,
             remote_auth: RemoteAuth::Psk,
+            admission: Admission::default(),
             psk,
             other_keys: Vec::new(),
             local_ts: Vec::new(),

@@ -37,7 +37,7 @@ impl<'a> Offers<'a> {
         let passwords = find(&[Offer::Passwords, Offer::PasswordsOrRelay]);
         let not_tls = offers().find(|offer| *offer != Offer::Certificates);
         let is_tls_only = not_tls.is_none();
-        if format < RecordFormat::Newest {
+        if format < RecordFormat::Logins {
             // Older members can only continue conversations in which the first connection decides.
             let connection = *reachable.first()?;
             let offer = connection.offer()?;

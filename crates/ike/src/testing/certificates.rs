@@ -8,7 +8,7 @@ use holdfast_pki::{Credential, PkiError, Trust};
 /// The initial Unix time of test clocks, in seconds: a day at the end of 2026.
 pub const UNIX_S: u64 = 1_798_000_000;
 
-/// The test CA that issued all end-entity test certificates except [`UNTRUSTED_CLIENT`].
+/// The test CA that issued all end-entity test certificates except [`UNTRUSTED_CLIENT`] and [`STAFF`].
 pub const CA: &str = include_str!("certificates/authority.pem");
 /// The CA that issued [`UNTRUSTED_CLIENT`].
 pub const OTHER_CA: &str = include_str!("certificates/other-authority.pem");
@@ -22,6 +22,11 @@ pub const CLIENT: &str = include_str!("certificates/client.pem");
 pub const CLIENT_RSA: &str = include_str!("certificates/client-rsa.pem");
 /// A test certificate for `client@example.org`, issued by [`OTHER_CA`].
 pub const UNTRUSTED_CLIENT: &str = include_str!("certificates/stranger.pem");
+/// The CA that issued [`STAFF`].
+pub const STAFF_CA: &str = include_str!("certificates/staff-authority.pem");
+/// A test certificate for `dana@admins.example.org`, `dana.example.org` and
+/// `O=Example, OU=IT, OU=Staff, CN=dana`, which is valid only until 600 s after [`UNIX_S`].
+pub const STAFF: &str = include_str!("certificates/staff.pem");
 
 /// Parses a certificate and its private key from one PEM text.
 ///

@@ -15,11 +15,11 @@ use crate::{
     RemoteAuth, Verdict, changed_by_level, shadowed_connections,
 };
 
-const KINDS: [&str; 5] = ["psk", "certificate", "eap", "radius", "eap-tls"];
+pub(super) const KINDS: [&str; 5] = ["psk", "certificate", "eap", "radius", "eap-tls"];
 
 /// Builds a connection from a description such as `eap alice`, which gives its `auth` and
 /// optionally its `remote_id`. The description is also its name.
-fn connection(description: &str) -> Connection {
+pub(super) fn connection(description: &str) -> Connection {
     let (kind, remote_id) = description.split_once(' ').unzip();
     let kind = kind.unwrap_or(description);
     Connection {
@@ -41,14 +41,14 @@ fn connections(descriptions: &[&str]) -> Vec<Connection> {
     descriptions.iter().map(|it| connection(it)).collect()
 }
 
-fn gateway(descriptions: &[&str]) -> IkeConfig {
+pub(super) fn gateway(descriptions: &[&str]) -> IkeConfig {
     let users = [("alice".to_owned(), PasswordHash::of("wonderland"))].into();
     IkeConfig { connections: connections(descriptions), users, ..config() }
 }
 
 /// Returns a client with credentials for this kind of connection, and the name that it
 /// authenticates as.
-fn peer_for(kind: &str) -> (ClientConfig, &'static str) {
+pub(super) fn peer_for(kind: &str) -> (ClientConfig, &'static str) {
     let identity = "client@example.org".parse().unwrap();
     match kind {
         "psk" => (ClientConfig { identity, ..client() }, "client@example.org"),
@@ -62,7 +62,7 @@ fn peer_for(kind: &str) -> (ClientConfig, &'static str) {
     }
 }
 
-fn log_in_at(format: RecordFormat, config: IkeConfig, client: ClientConfig) -> Pair {
+pub(super) fn log_in_at(format: RecordFormat, config: IkeConfig, client: ClientConfig) -> Pair {
     let mut scene = Scene::new(config, client, Directory::ProposesMschapv2);
     scene.pair.gateway.set_record_format(format);
     scene.log_in(10_000);
@@ -70,24 +70,26 @@ fn log_in_at(format: RecordFormat, config: IkeConfig, client: ClientConfig) -> P
     scene.pair
 }
 
-fn log_in(config: IkeConfig, client: ClientConfig) -> Pair {
+pub(super) fn log_in(config: IkeConfig, client: ClientConfig) -> Pair {
     log_in_at(RecordFormat::Newest, config, client)
 }
 
-fn connection_of(pair: &Pair) -> Option<String> {
+pub(super) fn connection_of(pair: &Pair) -> Option<String> {
     pair.gateway.sas().next().map(|sa| sa.connection)
 }
 
 /// Returns what `config` does to the only IKE SA (keep, move or end it), after checking that the
 /// preview, the running gateway and a gateway after a failover agree.
-fn verdict(pair: &mut Pair, config: &IkeConfig) -> Verdict {
+pub(super) fn verdict(pair: &mut Pair, config: &IkeConfig) -> Verdict {
     let spi = the_ike_sa(pair);
     let (connections, users) = (config.connections.clone(), config.users.clone());
     let plan = AccessPolicy::new(connections.clone(), users.clone(), RecordFormat::Newest);
+    let plan = plan.with_groups(config.groups.clone());
     let planned = plan.judge(spi, pair.committed.ike_sas[&spi].as_bytes(), false).unwrap();
     pair.gateway.set_record_format(RecordFormat::Newest);
     pair.gateway.set_connections(connections);
     pair.gateway.set_users(users);
+    pair.gateway.set_groups(config.groups.clone());
     assert_eq!(pair.gateway.review(spi, false), planned);
     pair.take_over_with(config.clone());
     let is_adopted = planned == Verdict::Moves(connection_of(pair).unwrap());

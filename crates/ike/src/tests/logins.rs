@@ -83,6 +83,8 @@ pub(super) enum Directory {
 pub(super) struct Scene {
     pub(super) pair: Pair,
     directory: Directory,
+    /// The attributes with which the RADIUS server or the TLS server accepts the login.
+    pub(super) terms: Authorization,
     server: Option<Authenticator>,
     /// The EAP responses that the RADIUS server has received.
     relayed: Vec<Vec<u8>>,
@@ -92,12 +94,12 @@ impl Scene {
     pub(super) fn new(config: IkeConfig, client: ClientConfig, directory: Directory) -> Self {
         let mut pair = Pair::new(config, client, 41);
         pair.client.connect(pair.now);
-        Self { pair, directory, server: None, relayed: Vec::new() }
+        Self { pair, directory, terms: Authorization::default(), server: None, relayed: Vec::new() }
     }
 
     /// Runs the simulated login until `is_done`, which must take less than `limit_ms` of virtual
     /// time.
-    fn run(&mut self, limit_ms: u64, is_done: impl Fn(&Pair) -> bool) {
+    pub(super) fn run(&mut self, limit_ms: u64, is_done: impl Fn(&Pair) -> bool) {
         let end = self.pair.now.plus_ms(limit_ms);
         while !is_done(&self.pair) {
             self.pair.run_ms(10);
@@ -130,8 +132,8 @@ impl Scene {
             eap: vec![1, identifier.wrapping_add(1), 0, 6, TLS, flags],
             conversation: Conversation::default(),
         };
-        let accept =
-            |msk, user_name| Answer::Accept { msk, user_name, terms: Authorization::default() };
+        let terms = self.terms.clone();
+        let accept = |msk, user_name| Answer::Accept { msk, user_name, terms: terms.clone() };
         if question.is_for_tls {
             return Some(match question.conversation {
                 None => tls_request(0),

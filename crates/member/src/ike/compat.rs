@@ -12,7 +12,8 @@ use holdfast_ike::{Connection, RecordFormat};
 /// Returns the newest format of IKE records that all members of a cluster of this level read.
 pub(crate) const fn record_format(level: u32) -> RecordFormat {
     match level {
-        level::ACCESS_RULES.. => RecordFormat::Newest,
+        level::SERVICES.. => RecordFormat::Newest,
+        level::ACCESS_RULES.. => RecordFormat::Logins,
         level::RADIUS_ACCOUNTING.. => RecordFormat::Accounts,
         level::ADDRESS_POOLS.. => RecordFormat::Seventh,
         level::REDIRECTION.. => RecordFormat::Sixth,

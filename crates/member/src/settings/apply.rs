@@ -201,6 +201,8 @@ impl Member {
         traffic.ike.credentials = shared.credentials;
         traffic.ike.users = shared.users;
         traffic.tunnel = shared.tunnel;
+        self.ike.set_groups(shared.groups.clone());
+        traffic.ike.groups = shared.groups;
         traffic.targets = shared.targets;
         traffic.services = shared.services;
         self.cx.config.succession = shared.succession;

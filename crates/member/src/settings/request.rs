@@ -15,8 +15,8 @@ use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
 /// The name prefixes of the settings that are entries of ordered lists.
-const LISTS: [&str; 7] =
-    ["pool.", "credential.", "authority.", "connection.", "user.", "radius.", "target."];
+const LISTS: [&str; 8] =
+    ["pool.", "credential.", "authority.", "connection.", "user.", "group.", "radius.", "target."];
 
 /// An operator's request to change the shared configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]

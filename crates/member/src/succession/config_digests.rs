@@ -206,6 +206,7 @@ pub fn connection_digests(
     connections: &[holdfast_ike::Connection],
 ) -> BTreeMap<String, u64> {
     let digest = digester(seeds);
+    let no_conditions = format!(", admission: {:?}", holdfast_ike::Admission::default());
     // A secret's debug output shows only its length, so each secret is hashed separately.
     let connection = |it: &holdfast_ike::Connection| {
         let others = it.other_keys.iter().map(|other| &other.psk);
@@ -213,6 +214,7 @@ pub fn connection_digests(
         // The field is left out while it is unset, so that members of an earlier release compute
         // the same digest.
         let text = format!("{it:?}").replace(", previous_remote_id: None", "");
+        let text = text.replace(&no_conditions, "");
         (it.name.clone(), digest(Section::Connections, &format_args!("{text}"), &secrets))
     };
     connections.iter().map(connection).collect()
@@ -246,6 +248,7 @@ impl ConfigDigests {
             true => digest(Section::Ike, &base, &[]),
             false => digest(Section::Ike, &(&base, &names), &passwords),
         };
+        let of_ike = ike.groups.digest().map_or(of_ike, |it| digest(Section::Ike, &(of_ike, it), &[]));
         // The preference order is left out, because a member that joined later lists more members.
         let takeover = &config.succession;
         let takeover = (takeover.takeback, takeover.hold_down_ms, takeover.idle_ms);

@@ -35,6 +35,7 @@ fn config_previews_count_affected_sas_in_batches_and_are_limited_in_number() {
         radius: Vec::new(),
         targets: Vec::new(),
         tunnel: Default::default(),
+        groups: Default::default(),
         succession: Default::default(),
         at_next_start: Vec::new(),
     };

@@ -13,14 +13,46 @@ fn path_of(trust: &Trust, peer: &Credential) -> CertificatePath {
 fn stored_certificate_path_is_small_and_malformed_encodings_are_rejected() {
     let (root, issuing) = root_and_issuing();
     let credential = issuing.issue(&alice(), &KeyPair::generate().unwrap(), &issuing.pem);
-    let path = path_of(&root.trust(), &credential);
-    let bytes = path.to_bytes();
-    assert!(bytes.len() <= 108, "{}", bytes.len());
-    assert_eq!(CertificatePath::from_bytes(&bytes), Some(path));
-    assert!((0..bytes.len()).all(|len| CertificatePath::from_bytes(&bytes[..len]).is_none()));
-    assert_eq!(CertificatePath::from_bytes(&[&bytes[..], &[0]].concat()), None);
-    assert_eq!(CertificatePath::from_bytes(&[&[2], &bytes[1..]].concat()), None);
-    assert_eq!(CertificatePath::from_bytes(&[1, 0]), None);
+    let full = path_of(&root.trust(), &credential);
+    let mut bare = full.clone();
+    bare.forget_holder();
+    for (path, version, len_max) in [(bare, 1, 108), (full, 2, 180)] {
+        let bytes = path.to_bytes();
+        assert!(bytes[0] == version && bytes.len() <= len_max, "{}", bytes.len());
+        assert_eq!(CertificatePath::from_bytes(&bytes), Some(path));
+        assert!((0..bytes.len()).all(|len| CertificatePath::from_bytes(&bytes[..len]).is_none()));
+        assert_eq!(CertificatePath::from_bytes(&[&bytes[..], &[0]].concat()), None);
+        assert_eq!(CertificatePath::from_bytes(&[&[3], &bytes[1..]].concat()), None);
+        assert_eq!(CertificatePath::from_bytes(&[version, 0]), None);
+    }
+}
+
+#[test]
+fn stored_certificate_path_has_the_peers_names_and_the_first_expiry_of_its_chain() {
+    let until = |year| move |it: &mut CertificateParams| it.not_after = date_time_ymd(year, 1, 1);
+    // The first of these years is 2030, and it belongs to each certificate in turn.
+    for [of_root, of_issuing, of_leaf] in [[2030, 2040, 2050], [2040, 2030, 2050], [2050, 2040, 2030]] {
+        let root = TestCa::root(with(ca_parameters("root"), until(of_root)));
+        let issuing = root.below(with(ca_parameters("issuing"), until(of_issuing)));
+        let mut leaf = with(alice(), until(of_leaf));
+        leaf.subject_alt_names.push(SanType::IpAddress([192, 0, 2, 1].into()));
+        let credential = issuing.issue(&leaf, &KeyPair::generate().unwrap(), &issuing.pem);
+        let stored = path_of(&root.trust(), &credential).to_bytes();
+        let path = CertificatePath::from_bytes(&stored).unwrap();
+        let holder = path.holder().unwrap();
+        assert_eq!(holder.expiry_unix_s(), 1_893_456_000);
+        let subject = Name::Subject("O=Example, CN=alice".parse().unwrap());
+        assert_eq!(holder.names(), [subject, alice_name(), Name::Address([192, 0, 2, 1].into())]);
+    }
+}
+
+#[test]
+fn every_organizational_unit_of_a_subject_is_read_including_bmp_strings() {
+    let name: crate::DistinguishedName = "O=Example, OU=IT, OU=Büro, CN=alice".parse().unwrap();
+    assert_eq!(Vec::from_iter(name.units()), ["IT", "Büro"]);
+    let wide = [0x30, 15, 0x31, 13, 0x30, 11, 6, 3, 0x55, 4, 11, 0x1e, 4, 0, b'B', 0, 0xfc];
+    let name = crate::DistinguishedName::from_der(&wide).unwrap();
+    assert_eq!(Vec::from_iter(name.units()), ["Bü"]);
 }
 
 #[test]

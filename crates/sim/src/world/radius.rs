@@ -33,6 +33,7 @@ impl RadiusServer {
                 user_name: Some(success.identity),
                 terms: Authorization {
                     class: vec![b"staff".to_vec()],
+                    groups: vec!["staff".to_owned()],
                     interim_s: Some(INTERIM_S),
                     ..Authorization::default()
                 },

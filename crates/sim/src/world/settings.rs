@@ -8,6 +8,8 @@
 //!   key.NAME          the pre-shared key of a connection
 //!   ca.NAME           the CAs of a connection: "other" for a CA that issued no peer's
 //!                     certificate, or "both"
+//!   requires.NAME     the groups that a connection requires, "admins staff"
+//!   member_of.NAME    the groups of a user, "admins staff"
 //!   reversed          if present, the connections are in reverse order
 //!   target.NAME       the target's weight, "1"
 //!   user.NAME         the user's password, or "as started" for the initial password
@@ -89,6 +91,9 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
             let pem = [OTHER_CA, if cas == "both" { CA } else { "" }].concat();
             connection.remote_auth = RemoteAuth::Certificate(certificates::trust(&pem).ok()?);
         }
+        if let Some(groups) = text("requires", &connection.name) {
+            connection.admission.groups = words(groups);
+        }
         let name = text("renamed", &connection.name).map(str::to_owned);
         connection.name = name.unwrap_or(connection.name);
         if network != Ipv4Addr::new(10, 77, 0, 0) {
@@ -124,9 +129,20 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
             fail_open: settings.contains_key("tunnel.fail_open"),
             ..*tunnel
         },
+        groups: groups(settings).into(),
         succession: config.succession.clone(),
         at_next_start: Vec::new(),
     })
+}
+
+fn groups(settings: &SettingMap) -> holdfast_ike::Groups {
+    let users = settings.keys().filter_map(|name| name.strip_prefix("member_of."));
+    let of = |user: &str| Some((user.to_owned(), words(text(settings, "member_of", user)?)));
+    holdfast_ike::Groups::new(users.filter_map(of).collect(), [].into())
+}
+
+fn words(text: &str) -> Vec<String> {
+    text.split_whitespace().map(str::to_owned).collect()
 }
 
 fn text<'a>(settings: &'a SettingMap, kind: &str, name: &str) -> Option<&'a str> {

@@ -18,6 +18,7 @@ mod diverged_config;
 mod dpd;
 mod floods;
 mod full_tunnel;
+mod groups;
 mod handover;
 mod health;
 mod initiating;

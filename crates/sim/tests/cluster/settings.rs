@@ -7,14 +7,14 @@ use holdfast_member::{RequestedSettings, SettingsReply, SettingsRequest};
 use holdfast_sim::world::{RunState, setting, settings_of, traffic_of};
 
 /// Returns a running cluster whose members' files have become revision 1.
-fn configured(setup: Setup) -> World {
+pub(super) fn configured(setup: Setup) -> World {
     let mut world = connected(Setup { shared_settings: true, ..setup });
     world.run_until(TIMEOUT_MS, |world| all_use(world, 1)).expect("the first revision");
     world
 }
 
 /// Returns whether every running member uses this revision.
-fn all_use(world: &World, generation: u64) -> bool {
+pub(super) fn all_use(world: &World, generation: u64) -> bool {
     let mut running = world.nodes().filter(|(_, node)| node.run_state() == RunState::Running);
     running.all(|(_, node)| {
         let in_force = node.member().state().settings().generation();
@@ -37,12 +37,12 @@ fn wish(change: RequestedSettings) -> SettingsRequest {
 
 /// Returns a request that sets one configuration entry to `text`, or removes it if `text` is
 /// `None`.
-fn edit(name: &str, text: Option<&str>) -> SettingsRequest {
+pub(super) fn edit(name: &str, text: Option<&str>) -> SettingsRequest {
     let text = text.map(|text| text.as_bytes().into());
     wish(RequestedSettings::Some(vec![(name.to_owned(), text)]))
 }
 
-fn change(world: &mut World, member: MemberId, wish: SettingsRequest) -> OperatorReply {
+pub(super) fn change(world: &mut World, member: MemberId, wish: SettingsRequest) -> OperatorReply {
     ask(world, member, OperatorRequest::ChangeSettings(Box::new(wish)))
 }
 
@@ -60,7 +60,7 @@ fn weight(world: &mut World, member: MemberId) -> u32 {
 
 /// Returns the numbers of IKE SAs and further Child SAs of the connection `peers` that a previewed
 /// configuration change would close.
-fn ending_peers(plan: &SettingsPlan) -> Option<(u64, u64)> {
+pub(super) fn ending_peers(plan: &SettingsPlan) -> Option<(u64, u64)> {
     let ends = plan.ends.iter().find(|ends| ends.connection == "peers")?;
     Some((ends.ike_sas, ends.child_sas))
 }
@@ -131,7 +131,7 @@ fn narrowing_or_removing_a_connection_closes_only_the_affected_sas() {
 }
 
 /// Returns the number of IKE SAs in the owner's records.
-fn connected_peers(world: &World) -> usize {
+pub(super) fn connected_peers(world: &World) -> usize {
     let node = world.node(owner(world)).expect("the member runs");
     node.member().state().ike_sas().count()
 }

@@ -82,7 +82,10 @@ impl<'a> Audience<'a> {
         (self.kind, self.breadth, own.common) == (later.kind, later.breadth, other.common)
             && self.identity == later.identity
             && later.anchors.is_subset(&self.anchors)
-            && other.ike_proposals.iter().all(|it| own.ike_proposals.contains(it))
+            && own.admission.includes(&other.admission)
+            // The order of connections with groups decides before the algorithms do.
+            && (!own.admission.groups.is_empty()
+                || other.ike_proposals.iter().all(|it| own.ike_proposals.contains(it)))
     }
 
     /// Returns whether one peer can have an identity, an address and a key or CA that both
@@ -93,7 +96,11 @@ impl<'a> Audience<'a> {
             (Some(a), Some(b)) => a.matches(b) || b.matches(a),
             _ => true,
         };
+        // No cluster below level 15 has had a connection with these conditions.
+        let is_old = |it: &Self| it.connection.admission.includes(&super::Admission::default());
         shares_identity
+            && is_old(self)
+            && is_old(other)
             && self.connection.common.is_none_or(|common| other.connection.is_at(common))
             && (self.kind != other.kind || !self.anchors.is_disjoint(&other.anchors))
     }

@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
-use holdfast_pki::{CertificatePath, METHOD_SHARED_KEY};
+use holdfast_pki::{CertificatePath, Holder, METHOD_SHARED_KEY};
 use subtle::ConstantTimeEq;
 
+use super::admission::Proven;
 use crate::Refusal;
 use crate::codec::Malformed;
 use crate::persist::record::{Read, RecordReader, RecordWriter};
@@ -37,6 +38,11 @@ pub(crate) struct Login {
     /// The address of ours that the peer connected to; `None` if we initiated, and so chose the
     /// connection ourselves.
     pub(crate) at: Option<IpAddr>,
+    /// The peer's outer address when it began to log in; `None` if it logged in below cluster level
+    /// 17.
+    pub(crate) from: Option<IpAddr>,
+    /// Whether an owner has found that a certificate in the peer's path has expired.
+    pub(crate) has_expired: bool,
 }
 
 /// The method by which a peer proved its identity, and the CA or server that vouched for it.
@@ -55,6 +61,9 @@ pub(crate) enum Evidence {
         /// The user's name as the RADIUS server spells it, which accounting messages repeat.
         name: String,
         is_name_proven: bool,
+        /// The groups that the server named, in normal form; `None` if the peer logged in below
+        /// cluster level 17.
+        groups: Option<Vec<String>>,
     },
     /// The peer authenticated with EAP-TLS. The certificate path is missing if a cluster member of
     /// an earlier release verified it.
@@ -69,6 +78,32 @@ impl Evidence {
         connection.remote_identity.is_some() && self.is_name_unproven()
     }
 
+    /// Returns the names and the expiry of the peer's certificate, if they are known.
+    pub(super) const fn holder(&self) -> Option<&Holder> {
+        match self {
+            Self::Certificate(path) | Self::Tls(Some(path)) => path.holder(),
+            _ => None,
+        }
+    }
+
+    /// Removes the facts that members below cluster level 17 cannot read.
+    pub(super) fn forget_groups(&mut self) {
+        match self {
+            Self::Certificate(path) | Self::Tls(Some(path)) => path.forget_holder(),
+            Self::Server { groups, .. } => *groups = None,
+            Self::Key | Self::Password | Self::Tls(None) => {}
+        }
+    }
+
+    /// Returns the size of the recorded certificate path or RADIUS groups, in bytes.
+    pub(crate) fn variable_len(&self) -> usize {
+        match self {
+            Self::Certificate(path) | Self::Tls(Some(path)) => path.to_bytes().len(),
+            Self::Server { groups, .. } => groups.iter().flatten().map(|it| it.len() + 4).sum(),
+            Self::Key | Self::Password | Self::Tls(None) => 0,
+        }
+    }
+
     const fn is_name_unproven(&self) -> bool {
         matches!(self, Self::Server { is_name_proven: false, .. })
     }
@@ -81,7 +116,7 @@ impl Authenticated {
         key_fingerprint: Option<SecretBytes>,
         evidence: Evidence,
     ) -> Self {
-        let login = Some(Arc::new(Login { evidence, at: None }));
+        let login = Some(Arc::new(Login { evidence, at: None, from: None, has_expired: false }));
         Self { identity, connection: connection.name.clone(), key_fingerprint, login }
     }
 
@@ -117,6 +152,10 @@ impl Authenticated {
 
     pub(crate) const fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    pub(super) fn proven(&self) -> Option<Proven<'_>> {
+        Some((&self.identity, &self.login.as_ref()?.evidence))
     }
 
     /// Returns the name of the configured connection that the peer authenticated for.
@@ -178,19 +217,31 @@ fn mark(psk: &SecretBytes, identity: &Identity) -> SecretBytes {
 }
 
 impl RecordWriter {
-    pub(crate) fn login(&mut self, Login { evidence, at }: &Login) {
+    pub(crate) fn login(&mut self, Login { evidence, at, .. }: &Login) {
         let (kind, data) = match evidence {
             Evidence::Key => (0, Vec::new()),
             Evidence::Certificate(path) => (1, path.to_bytes()),
             Evidence::Password => (2, Vec::new()),
-            Evidence::Server { name, is_name_proven: true } => (3, name.clone().into_bytes()),
-            Evidence::Server { name, is_name_proven: false } => (4, name.clone().into_bytes()),
+            Evidence::Server { name, is_name_proven: true, .. } => (3, name.clone().into_bytes()),
+            Evidence::Server { name, is_name_proven: false, .. } => (4, name.clone().into_bytes()),
             Evidence::Tls(Some(path)) => (5, path.to_bytes()),
             Evidence::Tls(None) => (6, Vec::new()),
         };
         self.writer.u8(kind);
         self.bytes(&data);
         self.optional(*at, Self::host);
+    }
+
+    /// Writes the facts of a login that are recorded from cluster level 17 on.
+    pub(crate) fn admission(&mut self, from: IpAddr, login: &Login) {
+        self.host(from);
+        self.writer.u8(login.has_expired.into());
+        let groups: &[String] = match &login.evidence {
+            Evidence::Server { groups: Some(groups), .. } => groups,
+            _ => &[],
+        };
+        self.writer.u32(u32::try_from(groups.len()).unwrap_or(u32::MAX));
+        groups.iter().for_each(|group| self.bytes(group.as_bytes()));
     }
 }
 
@@ -203,11 +254,22 @@ impl RecordReader<'_> {
             0 => Evidence::Key,
             1 => Evidence::Certificate(path()?),
             2 => Evidence::Password,
-            3 | 4 => Evidence::Server { name: name()?, is_name_proven: kind == 3 },
+            3 | 4 => Evidence::Server { name: name()?, is_name_proven: kind == 3, groups: None },
             5 => Evidence::Tls(Some(path()?)),
             6 => Evidence::Tls(None),
             _ => return Err(Malformed::Value),
         };
-        Ok(Login { evidence, at: if self.flag()? { Some(self.host()?) } else { None } })
+        let at = if self.flag()? { Some(self.host()?) } else { None };
+        Ok(Login { evidence, at, from: None, has_expired: false })
+    }
+
+    /// Reads the facts of a login that are recorded from cluster level 17 on.
+    pub(crate) fn admission(&mut self, login: &mut Login) -> Read<()> {
+        (login.from, login.has_expired) = (Some(self.host()?), self.flag()?);
+        let recorded = self.list(Self::text)?;
+        if let Evidence::Server { groups, .. } = &mut login.evidence {
+            *groups = Some(recorded);
+        }
+        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::net::SocketAddr;
 
 use holdfast_eap::{PasswordHash, Proof, Success, normal_name};
 use holdfast_packet::Nanos;
@@ -9,6 +10,7 @@ use holdfast_pki::{CertificatePath, METHOD_SHARED_KEY};
 use subtle::ConstantTimeEq;
 
 use super::evidence::{Authenticated, Evidence};
+use super::groups::normal_group;
 use super::rules::{Choice, Rules};
 use crate::codec::{NotifyType, Payloads};
 use crate::context::{Outbox, Settings};
@@ -31,6 +33,7 @@ impl Responder {
         settings: &Settings,
         now: Nanos,
         spi: IkeSpi,
+        sender: SocketAddr,
         contents: &Payloads<'_>,
     ) -> Result<Option<Accepted>, Stop> {
         let unix_s = settings.unix_s(now);
@@ -44,8 +47,8 @@ impl Responder {
             .ok_or((FAILED, Refusal::AuthenticationMethod))?;
         peer.verdicts.clone_from(&half_open.computed.verdicts);
         let rules = settings.rules();
-        let (proof, connection, key) = by_auth_payload(&rules, half_open, &mut peer)?;
-        let authenticated = rules.record(proof, Some(half_open.own));
+        let (proof, connection, key) = by_auth_payload(&rules, half_open, sender, &mut peer)?;
+        let authenticated = rules.record(proof, Some(half_open.own), half_open.remote.ip());
         Ok(Some(Accepted { authenticated, connection: connection.with_key(key), key }))
     }
 
@@ -55,6 +58,7 @@ impl Responder {
         &self,
         settings: &Settings,
         spi: IkeSpi,
+        sender: SocketAddr,
         contents: &Payloads<'_>,
     ) -> Result<Option<Accepted>, Stop> {
         let auth = contents.auth().map_err(|_| SYNTAX)?;
@@ -70,8 +74,8 @@ impl Responder {
             return Err((FAILED, Refusal::AuthenticationFailed).into());
         }
         let rules = settings.rules();
-        let (proof, connection) = by_eap(&rules, half_open, success)?;
-        let authenticated = rules.record(proof, Some(half_open.own));
+        let (proof, connection) = by_eap(&rules, half_open, sender, success)?;
+        let authenticated = rules.record(proof, Some(half_open.own), half_open.remote.ip());
         Ok(Some(Accepted { authenticated, connection: connection.clone(), key: 0 }))
     }
 
@@ -113,20 +117,28 @@ impl Connection {
 fn by_auth_payload<'a>(
     rules: &Rules<'a>,
     half_open: &HalfOpen,
+    sender: SocketAddr,
     peer: &mut PeerProof<'_>,
 ) -> Result<(Authenticated, &'a Connection, usize), Stop> {
     let mut refusal = Refusal::UnknownIdentity;
     let candidates = rules.candidates(None, peer.identity, None, Some(half_open.own));
-    let opens = |connection: &Connection| {
+    let applicant = rules.applicant([half_open.remote.ip(), sender.ip()]);
+    let (mut skipped, mut verified) = (Vec::new(), None);
+    let opens = |connection: &'a Connection| {
         if let Some(work) = peer.missing_work(connection) {
             return Err(Stop::Needs(Box::new(work)));
         }
         match Authenticated::verify(connection, peer) {
+            Ok((proof, _)) if proof.proven().is_some_and(|it| applicant.unmet(connection, it).is_some()) => {
+                skipped.push(connection);
+                verified = Some(proof);
+                Ok(None)
+            }
             Ok(proven) => Ok(Some(proven)),
             // This connection's CA issued the certificate, so the peer must not fall back to a
             // broader connection.
             Err(fault @ (Refusal::CertificateRevoked | Refusal::RevocationUnknown))
-                if rules.is_current() =>
+                if rules.is_current() && applicant.is_at_source_of(connection) =>
             {
                 Err((FAILED, fault).into())
             }
@@ -140,13 +152,17 @@ fn by_auth_payload<'a>(
     };
     match rules.choose(candidates, opens, |it| it.allows_suite_of(half_open))? {
         Choice::Connection(connection, (proof, _))
-            if rules.belongs_to_narrower(&proof, connection, half_open.own) =>
+            if rules.belongs_to_narrower(&proof, &applicant, connection, half_open.own) =>
         {
             Err((FAILED, refusal).into())
         }
         Choice::Connection(connection, (proof, key)) => Ok((proof, connection, key)),
         Choice::Unsuitable => Err(SUITE_FORBIDDEN.into()),
-        Choice::None => Err((FAILED, refusal).into()),
+        Choice::None => {
+            let proven = verified.as_ref().and_then(Authenticated::proven);
+            let report = proven.and_then(|it| applicant.report(half_open.verified(sender), it, &skipped));
+            Err(report.map_or((FAILED, refusal).into(), Stop::Excluded))
+        }
     }
 }
 
@@ -165,19 +181,22 @@ const fn vagueness(refusal: Refusal) -> u8 {
 fn by_eap<'a>(
     rules: &Rules<'a>,
     half_open: &HalfOpen,
+    sender: SocketAddr,
     success: &Success,
-) -> Result<(Authenticated, &'a Connection), Refused> {
+) -> Result<(Authenticated, &'a Connection), Stop> {
     let name = &success.identity;
     let (identity, evidence) = match success.proof {
         // The user may have been removed since the password was checked.
         Proof::Password if rules.is_current() && !rules.users.contains_key(name) => {
-            return Err((FAILED, Refusal::AuthenticationFailed));
+            return Err((FAILED, Refusal::AuthenticationFailed).into());
         }
         Proof::Password => (Identity::named(name), Evidence::Password),
         Proof::Server => {
             let is_name_proven = !success.terms.is_name_unproven;
             let compared = if rules.is_current() { normal_name(name) } else { name.clone() };
-            (Identity::named(&compared), Evidence::Server { name: name.clone(), is_name_proven })
+            let groups: BTreeSet<String> = success.terms.groups.iter().map(|it| normal_group(it)).collect();
+            let groups = Some(groups.into_iter().collect());
+            (Identity::named(&compared), Evidence::Server { name: name.clone(), is_name_proven, groups })
         }
         Proof::Certificate => {
             let path = CertificatePath::from_bytes(&success.terms.certificate_path);
@@ -193,13 +212,24 @@ fn by_eap<'a>(
     let at = Some(half_open.own);
     let candidates = rules.candidates(None, &identity, Some(&evidence), at);
     let opens = rules.accepts_evidence(&identity, &evidence, None, at);
-    let opens = |connection: &Connection| Ok::<_, Infallible>(opens(connection).then_some(()));
+    let (applicant, peer) = (rules.applicant([half_open.remote.ip(), sender.ip()]), (&identity, &evidence));
+    let mut skipped = Vec::new();
+    let opens = |connection: &'a Connection| {
+        let is_open = opens(connection);
+        let is_skipped = is_open && applicant.unmet(connection, peer).is_some();
+        skipped.extend(is_skipped.then_some(connection));
+        Ok::<_, Infallible>((is_open && !is_skipped).then_some(()))
+    };
     let Ok(choice) = rules.choose(candidates, opens, |it| it.allows_suite_of(half_open));
     match choice {
         Choice::Connection(connection, ())
             if rules.is_current() && evidence.lacks_name_for(connection) =>
         {
-            Err((FAILED, Refusal::NameUnproven))
+            Err((FAILED, Refusal::NameUnproven).into())
+        }
+        // The previous owner recorded this login just before the upgrade, without its groups.
+        Choice::Connection(connection, ()) if applicant.is_in_group_of(connection, peer).is_none() => {
+            Err((FAILED, Refusal::LoginInterrupted).into())
         }
         Choice::Connection(connection, ()) => {
             let is_certificate = success.proof == Proof::Certificate;
@@ -208,7 +238,10 @@ fn by_eap<'a>(
                 Authenticated::new(identity.clone(), connection, key_mark, evidence.clone());
             Ok((proof, connection))
         }
-        Choice::Unsuitable => Err(SUITE_FORBIDDEN),
-        Choice::None => Err((FAILED, Refusal::UnknownIdentity)),
+        Choice::Unsuitable => Err(SUITE_FORBIDDEN.into()),
+        Choice::None => {
+            let report = applicant.report(half_open.verified(sender), peer, &skipped);
+            Err(report.map_or((FAILED, Refusal::UnknownIdentity).into(), Stop::Excluded))
+        }
     }
 }

@@ -3,12 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use holdfast_eap::{PasswordHash, UserNames};
 use holdfast_ipsec::{AddressRange, Selectors, Spi};
 use holdfast_packet::Nanos;
 
 use super::evidence::{Authenticated, Evidence, Login};
+use super::groups::Groups;
 use super::rules::{Choice, ConnectionIndex, Rules, admits};
 use crate::context::SaContext;
 use crate::exchanges::rekey_child::within;
@@ -38,6 +40,7 @@ pub struct AccessPolicy {
     index: ConnectionIndex,
     users: BTreeMap<String, PasswordHash>,
     user_names: UserNames,
+    groups: Arc<Groups>,
     format: RecordFormat,
 }
 
@@ -51,7 +54,13 @@ impl AccessPolicy {
         format: RecordFormat,
     ) -> Self {
         let (index, user_names) = (ConnectionIndex::of(&connections), UserNames::new(users.keys()));
-        Self { connections, index, users, user_names, format }
+        Self { connections, index, users, user_names, groups: Arc::default(), format }
+    }
+
+    /// Sets the group memberships of the configuration that is being previewed.
+    #[must_use]
+    pub fn with_groups(self, groups: Arc<Groups>) -> Self {
+        Self { groups, ..self }
     }
 
     /// Returns the IKE connections of the configuration that is being previewed.
@@ -64,8 +73,8 @@ impl AccessPolicy {
     /// `None` if the record is not an established SA.
     #[must_use]
     pub fn judge(&self, spi: IkeSpi, record: &[u8], has_new_selectors: bool) -> Option<Verdict> {
-        let Self { connections, index, users, user_names, format } = self;
-        let rules = Rules { connections, index, users, user_names, format: *format };
+        let Self { connections, index, users, user_names, groups, format } = self;
+        let rules = Rules { connections, index, users, user_names, groups, format: *format };
         match record::decode(Nanos::ZERO, spi, record) {
             Ok(Record::Sa(sa)) => Some(rules.judge(&sa, has_new_selectors)),
             _ => None,
@@ -84,7 +93,7 @@ impl Rules<'_> {
             Some(login) => self.connection_by_evidence(sa, login),
             None => self.connection_without_evidence(sa),
         };
-        let Some(connection) = connection else { return Verdict::Ends };
+        let Some(connection) = connection.filter(|it| !proof.is_expired_for(it)) else { return Verdict::Ends };
         if connection.name != proof.connection {
             return Verdict::Moves(connection.name.clone());
         }
@@ -109,23 +118,32 @@ impl Rules<'_> {
         login: &'s Login,
     ) -> Option<&'s Connection> {
         let Authenticated { identity, connection, key_fingerprint, .. } = &sa.authenticated;
-        let Login { evidence, at } = login;
+        let Login { evidence, at, from, .. } = login;
+        // Another connection must also allow the address of the login, so that a peer that roams
+        // into the `allowed_sources` of a narrower connection keeps its session.
+        let (source, peer) = (sa.path.remote.ip(), (identity, evidence));
+        let applicant = self.applicant([from.unwrap_or(source), source]);
+        let is_in_group = |it: &Connection| applicant.is_in_group_of(it, peer) == Some(true);
         let opens = self.accepts_evidence(identity, evidence, key_fingerprint.as_ref(), *at);
         let present = self.named(connection).filter(|(_, it)| {
             // A pre-shared key is only checked at login, so replacing it does not end a session.
             let is_open = (*evidence == Evidence::Key && it.peer_uses_psk()) || opens(it);
             let is_admitted = admits(it, identity, Some(evidence)) && !evidence.lacks_name_for(it);
-            is_open && is_admitted && at.is_none_or(|at| it.is_at(at))
+            let meets_conditions = is_in_group(it) && it.admission.allows_source(source);
+            is_open && is_admitted && meets_conditions && at.is_none_or(|at| it.is_at(at))
         });
         if let (Some((_, initiated)), None) = (present, at) {
             return Some(initiated);
         }
         let limit = present.map(|(breadth, _)| breadth);
         let candidates = self.candidates(limit, identity, Some(evidence), *at);
-        let opens = |it: &Connection| Ok::<_, Infallible>(opens(it).then_some(()));
+        let opens = |it: &Connection| {
+            Ok::<_, Infallible>((opens(it) && applicant.unmet(it, peer).is_none()).then_some(()))
+        };
+        // A peer whose groups are unknown may belong to a narrower connection, so it logs in again.
         let suits = |it: &Connection| {
             let has_same_kind_of_address = it.pool.is_some() != sa.lease.is_empty();
-            has_same_kind_of_address && it.can_take_over(sa) && !evidence.lacks_name_for(it)
+            has_same_kind_of_address && it.can_take_over(sa) && is_in_group(it) && !evidence.lacks_name_for(it)
         };
         let Ok(choice) = self.choose(candidates, opens, suits);
         match choice {
@@ -144,15 +162,19 @@ impl Rules<'_> {
         // session.
         let was_named = |it: &Connection| it.previous_remote_id.as_ref() == Some(identity);
         let admits = |it: &Connection| was_named(it) || it.admits(identity, self.format);
+        let meets_conditions = |it: &Connection| {
+            it.admission.groups.is_empty() && it.admission.allows_source(sa.path.remote.ip())
+        };
         if let Some((_, present)) = self.named(connection) {
-            return (!self.is_current() || admits(present)).then_some(present);
+            let is_admitted = !self.is_current() || admits(present);
+            return (is_admitted && meets_conditions(present)).then_some(present);
         }
         self.connections.iter().find(|it| {
             let is_same = match key_fingerprint {
                 Some(mark) => admits(it) && it.matches_fingerprint(identity, mark),
                 None => was_named(it) || it.remote_id(self.format) == Some(identity),
             };
-            is_same && it.can_take_over(sa)
+            is_same && meets_conditions(it) && it.can_take_over(sa)
         })
     }
 }

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::{Offer, PasswordHash, UserNames, normal_name};
 
+use super::admission::Applicant;
 use super::evidence::{Authenticated, Evidence};
+use super::groups::Groups;
 use crate::RecordFormat;
 use crate::context::Settings;
 use crate::policy::config::{Connection, Identity};
@@ -18,11 +20,17 @@ use crate::policy::credentials::RemoteAuth;
 /// wins. The fields are in order of significance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Breadth {
+    is_for_many_identities: bool,
+    needs_no_group: bool,
     identities: Identities,
+    sources: u128,
     is_at_every_address: bool,
     /// Whether the connection trusts a root CA rather than only intermediate CAs, and the number of
     /// CAs that it trusts.
     cas: (bool, usize),
+    /// The position in the file of a connection with groups, and otherwise 0. The order of such
+    /// connections ranks the groups of a peer that is in several, so a review follows it too.
+    group_rank: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +44,10 @@ enum Identities {
 impl Breadth {
     pub(super) fn of(connection: &Connection) -> Self {
         Self {
+            is_for_many_identities: matches!(connection.remote_identity, None | Some(Identity::Pattern(_))),
+            needs_no_group: connection.admission.groups.is_empty(),
+            sources: connection.admission.source_breadth(),
+            group_rank: 0,
             identities: match &connection.remote_identity {
                 None => Identities::All,
                 Some(Identity::Pattern(pattern)) => Identities::Pattern(pattern.breadth()),
@@ -49,6 +61,12 @@ impl Breadth {
                 RemoteAuth::Psk | RemoteAuth::Eap(_) => (false, 0),
             },
         }
+    }
+
+    /// Returns the breadth of the connection at this position in the file.
+    fn at((place, connection): (usize, &Connection)) -> Self {
+        let breadth = Self::of(connection);
+        Self { group_rank: if breadth.needs_no_group { 0 } else { place }, ..breadth }
     }
 }
 
@@ -71,7 +89,7 @@ pub(crate) struct ConnectionIndex {
 
 impl ConnectionIndex {
     pub(crate) fn of(connections: &[Connection]) -> Self {
-        let breadths = connections.iter().map(Breadth::of).collect();
+        let breadths = connections.iter().enumerate().map(Breadth::at).collect();
         let mut index = Self { breadths, ..Self::default() };
         let mut sorted: Vec<_> = connections.iter().enumerate().collect();
         sorted.sort_by_key(|(place, _)| index.breadths.get(*place).copied());
@@ -122,6 +140,7 @@ pub(crate) struct Rules<'a> {
     pub(super) index: &'a ConnectionIndex,
     pub(super) users: &'a BTreeMap<String, PasswordHash>,
     pub(super) user_names: &'a UserNames,
+    pub(super) groups: &'a Groups,
     pub(super) format: RecordFormat,
 }
 
@@ -132,6 +151,7 @@ impl Settings {
             index: &self.connection_index,
             users: &self.config.users,
             user_names: &self.user_names,
+            groups: &self.config.groups,
             format: self.record_format,
         }
     }
@@ -141,16 +161,21 @@ impl<'a> Rules<'a> {
     /// Returns whether every member supports the rules of cluster feature level 15. Until then, a
     /// peer gets the first matching connection in the file, as in earlier releases.
     pub(super) fn is_current(&self) -> bool {
-        self.format == RecordFormat::Newest
+        self.format >= RecordFormat::Logins
     }
 
     /// Completes the authentication details that are stored with a new IKE SA. `at` is the address
-    /// that the peer connected to, if the peer initiated.
-    pub(crate) fn record(&self, mut proof: Authenticated, at: Option<IpAddr>) -> Authenticated {
+    /// that the peer connected to, if the peer initiated, and `from` is the peer's own address.
+    pub(crate) fn record(&self, mut proof: Authenticated, at: Option<IpAddr>, from: IpAddr) -> Authenticated {
         // A login under the previous rules must not be judged by the current ones later.
         proof.login = proof.login.filter(|_| self.is_current());
         if let Some(login) = &mut proof.login {
-            Arc::make_mut(login).at = at;
+            let login = Arc::make_mut(login);
+            login.at = at;
+            match self.format {
+                RecordFormat::Newest => login.from = Some(from),
+                _ => login.evidence.forget_groups(),
+            }
         }
         proof
     }
@@ -161,7 +186,7 @@ impl<'a> Rules<'a> {
     pub(super) fn choose<T, E>(
         &self,
         candidates: impl IntoIterator<Item = Candidate<'a>>,
-        mut opens: impl FnMut(&Connection) -> Result<Option<T>, E>,
+        mut opens: impl FnMut(&'a Connection) -> Result<Option<T>, E>,
         suits: impl Fn(&Connection) -> bool,
     ) -> Result<Choice<'a, T>, E> {
         let mut narrowest = None;
@@ -207,6 +232,7 @@ impl<'a> Rules<'a> {
     pub(super) fn belongs_to_narrower(
         &self,
         proof: &'a Authenticated,
+        applicant: &Applicant<'_>,
         chosen: &Connection,
         at: IpAddr,
     ) -> bool {
@@ -218,7 +244,8 @@ impl<'a> Rules<'a> {
         let limit = self.named(&chosen.name).map(|(breadth, _)| breadth);
         let opens = self.accepts_evidence(&proof.identity, evidence, None, Some(at));
         let narrower = self.candidates(limit, &proof.identity, None, Some(at));
-        narrower.into_iter().any(|(_, connection)| opens(connection))
+        let peer = (&proof.identity, evidence);
+        narrower.into_iter().any(|(_, it)| opens(it) && applicant.unmet(it, peer).is_none())
     }
 
     /// Returns the configured IKE connection with this name.

@@ -1,0 +1,188 @@
+//! The conditions that a connection puts on authenticated peers: their groups and their outer
+//! addresses.
+//!
+//! A connection whose conditions a peer does not meet is skipped, as if it did not exist. The peer
+//! is refused only if no other connection accepts it.
+
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use holdfast_ipsec::AddressRange;
+
+use super::evidence::{Authenticated, Evidence};
+use super::groups::Groups;
+use super::rules::Rules;
+use crate::context::SaContext;
+use crate::diagnostics::refused::{RefusedPeer, shortened};
+use crate::policy::config::{Connection, Identity};
+use crate::sa::{IkeSa, Task};
+use crate::Refusal;
+
+/// The conditions that a connection puts on its peers, in addition to their identity and
+/// credentials. The default admits every peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Admission {
+    /// The groups of which a peer must be in at least one, in [normal form](crate::normal_group).
+    /// An empty list requires none.
+    pub groups: Vec<String>,
+    /// The outer addresses at which peers are accepted. An empty list allows all.
+    pub allowed_sources: Vec<AddressRange>,
+    /// Whether an IKE SA ends when a certificate in its peer's path expires.
+    pub disconnect_at_expiry: bool,
+}
+
+impl Admission {
+    /// Returns whether a peer may have this outer address.
+    #[must_use]
+    pub fn allows_source(&self, address: IpAddr) -> bool {
+        self.allowed_sources.is_empty() || self.allowed_sources.iter().any(|it| it.contains(address))
+    }
+
+    /// Returns a measure of how many outer addresses are allowed.
+    pub(super) fn source_breadth(&self) -> u128 {
+        let sizes = self.allowed_sources.iter().map(|range| range.span().saturating_add(1));
+        sizes.reduce(u128::saturating_add).unwrap_or(u128::MAX)
+    }
+
+    /// Returns whether every peer that meets the conditions of `other` meets these too.
+    pub(super) fn includes(&self, other: &Self) -> bool {
+        let has_group = |group: &String| self.groups.contains(group);
+        let has_source = |range| self.allowed_sources.iter().any(|own| own.covers(range));
+        (self.groups.is_empty() || !other.groups.is_empty() && other.groups.iter().all(has_group))
+            && (self.allowed_sources.is_empty()
+                || !other.allowed_sources.is_empty() && other.allowed_sources.iter().all(has_source))
+    }
+
+    fn format_sources(&self) -> String {
+        let ranges: Vec<String> = self.allowed_sources.iter().map(ToString::to_string).collect();
+        format!("peers at {} (see allowed_sources)", ranges.join(", "))
+    }
+}
+
+/// An authenticated peer that is compared with the conditions of several connections.
+pub(super) struct Applicant<'a> {
+    configured: &'a Groups,
+    /// The outer address at which the peer began its login, and its current one.
+    sources: [IpAddr; 2],
+    /// The peer's groups, which are looked up when the first connection requires one.
+    groups: OnceCell<Option<BTreeSet<String>>>,
+}
+
+/// A peer's identity with the evidence for it.
+pub(super) type Proven<'a> = (&'a Identity, &'a Evidence);
+
+impl<'a> Rules<'a> {
+    pub(super) const fn applicant(&self, sources: [IpAddr; 2]) -> Applicant<'a> {
+        Applicant { configured: self.groups, sources, groups: OnceCell::new() }
+    }
+
+    /// Returns the condition of `connection` that the responder at `source` does not meet, when we
+    /// have initiated the IKE SA.
+    pub(crate) fn unmet_by_responder(
+        &self,
+        connection: &Connection,
+        proof: &Authenticated,
+        source: IpAddr,
+    ) -> Option<Refusal> {
+        self.applicant([source; 2]).unmet(connection, proof.proven()?)
+    }
+}
+
+impl Applicant<'_> {
+    fn groups(&self, (identity, evidence): Proven<'_>) -> Option<&BTreeSet<String>> {
+        self.groups.get_or_init(|| self.configured.of(identity, evidence)).as_ref()
+    }
+
+    pub(super) fn is_at_source_of(&self, connection: &Connection) -> bool {
+        self.sources.iter().all(|source| connection.admission.allows_source(*source))
+    }
+
+    /// Returns whether the peer is in a group of `connection`, or needs none. Returns `None` if
+    /// that is unknown, because the peer logged in below cluster feature level 17.
+    pub(super) fn is_in_group_of(&self, connection: &Connection, peer: Proven<'_>) -> Option<bool> {
+        let wanted = &connection.admission.groups;
+        if wanted.is_empty() {
+            return Some(true);
+        }
+        self.groups(peer).map(|own| wanted.iter().any(|group| own.contains(group)))
+    }
+
+    /// Returns the condition of `connection` that the peer is known not to meet.
+    pub(super) fn unmet(&self, connection: &Connection, peer: Proven<'_>) -> Option<Refusal> {
+        if self.is_in_group_of(connection, peer) == Some(false) {
+            return Some(Refusal::GroupMissing);
+        }
+        (!self.is_at_source_of(connection)).then_some(Refusal::SourceForbidden)
+    }
+
+    /// Returns the report for a peer that authenticated for the connections `skipped`, but does not
+    /// meet the conditions of any of them. Returns `None` if there are no such connections.
+    pub(super) fn report(
+        &self,
+        address: SocketAddr,
+        peer: Proven<'_>,
+        skipped: &[&Connection],
+    ) -> Option<Box<RefusedPeer>> {
+        // A connection whose group the peer is in was most likely meant for it.
+        let own = skipped.iter().find(|it| self.is_in_group_of(it, peer) == Some(true));
+        let (reason, connection, offered, accepted) = match own {
+            Some(own) => {
+                let mut sources = self.sources.iter();
+                let source = sources.find(|source| !own.admission.allows_source(**source))?;
+                let (offered, accepted) = (format!("the address {source}"), own.admission.format_sources());
+                (Refusal::SourceForbidden, own.name.clone(), offered, accepted)
+            }
+            None => {
+                let wanted: BTreeSet<&String> = skipped.iter().flat_map(|it| &it.admission.groups).collect();
+                wanted.first()?;
+                let offered = match self.groups(peer).filter(|groups| !groups.is_empty()) {
+                    Some(groups) => format!("membership in {}", quoted(groups, ", ")),
+                    None => "no group membership".to_owned(),
+                };
+                let names: Vec<&str> = skipped.iter().map(|it| it.name.as_str()).collect();
+                let accepted = format!("members of the group {}", quoted(wanted, " or "));
+                (Refusal::GroupMissing, names.join(", "), offered, accepted)
+            }
+        };
+        let [connection, offered, accepted] = [connection, offered, accepted].map(shortened);
+        let identity = Some(peer.0.clone());
+        Some(Box::new(RefusedPeer { peer: address, identity, connection, reason, offered, accepted }))
+    }
+}
+
+/// Lists group names with their control characters escaped, because a certificate may contain any.
+fn quoted<'a>(groups: impl IntoIterator<Item = &'a String>, separator: &str) -> String {
+    groups.into_iter().map(|group| format!("{group:?}")).collect::<Vec<_>>().join(separator)
+}
+
+impl IkeSa {
+    /// Returns the conditions of this SA's connection if they forbid the peer to move to `address`.
+    /// The review judges the peer's current address.
+    pub(crate) fn forbids_source<'a>(
+        &self,
+        rules: &Rules<'a>,
+        address: IpAddr,
+    ) -> Option<&'a Admission> {
+        if address == self.path.remote.ip() {
+            return None;
+        }
+        let (_, connection) = rules.named(self.authenticated.connection())?;
+        Some(&connection.admission).filter(|it| !it.allows_source(address))
+    }
+
+    /// Refuses and reports a move of the peer to an address that its connection does not allow, and
+    /// returns whether it did.
+    ///
+    /// The SA does not end at once, because anyone on the path can resend a packet from another
+    /// address. A DPD check at the allowed address ends the SA if the peer has really left.
+    pub(crate) fn refuse_move(&mut self, cx: &mut SaContext<'_>, to: SocketAddr) -> bool {
+        let Some(admission) = self.forbids_source(&cx.settings.rules(), to.ip()) else {
+            return false;
+        };
+        let (offered, accepted) = (format!("a move to {}", to.ip()), shortened(admission.format_sources()));
+        cx.out.count_and_remark(self.refusal(Refusal::SourceForbidden, offered, accepted));
+        self.tasks.insert(Task::Liveness);
+        true
+    }
+}
