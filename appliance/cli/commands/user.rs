@@ -141,7 +141,13 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
                 ));
             }
             let entry = Table::from_iter([("name".to_owned(), Value::from(name.as_str()))]);
-            put(socket, LIST, &name, with_password(with_groups(entry, groups), &password_file)?, &trial)
+            put(
+                socket,
+                LIST,
+                &name,
+                with_password(with_groups(entry, groups), &password_file)?,
+                &trial,
+            )
         }
         UserCommand::Passwd { user: UserArguments { name, password_file, trial }, devices } => {
             let settings = fetch(socket, false)?;

@@ -426,7 +426,10 @@ impl Settings {
     fn revoke_logins(&mut self, undo: &[SettingEdit]) {
         for SettingEdit { name, to: before } in undo {
             if let Some((user, before)) = name.strip_prefix(USER).zip(before.as_ref())
-                && self.active.get(name).is_none_or(|now| !now.login_lines().eq(before.login_lines()))
+                && self
+                    .active
+                    .get(name)
+                    .is_none_or(|now| !now.login_lines().eq(before.login_lines()))
             {
                 self.revocations.insert(user.to_owned(), self.generation);
             }

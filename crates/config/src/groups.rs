@@ -63,7 +63,9 @@ pub(super) fn admission(s: &Section<'_, '_>) -> Admission {
 /// Reports conditions that no peer of a connection can meet, or that have no effect.
 pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     let local = config.groups.with_local_users();
-    for (Connection { name, admission, remote_auth, .. }, offset) in config.connections.iter().zip(places) {
+    for (Connection { name, admission, remote_auth, .. }, offset) in
+        config.connections.iter().zip(places)
+    {
         let has_groups = !admission.groups.is_empty();
         let has_member = admission.groups.iter().any(|group| local.contains(group.as_str()));
         match remote_auth {
@@ -79,7 +81,9 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             ),
             _ => {}
         }
-        if admission.disconnect_at_expiry && matches!(remote_auth, RemoteAuth::Psk | RemoteAuth::Eap(_)) {
+        if admission.disconnect_at_expiry
+            && matches!(remote_auth, RemoteAuth::Psk | RemoteAuth::Eap(_))
+        {
             let what = format!(
                 "connection {name:?}: disconnect_at_expiry has no effect, because the gateway verifies no certificate of its peers"
             );
@@ -168,7 +172,8 @@ mod tests {
 
     #[test]
     fn groups_and_source_addresses_are_parsed_and_replicated() {
-        let options = "groups = [' STAFF', 'it']\nallowed_sources = ['203.0.113.0/24', '2001:db8::9']";
+        let options =
+            "groups = [' STAFF', 'it']\nallowed_sources = ['203.0.113.0/24', '2001:db8::9']";
         let text = file(&[ANN, GROUP, &connection("a", "eap", options)].concat());
         let document = Document::parse(&text, Path::new("/")).unwrap();
         assert!(document.settings().contains_key("group.IT"));
@@ -177,10 +182,16 @@ mod tests {
         let admission = &traffic.connections[1].admission;
         assert_eq!(admission.groups, ["staff", "it"]);
         let sources = ["203.0.113.77", "2001:db8::9", "203.0.114.1", "2001:db8::8"];
-        assert_eq!(sources.map(|it| admission.allows_source(it.parse().unwrap())), [true, true, false, false]);
+        assert_eq!(
+            sources.map(|it| admission.allows_source(it.parse().unwrap())),
+            [true, true, false, false]
+        );
         let pattern = holdfast_ike::Identity::parse_remote("*@it.example.org").unwrap();
         let of_users = [("ann".to_owned(), vec!["staff".to_owned()])].into();
-        assert_eq!(*traffic.groups, holdfast_ike::Groups::new(of_users, [("it".to_owned(), vec![pattern])].into()));
+        assert_eq!(
+            *traffic.groups,
+            holdfast_ike::Groups::new(of_users, [("it".to_owned(), vec![pattern])].into())
+        );
         assert_eq!(parse("").unwrap().expect_traffic().groups.digest(), None);
     }
 
@@ -217,7 +228,9 @@ mod tests {
             ("allowed_sources = ['203.0.113.0/24']", "allowed_sources = ['203.0.113.9']", false),
             ("allowed_sources = ['203.0.113.9']", "allowed_sources = ['203.0.113.9/32']", true),
         ] {
-            let more = [SERVER, &connection("a", "radius", first), &connection("b", "radius", second)].concat();
+            let more =
+                [SERVER, &connection("a", "radius", first), &connection("b", "radius", second)]
+                    .concat();
             assert_eq!(is_reported(&more, "is never used"), is_shadowed, "{first} and {second}");
             assert!(!is_reported(&more, "feature level 15"), "{first} and {second}");
         }
@@ -229,6 +242,9 @@ mod tests {
         assert!(is_reported(&eap("groups = ['stuff']"), "no user is in any of its groups"));
         assert!(!is_reported(&eap("groups = ['staff']"), "no user is in"));
         assert!(!is_reported(&(eap("groups = ['stuff']") + SERVER), "no user is in"));
-        assert!(is_reported(&eap("disconnect_at_expiry = true"), "disconnect_at_expiry has no effect"));
+        assert!(is_reported(
+            &eap("disconnect_at_expiry = true"),
+            "disconnect_at_expiry has no effect"
+        ));
     }
 }

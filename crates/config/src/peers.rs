@@ -267,7 +267,10 @@ const fn is_impossible_in_certificate(identity: &Identity) -> bool {
 
 /// Returns the name and a suggested fix if an identity uses a notation that only other products
 /// understand. An EAP user name may be any text, so fewer checks apply if `is_login` is set.
-pub(super) fn unsupported_notation(identity: &Identity, is_login: bool) -> Option<(&str, &'static str)> {
+pub(super) fn unsupported_notation(
+    identity: &Identity,
+    is_login: bool,
+) -> Option<(&str, &'static str)> {
     let (Identity::Fqdn(name) | Identity::Email(name)) = identity else { return None };
     let is_domain = !is_login && matches!(identity, Identity::Fqdn(_));
     let address = name.split(['/', '-']).next().unwrap_or_default();

@@ -456,7 +456,8 @@ impl IkeSa {
         let liveness = self.liveness.deadline();
         let session = self.account.as_ref().and_then(|account| account.deadline());
         let session = session.filter(|_| self.phase == Phase::Established);
-        let own = [waiting, self.lifetime.deadline(), liveness, session, self.expiry_check_at].into_iter();
+        let own = [waiting, self.lifetime.deadline(), liveness, session, self.expiry_check_at]
+            .into_iter();
         let children = self.children.values().flat_map(|child| [child.rekey_at, child.expire_at]);
         own.chain(children).flatten().min()
     }

@@ -162,7 +162,8 @@ impl CertificatePath {
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (&[version, count], mut rest) = bytes.split_first_chunk()?;
-        if !matches!(version, VERSION | VERSION_2) || !(1..=LINKS_MAX).contains(&usize::from(count)) {
+        if !matches!(version, VERSION | VERSION_2) || !(1..=LINKS_MAX).contains(&usize::from(count))
+        {
             return None;
         }
         let mut links = Vec::new();

@@ -292,7 +292,10 @@ fn changing_only_the_groups_of_a_user_revokes_no_login() {
     log.change(vec![to("user.ann", "password = 1\n"), to("user.bob", "password = 1\n")], 0);
     let grouped = |password| format!("groups = [\"staff\"]\npassword = {password}\n");
     log.change(vec![to("user.ann", &grouped(1)), to("user.bob", &grouped(2))], 0);
-    assert_eq!(["ann", "bob"].map(|it| log.state.settings().is_login_revoked(it, 1)), [false, true]);
+    assert_eq!(
+        ["ann", "bob"].map(|it| log.state.settings().is_login_revoked(it, 1)),
+        [false, true]
+    );
 }
 
 #[test]

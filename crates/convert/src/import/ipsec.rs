@@ -258,7 +258,8 @@ impl Conn<'_> {
         end.addresses = source.addresses(side, hosts, !is_local && !is_open);
         self.certificates(source, side, &mut end);
         if !is_local && !self.is_libreswan() {
-            end.groups = source.groups(&format!("{side}groups"), self.of(side, "groups"), end.method);
+            end.groups =
+                source.groups(&format!("{side}groups"), self.of(side, "groups"), end.method);
         }
 
         let named = self

@@ -371,7 +371,10 @@ fn import_translates_or_flags_access_restrictions_in_swanctl_conf() {
         (
             "auth = eap-mschapv2; groups = admins, Domain Users",
             "",
-            &["groups = [\"admins\", \"Domain Users\"]", "# remote: groups: the imported users are in no group"],
+            &[
+                "groups = [\"admins\", \"Domain Users\"]",
+                "# remote: groups: the imported users are in no group",
+            ],
         ),
         (
             "auth = eap-tls; cacerts = ours.pem",

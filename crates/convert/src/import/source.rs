@@ -317,7 +317,12 @@ impl Source {
     }
 
     /// Returns the groups in the option `key`, which the peers with this method must be in.
-    pub(super) fn groups(&mut self, key: &str, list: Option<&str>, method: AuthMethod) -> Vec<String> {
+    pub(super) fn groups(
+        &mut self,
+        key: &str,
+        list: Option<&str>,
+        method: AuthMethod,
+    ) -> Vec<String> {
         let groups: Vec<String> = list.into_iter().flat_map(items).map(str::to_owned).collect();
         match method {
             _ if groups.is_empty() => {}

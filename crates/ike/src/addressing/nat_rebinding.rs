@@ -60,7 +60,11 @@ impl IkeSa {
     /// Does nothing if the gateway is behind a NAT, if the peer uses MOBIKE and so announces
     /// address changes itself (RFC 4555 section 3.8), or if its connection forbids the address.
     pub(crate) fn follow_peer(&mut self, cx: &mut SaContext<'_>, path: Path) {
-        if !self.nat.local && !self.mobike && self.path != path && !self.refuse_move(cx, path.remote) {
+        if !self.nat.local
+            && !self.mobike
+            && self.path != path
+            && !self.refuse_move(cx, path.remote)
+        {
             self.relocate(cx, path);
         }
     }

@@ -50,7 +50,9 @@ impl Ike {
                 None if self.responder.is_round(cx.settings, spi, contents) => {
                     self.responder.handle_round(cx, &self.sas, &request, contents)
                 }
-                None => self.responder.authenticate(cx.settings, now, spi, datagram.remote, contents),
+                None => {
+                    self.responder.authenticate(cx.settings, now, spi, datagram.remote, contents)
+                }
             },
         };
         let outcome = match (login, &inner) {

@@ -407,7 +407,8 @@ impl Connection {
     /// Returns whether the connection uses EAP and allows the algorithms and both addresses of this
     /// half-open IKE SA.
     pub(crate) fn takes_eap(&self, half_open: &HalfOpen) -> bool {
-        self.takes_eap_from_any_source(half_open) && self.admission.allows_source(half_open.remote.ip())
+        self.takes_eap_from_any_source(half_open)
+            && self.admission.allows_source(half_open.remote.ip())
     }
 
     fn takes_eap_from_any_source(&self, half_open: &HalfOpen) -> bool {

@@ -23,7 +23,10 @@ fn peer_is_disconnected_when_its_certificate_expires_also_after_a_rekey_or_a_fai
     let rekey = |pair: &mut Pair| pair.gateway.rekey_ike(pair.now, the_ike_sa(pair)).unwrap();
     let events: [&dyn Fn(&mut Pair); 3] = [&|_| (), &rekey, &Pair::take_over];
     for event in events {
-        for mut pair in [log_in(gateway("certificate", true), dana()), finished(by_tls(gateway("eap-tls", true)))] {
+        for mut pair in [
+            log_in(gateway("certificate", true), dana()),
+            finished(by_tls(gateway("eap-tls", true))),
+        ] {
             event(&mut pair);
             assert!(is_connected_at(&mut pair, 600));
             assert!(!is_connected_at(&mut pair, 612));

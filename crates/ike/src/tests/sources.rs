@@ -74,14 +74,20 @@ fn peer_moves_only_within_allowed_sources_and_loses_its_sa_if_it_leaves_them() {
                 "IKE" => pair.client.ike().check_liveness(pair.now, theirs).unwrap(),
                 _ => {
                     let (child, source) = (the_child(&pair), (address, 4500).into());
-                    assert_eq!(pair.gateway.update_peer_address(pair.now, child, source), address == NEXT_DOOR);
+                    assert_eq!(
+                        pair.gateway.update_peer_address(pair.now, child, source),
+                        address == NEXT_DOOR
+                    );
                 }
             }
             pair.run_ms(200);
             assert_eq!(peer_address(&pair), NEXT_DOOR, "{way}");
         }
         let row = refusal(&mut pair);
-        assert_eq!((row.reason, &*row.offered), (Refusal::SourceForbidden, "a move to 203.0.113.77"));
+        assert_eq!(
+            (row.reason, &*row.offered),
+            (Refusal::SourceForbidden, "a move to 203.0.113.77")
+        );
         pair.run_ms(200_000);
         assert!(pair.committed.ike_sas.is_empty(), "{way}");
     }
@@ -89,8 +95,13 @@ fn peer_moves_only_within_allowed_sources_and_loses_its_sa_if_it_leaves_them() {
 
 #[test]
 fn esp_packet_resent_from_a_forbidden_address_does_not_end_the_session() {
-    let mut pair = log_in(restricted(&["psk"], CLIENT), ClientConfig { pretend_nat: true, ..client() });
-    assert!(!pair.gateway.update_peer_address(pair.now, the_child(&pair), (ELSEWHERE, 4500).into()));
+    let mut pair =
+        log_in(restricted(&["psk"], CLIENT), ClientConfig { pretend_nat: true, ..client() });
+    assert!(!pair.gateway.update_peer_address(
+        pair.now,
+        the_child(&pair),
+        (ELSEWHERE, 4500).into()
+    ));
     assert_eq!(pair.gateway.counters().refused(Refusal::SourceForbidden), 1);
     pair.run_ms(200_000);
     assert_eq!(peer_address(&pair), CLIENT);

@@ -87,7 +87,8 @@ pub(super) fn refusal(pair: &mut Pair) -> RefusedPeer {
 #[test]
 fn radius_user_gets_the_first_connection_of_its_groups_before_one_without_groups() {
     let config = for_groups("radius", &["all", "admins", "guests"]);
-    let many: Vec<String> = (0..300).map(|n| format!("team {n}")).chain(["guests".into()]).collect();
+    let many: Vec<String> =
+        (0..300).map(|n| format!("team {n}")).chain(["guests".into()]).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
     for (groups, wanted) in [
         (&["Guests"][..], "guests"),
@@ -147,7 +148,11 @@ fn each_radius_group_gets_its_own_pool_also_with_an_assigned_address() {
     let mut crowd = Crowd::new(config);
     for (net, name) in [(2, "guests"), (1, "admins")] {
         let address = [10, 9, net, 7];
-        let terms = Authorization { groups: texts(&[name]), address: Some(address.into()), ..Default::default() };
+        let terms = Authorization {
+            groups: texts(&[name]),
+            address: Some(address.into()),
+            ..Default::default()
+        };
         crowd.accept = (name.to_owned(), terms);
         let certificate = Some(SecretBytes::new(MSK.to_vec()));
         let eap = Some(Peer { certificate, ..Peer::new(name, &[]) });
@@ -171,7 +176,8 @@ fn changing_a_local_users_groups_moves_or_ends_the_session() {
 
 #[test]
 fn eap_tls_user_does_not_get_the_groups_of_a_local_user_with_the_same_name() {
-    let config = with_member("eve@example.org", &["admins"], for_groups("eap-tls", &["admins", "all"]));
+    let config =
+        with_member("eve@example.org", &["admins"], for_groups("eap-tls", &["admins", "all"]));
     assert_eq!(connection_of(&finished(by_tls(config))).unwrap(), "all");
 }
 
@@ -189,7 +195,10 @@ fn certificate_groups_come_from_every_ou_and_from_patterns_on_any_name_in_it() {
         ("example", "nobody", "all"),
     ] {
         let config = |kind| with_pattern("admins", pattern, for_groups(kind, &["all", group]));
-        let logins = [("certificate", log_in(config("certificate"), dana())), ("eap-tls", finished(by_tls(config("eap-tls"))))];
+        let logins = [
+            ("certificate", log_in(config("certificate"), dana())),
+            ("eap-tls", finished(by_tls(config("eap-tls")))),
+        ];
         for (kind, mut pair) in logins {
             assert_eq!(connection_of(&pair).unwrap(), wanted, "{kind}, {pattern}");
             assert_eq!(verdict(&mut pair, &config(kind)), Verdict::Stays);
@@ -208,10 +217,14 @@ fn groups_that_are_added_later_apply_to_a_connected_certificate() {
 
 #[test]
 fn groups_survive_a_failover_just_before_the_end_of_the_login_and_an_ike_rekey() {
-    let (radius, tls) = (for_groups("radius", &["all", "staff"]), for_groups("eap-tls", &["all", "staff"]));
-    for (mut scene, config) in [(by_radius(radius.clone(), &["IT", "staff"]), radius), (by_tls(tls.clone()), tls)] {
+    let (radius, tls) =
+        (for_groups("radius", &["all", "staff"]), for_groups("eap-tls", &["all", "staff"]));
+    for (mut scene, config) in
+        [(by_radius(radius.clone(), &["IT", "staff"]), radius), (by_tls(tls.clone()), tls)]
+    {
         scene.run(5_000, |pair| {
-            let mut logins = pair.gateway.responder.half_open.iter().filter_map(|it| it.eap.as_ref());
+            let mut logins =
+                pair.gateway.responder.half_open.iter().filter_map(|it| it.eap.as_ref());
             logins.any(|login| login.success().is_some())
         });
         scene.pair.collect();

@@ -151,7 +151,8 @@ impl Plans {
             operator,
             plan: SettingsPlan { at_next_start: shared.at_next_start, ..plan },
             index: Index::of(&shared.connections),
-            policy: AccessPolicy::new(shared.connections, shared.users, format).with_groups(shared.groups),
+            policy: AccessPolicy::new(shared.connections, shared.users, format)
+                .with_groups(shared.groups),
             withdrawn: withdrawn.unwrap_or_default(),
             after: None,
             ends: BTreeMap::new(),

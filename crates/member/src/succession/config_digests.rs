@@ -248,7 +248,8 @@ impl ConfigDigests {
             true => digest(Section::Ike, &base, &[]),
             false => digest(Section::Ike, &(&base, &names), &passwords),
         };
-        let of_ike = ike.groups.digest().map_or(of_ike, |it| digest(Section::Ike, &(of_ike, it), &[]));
+        let of_ike =
+            ike.groups.digest().map_or(of_ike, |it| digest(Section::Ike, &(of_ike, it), &[]));
         // The preference order is left out, because a member that joined later lists more members.
         let takeover = &config.succession;
         let takeover = (takeover.takeback, takeover.hold_down_ms, takeover.idle_ms);

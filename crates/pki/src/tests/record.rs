@@ -31,7 +31,9 @@ fn stored_certificate_path_is_small_and_malformed_encodings_are_rejected() {
 fn stored_certificate_path_has_the_peers_names_and_the_first_expiry_of_its_chain() {
     let until = |year| move |it: &mut CertificateParams| it.not_after = date_time_ymd(year, 1, 1);
     // The first of these years is 2030, and it belongs to each certificate in turn.
-    for [of_root, of_issuing, of_leaf] in [[2030, 2040, 2050], [2040, 2030, 2050], [2050, 2040, 2030]] {
+    for [of_root, of_issuing, of_leaf] in
+        [[2030, 2040, 2050], [2040, 2030, 2050], [2050, 2040, 2030]]
+    {
         let root = TestCa::root(with(ca_parameters("root"), until(of_root)));
         let issuing = root.below(with(ca_parameters("issuing"), until(of_issuing)));
         let mut leaf = with(alice(), until(of_leaf));

@@ -32,7 +32,8 @@ fn fail_over(world: &mut World) {
 
 #[test]
 fn new_owner_knows_the_radius_groups_of_sessions_that_it_took_over() {
-    let mut world = configured(Setup { users: true, by_server: true, peers: 2, ..Setup::default() });
+    let mut world =
+        configured(Setup { users: true, by_server: true, peers: 2, ..Setup::default() });
     fail_over(&mut world);
     set(&mut world, "requires.peers", "admins staff", 0);
     fail_over(&mut world);

@@ -13,11 +13,11 @@ use holdfast_ipsec::AddressRange;
 use super::evidence::{Authenticated, Evidence};
 use super::groups::Groups;
 use super::rules::Rules;
+use crate::Refusal;
 use crate::context::SaContext;
 use crate::diagnostics::refused::{RefusedPeer, shortened};
 use crate::policy::config::{Connection, Identity};
 use crate::sa::{IkeSa, Task};
-use crate::Refusal;
 
 /// The conditions that a connection puts on its peers, in addition to their identity and
 /// credentials. The default admits every peer.
@@ -36,7 +36,8 @@ impl Admission {
     /// Returns whether a peer may have this outer address.
     #[must_use]
     pub fn allows_source(&self, address: IpAddr) -> bool {
-        self.allowed_sources.is_empty() || self.allowed_sources.iter().any(|it| it.contains(address))
+        self.allowed_sources.is_empty()
+            || self.allowed_sources.iter().any(|it| it.contains(address))
     }
 
     /// Returns a measure of how many outer addresses are allowed.
@@ -51,7 +52,8 @@ impl Admission {
         let has_source = |range| self.allowed_sources.iter().any(|own| own.covers(range));
         (self.groups.is_empty() || !other.groups.is_empty() && other.groups.iter().all(has_group))
             && (self.allowed_sources.is_empty()
-                || !other.allowed_sources.is_empty() && other.allowed_sources.iter().all(has_source))
+                || !other.allowed_sources.is_empty()
+                    && other.allowed_sources.iter().all(has_source))
     }
 
     fn format_sources(&self) -> String {
@@ -130,11 +132,13 @@ impl Applicant<'_> {
             Some(own) => {
                 let mut sources = self.sources.iter();
                 let source = sources.find(|source| !own.admission.allows_source(**source))?;
-                let (offered, accepted) = (format!("the address {source}"), own.admission.format_sources());
+                let (offered, accepted) =
+                    (format!("the address {source}"), own.admission.format_sources());
                 (Refusal::SourceForbidden, own.name.clone(), offered, accepted)
             }
             None => {
-                let wanted: BTreeSet<&String> = skipped.iter().flat_map(|it| &it.admission.groups).collect();
+                let wanted: BTreeSet<&String> =
+                    skipped.iter().flat_map(|it| &it.admission.groups).collect();
                 wanted.first()?;
                 let offered = match self.groups(peer).filter(|groups| !groups.is_empty()) {
                     Some(groups) => format!("membership in {}", quoted(groups, ", ")),
@@ -147,7 +151,14 @@ impl Applicant<'_> {
         };
         let [connection, offered, accepted] = [connection, offered, accepted].map(shortened);
         let identity = Some(peer.0.clone());
-        Some(Box::new(RefusedPeer { peer: address, identity, connection, reason, offered, accepted }))
+        Some(Box::new(RefusedPeer {
+            peer: address,
+            identity,
+            connection,
+            reason,
+            offered,
+            accepted,
+        }))
     }
 }
 
@@ -180,7 +191,8 @@ impl IkeSa {
         let Some(admission) = self.forbids_source(&cx.settings.rules(), to.ip()) else {
             return false;
         };
-        let (offered, accepted) = (format!("a move to {}", to.ip()), shortened(admission.format_sources()));
+        let (offered, accepted) =
+            (format!("a move to {}", to.ip()), shortened(admission.format_sources()));
         cx.out.count_and_remark(self.refusal(Refusal::SourceForbidden, offered, accepted));
         self.tasks.insert(Task::Liveness);
         true

@@ -34,7 +34,8 @@ impl Authenticated {
     pub(super) fn is_expired_for(&self, connection: &Connection) -> bool {
         connection.admission.disconnect_at_expiry
             && matches!(connection.remote_auth, RemoteAuth::Certificate(_) | RemoteAuth::EapTls(_))
-            && (self.expiry_unix_s().is_none() || self.login.as_ref().is_some_and(|it| it.has_expired))
+            && (self.expiry_unix_s().is_none()
+                || self.login.as_ref().is_some_and(|it| it.has_expired))
     }
 }
 
@@ -44,21 +45,27 @@ impl IkeSa {
     pub(crate) fn watch_expiry(&mut self, cx: &SaContext<'_>, is_restored: bool) {
         let Some(expiry_unix_s) = self.authenticated.expiry_unix_s() else { return };
         let offset_ms = self.local_spi.0 % SPREAD_MS;
-        let due_ms = expiry_unix_s.saturating_add(1).saturating_mul(1_000).saturating_add(offset_ms);
+        let due_ms =
+            expiry_unix_s.saturating_add(1).saturating_mul(1_000).saturating_add(offset_ms);
         let left_ms = due_ms.saturating_sub(cx.settings.unix_s(cx.now).saturating_mul(1_000));
         let least_ms = if is_restored { offset_ms } else { 0 };
-        self.expiry_check_at = Some(cx.now.plus_ms(left_ms.clamp(least_ms, RECHECK_MS + offset_ms)));
+        self.expiry_check_at =
+            Some(cx.now.plus_ms(left_ms.clamp(least_ms, RECHECK_MS + offset_ms)));
     }
 
     /// Handles the timer for the expiry of the peer's certificate path, if it is due.
     pub(crate) fn check_expiry(&mut self, cx: &mut SaContext<'_>) {
         let now = cx.now;
-        if self.expiry_check_at.take_if(|at| *at <= now).is_none() || self.phase != Phase::Established {
+        if self.expiry_check_at.take_if(|at| *at <= now).is_none()
+            || self.phase != Phase::Established
+        {
             return;
         }
         let unix_s = cx.settings.unix_s(now);
         let has_expired = self.authenticated.expiry_unix_s().is_some_and(|last| last < unix_s);
-        if let Some(login) = self.authenticated.login.as_mut().filter(|it| it.has_expired != has_expired) {
+        if let Some(login) =
+            self.authenticated.login.as_mut().filter(|it| it.has_expired != has_expired)
+        {
             Arc::make_mut(login).has_expired = has_expired;
             cx.out.step.dirty.insert(self.local_spi);
         }
@@ -68,8 +75,13 @@ impl IkeSa {
         let connection = cx.settings.rules().named(self.authenticated.connection());
         if connection.is_some_and(|(_, it)| self.authenticated.is_expired_for(it)) {
             let reason = Refusal::CertificateExpired;
-            let offered = "a certificate that expired during the session (see disconnect_at_expiry)";
-            cx.out.count_and_remark(self.refusal(reason, offered.to_owned(), reason.acceptable().to_owned()));
+            let offered =
+                "a certificate that expired during the session (see disconnect_at_expiry)";
+            cx.out.count_and_remark(self.refusal(
+                reason,
+                offered.to_owned(),
+                reason.acceptable().to_owned(),
+            ));
             self.enforce(cx, Verdict::Ends);
         }
     }

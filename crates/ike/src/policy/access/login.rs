@@ -129,7 +129,9 @@ fn by_auth_payload<'a>(
             return Err(Stop::Needs(Box::new(work)));
         }
         match Authenticated::verify(connection, peer) {
-            Ok((proof, _)) if proof.proven().is_some_and(|it| applicant.unmet(connection, it).is_some()) => {
+            Ok((proof, _))
+                if proof.proven().is_some_and(|it| applicant.unmet(connection, it).is_some()) =>
+            {
                 skipped.push(connection);
                 verified = Some(proof);
                 Ok(None)
@@ -160,7 +162,8 @@ fn by_auth_payload<'a>(
         Choice::Unsuitable => Err(SUITE_FORBIDDEN.into()),
         Choice::None => {
             let proven = verified.as_ref().and_then(Authenticated::proven);
-            let report = proven.and_then(|it| applicant.report(half_open.verified(sender), it, &skipped));
+            let report =
+                proven.and_then(|it| applicant.report(half_open.verified(sender), it, &skipped));
             Err(report.map_or((FAILED, refusal).into(), Stop::Excluded))
         }
     }
@@ -194,9 +197,13 @@ fn by_eap<'a>(
         Proof::Server => {
             let is_name_proven = !success.terms.is_name_unproven;
             let compared = if rules.is_current() { normal_name(name) } else { name.clone() };
-            let groups: BTreeSet<String> = success.terms.groups.iter().map(|it| normal_group(it)).collect();
+            let groups: BTreeSet<String> =
+                success.terms.groups.iter().map(|it| normal_group(it)).collect();
             let groups = Some(groups.into_iter().collect());
-            (Identity::named(&compared), Evidence::Server { name: name.clone(), is_name_proven, groups })
+            (
+                Identity::named(&compared),
+                Evidence::Server { name: name.clone(), is_name_proven, groups },
+            )
         }
         Proof::Certificate => {
             let path = CertificatePath::from_bytes(&success.terms.certificate_path);
@@ -212,7 +219,8 @@ fn by_eap<'a>(
     let at = Some(half_open.own);
     let candidates = rules.candidates(None, &identity, Some(&evidence), at);
     let opens = rules.accepts_evidence(&identity, &evidence, None, at);
-    let (applicant, peer) = (rules.applicant([half_open.remote.ip(), sender.ip()]), (&identity, &evidence));
+    let (applicant, peer) =
+        (rules.applicant([half_open.remote.ip(), sender.ip()]), (&identity, &evidence));
     let mut skipped = Vec::new();
     let opens = |connection: &'a Connection| {
         let is_open = opens(connection);
@@ -228,7 +236,9 @@ fn by_eap<'a>(
             Err((FAILED, Refusal::NameUnproven).into())
         }
         // The previous owner recorded this login just before the upgrade, without its groups.
-        Choice::Connection(connection, ()) if applicant.is_in_group_of(connection, peer).is_none() => {
+        Choice::Connection(connection, ())
+            if applicant.is_in_group_of(connection, peer).is_none() =>
+        {
             Err((FAILED, Refusal::LoginInterrupted).into())
         }
         Choice::Connection(connection, ()) => {

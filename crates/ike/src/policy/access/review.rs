@@ -93,7 +93,9 @@ impl Rules<'_> {
             Some(login) => self.connection_by_evidence(sa, login),
             None => self.connection_without_evidence(sa),
         };
-        let Some(connection) = connection.filter(|it| !proof.is_expired_for(it)) else { return Verdict::Ends };
+        let Some(connection) = connection.filter(|it| !proof.is_expired_for(it)) else {
+            return Verdict::Ends;
+        };
         if connection.name != proof.connection {
             return Verdict::Moves(connection.name.clone());
         }
@@ -143,7 +145,10 @@ impl Rules<'_> {
         // A peer whose groups are unknown may belong to a narrower connection, so it logs in again.
         let suits = |it: &Connection| {
             let has_same_kind_of_address = it.pool.is_some() != sa.lease.is_empty();
-            has_same_kind_of_address && it.can_take_over(sa) && is_in_group(it) && !evidence.lacks_name_for(it)
+            has_same_kind_of_address
+                && it.can_take_over(sa)
+                && is_in_group(it)
+                && !evidence.lacks_name_for(it)
         };
         let Ok(choice) = self.choose(candidates, opens, suits);
         match choice {

@@ -44,7 +44,10 @@ enum Identities {
 impl Breadth {
     pub(super) fn of(connection: &Connection) -> Self {
         Self {
-            is_for_many_identities: matches!(connection.remote_identity, None | Some(Identity::Pattern(_))),
+            is_for_many_identities: matches!(
+                connection.remote_identity,
+                None | Some(Identity::Pattern(_))
+            ),
             needs_no_group: connection.admission.groups.is_empty(),
             sources: connection.admission.source_breadth(),
             group_rank: 0,
@@ -166,7 +169,12 @@ impl<'a> Rules<'a> {
 
     /// Completes the authentication details that are stored with a new IKE SA. `at` is the address
     /// that the peer connected to, if the peer initiated, and `from` is the peer's own address.
-    pub(crate) fn record(&self, mut proof: Authenticated, at: Option<IpAddr>, from: IpAddr) -> Authenticated {
+    pub(crate) fn record(
+        &self,
+        mut proof: Authenticated,
+        at: Option<IpAddr>,
+        from: IpAddr,
+    ) -> Authenticated {
         // A login under the previous rules must not be judged by the current ones later.
         proof.login = proof.login.filter(|_| self.is_current());
         if let Some(login) = &mut proof.login {
