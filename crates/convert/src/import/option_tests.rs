@@ -295,7 +295,15 @@ fn import_translates_or_flags_access_restrictions_in_ipsec_conf() {
         ("leftprotoport=17/1701".into(), &["REFUSED leftprotoport = 17/1701: L2TP"]),
         (
             "rightgroups=a; leftgroups=b".into(),
-            &["REFUSED rightgroups: peers with a pre-shared key are in no group", "!REFUSED left"],
+            &[
+                "groups = [\"a\"]",
+                "WIDER rightgroups: Holdfast takes the groups from",
+                "!WIDER left",
+            ],
+        ),
+        (
+            "rightauth=psk; rightgroups=a".into(),
+            &["REFUSED rightgroups: peers with a pre-shared key are in no group"],
         ),
         ("rigthid=x".into(), &["# rigthid: unknown option"]),
         ("ikelifetime=soon".into(), &["# ikelifetime = soon: this value cannot be read"]),
