@@ -3,3 +3,4 @@
 pub(crate) mod eap_tls;
 pub(crate) mod public_key;
 pub(crate) mod radius;
+pub(crate) mod radius_disconnect;

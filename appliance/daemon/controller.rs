@@ -49,8 +49,10 @@ use crate::daemon::agent_listener::AgentListener;
 use crate::daemon::api::{Context, Server, parse_capture, reply};
 use crate::daemon::auth::public_key::PublicKeyThreads;
 use crate::daemon::auth::radius::RadiusSockets;
+use crate::daemon::auth::radius_disconnect::DisconnectListener;
 use crate::daemon::health_checks::Checker;
 use crate::daemon::platform::sd_notify::ServiceManager;
+use crate::daemon::resolver::Resolver;
 use crate::daemon::settings::{SettingsReader, Task};
 use crate::daemon::worker::WorkerSet;
 use backlog::{Backlog, PendingCommand};
@@ -97,6 +99,10 @@ const EVENTS_MAX: usize = 256;
 /// loop. Each takes about 100 µs.
 const PUBLIC_KEY_RESULTS_MAX: usize = 8;
 
+/// The number of Disconnect-Requests, and of resolved names, that are handled in one iteration of
+/// the event loop. Each only joins a queue.
+const REMOTE_INPUTS_MAX: usize = 32;
+
 /// The interval of the controller's periodic tasks, such as copying the statistics.
 const HOUSEKEEPING_MS: u64 = 100;
 
@@ -141,6 +147,10 @@ pub struct Parts {
     pub agents: Option<AgentListener>,
     /// The RADIUS client.
     pub radius: RadiusSockets,
+    /// The receiver of the RADIUS servers' Disconnect-Requests.
+    pub disconnects: DisconnectListener,
+    /// The resolver of the peers' DNS names.
+    pub resolver: Resolver,
     /// The threads for key exchanges, certificates and EAP-TLS.
     pub public_key: PublicKeyThreads,
     /// The server of the Unix control sockets, through which the CLI reaches the daemon.
@@ -417,6 +427,7 @@ impl Controller {
         self.handle_worker_events()?;
         self.handle_target_events()?;
         self.handle_radius_answers()?;
+        self.handle_disconnects_and_names()?;
         self.handle_public_key_results()?;
         self.handle_settings_result()?;
         self.apply_reloaded_certificates();
@@ -489,6 +500,18 @@ impl Controller {
         while let Some((ike, answer)) = self.parts.radius.poll_answer(clock::now()) {
             self.handle(Input::ServerAnswered { ike, answer })?;
         }
+        Ok(())
+    }
+
+    fn handle_disconnects_and_names(&mut self) -> Result<(), ControllerError> {
+        for _ in 0..REMOTE_INPUTS_MAX {
+            let inputs = [self.parts.disconnects.poll(), self.parts.resolver.poll()];
+            if inputs.iter().all(Option::is_none) {
+                return Ok(());
+            }
+            inputs.into_iter().flatten().try_for_each(|input| self.handle(input))?;
+        }
+        self.has_pending_work = true;
         Ok(())
     }
 
@@ -718,6 +741,7 @@ impl Controller {
                 Output::Operator { id, reply: mut answer } => {
                     if let OperatorReply::Status(status) = &mut answer {
                         status.problems.extend(self.file_problems());
+                        status.problems.extend_from_slice(self.parts.disconnects.problems());
                     }
                     let now = clock::now();
                     self.sum_counters();
@@ -734,6 +758,12 @@ impl Controller {
                     self.has_pending_work = true;
                 }
                 Output::RunJob(job) => self.parts.public_key.run(job),
+                Output::Disconnected { ticket, outcome } => {
+                    self.parts.disconnects.conclude(ticket, outcome);
+                }
+                Output::ResolveName { name, has_failed } => {
+                    self.parts.resolver.resolve(clock::now(), name, has_failed);
+                }
                 Output::Account(accounting) => {
                     self.parts.radius.account(clock::now(), *accounting);
                     self.has_pending_work = true;
@@ -884,6 +914,7 @@ impl Controller {
             shortage: self.disk_shortage.as_deref(),
             disk: &self.parts.storage.metrics,
             commits: self.commits.totals(),
+            disconnects: self.parts.disconnects.counts(),
             workers: &self.parts.workers,
             ike: self.parts.member.ike_counters(),
         }

@@ -16,6 +16,7 @@ use crate::daemon::auth::public_key::PublicKeyThreads;
 use crate::daemon::controller::{Controller, ControllerError, EventLoop, Parts};
 use crate::daemon::health_checks::Checker;
 use crate::daemon::platform::host_monitor::HostMonitor;
+use crate::daemon::resolver::Resolver;
 use crate::daemon::settings::{SettingsReader, StartupState};
 use crate::daemon::worker::{self, WorkerError, WorkerOptions, WorkerSet};
 use holdfast_cluster::{MemberId, SettingMap};
@@ -230,7 +231,9 @@ fn assemble(
     let agent_listener = config.traffic.as_ref().and_then(|traffic| traffic.agent_listen_address);
     let agent_listener =
         agent_listener.map(|address| format!("cannot listen for target agents on {address}"));
-    let radius = event_loop.radius(&config).map_err(io("cannot set up the RADIUS client"))?;
+    let (radius, disconnects) =
+        event_loop.radius(&config).map_err(io("cannot set up the RADIUS client"))?;
+    let resolver = Resolver::start(event_loop.wake()).map_err(io("cannot start the DNS thread"))?;
     let of_traffic = config.traffic.as_ref();
     let tls = of_traffic.map(|it| {
         let identities = std::iter::once(&it.ike.local_id).chain(&it.ike.other_local_ids);
@@ -280,6 +283,8 @@ fn assemble(
         transport,
         agents,
         radius,
+        disconnects,
+        resolver,
         public_key,
         server,
         storage,

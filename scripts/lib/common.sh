@@ -35,7 +35,7 @@ ROUTING_PACKAGES=(frr)
 FUZZ_PACKAGES=(g++)
 IMAGE_PACKAGES=(mmdebstrap dosfstools mtools fdisk e2fsprogs squashfs-tools)
 MACHINE_PACKAGES=(ovmf openssh-client)
-RADIUS_PACKAGES=(freeradius)
+RADIUS_PACKAGES=(freeradius freeradius-utils)
 ORACLE_PACKAGES=("${RADIUS_PACKAGES[@]}" eapoltest fdisk tshark python3-scapy python3-cryptography python3-cryptography-vectors)
 TEST_PACKAGES=("${BED_PACKAGES[@]}" "${CHAOS_PACKAGES[@]}" "${ORACLE_PACKAGES[@]}" "${GUEST_PACKAGES[@]}"
   "${LOAD_PACKAGES[@]}" "${ROUTING_PACKAGES[@]}")

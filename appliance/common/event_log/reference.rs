@@ -129,6 +129,10 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
                 "radius",
                 "A RADIUS request could not be created or sent, or an accounting message was dropped because too many are waiting.",
             ),
+            (
+                "radius_disconnect",
+                "A RADIUS Disconnect-Request was carried out, refused or dropped, or its port could not be opened. Each reason for a drop is reported at most once a minute.",
+            ),
         ],
     ),
     (

@@ -22,6 +22,7 @@ const NAMES: &[(&str, &str)] = &[
     ("daemon::auth::eap_tls", "holdfast::eap_tls"),
     ("daemon::auth::radius", "holdfast::radius"),
     ("daemon::auth::radius::accounting", "holdfast::radius::ledger"),
+    ("daemon::auth::radius_disconnect", "holdfast::radius::disconnect"),
     ("daemon::controller", "holdfast::controller"),
     ("daemon::controller::capture", "holdfast::controller::capture"),
     ("daemon::controller::certificates", "holdfast::controller::certificates"),

@@ -65,6 +65,8 @@ pub struct Context<'a> {
     /// The number of log entries whose commit latency was measured, and their total latency in
     /// microseconds.
     pub commits: (u64, u64),
+    /// The numbers of acknowledged, refused and dropped RADIUS Disconnect-Requests.
+    pub disconnects: [u64; 3],
     /// The workers, which provide the ports' loss counters.
     pub workers: &'a WorkerSet,
     /// The IKE counters, such as established SAs, rekeys and refused messages.
@@ -194,6 +196,9 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
         disk_free_bytes: context.disk.free_bytes(),
         commits: context.commits.0,
         commits_us: context.commits.1,
+        disconnects_acknowledged: context.disconnects[0],
+        disconnects_refused: context.disconnects[1],
+        disconnects_dropped: context.disconnects[2],
     }
 }
 
@@ -386,14 +391,21 @@ fn dial(dial: InitiatorStatus, context: &Context<'_>) -> api::Dial {
         InitiatorState::Dialling { since } => ("dialling", Some(since), None),
         InitiatorState::Down { next } => ("down", None, next),
     };
+    let (address, refusal) = match dial.unresolved {
+        Some(name) => (Some(name), "name_not_resolved"),
+        None => (
+            dial.address.map(|address| address.to_string()),
+            dial.refusal.map_or("", holdfast_ike::Refusal::name),
+        ),
+    };
     api::Dial {
         connection: dial.connection,
         start: dial.start.name().to_owned(),
         state: state.to_owned(),
-        address: dial.address.map(|address| address.to_string()).unwrap_or_default(),
+        address: address.unwrap_or_default(),
         since_unix_ms: context.unix_ms(since),
         next_attempt_unix_ms: context.unix_ms(next),
-        last_refusal: dial.refusal.map_or("", holdfast_ike::Refusal::name).to_owned(),
+        last_refusal: refusal.to_owned(),
     }
 }
 

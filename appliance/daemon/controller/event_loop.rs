@@ -11,6 +11,7 @@ use crate::config::{ClusterMember, Config};
 use crate::daemon::agent_listener::AgentListener;
 use crate::daemon::api::{Access, Server};
 use crate::daemon::auth::radius::RadiusSockets;
+use crate::daemon::auth::radius_disconnect::DisconnectListener;
 use holdfast_datapath::PortMacs;
 use mio::{Poll, Waker};
 use std::collections::BTreeMap;
@@ -93,17 +94,18 @@ impl EventLoop {
         KernelPorts::open(traffic, macs, self.poll.registry(), KERNEL_FIRST)
     }
 
-    /// Creates the RADIUS client. It identifies itself by the cluster's IKE identity, which is the
-    /// same for every owner.
+    /// Creates the RADIUS client and the receiver of Disconnect-Requests. The NAS-Identifier is the
+    /// cluster's IKE identity, which is the same for every owner.
     ///
     /// # Errors
-    /// Fails if the poll registry cannot be cloned.
-    pub fn radius(&self, config: &Config) -> io::Result<RadiusSockets> {
+    /// Fails if the poll registry cannot be cloned, or a thread cannot be created.
+    pub fn radius(&self, config: &Config) -> io::Result<(RadiusSockets, DisconnectListener)> {
         let registry = self.poll.registry().try_clone()?;
         let (name, servers) = config.traffic.as_ref().map_or_else(Default::default, |traffic| {
             (traffic.ike.local_id.to_string(), traffic.radius.clone())
         });
-        Ok(RadiusSockets::new(name, servers, registry, RADIUS_FIRST))
+        let disconnects = DisconnectListener::start(&name, servers.clone(), self.wake())?;
+        Ok((RadiusSockets::new(name, servers, registry, RADIUS_FIRST), disconnects))
     }
 
     /// Creates the transport for connections to the other members.

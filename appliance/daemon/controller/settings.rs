@@ -52,6 +52,7 @@ impl Controller {
                 agents.set_targets(targets.collect());
             }
             self.parts.radius.set_servers(shared.radius.clone());
+            self.parts.disconnects.set_servers(shared.radius.clone());
             self.parts.checker.set_targets(&shared.targets, &shared.services);
             self.parts.public_key.configure_tls(&shared.connections, &shared.credentials);
         }

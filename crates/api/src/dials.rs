@@ -38,7 +38,8 @@ pub struct Dial {
     /// The state of the IKE connection: `up`, `dialling` (being initiated) or `down`.
     #[prost(string, tag = "3")]
     pub state: String,
-    /// The peer address of the current or next attempt to initiate the IKE connection.
+    /// The peer address of the current or next attempt to initiate the IKE connection, or a DNS
+    /// name that is not resolved.
     #[prost(string, tag = "4")]
     pub address: String,
     /// The time at which the IKE connection came up or initiation began, in Unix milliseconds; 0 if

@@ -91,6 +91,15 @@ pub struct Status {
     /// cluster member received each entry or, on the leader, from when the entry was proposed.
     #[prost(uint64, tag = "154")]
     pub commits_us: u64,
+    /// The number of RADIUS Disconnect-Requests that this member has answered with an ACK.
+    #[prost(uint64, tag = "190")]
+    pub disconnects_acknowledged: u64,
+    /// The number of RADIUS Disconnect-Requests and CoA-Requests that it has answered with a NAK.
+    #[prost(uint64, tag = "191")]
+    pub disconnects_refused: u64,
+    /// The number of datagrams that it has dropped at a RADIUS `disconnect_port`.
+    #[prost(uint64, tag = "192")]
+    pub disconnects_dropped: u64,
     /// The additional common addresses (cluster VIPs).
     #[prost(string, repeated, tag = "155")]
     pub further_common_addresses: Vec<String>,

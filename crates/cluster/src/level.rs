@@ -159,6 +159,9 @@ pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(&'static str
     if level < SERVICES && section == "target" && has_udp_check(text) {
         return Some(("target.check with dns or udp", SERVICES));
     }
+    if level < SERVICES && section == "connection" && has_peer_name(text) {
+        return Some(("a DNS name in connection.remote_addresses", SERVICES));
+    }
     OPTIONS.iter().copied().find(|(option, needed)| {
         let within = option.split_once('.').filter(|(of, _)| *of == section);
         *needed > level && (*option == name || within.is_some_and(|(_, option)| is_set(option)))
@@ -172,6 +175,15 @@ fn has_udp_check(text: &[u8]) -> bool {
         let kind = value.iter().skip_while(|byte| b" \"'".contains(byte)).take(4);
         kind.clone().eq(b"dns:") || kind.eq(b"udp:")
     })
+}
+
+/// Returns whether a connection's `remote_addresses` contain anything but IP addresses.
+fn has_peer_name(text: &[u8]) -> bool {
+    let mut lines = text.split(|byte| *byte == b'\n');
+    let list = lines.find_map(|line| line.strip_prefix(b"remote_addresses ="));
+    let list = String::from_utf8_lossy(list.unwrap_or_default());
+    let mut entries = list.split(['[', ']', ',', ' ', '"', '\'']).filter(|it| !it.is_empty());
+    entries.any(|entry| entry.parse::<std::net::IpAddr>().is_err())
 }
 
 #[cfg(test)]
@@ -190,6 +202,17 @@ mod tests {
                 (is_new.then_some(SERVICES), None)
             );
         }
+    }
+
+    #[test]
+    fn dns_name_in_remote_addresses_needs_its_feature_level() {
+        let needed = |level, list: &str| {
+            let text = format!("name = \"site\"\nremote_addresses = [{list}]\nstart = \"now\"\n");
+            option_above(level, "connection.site", text.as_bytes()).map(|(_, needed)| needed)
+        };
+        assert_eq!(needed(LARGE_GRANTS, r#""203.0.113.9", "2001:db8::9""#), None);
+        assert_eq!(needed(LARGE_GRANTS, r#""203.0.113.9", "vpn.example""#), Some(SERVICES));
+        assert_eq!(needed(SERVICES, r#""vpn.example""#), None);
     }
 
     #[test]

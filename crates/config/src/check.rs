@@ -271,8 +271,8 @@ fn check_initiator_options(
         let what = format!("has {} remote_addresses", remote_addresses.len());
         return problem(what, "list at most 16 addresses");
     }
-    for address in remote_addresses {
-        let is_own = config.addresses.common_addresses().any(|own| own == *address);
+    for address in remote_addresses.iter().filter_map(holdfast_ike::PeerAddress::ip) {
+        let is_own = config.addresses.common_addresses().any(|own| own == address);
         if is_own || address.is_unspecified() || address.is_multicast() {
             let what =
                 format!("has {address} in remote_addresses, which cannot be the address of a peer");

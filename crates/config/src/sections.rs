@@ -615,7 +615,7 @@ fn connection(
     ];
     const UNIQUES: &[(&str, Unique)] = &[("replace", Unique::Replace), ("never", Unique::Never)];
     const MODES: &[(&str, bool)] = &[("tunnel", false), ("transport", true)];
-    const PEER: &str = "an IP address such as 203.0.113.9";
+    const PEER: &str = "an IP address such as 203.0.113.9, or a DNS name such as vpn.example.org";
     const STARTS: &[(&str, Start)] =
         &[("never", Start::Never), ("on-traffic", Start::OnTraffic), ("now", Start::Now)];
     let name = s.required("name", text);
@@ -649,7 +649,7 @@ fn connection(
     let policy = s.or("policy", TakeoverPolicy::Renew, word(POLICIES)).value;
     let unique = s.or("unique", Unique::Replace, word(UNIQUES)).value;
     let common = s.optional("common", parsed::<IpAddr>(ANY_ADDRESS)).map(|at| at.value);
-    let remote_addresses = s.or("remote_addresses", Vec::new(), list(parsed::<IpAddr>(PEER)));
+    let remote_addresses = s.or("remote_addresses", Vec::new(), list(parsed(PEER)));
     let start = s.or("start", Start::Never, word(STARTS)).value;
     let metric = s.or("metric", 0, number(0, u8::MAX.into())).value;
     let per_subnet_pair = s.or("per_subnet_pair", false, flag).value;

@@ -840,13 +840,16 @@ fn the_site_to_site_example_in_the_manual_is_valid() {
     };
     let connection = with(&site).unwrap().traffic.unwrap().connections.remove(0);
     assert_eq!(connection.start, holdfast_ike::Start::Now);
-    assert_eq!(connection.remote_addresses, [IpAddr::from([203, 0, 113, 9])]);
+    assert_eq!(connection.remote_addresses, [IpAddr::from([203, 0, 113, 9]).into()]);
     let address = "remote_addresses = [\"203.0.113.9\"]";
+    let named = site.replace(address, "remote_addresses = [\"site.example.org\", \"203.0.113.9\"]");
+    let connection = with(&named).unwrap().traffic.unwrap().connections.remove(0);
+    assert_eq!(format!("{:?}", connection.remote_addresses), "[site.example.org, 203.0.113.9]");
     for (instead, expected) in [
         ("", "but no remote_addresses"),
         ("remote_addresses = [\"198.51.100.100\"]", "cannot be the address of a peer"),
         ("remote_addresses = [\"2001:db8::9\"]", "no IPv6 common address"),
-        ("remote_addresses = [\"site.example.org\"]", "is not an IP address such as"),
+        ("remote_addresses = [\"203.0.113.256\"]", "is not an IP address such as"),
     ] {
         let problems = with(&site.replace(address, instead)).unwrap_err();
         assert!(problems.iter().any(|it| it.to_string().contains(expected)), "{problems:?}");

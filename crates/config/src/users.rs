@@ -94,12 +94,14 @@ fn server(s: Section<'_, '_>, origin: Origin<'_>) -> Option<Server> {
     let accounts = s.or("accounting", false, flag).value;
     let timeout_s = s.or("timeout_s", TIMEOUT_S_DEFAULT, number(1, TIMEOUT_S_MAX.into())).value;
     let trust_user_name = s.or("trust_user_name", false, flag).value;
+    let disconnect_port =
+        s.optional("disconnect_port", number(1, u16::MAX.into())).map(|at| at.value);
     s.finish();
     let (_name, access) = (name?, address?.value);
     let accounting =
         accounts.then(|| SocketAddr::new(access.ip(), access.port().saturating_add(1)));
     let secret = SecretBytes::from(secret?.value.as_bytes());
-    Some(Server { access, accounting, secret, timeout_s, trust_user_name })
+    Some(Server { access, accounting, secret, timeout_s, trust_user_name, disconnect_port })
 }
 
 fn with_port(value: &DeValue<'_>) -> Result<SocketAddr, String> {
@@ -227,6 +229,16 @@ mod tests {
         assert_eq!(options(""), Some((60, false)));
         assert_eq!(options("timeout_s = 300\ntrust_user_name = true"), Some((300, true)));
         assert_eq!([options("timeout_s = 0"), options("timeout_s = 301")], [None; 2]);
+    }
+
+    #[test]
+    fn radius_disconnect_port_is_optional_and_must_be_a_port() {
+        let port = |more: &str| {
+            let config = parse("radius", &format!("{SERVER}{more}")).ok()?;
+            Some(config.traffic?.radius.remove(0).disconnect_port)
+        };
+        assert_eq!([port(""), port("disconnect_port = 3799")], [Some(None), Some(Some(3799))]);
+        assert_eq!([port("disconnect_port = 0"), port("disconnect_port = 65536")], [None; 2]);
     }
 
     #[test]

@@ -1,9 +1,12 @@
-//! A RADIUS client (RFC 2865) with support for EAP (RFC 3579) and accounting (RFC 2866).
+//! A RADIUS client (RFC 2865) with support for EAP (RFC 3579), accounting (RFC 2866) and
+//! Disconnect-Requests (RFC 5176).
 
 mod accounting;
 mod authorization;
 mod client;
+mod disconnect;
 mod packet;
+mod session_filter;
 #[cfg(test)]
 mod tests;
 
@@ -16,6 +19,8 @@ pub use authorization::Authorization;
 pub use client::{
     Client, Counters, Datagram, Origin, SOCKETS, Server, TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX,
 };
+pub use disconnect::{DisconnectServer, Disposition, Dropped, ErrorCause, Response};
+pub use session_filter::{Session, SessionFilter};
 
 /// An EAP response to pass to a RADIUS server or to the local TLS server.
 #[derive(Clone, Debug, PartialEq, Eq)]

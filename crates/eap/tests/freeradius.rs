@@ -3,14 +3,15 @@
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test reports by panicking")]
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, UdpSocket};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::radius::{
-    Accounting, Answer, Cause, Client, Datagram, Origin, Server, Status, Traffic,
+    Accounting, Answer, Cause, Client, Datagram, DisconnectServer, Disposition, Origin, Server,
+    Status, Traffic,
 };
 use holdfast_eap::testing::Peer;
 use holdfast_eap::{Authenticator, Failure, Offer, Reply, Routing, Success};
@@ -158,4 +159,66 @@ fn freeradius_acknowledges_accounting_requests() {
     }
     assert_eq!((client.counters().answered, client.counters().forged), (3, 0));
     assert_eq!(client.poll_answer(), Some((1, Answer::AccountingResponse)));
+}
+
+/// Has `radclient` send one request to a receiver that acknowledges every valid selection. Returns
+/// that selection, and what `radclient` printed about the response after verifying it.
+fn radclient(command: &str, attributes: &str) -> (Option<String>, String) {
+    let server = Server::new(([127, 0, 0, 1], 1812).into(), b"of-the-test"[..].into());
+    let socket = socket(server.access);
+    let local = socket.local_addr().expect("an address");
+    let mut receiver = DisconnectServer::new("gateway");
+    receiver.set_servers(vec![Server { disconnect_port: Some(local.port()), ..server }]);
+    let mut process = Command::new("radclient")
+        .args(["-x", "-r", "1", "-t", "20", &local.to_string(), command, "of-the-test"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("Debian's package freeradius-utils is installed (scripts/test does it)");
+    process.stdin.take().expect("its input").write_all(attributes.as_bytes()).expect("a request");
+    let mut buffer = [0; 4_096];
+    let (len, from) = socket.recv_from(&mut buffer).expect("a request");
+    let unix_s = UNIX_EPOCH.elapsed().expect("a clock").as_secs();
+    let (selection, response) =
+        match receiver.handle_datagram(Nanos::ZERO, unix_s, local.port(), from, &buffer[..len]) {
+            Disposition::Disconnect(ticket, filter) => {
+                (Some(filter.to_string()), receiver.conclude(ticket, Ok(())).expect("an ACK"))
+            }
+            Disposition::Refuse(response, _) => (None, response),
+            other => panic!("{other:?}"),
+        };
+    socket.send_to(&response.payload, response.to).expect("it is sent");
+    let output = process.wait_with_output().expect("it ends");
+    let output = String::from_utf8_lossy(&output.stdout);
+    let (_, received) = output.split_once("Received ").unwrap_or_else(|| panic!("{output}"));
+    (selection, received.to_owned())
+}
+
+#[test]
+fn radclient_disconnect_request_is_understood_and_its_ack_is_accepted() {
+    let unix_s = UNIX_EPOCH.elapsed().expect("a clock").as_secs();
+    let attributes = format!(
+        "User-Name = User, Acct-Session-Id = \"00000000000000a1\", Framed-IP-Address = 10.9.8.7, \
+         Framed-IPv6-Prefix = fd00:1::/64, Calling-Station-Id = \"198.51.100.7\", \
+         NAS-Identifier = gateway, NAS-IP-Address = 10.99.0.1, Event-Timestamp = {unix_s}, \
+         Proxy-State = 0x0102, Message-Authenticator = 0x00\n"
+    );
+    let (selection, received) = radclient("disconnect", &attributes);
+    let expected = "user \"user\" and session 00000000000000a1 and inner address 10.9.8.7 and \
+                    inner prefix fd00:1::/64 and peer 198.51.100.7";
+    assert_eq!(selection.as_deref(), Some(expected));
+    assert!(received.starts_with("Disconnect-ACK"), "{received}");
+    assert!(received.contains("Proxy-State = 0x0102"), "{received}");
+}
+
+#[test]
+fn radclient_gets_a_nak_with_an_error_cause_for_coa_and_for_a_request_without_a_session() {
+    for (command, attributes, code, cause) in [
+        ("coa", "User-Name = User\n", "CoA-NAK", "Unsupported-Extension"),
+        ("disconnect", "NAS-Identifier = gateway\n", "Disconnect-NAK", "Missing-Attribute"),
+    ] {
+        let (selection, received) = radclient(command, attributes);
+        assert_eq!(selection, None);
+        assert!(received.starts_with(code) && received.contains(cause), "{received}");
+    }
 }

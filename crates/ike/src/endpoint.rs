@@ -22,6 +22,7 @@ mod jobs;
 mod queries;
 mod respond;
 mod restore;
+mod sessions;
 mod traffic;
 
 use std::collections::VecDeque;

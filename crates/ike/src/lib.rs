@@ -120,6 +120,7 @@ pub use policy::auto_start::{ConnectionState, DuplicateSas, Start};
 pub use policy::config::{Connection, Identity, IkeConfig, OtherKey, TakeoverPolicy, Unique};
 pub use policy::credentials::{LocalAuth, RemoteAuth};
 pub use policy::identity::Pattern;
+pub use policy::peer_address::{ParsePeerAddressError, PeerAddress};
 pub use ready::{Change, Datagram, Outcome, Ready};
 pub use sa::accounting::{SessionChange, SessionEvent};
 #[cfg(any(test, feature = "testing"))]

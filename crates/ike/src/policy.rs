@@ -10,6 +10,7 @@ pub(crate) mod credentials;
 pub(crate) mod eap_methods;
 pub(crate) mod identity;
 pub(crate) mod ike_suites;
+pub(crate) mod peer_address;
 pub(crate) mod per_worker;
 pub(crate) mod rekey_refused;
 pub(crate) mod subnet_pairs;

@@ -112,6 +112,7 @@ impl Member {
                 sas.note_record(now, RecordName::Ike(spi), None);
                 if ours {
                     self.settings.check_login(cx, &self.ike, spi);
+                    self.disconnects.check_recorded(&self.ike, holdfast_ike::IkeSpi(spi.0));
                 }
             }
             Effect::IkeRemoved(spi) => {

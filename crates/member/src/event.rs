@@ -419,8 +419,8 @@ pub enum MemberEvent {
     NotDialled {
         /// The name of the configured IKE connection.
         connection: String,
-        /// The peer address that the gateway failed to initiate the connection to.
-        address: IpAddr,
+        /// The peer address or DNS name that the gateway failed to initiate the connection to.
+        address: holdfast_ike::PeerAddress,
         /// The reason why the gateway could not initiate the IKE connection.
         reason: String,
     },

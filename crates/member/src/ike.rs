@@ -51,6 +51,12 @@ impl Exchanges {
         self.outbox.is_empty()
     }
 
+    /// Returns whether the IKE result `step` and all earlier ones have left the queue. Unless IKE
+    /// had to be reloaded, they are then committed.
+    pub(crate) fn has_released(&self, engine: &Ike, step: u64) -> bool {
+        self.outbox.oldest_step().or_else(|| engine.next_step()).is_none_or(|oldest| oldest > step)
+    }
+
     /// Returns whether IKE state changes are ready to be proposed to the Raft log.
     pub(crate) fn want_proposal(&self) -> bool {
         self.outbox.has_waiting()
@@ -205,6 +211,7 @@ impl Member {
             let forgotten = Discarded::new("IKE SAs", self.ike.clear());
             self.cx.out.push(Output::Discard(forgotten));
             self.sas.reload_ike_sas(self.cx.replica.state());
+            self.disconnects.restart_search();
             self.cx.out.event(MemberEvent::IkeReloaded);
         }
         // A login that waits for the last SAs to be loaded goes on without another datagram.

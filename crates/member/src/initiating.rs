@@ -7,20 +7,24 @@
 
 mod connection;
 mod duplicates;
+mod names;
 
 use crate::context::{Context, Outputs};
 use crate::event::MemberEvent;
+use crate::io::Output;
 use crate::limits;
 use crate::operator::OperatorReply;
+use crate::plural::counted;
 use crate::sas::renewals::mix;
 use connection::ConnectionInitiator;
 pub use connection::InitiatorState;
 use duplicates::Action;
 use holdfast_api::{Failure, FailureKind};
-use holdfast_ike::{Connection, Ike, Refusal, Start};
+use holdfast_ike::{Connection, Ike, PeerAddress, Refusal, Start};
 use holdfast_ipsec::{AddressRange, Selectors, TrafficSelector};
 use holdfast_packet::Nanos;
-use std::collections::BTreeMap;
+pub use names::LOOKUP_TIMEOUT_MS;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// The status of a connection that the gateway can initiate.
@@ -32,8 +36,10 @@ pub struct InitiatorStatus {
     pub start: Start,
     /// Whether the connection is down, being initiated or established.
     pub state: InitiatorState,
-    /// The peer address of the current or next attempt.
-    pub address: Option<IpAddr>,
+    /// The peer address of the current or next attempt, or the name that is resolved for it.
+    pub address: Option<PeerAddress>,
+    /// The DNS name whose failed lookup ended the last attempt.
+    pub unresolved: Option<String>,
     /// The reason why the last attempt to initiate the connection failed.
     pub refusal: Option<Refusal>,
 }
@@ -51,6 +57,8 @@ struct StartRequest {
 pub(crate) struct Initiator {
     connections: BTreeMap<String, ConnectionInitiator>,
     waiting: Vec<StartRequest>,
+    /// The connections that wait for the lookup of each DNS name.
+    lookups: BTreeMap<String, BTreeSet<String>>,
     /// The time at which the gateway next checks which IKE connections to initiate.
     due: Nanos,
     reviewed: Nanos,
@@ -109,6 +117,7 @@ impl Initiator {
     /// Fails the pending operator requests to initiate connections when this member loses
     /// ownership.
     pub(crate) fn end_ownership(&mut self, out: &mut Outputs) {
+        self.lookups.clear();
         for waiting in std::mem::take(&mut self.waiting) {
             out.refuse_failed(
                 waiting.operator,
@@ -139,11 +148,26 @@ impl Initiator {
         let (mut begun, mut due) = (0, now.plus_ms(limits::INITIATE_CHECK_MS));
         for (name, entry) in &mut self.connections {
             let seen = ike.connection_state(name);
+            if entry.names.pending.as_ref().is_some_and(|(_, until)| *until <= now) {
+                let silence = Err("the resolver did not answer in time".to_owned());
+                end_lookup(&mut cx.out, now, name, entry, silence);
+            }
             let wanted = entry.review(now, seen);
             if wanted && begun < limits::INITIATIONS_PER_ROUND {
                 begun += 1;
-                entry.duplicates.note_initiation();
-                initiate(&mut cx.out, ike, now, name, entry);
+                match entry.address() {
+                    Some(PeerAddress::Ip(address)) => {
+                        entry.duplicates.note_initiation();
+                        initiate(&mut cx.out, ike, now, name, entry, address);
+                    }
+                    Some(PeerAddress::Name(host)) => {
+                        let has_failed = entry.names.failures.contains_key(&host);
+                        self.lookups.entry(host.clone()).or_default().insert(name.clone());
+                        entry.begin_lookup(now, host.clone());
+                        cx.out.push(Output::ResolveName { name: host, has_failed });
+                    }
+                    None => {}
+                }
             }
             resolve_duplicates(ike, now, name, entry);
             if let Some(spi) = seen.ike {
@@ -163,8 +187,46 @@ impl Initiator {
         self.answer_starts(&mut cx.out, now);
     }
 
-    /// Reports the connections that keep duplicate IKE SAs.
+    /// Passes the result of a lookup to the connections that still wait for it.
+    pub(crate) fn on_resolved(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        host: &str,
+        outcome: &Result<Vec<IpAddr>, String>,
+    ) {
+        for name in self.lookups.remove(host).unwrap_or_default() {
+            if let Some(entry) = self.connections.get_mut(&name)
+                && entry.names.pending.as_ref().is_some_and(|(pending, _)| pending == host)
+                && let (Some(traffic), Some(known)) =
+                    (&cx.config.traffic, cx.config.connection(&name))
+            {
+                let found = outcome.as_ref().map_err(String::clone);
+                let usable = found.and_then(|found| names::usable_addresses(traffic, known, found));
+                end_lookup(&mut cx.out, now, &name, entry, usable);
+            }
+        }
+        self.review_soon(now);
+    }
+
+    /// Reports the peers whose names cannot be resolved, and the connections that keep duplicate
+    /// IKE SAs.
     pub(crate) fn problems(&self, cx: &Context, add: &mut impl FnMut(String, &str)) {
+        // Nothing would clear the failure of a connection that only an operator starts.
+        let automatic =
+            self.connections.iter().filter(|(_, it)| cx.is_owner() && it.start != Start::Never);
+        let mut failures = automatic
+            .filter_map(|(name, entry)| Some((name, entry.names.failures.first_key_value()?)));
+        if let Some((name, (host, reason))) = failures.next() {
+            let more = match failures.count() {
+                0 => String::new(),
+                more => format!(" (and the names of {})", counted(more, "more connection")),
+            };
+            add(
+                format!("cannot resolve {host}, the peer of connection {name}{more}: {reason}"),
+                "check the name in `remote_addresses`, and run `getent ahosts NAME` on this member",
+            );
+        }
         for (name, entry) in self.connections.iter().filter(|_| cx.is_owner()) {
             if let Some(count) = entry.duplicates.kept() {
                 add(
@@ -308,7 +370,15 @@ impl Initiator {
                 let reply = reply_of(connection, entry);
                 out.reply(*operator, OperatorReply::Dials(vec![reply]));
             } else if !entry.is_requested() {
-                let reason = entry.refusal().map_or("unknown", Refusal::name).replace('_', " ");
+                let names = &entry.names;
+                let reason = match names
+                    .last_failed
+                    .as_ref()
+                    .and_then(|it| names.failures.get_key_value(it))
+                {
+                    Some((host, reason)) => format!("cannot resolve {host}: {reason}"),
+                    None => entry.refusal().map_or("unknown", Refusal::name).replace('_', " "),
+                };
                 let message = format!("could not initiate connection {connection}: {reason}");
                 let next_action = "check the peer's log; docs/peers.md lists the options that must match on both sides";
                 out.refuse(*operator, FailureKind::Failed, &message, next_action);
@@ -326,6 +396,7 @@ fn reply_of(name: &str, entry: &ConnectionInitiator) -> InitiatorStatus {
         start: entry.start,
         state: entry.state(),
         address: entry.address(),
+        unresolved: entry.names.last_failed.clone(),
         refusal: entry.refusal(),
     }
 }
@@ -336,16 +407,30 @@ fn initiate(
     now: Nanos,
     name: &str,
     entry: &mut ConnectionInitiator,
+    address: IpAddr,
 ) {
-    let Some(address) = entry.address() else { return };
     match ike.initiate_connection(now, name, address) {
         Ok(()) => entry.begun(now),
         Err(error) => {
             if entry.failed(now, Refusal::SaLimit) {
                 let (connection, reason) = (name.to_owned(), error.to_string());
-                out.event(MemberEvent::NotDialled { connection, address, reason });
+                out.event(MemberEvent::NotDialled { connection, address: address.into(), reason });
             }
         }
+    }
+}
+
+/// Ends a connection's pending lookup, and logs a new reason for its failure.
+fn end_lookup(
+    out: &mut Outputs,
+    now: Nanos,
+    name: &str,
+    entry: &mut ConnectionInitiator,
+    outcome: Result<Vec<IpAddr>, String>,
+) {
+    if let Some((host, reason)) = entry.end_lookup(now, outcome) {
+        let (address, reason) = (PeerAddress::Name(host), format!("DNS lookup failed: {reason}"));
+        out.event(MemberEvent::NotDialled { connection: name.to_owned(), address, reason });
     }
 }
 

@@ -6,12 +6,12 @@ use crate::{
 };
 use holdfast_cluster::{MemberId, SettingMap, TargetId};
 use holdfast_datapath::{Tables, WorkerCommand, WorkerEvent};
-use holdfast_eap::radius::{Accounting, Answer, Question};
+use holdfast_eap::radius::{Accounting, Answer, ErrorCause, Question, SessionFilter};
 use holdfast_packet::{Nanos, Side};
 use holdfast_replica::{Lane, MessageBytes, WriteBatch};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 /// An event that the I/O shell (the daemon or the simulator) passes to a member.
@@ -104,6 +104,21 @@ pub enum Input {
         /// The RADIUS server's answer, or the absence of an answer.
         answer: Answer,
     },
+    /// A RADIUS server sent an authentic Disconnect-Request. It is answered by exactly one
+    /// [`Output::Disconnected`].
+    Disconnect {
+        /// The number of the request, chosen by the I/O shell.
+        ticket: u64,
+        /// The sessions to close.
+        filter: SessionFilter,
+    },
+    /// The lookup in [`Output::ResolveName`] has finished.
+    NameResolved {
+        /// The DNS name.
+        name: String,
+        /// The name's IPv4 and IPv6 addresses, or the reason why the lookup failed.
+        outcome: Result<Vec<IpAddr>, String>,
+    },
     /// Another thread has finished the public-key operation in [`Output::RunJob`].
     JobDone(holdfast_ike::JobResult),
     /// An operator request. It is answered, possibly later, by exactly one [`Output::Operator`]
@@ -185,6 +200,21 @@ pub enum Output {
     /// Run a public-key operation on another thread, then answer with [`Input::JobDone`]. Emitted
     /// only after [`crate::Member::offload_jobs`].
     RunJob(holdfast_ike::Job),
+    /// Answer the Disconnect-Request of an [`Input::Disconnect`].
+    Disconnected {
+        /// The number of the request.
+        ticket: u64,
+        /// `Ok` if sessions matched and their end is committed, or else the cause for the NAK.
+        outcome: Result<(), ErrorCause>,
+    },
+    /// Resolve a peer's DNS name on another thread, then answer with [`Input::NameResolved`]. One
+    /// answer may serve several requests for the same name.
+    ResolveName {
+        /// The DNS name.
+        name: String,
+        /// Whether the previous lookup failed, so that this one may be slow too.
+        has_failed: bool,
+    },
     /// Send accounting data for a user's session to the RADIUS servers.
     Account(Box<Accounting>),
     /// Drop the value outside the time-critical thread.

@@ -39,7 +39,7 @@
 //! `member` ties everything together, `apply` handles committed log entries, and `workers` handles
 //! worker events. Each of the other components has one struct whose fields are private to its
 //! module: `ownership` (invariant 1), `sas` (invariant 2), `ike` (invariant 3), `succession`
-//! (choice of owner, and switchover), `initiating`, `networks`, `targets`
+//! (choice of owner, and switchover), `initiating`, `disconnects`, `networks`, `targets`
 //! and `operator`.
 //!
 //! A component's methods take the shared `context` (configuration, replica, ownership and output
@@ -115,6 +115,7 @@
 mod apply;
 mod config;
 mod context;
+mod disconnects;
 mod error;
 mod event;
 mod ike;
@@ -144,7 +145,7 @@ pub use config::{
 pub use error::MemberError;
 pub use event::{FailureCause, HandoverCause, LossCause, MemberEvent, VacateCause};
 pub use ike::refused_peers::RefusedPeerReply;
-pub use initiating::{InitiatorState, InitiatorStatus};
+pub use initiating::{InitiatorState, InitiatorStatus, LOOKUP_TIMEOUT_MS};
 pub use io::{Discarded, Input, Output};
 pub use member::Member;
 pub use networks::conflicts::AddressConflict;

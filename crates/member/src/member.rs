@@ -2,6 +2,7 @@
 
 use crate::config::MemberConfig;
 use crate::context::{Context, Outputs};
+use crate::disconnects::Disconnects;
 use crate::error::MemberError;
 use crate::event::MemberEvent;
 use crate::ike::Exchanges;
@@ -42,6 +43,7 @@ pub struct Member {
     pub(crate) sas: Sas,
     pub(crate) exchanges: Exchanges,
     pub(crate) initiator: Initiator,
+    pub(crate) disconnects: Disconnects,
     pub(crate) succession: Succession,
     pub(crate) networks: Networks,
     pub(crate) targets: Targets,
@@ -92,6 +94,7 @@ impl Member {
             ike,
             exchanges: Exchanges::new(),
             initiator: Initiator::new(now, config.connections(), jitter_seed),
+            disconnects: Disconnects::default(),
             sas: Sas::default(),
             networks: Networks::new(now, &config),
             tables: TablesKeeper::new(&config),
@@ -189,6 +192,12 @@ impl Member {
                 self.on_settings_read(now, purpose, outcome)
             }
             Input::ServerAnswered { ike, answer } => self.on_server_answer(now, ike, answer),
+            Input::Disconnect { ticket, filter } => {
+                self.disconnects.on_received(&mut self.cx, now, ticket, filter)
+            }
+            Input::NameResolved { name, outcome } => {
+                self.initiator.on_resolved(&mut self.cx, now, &name, &outcome)
+            }
             Input::JobDone(result) => self.on_job_done(now, result),
             Input::Operator { id, request } => self.on_operator(now, id, request),
         }
@@ -235,6 +244,7 @@ impl Member {
             self.targets.due(),
             self.settings.due(),
             self.operations.due(),
+            self.disconnects.due(),
             self.succession.due(&self.cx),
             self.sas.warming_due(),
             self.tables.reload_due(),
@@ -342,6 +352,7 @@ impl Member {
             }
             self.advance_settings(now);
             self.advance_sa_changes(now);
+            self.advance_disconnects(now);
             self.run_ike();
             self.exchanges.log_peer_reports(&mut self.ike, &mut self.cx.out, now);
             self.conclude_renewals(now);

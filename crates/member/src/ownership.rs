@@ -217,6 +217,7 @@ impl Member {
         let OwnershipState::Owning { owner, .. } = before else { return };
         self.exchanges.abandon();
         self.initiator.end_ownership(&mut self.cx.out);
+        self.disconnects.end_ownership();
         self.sas.end_ownership(&mut self.cx, &mut self.ike);
         self.networks.stop_announcing();
         self.targets.end_ownership();

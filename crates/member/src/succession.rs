@@ -518,6 +518,12 @@ impl Member {
             Some(MemberMessage::Entries { digest, entries }) => {
                 self.succession.configs.record_entries(from, digest, entries);
             }
+            Some(MemberMessage::Disconnect { ticket, filter }) => {
+                self.disconnects.on_forwarded(&self.cx, (from, ticket), filter);
+            }
+            Some(MemberMessage::DisconnectAnswer { ticket, has_match }) => {
+                self.disconnects.on_answer(&mut self.cx, ticket, has_match);
+            }
             Some(MemberMessage::Leaving) => self.succession.health.losses.leaves(now, from),
             Some(MemberMessage::Offer { number }) => {
                 let fitness = self.own_fitness();

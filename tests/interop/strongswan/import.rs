@@ -217,7 +217,11 @@ fn differences(theirs: &Theirs<'_>, all: &[Theirs<'_>], import: &Import) -> Vec<
         "local address",
         hosts("local_addrs").iter().all(|it| header("# [addresses]: peers look").contains(it)),
     );
-    check("remote address", hosts("remote_addrs") == texts(ours, "remote_addresses"));
+    let names = theirs.ike.list("remote_addrs");
+    let names =
+        names.iter().filter(|it| matches!(it.parse(), Ok(holdfast_ike::PeerAddress::Name(_))));
+    let peers: BTreeSet<_> = hosts("remote_addrs").into_iter().chain(names.cloned()).collect();
+    check("remote address", peers == texts(ours, "remote_addresses"));
     let is_open =
         theirs.ike.list("remote_addrs").iter().any(|it| it == "%any" || it == "0.0.0.0/0");
     check("address restriction", is_open != is_marked("from any address"));

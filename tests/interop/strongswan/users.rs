@@ -116,10 +116,11 @@ fn eap_mschapv2_login_completes_across_a_failover() {
 /// A minimal FreeRADIUS configuration that accepts any user who has the password.
 const RADIUS: &str = include_str!("../../../crates/eap/tests/radiusd.conf");
 
-#[test]
-fn radius_authenticates_a_user_who_is_not_in_the_configuration() {
+/// Starts a cluster and FreeRADIUS, and connects a user whom only FreeRADIUS knows. Returns the
+/// owner's number too.
+fn connect_through_radius() -> (TestSetup, Process, u8) {
     let settings = "auth = \"radius\"\nlocal_auth = \"psk\"\n\n[[radius]]\nname = \"directory\"\n\
-                    address = \"127.0.0.1\"\nsecret = \"of-the-test\"\n";
+                    address = \"127.0.0.1\"\nsecret = \"of-the-test\"\naccounting = true\n";
     let mut setup = TestSetup::build(&Connection::default(), settings).expect("the testbed starts");
     // The server runs in the owner's namespace, so the owner reaches it on loopback.
     let owner = setup.cluster.wait_for_owner(TIMEOUT).expect("an owner");
@@ -130,14 +131,66 @@ fn radius_authenticates_a_user_who_is_not_in_the_configuration() {
     let log = dir.join("log");
     let (host, place) = (setup.testbed.topology.member(owner).expect("it is there"), dir.display());
     let words = ["/usr/sbin/freeradius", "-X", "-n", "radiusd", "-d", &place.to_string()];
-    let _server =
-        Process::start(host, "freeradius", &log, &[], &words).expect("the program starts");
+    let server = Process::start(host, "freeradius", &log, &[], &words).expect("the program starts");
     setup.wait_for("the RADIUS server", |_| {
         fs::read_to_string(&log).is_ok_and(|log| log.contains("Ready to process requests"))
     });
     log_in_with(&mut setup, PASSWORD);
     setup.connect_all().expect("the tunnel comes up");
     setup.expect_traffic();
-    let log = fs::read_to_string(&log).expect("its log");
+    (setup, server, owner)
+}
+
+fn radius_log(setup: &TestSetup) -> String {
+    fs::read_to_string(setup.testbed.dir("radius").join("log")).expect("its log")
+}
+
+#[test]
+fn radius_authenticates_a_user_who_is_not_in_the_configuration() {
+    let (setup, _server, _) = connect_through_radius();
+    let log = radius_log(&setup);
     assert!(log.contains("Sent Access-Accept"), "{log}");
+}
+
+#[test]
+fn radius_disconnect_request_to_a_standby_ends_the_session() {
+    let (mut setup, _server, owner) = connect_through_radius();
+    let standby = if owner == 1 { 2 } else { 1 };
+    let configure = |setup: &mut TestSetup, from: &str, to: &str, ports: &[&str]| {
+        setup.cluster.change_settings(|text| text.replace(from, to)).expect("the files change");
+        setup.cluster.run_cli(owner, &["config", "reload"]).expect("the change is applied");
+        setup.wait_for("the configured disconnect port", |setup| {
+            let host = setup.testbed.topology.member(standby).expect("it is there");
+            let sockets = host.run(&["ss", "-Hlun"]).expect("a list of sockets");
+            [":1700 ", ":3799 "].iter().all(|port| sockets.contains(port) == ports.contains(port))
+        });
+    };
+    configure(
+        &mut setup,
+        "accounting = true",
+        "accounting = true\ndisconnect_port = 1700",
+        &[":1700 "],
+    );
+    configure(&mut setup, "disconnect_port = 1700", "disconnect_port = 3799", &[":3799 "]);
+
+    let disconnect = |setup: &TestSetup, user: &str| {
+        let script = format!(
+            "echo 'User-Name = \"{user}\", NAS-Identifier = \"{GATEWAY_IDENTITY}\"' | \
+             radclient -x -r 2 -t 10 127.0.0.1:3799 disconnect of-the-test 2>&1; true"
+        );
+        let host = setup.testbed.topology.member(standby).expect("it is there");
+        host.run(&["sh", "-c", &script]).expect("radclient runs")
+    };
+    let answer = disconnect(&setup, "somebody else");
+    assert!(answer.contains("Error-Cause = Session-Context-Not-Found"), "{answer}");
+    setup.expect_traffic();
+    let answer = disconnect(&setup, NAME);
+    assert!(answer.contains("Received Disconnect-ACK"), "{answer}");
+    setup.wait_for("the end of the session", |setup| {
+        setup.client.list().is_ok_and(|sas| !sas.contains("ESTABLISHED"))
+            && radius_log(setup).contains("Acct-Terminate-Cause = Admin-Reset")
+    });
+    configure(&mut setup, "disconnect_port = 3799", "", &[]);
+    let log = fs::read_to_string(setup.cluster.log(standby)).expect("its log");
+    assert!(log.contains("at the request of RADIUS server 127.0.0.1"), "{log}");
 }

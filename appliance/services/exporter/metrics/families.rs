@@ -140,6 +140,20 @@ pub(super) const FAMILIES: &[Family] = &[
         |it| single(it.status.commits_us as f64 / 1e6),
     )
     .unit(SECONDS),
+    counter(
+        "radius_disconnect_requests",
+        "Number of RADIUS Disconnect-Requests that this member received, by result: ack, nak, or \
+         dropped without an answer.",
+        |it| {
+            let counts = [
+                ("ack", it.status.disconnects_acknowledged),
+                ("nak", it.status.disconnects_refused),
+                ("dropped", it.status.disconnects_dropped),
+            ];
+            counts.map(|(result, count)| (vec![result.to_owned()], count as f64)).into()
+        },
+    )
+    .labels(&["result"]),
     gauge(
         "log_disk_free",
         "Free space on the disk of the data directory, which holds the replicated log.",

@@ -256,6 +256,7 @@ impl Conn<'_> {
         let is_open = loose.is_some() || self.of(side, "allowany").is_some_and(is_on);
         let hosts = loose.unwrap_or(hosts);
         end.addresses = source.addresses(side, hosts, !is_local && !is_open);
+        end.hosts = source.hosts(side, hosts, !is_local);
         self.certificates(source, side, &mut end);
         if !is_local && !self.is_libreswan() {
             end.groups =

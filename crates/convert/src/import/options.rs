@@ -287,8 +287,8 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Daemon, StrongSwan, Widening(On, "Holdfast has no equivalent of this strongSwan plugin, so it accepts \
         peers that the plugin would have refused"), "plugins.whitelist.enable \
         plugins.ext-auth.script plugins.coupling.file plugins.addrblock.strict"),
-    (Place::Daemon, StrongSwan, Widening(On, "Holdfast does not end sessions on a Disconnect-Request, or when the RADIUS server stops answering"), "plugins.eap-radius.dae.enable \
-        plugins.eap-radius.close_all_on_timeout"),
+    (Place::Daemon, StrongSwan, Widening(On, "not imported; to end sessions on a Disconnect-Request, set disconnect_port in [[radius]]"), "plugins.eap-radius.dae.enable"),
+    (Place::Daemon, StrongSwan, Widening(On, "Holdfast does not end sessions when the RADIUS server stops answering"), "plugins.eap-radius.close_all_on_timeout"),
     (Place::Daemon, StrongSwan, Widening(On, "Holdfast accepts all of its TLS 1.2 and 1.3 cipher suites for EAP-TLS"), "tls.cipher \
         tls.key_exchange tls.mac tls.suites tls.ke_group tls.signature"),
     (Place::Daemon, StrongSwan, Widening(Is(&["1.3"]), "Holdfast also accepts TLS 1.2 for EAP-TLS"), "tls.version_min"),

@@ -5,7 +5,7 @@ use super::proposals::{Esn, Proposals, Protocol, unique};
 use super::ranges::{self, Selector};
 use super::sides::Dialect;
 use holdfast_config::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN};
-use holdfast_ike::Start;
+use holdfast_ike::{PeerAddress, Start};
 use serde::Serialize;
 use std::net::IpAddr;
 
@@ -107,7 +107,7 @@ pub(super) struct Options {
     pub(super) replay_window: Option<u64>,
     pub(super) start: Start,
     /// The peer's addresses, at which the gateway can initiate.
-    pub(super) remote_addresses: Vec<IpAddr>,
+    pub(super) remote_addresses: Vec<PeerAddress>,
     pub(super) per_subnet_pair: bool,
 }
 
@@ -221,6 +221,8 @@ pub(super) struct End {
     pub(super) groups: Vec<String>,
     /// The outer IP addresses of this end of the imported connection, as far as they are known.
     pub(super) addresses: Vec<IpAddr>,
+    /// The IP addresses and DNS names of the peer's end, in their order.
+    pub(super) hosts: Vec<PeerAddress>,
     /// The traffic selectors of this end of the imported connection.
     pub(super) selectors: Vec<Selector>,
 }
@@ -303,8 +305,8 @@ impl Source {
     /// Copies the peer's known addresses into the options. Without any, the peer must initiate, and
     /// a remark says so if the option `key` asked the gateway to initiate.
     pub(super) fn find_peer(&mut self, key: &str) {
-        self.options.remote_addresses.clone_from(&self.remote.addresses);
-        if self.remote.addresses.is_empty() {
+        self.options.remote_addresses.clone_from(&self.remote.hosts);
+        if self.remote.hosts.is_empty() {
             if self.options.start != Start::Never {
                 self.remark(format!("{key}: {PEER_MUST_INITIATE}"));
             }
@@ -412,10 +414,24 @@ impl Source {
                 "{key} = {list}: a peer that authenticates is accepted from any address"
             ));
         }
-        for name in items(list).filter(|item| !is_any(item) && ranges::range(item).is_none()) {
-            self.remark(format!("{key} = {name}: host names are not resolved; use the IP address"));
-        }
         items(list).filter(|item| !is_any(item)).filter_map(|item| item.parse().ok()).collect()
+    }
+
+    /// Returns the hosts in a list at which the gateway can initiate, which only the peer's end
+    /// has, and reports the names that are not imported.
+    pub(super) fn hosts(&mut self, key: &str, list: &str, is_peer: bool) -> Vec<PeerAddress> {
+        let mut hosts = Vec::new();
+        for item in items(list).filter(|item| !item.starts_with('%')) {
+            match item.parse::<PeerAddress>() {
+                Ok(PeerAddress::Ip(address)) if address.is_unspecified() => {}
+                Ok(host) if is_peer => hosts.push(host),
+                _ if item.ends_with("/0") || ranges::range(item).is_some() => {}
+                _ => self.remark(format!(
+                    "{key} = {item}: this host name is not imported; use the IP address"
+                )),
+            }
+        }
+        hosts
     }
 
     /// Returns the users of an EAP connection, given its IKE identity as it is written and read,

@@ -152,6 +152,7 @@ fn end(source: &mut Source, section: &Section, side: &str) -> End {
     }
     let key = format!("{side}_addrs");
     end.addresses = source.addresses(&key, section.get(&key).unwrap_or("%any"), is_peer);
+    end.hosts = source.hosts(&key, section.get(&key).unwrap_or("%any"), is_peer);
     if is_peer && rounds.first().is_none_or(|round| round.get("auth").is_none()) {
         source.remark(
             "remote: without auth, strongSwan accepted any method; only certificate \

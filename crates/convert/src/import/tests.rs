@@ -217,7 +217,7 @@ fn import_merges_ipsec_conf_connections_to_the_same_peer() {
     assert_eq!((site.child_lifetime_s, site.ike_lifetime_s), (1_200, 3_600));
     assert_eq!(site.unique, holdfast_ike::Unique::Never);
     assert_eq!(site.start, Start::Now, "as one of the two");
-    assert_eq!(site.remote_addresses, [std::net::IpAddr::from([203, 0, 113, 5])]);
+    assert_eq!(site.remote_addresses, [std::net::IpAddr::from([203, 0, 113, 5]).into()]);
     assert_eq!(
         import.summary(),
         "2 of 3 connections imported; not imported: 1 using IKEv1; the file is assumed to be \
@@ -486,12 +486,15 @@ fn unsupported_ipsec_conf_connections_are_commented_out_with_a_reason() {
 }
 
 #[test]
-fn a_host_name_as_peer_address_is_reported_but_the_connection_is_imported() {
-    let text = swanctl_with("remote_addrs = sun.example.org", "");
+fn a_host_name_as_peer_address_is_imported_in_its_order() {
+    let text = swanctl_with("remote_addrs = sun.example.org, 203.0.113.5", "start_action = start");
     let import = import_of(&[("swanctl.conf", &text)], false);
-    assert_eq!(accepted(&import).len(), 1);
-    let said = "# remote_addrs = sun.example.org: host names are not resolved; use the IP address";
-    assert!(import.text.contains(said), "{}", *import.text);
+    let hosts = |import: &Import| format!("{:?}", accepted(import)[0].remote_addresses);
+    assert_eq!(hosts(&import), "[sun.example.org, 203.0.113.5]");
+    assert_eq!(accepted(&import)[0].start, Start::Now);
+    for right in ["right=sun.example.org", "right=%sun.example.org"] {
+        assert_eq!(hosts(&import_ipsec(right)), "[sun.example.org]");
+    }
     // As in strongSwan, an end without an explicit identity uses its host as the identity.
     let import = import_ipsec("rightid=\nright=sun");
     assert_eq!(shown(&accepted(&import)[0]), "a: sun, key, 198.51.100.100/32 = 10.8.0.0/16");

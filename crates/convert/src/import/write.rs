@@ -180,7 +180,7 @@ fn needs(import: &Import, sections: &[Section]) -> Vec<String> {
         );
     }
     let addresses = || usable().flat_map(|section| &section.options.remote_addresses);
-    if addresses().any(IpAddr::is_ipv6) {
+    if addresses().any(|host| host.ip().is_some_and(|address| address.is_ipv6())) {
         need("[addresses] needs common_ipv6, because some peers have IPv6 addresses.");
     }
     let mut proposals = usable().map(|section| &section.options.ike);
@@ -259,7 +259,7 @@ fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
     add("dpd_interval_s", number(options.liveness_s));
     add("replay_window_packets", number(options.replay_window));
     add("unique", word(options.is_never_unique, "\"never\""));
-    let addresses: Vec<String> = options.remote_addresses.iter().map(IpAddr::to_string).collect();
+    let addresses: Vec<String> = options.remote_addresses.iter().map(ToString::to_string).collect();
     add("remote_addresses", texts(&addresses));
     add("start", word(options.start != Start::Never, &format!("\"{}\"", options.start.name())));
     add("per_subnet_pair", word(options.per_subnet_pair, "true"));

@@ -62,6 +62,8 @@ pub struct Server {
     /// Whether the operator guarantees that the RADIUS server accepts a login only under the user's
     /// real name.
     pub trust_user_name: bool,
+    /// The local UDP port at which the server may send Disconnect-Requests, if it may.
+    pub disconnect_port: Option<u16>,
 }
 
 impl Server {
@@ -69,7 +71,14 @@ impl Server {
     #[must_use]
     pub const fn new(access: SocketAddr, secret: SecretBytes) -> Self {
         let timeout_s = TIMEOUT_S_DEFAULT;
-        Self { access, accounting: None, secret, timeout_s, trust_user_name: false }
+        Self {
+            access,
+            accounting: None,
+            secret,
+            timeout_s,
+            trust_user_name: false,
+            disconnect_port: None,
+        }
     }
 }
 
@@ -115,8 +124,11 @@ pub struct Counters {
 pub struct Client {
     name: String,
     servers: Vec<Server>,
-    /// The index of the RADIUS server that responded last, which new requests try first.
+    /// The index of the RADIUS server that last answered an Access-Request, which new logins try
+    /// first.
     preferred: u8,
+    /// The same for Accounting-Requests. A server may do only one of the two jobs well.
+    preferred_accounting: u8,
     open: BTreeMap<Slot, PendingRequest>,
     due: BTreeSet<(Nanos, Slot)>,
     last: u16,
@@ -159,6 +171,7 @@ impl Client {
             name: name.to_owned(),
             servers,
             preferred: 0,
+            preferred_accounting: 0,
             open: BTreeMap::new(),
             due: BTreeSet::new(),
             last: 0,
@@ -216,7 +229,9 @@ impl Client {
         let server = match (server, &subject) {
             (Some(server), _) => server,
             (None, Subject::Access(..)) => self.preferred,
-            (None, Subject::Accounting(_)) => self.next_accounting_server(self.preferred)?,
+            (None, Subject::Accounting(_)) => {
+                self.next_accounting_server(self.preferred_accounting)?
+            }
         };
         let mut open = PendingRequest {
             ticket,
@@ -351,7 +366,10 @@ impl Client {
         }
         let answer = read(&packet, open.server, authenticator, server);
         self.counters.answered += 1;
-        self.preferred = open.server;
+        match open.subject {
+            Subject::Access(..) => self.preferred = open.server,
+            Subject::Accounting(_) => self.preferred_accounting = open.server,
+        }
         self.due.remove(&(open.due, slot));
         if let Some(open) = self.open.remove(&slot)
             && let Some(answer) = answer

@@ -53,7 +53,7 @@ pub(super) const MPPE_RECV_KEY: u8 = 17;
 /// sections 2.7.1 and 2.7.2).
 pub(super) const MS_DNS: [u8; 2] = [28, 29];
 
-/// A builder for a RADIUS request.
+/// A builder for a RADIUS packet.
 #[derive(Debug)]
 pub(super) struct Builder(Vec<u8>);
 
@@ -111,6 +111,12 @@ impl Builder {
             authenticator.copy_from_slice(&digest);
         }
         Ok(bytes)
+    }
+
+    /// Finishes a response that was begun with the request's authenticator, and with a
+    /// Message-Authenticator of zeros as its first attribute (RFC 5176 sections 2.3 and 3.4).
+    pub(super) fn finish_response(self, secret: &SecretBytes) -> Result<Vec<u8>, EapError> {
+        Self(self.finish_access_request(secret)?).finish_accounting_request(secret)
     }
 }
 
@@ -240,7 +246,7 @@ impl<'a> Packet<'a> {
 }
 
 /// Reads the next RADIUS attribute, and returns its type and its value.
-fn attribute<'a>(reader: &mut Reader<'a>) -> Result<(u8, &'a [u8]), EapError> {
+pub(super) fn attribute<'a>(reader: &mut Reader<'a>) -> Result<(u8, &'a [u8]), EapError> {
     let (kind, len) = (reader.u8()?, reader.u8()?);
     let len = len.checked_sub(2).ok_or(EapError::Malformed)?;
     Ok((kind, reader.take(len.into())?))

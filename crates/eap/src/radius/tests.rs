@@ -431,3 +431,26 @@ fn radius_accounting_requests_go_only_to_servers_with_an_accounting_address() {
     let refused = client.account(Nanos::ZERO, 7, accounting(Status::Start));
     assert_eq!((refused, sent(&mut client).len()), (Err(EapError::NoServer), 0));
 }
+
+#[test]
+fn radius_accounting_response_does_not_change_the_server_that_logins_try_first() {
+    let mut client =
+        Client::new("gateway", vec![Server { accounting: None, ..server(1) }, server(2)]);
+    let accounting = Accounting {
+        status: Status::Start,
+        session_id: "5e55".into(),
+        user_name: "eve".into(),
+        calling_station: "198.51.100.7".into(),
+        class: Vec::new(),
+        address: None,
+        address_v6: None,
+        traffic: Traffic::default(),
+        delay_s: 0,
+    };
+    client.account(Nanos::ZERO, 7, accounting).unwrap();
+    let request = sent(&mut client).remove(0);
+    client.handle_datagram(&answer(&request, ACCOUNTING_RESPONSE, 2, &[], false));
+    assert_eq!(client.poll_answer(), Some((7, Answer::AccountingResponse)));
+    client.ask(Nanos::ZERO, 8, question(b"eap", None), origin(), RANDOM).unwrap();
+    assert_eq!(sent(&mut client)[0].server, server(1).access);
+}

@@ -20,6 +20,7 @@ use crate::policy::algorithm::{ChildSuite, EsnPolicy, EspProposal, IkeProposal};
 use crate::policy::auto_start::Start;
 use crate::policy::credentials::{LocalAuth, RemoteAuth};
 pub use crate::policy::identity::Identity;
+use crate::policy::peer_address::PeerAddress;
 use crate::sa::Path;
 
 /// A connection: one entry of the Peer Authorization Database, which says who may connect, combined
@@ -94,8 +95,8 @@ pub struct Connection {
     /// The only cluster VIP at which this connection accepts peers and from which it is initiated.
     /// `None` allows all VIPs.
     pub common: Option<IpAddr>,
-    /// The peer's addresses, which are tried in order when the gateway initiates.
-    pub remote_addresses: Vec<IpAddr>,
+    /// The peer's addresses and DNS names, which are tried in order when the gateway initiates.
+    pub remote_addresses: Vec<PeerAddress>,
     /// The condition under which the gateway initiates the connection.
     pub start: Start,
     /// The priority, like a route metric. Among connections with the same `remote_ts`, outbound

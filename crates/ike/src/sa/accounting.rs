@@ -12,8 +12,8 @@
 
 use std::net::IpAddr;
 
-use holdfast_eap::Success;
-use holdfast_eap::radius::{Authorization, Cause, Traffic};
+use holdfast_eap::radius::{Authorization, Cause, Session, Traffic};
+use holdfast_eap::{Success, normal_name};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
@@ -191,6 +191,17 @@ impl IkeSa {
         if let Some(account) = &mut self.account {
             account.cause.get_or_insert(cause);
         }
+    }
+
+    /// Returns the facts by which a Disconnect-Request can select this IKE SA's session, or `None`
+    /// if no RADIUS server authenticated the user.
+    pub(crate) fn radius_session(&self) -> Option<Session<'_>> {
+        Some(Session {
+            id: self.account.as_ref()?.session.0,
+            normal_name: normal_name(&self.authenticated.account_name()),
+            peer: self.path.remote.ip(),
+            addresses: &self.lease,
+        })
     }
 
     fn session_event(&self, unix_s: u64, change: SessionChange) -> Option<SessionEvent> {

@@ -91,6 +91,11 @@ impl Outbox {
         self.steps.is_empty()
     }
 
+    /// Returns the ID of the oldest IKE result that waits to be committed or sent.
+    pub(crate) fn oldest_step(&self) -> Option<u64> {
+        self.steps.front().map(|step| step.id)
+    }
+
     /// Returns whether the replicas refused an IKE state change and IKE has not been reloaded
     /// since.
     pub(crate) fn is_stale(&self) -> bool {

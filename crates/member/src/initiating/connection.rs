@@ -8,11 +8,14 @@
 //!      |  '--- failed: back off, with jitter -------'                                       |
 //!      '--- lost: retry at once, or back off if the IKE SA was short-lived -----------------'
 //! ```
+//!
+//! An attempt at a DNS name begins with a lookup, and fails once all the name's addresses have.
 
 use super::duplicates::Duplicates;
+use super::names::{LOOKUP_TIMEOUT_MS, Names};
 use crate::limits;
 use crate::sas::renewals::mix;
-use holdfast_ike::{Connection, ConnectionState, Refusal, Start};
+use holdfast_ike::{Connection, ConnectionState, PeerAddress, Refusal, Start};
 use holdfast_packet::Nanos;
 use std::net::IpAddr;
 
@@ -40,7 +43,8 @@ pub enum InitiatorState {
 #[derive(Debug, Clone)]
 pub(super) struct ConnectionInitiator {
     pub(super) start: Start,
-    addresses: Vec<IpAddr>,
+    addresses: Vec<PeerAddress>,
+    pub(super) names: Names,
     state: InitiatorState,
     /// The number of consecutive failed attempts to initiate the connection.
     failures: u32,
@@ -69,6 +73,7 @@ impl ConnectionInitiator {
         (!addresses.is_empty()).then_some(Self {
             start: connection.start,
             addresses,
+            names: Names::default(),
             state: InitiatorState::Down { next: Some(now) },
             failures: 0,
             requested_attempts: 0,
@@ -88,8 +93,10 @@ impl ConnectionInitiator {
             InitiatorState::Down { .. } => self.state,
             state => state,
         };
+        let is_same_peer = before.addresses == self.addresses;
         Self {
             state,
+            names: if is_same_peer { before.names.clone() } else { Names::default() },
             requested_attempts: before.requested_attempts,
             duplicates: before.duplicates.clone(),
             ..self
@@ -115,11 +122,15 @@ impl ConnectionInitiator {
         self.requested_attempts > 0
     }
 
-    /// Returns the peer address for the next attempt to initiate the connection.
-    pub(super) fn address(&self) -> Option<IpAddr> {
+    /// Returns the peer address for the current or next attempt to initiate the connection, or the
+    /// name that must be resolved first.
+    pub(super) fn address(&self) -> Option<PeerAddress> {
+        if let Some(resolved) = self.names.addresses.front() {
+            return Some(PeerAddress::Ip(*resolved));
+        }
         let addresses = self.addresses.len().max(1);
         let place = usize::try_from(self.failures).unwrap_or(0) % addresses;
-        self.addresses.get(place).copied()
+        self.addresses.get(place).cloned()
     }
 
     fn is_wanted(&self) -> bool {
@@ -159,6 +170,7 @@ impl ConnectionInitiator {
                 _ => self.state = InitiatorState::Up { since: now },
             }
             (self.requested_attempts, self.refusal) = (0, None);
+            self.names = Names::default();
             return false;
         }
         (self.completed, self.childless_since) = (None, None);
@@ -173,6 +185,7 @@ impl ConnectionInitiator {
                 (self.state, self.failures) = (InitiatorState::Down { next: Some(now) }, 0);
             }
             InitiatorState::Up { .. } => self.wait(now),
+            InitiatorState::Dialling { .. } if self.names.pending.is_some() => {}
             // IKE was reloaded, or the connection's configuration changed.
             InitiatorState::Dialling { .. } => {
                 self.state = InitiatorState::Down { next: Some(now) }
@@ -237,11 +250,48 @@ impl ConnectionInitiator {
         self.state = InitiatorState::Dialling { since: now };
     }
 
+    /// Records the start of an attempt that first has to resolve `name`.
+    pub(super) fn begin_lookup(&mut self, now: Nanos, name: String) {
+        self.names.pending = Some((name, now.plus_ms(LOOKUP_TIMEOUT_MS)));
+        self.begun(now);
+    }
+
+    /// Records the usable addresses from the pending lookup, or the reason why there are none.
+    /// Returns the name and the reason if the reason changed and should be logged.
+    pub(super) fn end_lookup(
+        &mut self,
+        now: Nanos,
+        outcome: Result<Vec<IpAddr>, String>,
+    ) -> Option<(String, String)> {
+        let (name, _) = self.names.pending.take()?;
+        match outcome {
+            Ok(addresses) => {
+                self.names.failures.remove(&name);
+                (self.names.addresses, self.names.last_failed) = (addresses.into(), None);
+                self.state = InitiatorState::Down { next: Some(now) };
+                None
+            }
+            Err(reason) => {
+                self.requested_attempts = self.requested_attempts.saturating_sub(1);
+                self.wait(now);
+                self.names.last_failed = Some(name.clone());
+                let before = self.names.failures.insert(name.clone(), reason.clone());
+                (before.as_ref() != Some(&reason)).then_some((name, reason))
+            }
+        }
+    }
+
     /// Records a failed attempt to initiate the connection. Returns whether the reason changed and
     /// should be logged.
     pub(super) fn failed(&mut self, now: Nanos, reason: Refusal) -> bool {
-        self.requested_attempts = self.requested_attempts.saturating_sub(1);
-        self.wait(now);
+        self.names.addresses.pop_front();
+        (self.names.pending, self.names.last_failed) = (None, None);
+        if self.names.addresses.is_empty() {
+            self.requested_attempts = self.requested_attempts.saturating_sub(1);
+            self.wait(now);
+        } else {
+            self.state = InitiatorState::Down { next: Some(now) };
+        }
         self.refusal.replace(reason) != Some(reason)
     }
 
@@ -284,7 +334,7 @@ mod tests {
         let mut connection = Connection::new("site", b"key"[..].into());
         connection.start = start;
         connection.remote_addresses =
-            (1..=addresses).map(|last| [192, 0, 2, last].into()).collect();
+            (1..=addresses).map(|last| IpAddr::from([192, 0, 2, last]).into()).collect();
         ConnectionInitiator::of(Nanos::ZERO, &connection, 7).expect("addresses")
     }
 
@@ -297,7 +347,9 @@ mod tests {
             let Some(due) = initiator.due() else { break };
             now = now.max(due);
             assert!(initiator.review(now, NOTHING));
-            let Some(IpAddr::V4(address)) = initiator.address() else { panic!("no address") };
+            let Some(PeerAddress::Ip(IpAddr::V4(address))) = initiator.address() else {
+                panic!("no address")
+            };
             attempts.push((address.octets()[3], now.ms_since(before)));
             initiator.begun(now);
             assert!(!initiator.review(now, BEGUN));

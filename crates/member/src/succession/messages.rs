@@ -10,7 +10,7 @@
 //!    0      1 ...
 //!    'H'    protobuf Message { bulletin | offer | answer | echo | entries | neighbours
 //!                              | ask placements | placements | settings order | settings answer
-//!                              | settings part | leaving }
+//!                              | settings part | leaving | disconnect | disconnect answer }
 //! ```
 //!
 //! The message types after `answer` are sent only to members whose status messages carry a
@@ -24,6 +24,7 @@ use crate::targets::placement::{ListRequest, Part, PartWire, RequestWire};
 use holdfast_cluster::{Incarnation, MemberId};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::PortMacs;
+use holdfast_eap::radius::SessionFilter;
 use holdfast_packet::{MacAddr, Nanos, Side};
 use holdfast_replica::Lane;
 use prost::{Message as _, Oneof};
@@ -75,6 +76,20 @@ pub(crate) enum MemberMessage {
         digest: u64,
         /// The name and digest of each connection or target in the sender's configuration list.
         entries: Entries,
+    },
+    /// A RADIUS server's Disconnect-Request, forwarded to the owner from feature level 17.
+    Disconnect {
+        /// The sender's number for the request.
+        ticket: u64,
+        /// The sessions to close.
+        filter: SessionFilter,
+    },
+    /// The owner's answer to a forwarded Disconnect-Request, sent once the close is committed.
+    DisconnectAnswer {
+        /// The number of the request.
+        ticket: u64,
+        /// Whether any session matched the request.
+        has_match: bool,
     },
     /// The MAC addresses of the owner's neighbours.
     Neighbours(Vec<Neighbour>),
@@ -248,9 +263,10 @@ impl fmt::Display for Fitness {
 
 impl MemberMessage {
     /// Returns the lane for this message. The heartbeat lane may deliver duplicates, so
-    /// configuration requests and answers, which must not be duplicated, use the append lane.
+    /// forwarded requests and their answers, which must not be duplicated, use the append lane.
     pub(crate) const fn lane(&self) -> Lane {
         match self {
+            Self::Disconnect { .. } | Self::DisconnectAnswer { .. } => Lane::Append,
             Self::SettingsOrder { .. }
             | Self::SettingsPart { .. }
             | Self::SettingsAnswer { .. } => Lane::Append,
@@ -268,6 +284,13 @@ impl MemberMessage {
         let body = match self {
             Self::Status(status, extension) => Body::Bulletin(status.to_wire(extension)),
             Self::Leaving => Body::Leaving(()),
+            Self::Disconnect { ticket, filter } => Body::Disconnect(DisconnectWire {
+                ticket: *ticket,
+                attributes: filter.attributes().to_vec(),
+            }),
+            &Self::DisconnectAnswer { ticket, has_match } => {
+                Body::DisconnectAnswer(DisconnectAnswerWire { ticket, has_match })
+            }
             Self::Offer { number } => Body::Offer(OfferWire { number: *number }),
             Self::Answer { number, refusal } => {
                 Body::Answer(AnswerWire { number: *number, refusal: refusal.clone() })
@@ -328,6 +351,12 @@ impl MemberMessage {
                 Self::Status(StatusMessage::from_wire(&wire)?, StatusExtension::from_wire(&wire))
             }
             Body::Leaving(()) => Self::Leaving,
+            Body::Disconnect(DisconnectWire { ticket, attributes }) => {
+                Self::Disconnect { ticket, filter: SessionFilter::parse(&attributes).ok()? }
+            }
+            Body::DisconnectAnswer(DisconnectAnswerWire { ticket, has_match }) => {
+                Self::DisconnectAnswer { ticket, has_match }
+            }
             Body::Offer(OfferWire { number }) => Self::Offer { number },
             Body::Answer(AnswerWire { number, refusal }) => {
                 let fits = refusal.as_ref().is_none_or(|text| text.len() <= REASON_BYTES_MAX);
@@ -468,7 +497,7 @@ impl StatusExtension {
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct MessageWire {
-    #[prost(oneof = "Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
     body: Option<Body>,
 }
 
@@ -498,6 +527,26 @@ enum Body {
     SettingsPart(SettingsPartWire),
     #[prost(message, tag = "12")]
     Leaving(()),
+    #[prost(message, tag = "13")]
+    Disconnect(DisconnectWire),
+    #[prost(message, tag = "14")]
+    DisconnectAnswer(DisconnectAnswerWire),
+}
+
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+struct DisconnectWire {
+    #[prost(uint64, tag = "1")]
+    ticket: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    attributes: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+struct DisconnectAnswerWire {
+    #[prost(uint64, tag = "1")]
+    ticket: u64,
+    #[prost(bool, tag = "2")]
+    has_match: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]

@@ -16,7 +16,7 @@ use holdfast_datapath::{
     MemberAddresses, Metric, PortMacs, RingSender, TablesPublisher, Worker, WorkerCommand,
     WorkerLimits, WorkerParts, event_rings, ring, set_frame_packets,
 };
-use holdfast_eap::radius::Accounting;
+use holdfast_eap::radius::{Accounting, ErrorCause};
 use holdfast_ike::testing::certificates;
 use holdfast_ipsec::Spi;
 use holdfast_member::{
@@ -138,6 +138,10 @@ pub struct Node {
     radius: RadiusServer,
     /// The accounting messages sent to the RADIUS server.
     accounting: Vec<Accounting>,
+    /// The answers to Disconnect-Requests, by ticket.
+    disconnects: BTreeMap<u64, Result<(), ErrorCause>>,
+    /// The DNS names that the member asked for. A test supplies the answers.
+    lookups: Vec<String>,
 }
 
 impl std::fmt::Debug for Node {
@@ -185,6 +189,18 @@ impl Node {
     /// Returns the accounting messages that the node sent to the RADIUS server.
     pub fn accounting(&self) -> impl Iterator<Item = &Accounting> {
         self.accounting.iter()
+    }
+
+    /// Returns the member's answer to a Disconnect-Request, once there is one.
+    #[must_use]
+    pub fn disconnect_answer(&self, ticket: u64) -> Option<Result<(), ErrorCause>> {
+        self.disconnects.get(&ticket).copied()
+    }
+
+    /// Returns the DNS names that the member has asked to resolve, in order.
+    #[must_use]
+    pub fn lookups(&self) -> &[String] {
+        &self.lookups
     }
 
     /// Returns a copy of the simulated machine's disk.
@@ -269,6 +285,8 @@ impl Node {
             replies: BTreeMap::new(),
             radius: RadiusServer::default(),
             accounting: Vec::new(),
+            disconnects: BTreeMap::new(),
+            lookups: Vec::new(),
         })
     }
 
@@ -589,6 +607,10 @@ impl Node {
                     self.inbox.push_back(Input::ServerAnswered { ike, answer });
                 }
                 Output::RunJob(job) => self.inbox.push_back(Input::JobDone(job.run())),
+                Output::Disconnected { ticket, outcome } => {
+                    assert!(self.disconnects.insert(ticket, outcome).is_none(), "a second answer");
+                }
+                Output::ResolveName { name, .. } => self.lookups.push(name),
                 Output::Account(accounting) => self.accounting.push(*accounting),
                 Output::Event(event) => {
                     if let MemberEvent::SaRemoved { spi } = event {

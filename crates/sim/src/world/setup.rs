@@ -314,7 +314,7 @@ fn site(setup: &Setup, all: &Connection, number: u8, start: Start) -> Connection
         per_subnet_pair: setup.subnets > 0,
         name: format!("site{number}"),
         remote_identity: Some(Identity::Ipv4(peer.address)),
-        remote_addresses: vec![peer.address.into()],
+        remote_addresses: vec![holdfast_ike::PeerAddress::Ip(peer.address.into())],
         start,
         metric: if setup.in_reserve { number } else { 0 },
         ..all.clone()

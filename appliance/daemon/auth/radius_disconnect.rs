@@ -1,0 +1,336 @@
+//! The thread that receives Disconnect-Requests from RADIUS servers (RFC 5176).
+//!
+//! ```text
+//!   a server --UDP--> holdfast-radius --Input::Disconnect--> the member
+//!            <--UDP--                 <--Output::Disconnected--
+//! ```
+//!
+//! Only authenticated requests reach the controller, and [`DisconnectServer`] limits their number,
+//! which also bounds both channels.
+
+use crate::common::{clock, log};
+use crossbeam::channel::{Receiver, Sender, TryRecvError, unbounded};
+use holdfast_api::Problem;
+use holdfast_eap::radius::{
+    DisconnectServer, Disposition, Dropped, ErrorCause, Response, Server, SessionFilter,
+};
+use holdfast_member::Input;
+use holdfast_packet::Nanos;
+use mio::net::UdpSocket;
+use mio::{Events, Interest, Poll, Token, Waker};
+use socket2::{Domain, Socket, Type};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::Builder;
+use std::time::Duration;
+
+/// The maximum length of a RADIUS packet in bytes (RFC 2865 section 3).
+const PACKET_BYTES_MAX: usize = 4_096;
+/// The maximum number of datagrams read from one socket before the answers get their turn.
+const DATAGRAMS_PER_TURN: usize = 64;
+/// The interval between attempts to open a port that is in use, in milliseconds.
+const BIND_RETRY_MS: u64 = 1_000;
+/// The minimum interval between two log lines about datagrams that were dropped for the same
+/// reason, in milliseconds. Anyone who can reach the port can cause them.
+const DROP_LOG_PAUSE_MS: u64 = 60_000;
+
+/// A message from the controller to the thread.
+#[derive(Debug)]
+enum Command {
+    Configure(Vec<Server>),
+    Conclude(u64, Result<(), ErrorCause>),
+}
+
+/// A message from the thread to the controller.
+#[derive(Debug)]
+enum Report {
+    Request(u64, SessionFilter),
+    Problems(Vec<Problem>),
+}
+
+/// The numbers of requests by result. A retransmission is not counted again.
+#[derive(Debug, Default)]
+struct Counters {
+    acknowledged: AtomicU64,
+    refused: AtomicU64,
+    dropped: AtomicU64,
+}
+
+/// The controller's handle to the thread that receives Disconnect-Requests. No method waits.
+#[derive(Debug)]
+pub struct DisconnectListener {
+    commands: Sender<Command>,
+    reports: Receiver<Report>,
+    waker: Waker,
+    counters: Arc<Counters>,
+    problems: Vec<Problem>,
+}
+
+impl DisconnectListener {
+    /// Starts the thread for the gateway with the NAS-Identifier `name`. It calls `wake` when
+    /// [`Self::poll`] has work. This must be called before the controller switches to real-time
+    /// scheduling, which the thread would inherit.
+    ///
+    /// # Errors
+    /// Fails if the system cannot create a thread or a poll instance.
+    pub fn start(
+        name: &str,
+        servers: Vec<Server>,
+        wake: impl Fn() + Send + 'static,
+    ) -> io::Result<Self> {
+        let poll = Poll::new()?;
+        let waker = Waker::new(poll.registry(), Token(0))?;
+        let ((commands, inbox), (outbox, reports)) = (unbounded(), unbounded());
+        let counters = Arc::new(Counters::default());
+        let thread = Listening {
+            poll,
+            server: DisconnectServer::new(name),
+            wanted: BTreeSet::new(),
+            sockets: BTreeMap::new(),
+            next_bind: Nanos::ZERO,
+            problems: Vec::new(),
+            pending: BTreeMap::new(),
+            next_drop_log: BTreeMap::new(),
+            counters: Arc::clone(&counters),
+            report: Box::new(move |report| {
+                if outbox.send(report).is_ok() {
+                    wake();
+                }
+            }),
+        };
+        Builder::new().name("holdfast-radius".into()).spawn(move || thread.run(&inbox))?;
+        let listener = Self { commands, reports, waker, counters, problems: Vec::new() };
+        listener.set_servers(servers);
+        Ok(listener)
+    }
+
+    /// Opens the `disconnect_port` of each server, and closes all other ports.
+    pub fn set_servers(&self, servers: Vec<Server>) {
+        self.send(Command::Configure(servers));
+    }
+
+    /// Answers a request that [`Self::poll`] returned.
+    pub fn conclude(&self, ticket: u64, outcome: Result<(), ErrorCause>) {
+        self.send(Command::Conclude(ticket, outcome));
+    }
+
+    fn send(&self, command: Command) {
+        if self.commands.send(command).is_ok() {
+            // This fails only when the counter is full, and then the thread is awake.
+            let _woken = self.waker.wake();
+        }
+    }
+
+    /// Returns the next authenticated request, if there is one.
+    pub fn poll(&mut self) -> Option<Input> {
+        loop {
+            match self.reports.try_recv().ok()? {
+                Report::Request(ticket, filter) => {
+                    return Some(Input::Disconnect { ticket, filter });
+                }
+                Report::Problems(problems) => self.problems = problems,
+            }
+        }
+    }
+
+    /// Returns a problem for each port that cannot be opened.
+    #[must_use]
+    pub fn problems(&self) -> &[Problem] {
+        &self.problems
+    }
+
+    /// Returns the numbers of acknowledged, refused and dropped requests.
+    #[must_use]
+    pub fn counts(&self) -> [u64; 3] {
+        let Counters { acknowledged, refused, dropped } = &*self.counters;
+        [acknowledged, refused, dropped].map(|counter| counter.load(Ordering::Relaxed))
+    }
+}
+
+/// The state of the thread.
+struct Listening {
+    poll: Poll,
+    server: DisconnectServer,
+    /// The local addresses that the configuration asks for.
+    wanted: BTreeSet<SocketAddr>,
+    sockets: BTreeMap<SocketAddr, UdpSocket>,
+    next_bind: Nanos,
+    problems: Vec<Problem>,
+    /// The sender and the selection of each request that the member handles, for the log.
+    pending: BTreeMap<u64, (IpAddr, String)>,
+    next_drop_log: BTreeMap<Dropped, Nanos>,
+    counters: Arc<Counters>,
+    report: Box<dyn Fn(Report) + Send>,
+}
+
+impl Listening {
+    fn run(mut self, inbox: &Receiver<Command>) {
+        let mut events = Events::with_capacity(8);
+        loop {
+            loop {
+                match inbox.try_recv() {
+                    Ok(Command::Configure(servers)) => self.configure(servers),
+                    Ok(Command::Conclude(ticket, outcome)) => self.conclude(ticket, outcome),
+                    Err(TryRecvError::Empty) => break,
+                    Err(TryRecvError::Disconnected) => return,
+                }
+            }
+            self.open_ports(clock::now());
+            let mut timeout = (!self.problems.is_empty()).then_some(BIND_RETRY_MS);
+            for local in self.sockets.keys().copied().collect::<Vec<_>>() {
+                if !self.read(local) {
+                    timeout = Some(0);
+                }
+            }
+            // Every source is checked after any wake-up, including an interrupted wait.
+            let _woken = self.poll.poll(&mut events, timeout.map(Duration::from_millis));
+        }
+    }
+
+    fn configure(&mut self, servers: Vec<Server>) {
+        let local = |it: &Server| Some(wildcard(it.access.ip(), it.disconnect_port?));
+        self.wanted = servers.iter().filter_map(local).collect();
+        self.sockets.retain(|local, _| self.wanted.contains(local));
+        self.next_bind = Nanos::ZERO;
+        self.server.set_servers(servers);
+    }
+
+    fn open_ports(&mut self, now: Nanos) {
+        if now < self.next_bind {
+            return;
+        }
+        self.next_bind = now.plus_ms(BIND_RETRY_MS);
+        let mut problems = Vec::new();
+        for local in &self.wanted {
+            if self.sockets.contains_key(local) {
+                continue;
+            }
+            match open(&self.poll, *local) {
+                Ok(socket) => drop(self.sockets.insert(*local, socket)),
+                Err(error) => problems.push(Problem {
+                    what: format!("cannot listen for RADIUS Disconnect-Requests on {local}: {error}"),
+                    next_action: "stop the program that uses this UDP port, or change disconnect_port in [[radius]]".to_owned(),
+                }),
+            }
+        }
+        if problems != self.problems {
+            for problem in &problems {
+                log::warn!(event = "radius_disconnect", "{}", problem.what);
+            }
+            self.problems.clone_from(&problems);
+            (self.report)(Report::Problems(problems));
+        }
+    }
+
+    /// Handles a batch of datagrams from one socket, and returns whether the socket is drained.
+    fn read(&mut self, local: SocketAddr) -> bool {
+        let mut buffer = [0; PACKET_BYTES_MAX];
+        for _ in 0..DATAGRAMS_PER_TURN {
+            let Some(socket) = self.sockets.get(&local) else { return true };
+            match socket.recv_from(&mut buffer) {
+                Ok((length, from)) => {
+                    self.handle(local.port(), from, buffer.get(..length).unwrap_or_default());
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(_) => return true,
+            }
+        }
+        false
+    }
+
+    fn handle(&mut self, port: u16, from: SocketAddr, payload: &[u8]) {
+        let (now, server) = (clock::now(), from.ip());
+        match self.server.handle_datagram(now, clock::unix_ms() / 1_000, port, from, payload) {
+            Disposition::Disconnect(ticket, filter) => {
+                self.pending.insert(ticket, (server, filter.to_string()));
+                (self.report)(Report::Request(ticket, filter));
+            }
+            Disposition::Refuse(response, cause) => {
+                self.counters.refused.fetch_add(1, Ordering::Relaxed);
+                log::warn!(event = "radius_disconnect", %server, "refused a request from RADIUS server {server}: {cause}");
+                self.send(&response);
+            }
+            Disposition::Repeat(response) => response.iter().for_each(|it| self.send(it)),
+            Disposition::Drop(reason) => {
+                self.counters.dropped.fetch_add(1, Ordering::Relaxed);
+                if self.next_drop_log.get(&reason).is_none_or(|next| *next <= now) {
+                    self.next_drop_log.insert(reason, now.plus_ms(DROP_LOG_PAUSE_MS));
+                    log::warn!(event = "radius_disconnect", %server, "dropped a datagram from {server} at the RADIUS disconnect port: {reason}");
+                }
+            }
+        }
+    }
+
+    fn conclude(&mut self, ticket: u64, outcome: Result<(), ErrorCause>) {
+        let Some((server, sessions)) = self.pending.remove(&ticket) else { return };
+        match outcome {
+            Ok(()) => {
+                self.counters.acknowledged.fetch_add(1, Ordering::Relaxed);
+                log::info!(event = "radius_disconnect", %server, "disconnected {sessions} at the request of RADIUS server {server}");
+            }
+            Err(cause) => {
+                self.counters.refused.fetch_add(1, Ordering::Relaxed);
+                log::warn!(event = "radius_disconnect", %server, "refused the request of RADIUS server {server} to disconnect {sessions}: {cause}");
+            }
+        }
+        if let Some(response) = self.server.conclude(ticket, outcome) {
+            self.send(&response);
+        }
+    }
+
+    fn send(&self, response: &Response) {
+        if let Some(socket) = self.sockets.get(&wildcard(response.to.ip(), response.port)) {
+            // The server retransmits its request if the response is lost.
+            let _sent = socket.send_to(&response.payload, response.to);
+        }
+    }
+}
+
+/// Returns the local address at which requests from `server` arrive.
+fn wildcard(server: IpAddr, port: u16) -> SocketAddr {
+    match server {
+        IpAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, port).into(),
+        IpAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, port).into(),
+    }
+}
+
+fn open(poll: &Poll, local: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(local), Type::DGRAM, None)?;
+    if local.is_ipv6() {
+        // An IPv4 server may use the same port, with a socket of its own.
+        socket.set_only_v6(true)?;
+    }
+    socket.set_nonblocking(true)?;
+    socket.bind(&local.into())?;
+    let mut socket = UdpSocket::from_std(socket.into());
+    poll.registry().register(&mut socket, Token(1), Interest::READABLE)?;
+    Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_crypto::SecretBytes;
+
+    #[test]
+    fn radius_disconnect_port_that_is_in_use_is_a_problem_until_it_can_be_opened() {
+        let other = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let port = other.local_addr().unwrap().port();
+        let server = Server::new(([127, 0, 0, 1], 1812).into(), SecretBytes::new(vec![7; 16]));
+        let servers = vec![Server { disconnect_port: Some(port), ..server }];
+        let (wake, woken) = unbounded();
+        let wake = move || wake.send(()).unwrap_or_default();
+        let mut listener = DisconnectListener::start("gateway", servers.clone(), wake).unwrap();
+        woken.recv().unwrap();
+        assert!(listener.poll().is_none());
+        assert!(listener.problems()[0].what.contains(&format!("0.0.0.0:{port}: Address already")));
+        drop(other);
+        listener.set_servers(servers);
+        woken.recv().unwrap();
+        assert!(listener.poll().is_none() && listener.problems().is_empty());
+        assert!(std::net::UdpSocket::bind(("127.0.0.1", port)).is_err(), "the port is open");
+    }
+}

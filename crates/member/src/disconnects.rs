@@ -1,0 +1,247 @@
+//! Closes sessions at the request of a RADIUS server (RFC 5176).
+//!
+//! ```text
+//!   Input::Disconnect --> received --(to the owner, repeatedly)--> queued --> search, in slices
+//!   Output::Disconnected <--'  ^                                                   |
+//!                              '------- answer, once the close is committed -------'
+//! ```
+//!
+//! The member that received a request stays responsible for it, so a request survives a change of
+//! owner. One pass over the IKE SAs serves many requests.
+
+use crate::context::Context;
+use crate::io::Output;
+use crate::limits;
+use crate::member::Member;
+use crate::succession::messages::MemberMessage;
+use holdfast_cluster::{MemberId, level};
+use holdfast_eap::radius::{ErrorCause, Session, SessionFilter};
+use holdfast_ike::{Ike, IkeSpi};
+use holdfast_packet::Nanos;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The time after which a request gets a NAK, in milliseconds. It covers a failover and a search of
+/// the largest SA table, and ends before a typical server stops retransmitting.
+const TIMEOUT_MS: u64 = 8_000;
+/// The interval at which a request is sent to the owner again, in milliseconds, because a message
+/// between members may be lost.
+const RESEND_MS: u64 = 1_000;
+/// The maximum number of requests that a member has received, and that the owner has queued. It is
+/// twice what two RADIUS servers may have pending.
+const REQUESTS_MAX: usize = 512;
+/// The maximum number of requests in one pass. A slice then takes about 1 ms.
+const REQUESTS_PER_PASS: usize = 64;
+
+/// A request that this member received from a RADIUS server.
+#[derive(Debug)]
+struct Received {
+    filter: SessionFilter,
+    until: Nanos,
+    /// The owner that last got the request, and the time at which it gets the request again.
+    sent: Option<(MemberId, Nanos)>,
+}
+
+/// A request that this member handles as the owner.
+#[derive(Debug)]
+struct Request {
+    /// The member that received the request, and its ticket for the request.
+    origin: (MemberId, u64),
+    filter: SessionFilter,
+    has_match: bool,
+}
+
+/// The progress of one pass over all IKE SAs.
+#[derive(Debug, Clone, Copy, Default)]
+enum Progress {
+    #[default]
+    Starting,
+    SearchedUpTo(IkeSpi),
+    /// The answers wait until this IKE step and all earlier ones are committed.
+    Committing(u64),
+}
+
+/// The Disconnect-Requests that have no answer yet.
+#[derive(Debug, Default)]
+pub(crate) struct Disconnects {
+    received: BTreeMap<u64, Received>,
+    queued: VecDeque<Request>,
+    /// The requests of the current pass.
+    searching: Vec<Request>,
+    progress: Progress,
+    to_close: BTreeSet<IkeSpi>,
+    due: Nanos,
+}
+
+impl Disconnects {
+    /// Returns the time of the next work, or `None` if there are no requests.
+    pub(crate) fn due(&self) -> Option<Nanos> {
+        let is_idle =
+            self.received.is_empty() && self.queued.is_empty() && self.searching.is_empty();
+        (!is_idle).then_some(self.due)
+    }
+
+    /// Accepts an authenticated request from the daemon.
+    pub(crate) fn on_received(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        ticket: u64,
+        filter: SessionFilter,
+    ) {
+        if self.received.len() >= REQUESTS_MAX {
+            let outcome = Err(ErrorCause::ResourcesUnavailable);
+            return cx.out.push(Output::Disconnected { ticket, outcome });
+        }
+        let until = now.plus_ms(TIMEOUT_MS);
+        self.received.insert(ticket, Received { filter, until, sent: None });
+    }
+
+    /// Queues a request on the owner. A request that is ignored here is sent again.
+    pub(crate) fn on_forwarded(
+        &mut self,
+        cx: &Context,
+        origin: (MemberId, u64),
+        filter: SessionFilter,
+    ) {
+        let is_known = self.queued.iter().chain(&self.searching).any(|it| it.origin == origin);
+        if cx.is_owner() && !is_known && self.queued.len() < REQUESTS_MAX {
+            self.queued.push_back(Request { origin, filter, has_match: false });
+        }
+    }
+
+    /// Passes the owner's answer on to the daemon.
+    pub(crate) fn on_answer(&mut self, cx: &mut Context, ticket: u64, has_match: bool) {
+        if self.received.remove(&ticket).is_some() {
+            let outcome = if has_match { Ok(()) } else { Err(ErrorCause::SessionNotFound) };
+            cx.out.push(Output::Disconnected { ticket, outcome });
+        }
+    }
+
+    /// Checks an IKE SA that was just recorded. A rekey can move a session to an SPI that the
+    /// search has already passed.
+    pub(crate) fn check_recorded(&mut self, ike: &Ike, spi: IkeSpi) {
+        if !self.searching.is_empty()
+            && let Some(session) = ike.open_radius_session(spi)
+            && note_matches(&mut self.searching, &session)
+        {
+            self.to_close.insert(spi);
+        }
+    }
+
+    /// Starts the pass again, because IKE has dropped its uncommitted changes.
+    pub(crate) fn restart_search(&mut self) {
+        self.progress = Progress::Starting;
+        self.to_close.clear();
+    }
+
+    /// Drops the owner's work. The members that received the requests send them to the next owner.
+    pub(crate) fn end_ownership(&mut self) {
+        *self = Self { received: std::mem::take(&mut self.received), ..Self::default() };
+    }
+
+    /// Gives up the received requests that are too old, and sends the others to the owner.
+    fn forward(&mut self, cx: &mut Context, now: Nanos) {
+        let owner = cx.replica.state().owner().map(|owner| owner.member);
+        let mut own = Vec::new();
+        self.received.retain(|&ticket, Received { filter, until, sent }| {
+            if *until <= now {
+                let outcome = Err(ErrorCause::ResourcesUnavailable);
+                cx.out.push(Output::Disconnected { ticket, outcome });
+                return false;
+            }
+            if let Some(owner) = owner
+                && sent.is_none_or(|(to, again)| to != owner || again <= now)
+            {
+                *sent = Some((owner, now.plus_ms(RESEND_MS)));
+                if owner == cx.config.id {
+                    own.push((ticket, filter.clone()));
+                } else if cx.level() >= level::SERVICES {
+                    let filter = filter.clone();
+                    cx.out.send(owner, &MemberMessage::Disconnect { ticket, filter });
+                }
+            }
+            true
+        });
+        for (ticket, filter) in own {
+            self.on_forwarded(cx, (cx.config.id, ticket), filter);
+        }
+    }
+
+    /// Searches one slice of the IKE SAs, and closes one batch of the matching sessions.
+    fn search(&mut self, ike: &mut Ike, now: Nanos) {
+        if self.searching.is_empty() {
+            let count = self.queued.len().min(REQUESTS_PER_PASS);
+            self.searching.extend(self.queued.drain(..count));
+            self.progress = Progress::Starting;
+            if count == 0 {
+                return;
+            }
+        }
+        let after = match self.progress {
+            Progress::Starting => Some(None),
+            Progress::SearchedUpTo(spi) => Some(Some(spi)),
+            Progress::Committing(_) => None,
+        };
+        if let Some(after) = after {
+            let mut sas = ike.radius_sessions_after(after);
+            for (spi, session) in sas.by_ref().take(limits::SA_LIST_MAX) {
+                self.progress = Progress::SearchedUpTo(spi);
+                if session.is_some_and(|session| note_matches(&mut self.searching, &session)) {
+                    self.to_close.insert(spi);
+                }
+            }
+            if sas.next().is_none() {
+                self.progress = Progress::Committing(ike.last_step());
+            }
+        }
+        for _ in 0..limits::CLOSED_PER_ROUND {
+            let Some(spi) = self.to_close.pop_first() else { break };
+            ike.disconnect(now, spi);
+            if let Progress::Committing(step) = &mut self.progress {
+                *step = ike.last_step();
+            }
+        }
+    }
+
+    fn answer(&mut self, cx: &mut Context) {
+        for Request { origin: (member, ticket), has_match, .. } in
+            std::mem::take(&mut self.searching)
+        {
+            if member == cx.config.id {
+                self.on_answer(cx, ticket, has_match);
+            } else {
+                cx.out.send(member, &MemberMessage::DisconnectAnswer { ticket, has_match });
+            }
+        }
+    }
+}
+
+/// Marks the requests that select `session`, and returns whether there is one.
+fn note_matches(requests: &mut [Request], session: &Session<'_>) -> bool {
+    let mut is_selected = false;
+    for request in requests.iter_mut().filter(|request| request.filter.matches(session)) {
+        (request.has_match, is_selected) = (true, true);
+    }
+    is_selected
+}
+
+impl Member {
+    /// Advances the Disconnect-Requests by one slice, when that is due.
+    pub(crate) fn advance_disconnects(&mut self, now: Nanos) {
+        if self.disconnects.due().is_none_or(|due| now < due) {
+            return;
+        }
+        self.disconnects.due = now.plus_ms(limits::SWEEP_PAUSE_MS);
+        self.disconnects.forward(&mut self.cx, now);
+        if !(self.may_begin_exchange(now) && self.ike_is_complete()) {
+            return;
+        }
+        if let Progress::Committing(step) = self.disconnects.progress
+            && self.disconnects.to_close.is_empty()
+            && self.exchanges.has_released(&self.ike, step)
+        {
+            self.disconnects.answer(&mut self.cx);
+        }
+        self.disconnects.search(&mut self.ike, now);
+    }
+}

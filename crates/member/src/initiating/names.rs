@@ -1,0 +1,73 @@
+//! The DNS names among a connection's `remote_addresses`: the pending lookup, the addresses that
+//! remain to be tried, and the failures.
+
+use crate::config::Traffic;
+use holdfast_ike::Connection;
+use holdfast_packet::{Nanos, Side};
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+
+/// The time after which a lookup counts as failed, in milliseconds. It lets the system's resolver
+/// wait 5 s for each of two dead DNS servers and still ask a third.
+pub const LOOKUP_TIMEOUT_MS: u64 = 15_000;
+
+/// The maximum number of a name's addresses that are tried. An attempt at a silent address takes
+/// half a minute.
+const ADDRESSES_PER_NAME_MAX: usize = 16;
+
+/// The state of name resolution for one connection.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Names {
+    /// The name that is being resolved, and the time at which the lookup is given up.
+    pub(super) pending: Option<(String, Nanos)>,
+    /// The address of the current attempt, followed by the name's untried addresses.
+    pub(super) addresses: VecDeque<IpAddr>,
+    /// The reason for each name whose last lookup failed.
+    pub(super) failures: BTreeMap<String, String>,
+    /// The name whose lookup ended the last attempt, unless the attempt failed later than that.
+    pub(super) last_failed: Option<String>,
+}
+
+/// Returns the addresses in a DNS answer at which `connection` can have a peer, in their order.
+///
+/// # Errors
+/// Returns the reason for the operator if there is no such address.
+pub(super) fn usable_addresses(
+    traffic: &Traffic,
+    connection: &Connection,
+    found: &[IpAddr],
+) -> Result<Vec<IpAddr>, String> {
+    let Traffic { addresses: shared, own, .. } = traffic;
+    let is_own = |address: IpAddr| {
+        let v4 = own.v4.into_iter().flatten().map(IpAddr::from);
+        let v6 = own.v6.into_iter().flatten().map(IpAddr::from);
+        let floating = Side::ALL.into_iter().flat_map(|side| shared.floating(side));
+        floating.chain(shared.services()).chain(v4).chain(v6).any(|own| own == address)
+    };
+    let has_source = |address: IpAddr| match connection.common {
+        Some(common) => common.is_ipv4() == address.is_ipv4(),
+        None => shared.common_towards(address).is_some(),
+    };
+    let mut usable = Vec::new();
+    for address in found.iter().map(IpAddr::to_canonical) {
+        let is_new = usable.len() < ADDRESSES_PER_NAME_MAX && !usable.contains(&address);
+        if is_new && is_remote_unicast(address) && has_source(address) && !is_own(address) {
+            usable.push(address);
+        }
+    }
+    match (usable.is_empty(), found.first()) {
+        (false, _) => Ok(usable),
+        (true, None) => Err("the name has no address".to_owned()),
+        (true, Some(first)) => Err(format!(
+            "the name has only addresses that cannot be used for a peer, such as {first}"
+        )),
+    }
+}
+
+const fn is_remote_unicast(address: IpAddr) -> bool {
+    let is_of_link = match address {
+        IpAddr::V4(address) => address.is_broadcast() || address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    !(is_of_link || address.is_unspecified() || address.is_loopback() || address.is_multicast())
+}

@@ -1,0 +1,118 @@
+//! Connections that the cluster initiates to a DNS name. The tests act as the resolver.
+
+use super::*;
+use holdfast_ike::{PeerAddress, Start};
+use holdfast_member::{Input, LOOKUP_TIMEOUT_MS};
+use std::net::IpAddr;
+
+const NAME: &str = "site0.example";
+/// The address of the first peer, and an address of the same network at which no host answers.
+const PEER: &str = "198.51.100.10";
+const NOBODY: &str = "198.51.100.77";
+/// A timeout that covers dead peer detection, or an attempt at a silent address.
+const SLOW_MS: u64 = 120_000;
+
+/// Returns a cluster that knows the peer of each connection only by a name.
+fn named_peers(peers: u8) -> World {
+    let mut world = world(Setup { start: Some(Start::Now), peers, ..Setup::default() });
+    for id in world.nodes().map(|(id, _)| id).collect::<Vec<_>>() {
+        world.edit(id, |config| {
+            for connection in config.traffic.iter_mut().flat_map(|it| &mut it.ike.connections) {
+                let name = format!("{}.example", connection.name);
+                connection.remote_addresses = vec![PeerAddress::Name(name)];
+                connection.liveness_s = Some(1);
+            }
+        });
+        world.restart(id, false).unwrap();
+    }
+    world
+}
+
+/// Waits until the owner has asked for [`NAME`] `count` times.
+fn await_lookup(world: &mut World, count: usize) {
+    let has_asked = |world: &World| {
+        let lookups = world.owner().map_or(&[][..], |owner| world.node(owner).unwrap().lookups());
+        lookups.iter().filter(|name| *name == NAME).count() == count
+    };
+    world.run_until(SLOW_MS, has_asked).expect("a lookup");
+}
+
+fn resolve(world: &mut World, name: &str, addresses: &[&str]) {
+    let outcome = Ok(addresses.iter().map(|it| it.parse::<IpAddr>().unwrap()).collect());
+    let member = owner(world);
+    world.input(member, Input::NameResolved { name: name.to_owned(), outcome });
+}
+
+fn await_tunnel(world: &mut World, peer: usize, limit_ms: u64) {
+    world.run_until(limit_ms, |world| world.peers()[peer].sending().is_some()).expect("a tunnel");
+}
+
+fn dns_problems(world: &mut World) -> Vec<String> {
+    let member = owner(world);
+    let all = problems(world, member).into_iter().map(|(what, _)| what);
+    all.filter(|what| what.contains("resolve")).collect()
+}
+
+#[test]
+fn every_usable_address_of_a_peer_name_is_tried_in_order() {
+    let mut world = named_peers(1);
+    await_lookup(&mut world, 1);
+    let unusable = ["127.0.0.1", "224.0.0.1", "0.0.0.0", "198.51.100.100", "2001:db8::9"];
+    resolve(&mut world, NAME, &[&unusable[..], &[NOBODY, NOBODY, PEER]].concat());
+    await_tunnel(&mut world, 0, SLOW_MS);
+    let node = world.node(owner(&world)).unwrap();
+    assert_eq!((node.member().ike_counters().begun, node.lookups().len()), (2, 1));
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn peer_name_is_resolved_again_after_dpd_and_after_a_failover() {
+    let mut world = named_peers(1);
+    await_lookup(&mut world, 1);
+    resolve(&mut world, NAME, &[PEER]);
+    await_tunnel(&mut world, 0, 1_000);
+    world.run_for_ms(100);
+    world.peers_mut()[0].set_silent(true);
+    await_lookup(&mut world, 2);
+    resolve(&mut world, NAME, &[NOBODY]);
+    world.run_for_ms(100);
+    let at = owner(&world);
+    let OperatorReply::Dials(dials) = ask(&mut world, at, OperatorRequest::DIALS) else { panic!() };
+    assert_eq!(dials[0].address, NOBODY.parse().ok());
+
+    world.peers_mut()[0].forget();
+    world.peers_mut()[0].set_silent(false);
+    world.kill(at);
+    await_lookup(&mut world, 1);
+    resolve(&mut world, NAME, &[PEER]);
+    await_tunnel(&mut world, 0, TIMEOUT_MS);
+}
+
+#[test]
+fn peer_name_that_does_not_resolve_is_reported_and_delays_no_other_connection() {
+    let mut world = named_peers(2);
+    await_lookup(&mut world, 1);
+    resolve(&mut world, "site1.example", &["198.51.100.11"]);
+    await_tunnel(&mut world, 1, 1_000);
+    assert_eq!(dns_problems(&mut world), [""; 0]);
+
+    world.run_for_ms(LOOKUP_TIMEOUT_MS);
+    let silent = "cannot resolve site0.example, the peer of connection site0: the resolver did not answer in time";
+    assert_eq!(dns_problems(&mut world), [silent]);
+    let started = world.now();
+    for count in 2..5 {
+        await_lookup(&mut world, count);
+        resolve(&mut world, NAME, &["127.0.0.1"]);
+    }
+    assert!(world.now().ms_since(started) >= 3_000, "the attempts back off");
+    let logged = count(&world, |event| matches!(event, MemberEvent::NotDialled { .. }));
+    assert_eq!(logged, 2, "each reason is logged once");
+    let at = owner(&world);
+    let OperatorReply::Dials(dials) = ask(&mut world, at, OperatorRequest::DIALS) else { panic!() };
+    assert_eq!(dials[0].unresolved.as_deref(), Some(NAME));
+
+    await_lookup(&mut world, 5);
+    resolve(&mut world, NAME, &[PEER]);
+    await_tunnel(&mut world, 0, 1_000);
+    assert_eq!(dns_problems(&mut world), [""; 0]);
+}
