@@ -2,7 +2,7 @@
 
 use crate::cli::answer::{Answer, Fault, Outcome, config_error};
 use crate::cli::render::escape;
-use crate::cli::settings::{as_map, fetch};
+use crate::cli::settings::{as_map, fetch, read_secret};
 use crate::common::pki::{write_private, write_public};
 use crate::common::programs::examples;
 use crate::config::Config;
@@ -20,10 +20,12 @@ use std::path::{Path, PathBuf};
 pub(super) enum ClientCommand {
     /// Generate a VPN profile for one connection and one kind of client.
     ///
-    /// The profile contains no password and no private key. See docs/clients.md for how to install
-    /// it on each client.
+    /// The profile contains no password, and no private key unless you add --user-certificate. See
+    /// docs/clients.md for how to install it on each client.
     #[command(after_help = examples![
         "holdfast client profile people --for apple --output people.mobileconfig",
+        "holdfast client profile people --for apple --on-demand --trusted-wifi Office --output people.mobileconfig",
+        "holdfast client profile staff --for apple --user-certificate alice.p12 --output alice.mobileconfig",
         "holdfast client profile road --for strongswan --with-key --output road.conf",
     ])]
     Profile(ProfileArguments),
@@ -54,17 +56,37 @@ pub(super) struct ProfileArguments {
     /// Include the pre-shared key in the profile. Only you can read the file.
     #[arg(long, requires = "output")]
     with_key: bool,
+    /// Make an Apple device connect automatically whenever it uses the network.
+    #[arg(long)]
+    on_demand: bool,
+    /// The name (SSID) of a Wi-Fi network on which an on-demand VPN disconnects. Repeat the option
+    /// for several networks.
+    #[arg(long, value_name = "SSID", requires = "on_demand")]
+    trusted_wifi: Vec<String>,
+    /// Include this PKCS#12 bundle with the user's certificate and key in an Apple profile for
+    /// EAP-TLS. The device asks for the bundle's password. Only you can read the file.
+    #[arg(long, value_name = "FILE", requires = "output")]
+    user_certificate: Option<PathBuf>,
 }
 
 /// Generates a VPN client's configuration profile, and writes it to standard output or to a file.
 pub(super) fn run(socket: &Path, command: ClientCommand) -> Outcome {
     let ClientCommand::Profile(arguments) = command;
-    let ProfileArguments { name, client, user, server, config, output, with_key } = arguments;
+    let ProfileArguments { name, client, user, server, config, output, with_key, .. } = arguments;
+    let bundle = arguments.user_certificate.as_deref().map(read_secret).transpose()?;
+    let is_secret = with_key || bundle.is_some();
+    let options = ProfileOptions {
+        server,
+        user,
+        with_key,
+        on_demand: arguments.on_demand.then_some(arguments.trusted_wifi),
+        user_certificate: bundle.map(|bytes| bytes.as_slice().into()),
+    };
     let settings = match &config {
         Some(file) => of_file(file)?,
         None => as_map(&fetch(socket, with_key)?),
     };
-    let access = ClientSettings::new(&settings, &name, &ProfileOptions { server, user, with_key });
+    let access = ClientSettings::new(&settings, &name, &options);
     let mut written = access.and_then(|access| profile(client, &access)).map_err(refused)?;
     written.remarks.extend(faults_of(&settings, &name));
     let kind = client.to_possible_value();
@@ -77,7 +99,7 @@ pub(super) fn run(socket: &Path, command: ClientCommand) -> Outcome {
 
     let text = match &output {
         Some(output) => {
-            let files = write(output, &written, with_key)?;
+            let files = write(output, &written, is_secret)?;
             value["files"] = json!(files);
             let wrote = |file: &PathBuf| format!("Wrote {}", escape(&file.display().to_string()));
             files.iter().map(wrote).collect::<Vec<_>>().join("\n")

@@ -10,8 +10,8 @@
 //! its own submodule.
 //!
 //! Guarantees:
-//! * A profile contains no password and no private key. It contains the pre-shared key only on
-//!   request.
+//! * A profile contains no password. It contains the pre-shared key, or a user's PKCS#12 bundle,
+//!   only on request.
 //! * Names and other user-supplied text are escaped in every format, whatever characters they
 //!   contain.
 //! * A client that accepts only one set of algorithms is given a set that the members accept.
@@ -139,6 +139,19 @@ fn check(client: Client, access: &ClientSettings) -> Result<(), Unusable> {
     let (name, connection) = (client.name(), &access.connection);
     let unusable = |what: &str, remedy: &str| Err(Unusable::new(format!("{name} {what}"), remedy));
     match access.method {
+        _ if access.on_demand.is_some() && client != Client::Apple => {
+            unusable("has no profile that connects on demand", "omit --on-demand, or use --for apple")
+        }
+        method
+            if access.user_certificate.is_some()
+                && (client, method) != (Client::Apple, AuthMethod::Tls) =>
+        {
+            Err(Unusable::new(
+                "only an Apple profile for a connection with auth = \"eap-tls\" can contain the \
+                 user's certificate",
+                "omit --user-certificate, and have the user install the certificate separately",
+            ))
+        }
         AuthMethod::Key if !client.supports_psk() => unusable(
             "does not support pre-shared keys with IKEv2",
             "give these users a connection with auth = \"eap\" or \"certificate\"",
@@ -198,6 +211,13 @@ fn remarks(client: Client, access: &ClientSettings) -> Vec<String> {
         remarks.push(
             "each user also needs a certificate with the clientAuth usage, and its private key, \
              in their personal certificate store"
+                .to_owned(),
+        );
+    }
+    if access.user_certificate.is_some() {
+        remarks.push(
+            "the profile contains the user's private key: give it only to that user, and send the \
+             password of the PKCS#12 bundle separately"
                 .to_owned(),
         );
     }

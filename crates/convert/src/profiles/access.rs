@@ -24,6 +24,11 @@ pub struct ProfileOptions {
     pub user: Option<String>,
     /// Whether to include the pre-shared key in the profile.
     pub with_key: bool,
+    /// If the device is to connect on demand, the names of the Wi-Fi networks on which it
+    /// disconnects instead.
+    pub on_demand: Option<Vec<String>>,
+    /// A PKCS#12 bundle with the user's certificate and private key, to include in the profile.
+    pub user_certificate: Option<SecretBytes>,
 }
 
 /// The combination of authentication methods of the client and the gateway.
@@ -59,6 +64,8 @@ pub struct ClientSettings {
     /// The user's IKE identity, if it is known.
     pub(super) user_identity: Option<Identity>,
     pub(super) key: Option<SecretBytes>,
+    pub(super) on_demand: Option<Vec<String>>,
+    pub(super) user_certificate: Option<SecretBytes>,
     /// The IKE and ESP proposals as the operator wrote them. A list is empty if the option is not
     /// set.
     pub(super) ike: Vec<String>,
@@ -113,6 +120,8 @@ impl ClientSettings {
             user,
             user_identity,
             key: options.with_key.then(|| connection.psk.clone()),
+            on_demand: options.on_demand.clone(),
+            user_certificate: options.user_certificate.clone(),
             ike: words(settings, name, "ike_proposals"),
             esp: words(settings, name, "esp_proposals"),
             common: config.addresses.common_addresses().collect(),

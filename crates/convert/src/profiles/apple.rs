@@ -7,11 +7,16 @@
 use super::Unusable;
 use super::access::{AuthMethod, ClientSettings};
 use super::algorithms::{GCM_128, GCM_256, SupportedAlgorithms, cbc};
-use super::quote::{certificate, uuid, xml};
+use super::quote::{base64, certificate, plain, uuid, xml};
 use holdfast_crypto::{AeadAlgorithm, BlockMode, Group, IntegrityAlgorithm, PrfAlgorithm};
 use holdfast_ike::IkeEncryption;
 use std::fmt::Write;
 use zeroize::Zeroizing;
+
+/// The maximum bytes of the name of a Wi-Fi network (IEEE 802.11).
+const SSID_BYTES_MAX: usize = 32;
+/// The part of the profile that holds the user's certificate and private key.
+const IDENTITY: &str = "identity";
 
 const SUPPORTED: SupportedAlgorithms = SupportedAlgorithms {
     encryption: &[
@@ -66,7 +71,9 @@ pub(super) fn profile(access: &ClientSettings) -> Result<Zeroizing<String>, Unus
     gateway(access, &mut plist)?;
     user_authentication(access, &mut plist)?;
     algorithms(access, &mut plist)?;
+    on_demand(access, &mut plist)?;
     plist.close("dict").close("dict");
+    identity(access, &mut plist)?;
     for (number, der) in (1..).zip(access.anchors()) {
         plist.open("dict");
         plist.payload(access, "com.apple.security.root", &format!("authority {number}"));
@@ -101,7 +108,19 @@ fn user_authentication(access: &ClientSettings, plist: &mut Plist) -> Result<(),
                 plist.text("AuthName", user);
             }
         }
-        AuthMethod::Certificate | AuthMethod::Tls | AuthMethod::Mixed => {
+        AuthMethod::Tls => {
+            if access.user_certificate.is_none() {
+                return Err(Unusable::new(
+                    "an Apple profile for EAP-TLS can use only a certificate in the same profile",
+                    "add --user-certificate with the user's PKCS#12 bundle, or have the user \
+                     install the certificate and add the VPN in the device's settings",
+                ));
+            }
+            // With extended authentication, the device uses the certificate for EAP-TLS.
+            plist.text("AuthenticationMethod", "Certificate").number("ExtendedAuthEnabled", "1");
+            plist.text("PayloadCertificateUUID", &payload_id(access, IDENTITY));
+        }
+        AuthMethod::Certificate | AuthMethod::Mixed => {
             return Err(Unusable::new(
                 "an Apple profile for certificate authentication would have to contain the user's \
                  private key, which Holdfast does not have",
@@ -119,6 +138,53 @@ fn user_authentication(access: &ClientSettings, plist: &mut Plist) -> Result<(),
         plist.text("ServerCertificateIssuerCommonName", &issuer);
     }
     Ok(())
+}
+
+/// Writes the rules for connecting on demand. The device applies the first rule that matches.
+fn on_demand(access: &ClientSettings, plist: &mut Plist) -> Result<(), Unusable> {
+    let Some(trusted) = &access.on_demand else { return Ok(()) };
+    plist.number("OnDemandEnabled", "1").key("OnDemandRules").open("array");
+    if !trusted.is_empty() {
+        plist.open("dict").text("Action", "Disconnect").text("InterfaceTypeMatch", "WiFi");
+        plist.key("SSIDMatch").open("array");
+        for name in trusted {
+            plain(name)?;
+            if !(1..=SSID_BYTES_MAX).contains(&name.len()) {
+                let what = format!("the Wi-Fi name {name:?} does not have 1 to {SSID_BYTES_MAX} bytes");
+                return Err(Unusable::new(what, "give each name its own --trusted-wifi"));
+            }
+            plist.line(&format!("<string>{}</string>", *xml(name)));
+        }
+        plist.close("array").close("dict");
+    }
+    plist.open("dict").text("Action", "Connect").close("dict").close("array");
+    Ok(())
+}
+
+/// Writes the payload with the user's PKCS#12 bundle. The password is left out, because a profile
+/// is not encrypted, so the device asks for it.
+fn identity(access: &ClientSettings, plist: &mut Plist) -> Result<(), Unusable> {
+    let Some(bundle) = access.user_certificate.as_ref().map(|it| it.as_bytes()) else {
+        return Ok(());
+    };
+    // A bundle is a SEQUENCE that starts with the version 3 (RFC 7292 section 4). The length of the
+    // SEQUENCE takes one to five bytes, and the rest cannot be read without the password.
+    let has_version = (2..=6).any(|at| bundle.get(at..at + 4) == Some(&[2, 1, 3, 0x30][..]));
+    if bundle.first() != Some(&0x30) || !has_version {
+        return Err(Unusable::new(
+            "the file of --user-certificate is not a PKCS#12 bundle",
+            "create one with `openssl pkcs12 -export -in user.pem -inkey user.key -out user.p12`",
+        ));
+    }
+    plist.open("dict");
+    plist.payload(access, "com.apple.security.pkcs12", IDENTITY);
+    let data = Zeroizing::new(base64(bundle));
+    plist.key("PayloadContent").open("data").line(&data).close("data").close("dict");
+    Ok(())
+}
+
+fn payload_id(access: &ClientSettings, part: &str) -> String {
+    uuid(&["apple", part, &access.server, &access.connection.name])
 }
 
 fn algorithms(access: &ClientSettings, plist: &mut Plist) -> Result<(), Unusable> {
@@ -181,7 +247,7 @@ impl Plist {
 
     /// Writes the keys that every payload of an Apple configuration profile starts with.
     fn payload(&mut self, access: &ClientSettings, kind: &str, part: &str) {
-        let id = uuid(&["apple", part, &access.server, &access.connection.name]);
+        let id = payload_id(access, part);
         self.text("PayloadType", kind).number("PayloadVersion", "1");
         self.text("PayloadIdentifier", &format!("holdfast.{id}")).text("PayloadUUID", &id);
     }

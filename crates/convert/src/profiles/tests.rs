@@ -340,3 +340,52 @@ fn eap_tls_has_a_profile_for_every_client_that_can_use_one() {
     assert!(made(Client::Android).unwrap_err().remedy.contains("strongswan-app"));
     assert!(made(Client::Apple).unwrap_err().remedy.contains("install the certificate"));
 }
+
+#[test]
+fn apple_profile_connects_on_demand_except_on_trusted_wifi_networks() {
+    let made = |client, trusted: &[&str]| {
+        let on_demand = Some(trusted.iter().map(|name| (*name).to_owned()).collect());
+        written(client, PEOPLE, &ProfileOptions { on_demand, ..ProfileOptions::default() })
+    };
+    let rules = |trusted: &[&str]| {
+        let texts = texts_of(&made(Client::Apple, trusted).unwrap().text);
+        let texts = texts.into_iter().map(|(_, text)| text).filter(|text| !text.is_empty());
+        let rules = texts.skip_while(|it| it != "OnDemandEnabled");
+        rules.take_while(|it| it != "PayloadType").collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(rules(&[]), "OnDemandEnabled 1 OnDemandRules Action Connect");
+    assert_eq!(
+        rules(&["Office", "R&D</array>"]),
+        "OnDemandEnabled 1 OnDemandRules Action Disconnect InterfaceTypeMatch WiFi \
+         SSIDMatch Office R&amp;D&lt;/array&gt; Action Connect"
+    );
+    let usual = written(Client::Apple, PEOPLE, &ProfileOptions::default()).unwrap();
+    assert!(!usual.text.contains("OnDemand"));
+    assert!(made(Client::Windows, &[]).unwrap_err().remedy.contains("--for apple"));
+    for name in ["", "a\nb", &"x".repeat(33)] {
+        assert!(made(Client::Apple, &[name]).is_err(), "{name:?}");
+    }
+}
+
+#[test]
+fn apple_profile_for_eap_tls_refers_to_the_embedded_bundle_and_has_no_password() {
+    const TLS: &str = "auth = \"eap-tls\"\npool = \"people\"";
+    let made = |client, connection, bundle: &[u8]| {
+        let user_certificate = Some(bundle.into());
+        written(client, connection, &ProfileOptions { user_certificate, ..Default::default() })
+    };
+    let bundle = [0x30, 0x82, 0, 5, 2, 1, 3, 0x30, 0];
+    let text = made(Client::Apple, TLS, &bundle).unwrap().text;
+    assert_eq!(value_of(&text, "ExtendedAuthEnabled").as_deref(), Some("1"));
+    let texts: Vec<_> = texts_of(&text).into_iter().map(|(_, text)| text).collect();
+    let payload = texts.iter().skip_while(|it| *it != "com.apple.security.pkcs12");
+    let payload: Vec<_> = payload.skip(5).take(4).map(String::as_str).collect();
+    let id = value_of(&text, "PayloadCertificateUUID").unwrap();
+    assert_eq!(payload, ["PayloadUUID", &id, "PayloadContent", "MIIABQIBAzAA"]);
+    assert!(!text.contains("Password"), "{}", *text);
+
+    let refusal = |client, connection, bundle| made(client, connection, bundle).unwrap_err().what;
+    assert!(refusal(Client::Apple, TLS, CA.as_bytes()).contains("not a PKCS#12 bundle"));
+    assert!(refusal(Client::Apple, PEOPLE, &bundle).contains("only an Apple profile"));
+    assert!(refusal(Client::Windows, TLS, &bundle).contains("only an Apple profile"));
+}
