@@ -8,6 +8,8 @@ mod config;
 pub(super) mod connection;
 mod console;
 mod counters;
+mod credential;
+mod crl;
 mod doctor;
 mod events;
 mod explain;
@@ -51,13 +53,14 @@ Exit codes:
 const CONFIG_DEFAULT: &str = "/etc/holdfast/holdfast.toml";
 
 /// The top-level commands under their headings, in the order in which the help lists them.
-pub(super) const GROUPS: [(&str, &[&str]); 6] = [
+pub(super) const GROUPS: [(&str, &[&str]); 7] = [
     ("Status and monitoring", &["status", "top", "events", "sa", "flow", "lease", "counters"]),
     (
         "Troubleshooting",
         &["doctor", "refusals", "explain", "drop-reasons", "capture", "log", "store", "report"],
     ),
     ("Configuration", &["config", "connection", "target", "user", "client"]),
+    ("Certificates", &["credential", "crl"]),
     ("Cluster", &["cluster", "switchover"]),
     ("Host and appliance", &["host", "system", "console"]),
     ("Services", &["exporter", "guardian", "hooks"]),
@@ -124,6 +127,12 @@ enum Command {
     /// Manage the users who log in with a name and password (EAP).
     #[command(subcommand)]
     User(user::UserCommand),
+    /// Replace the gateway's certificate on all members.
+    #[command(subcommand)]
+    Credential(credential::CredentialCommand),
+    /// List or refresh the downloaded certificate revocation lists (CRLs).
+    #[command(subcommand)]
+    Crl(crl::CrlCommand),
     /// Generate VPN profiles for users' devices.
     #[command(subcommand)]
     Client(client::ClientCommand),
@@ -259,6 +268,8 @@ impl Arguments {
             Command::Explain(arguments) => explain::run(socket, &arguments, width),
             Command::Connection(command) => connection::run(socket, command, screen),
             Command::User(command) => user::run(socket, command, screen),
+            Command::Credential(command) => credential::run(socket, &command),
+            Command::Crl(command) => crl::run(socket, &command, width),
             Command::Client(command) => client::run(socket, command),
             Command::Target(command) => target::run(socket, command, screen),
             Command::Cluster(command) => cluster::run(socket, command, screen),

@@ -443,6 +443,7 @@ fn cli_json_flag_works_before_and_after_the_command_and_gives_stable_field_names
             "commits",
             "commits_us",
             "common_address",
+            "crls",
             "disconnects_acknowledged",
             "disconnects_dropped",
             "disconnects_refused",

@@ -153,6 +153,8 @@ pub struct Parts {
     pub resolver: Resolver,
     /// The threads for key exchanges, certificates and EAP-TLS.
     pub public_key: PublicKeyThreads,
+    /// The threads that download and parse CRLs.
+    pub crls: crate::daemon::auth::crls::CrlThreads,
     /// The server of the Unix control sockets, through which the CLI reaches the daemon.
     pub server: Server,
     /// The handle to the thread that writes the replicated log to disk.
@@ -429,6 +431,9 @@ impl Controller {
         self.handle_radius_answers()?;
         self.handle_disconnects_and_names()?;
         self.handle_public_key_results()?;
+        while let Some(result) = self.parts.crls.poll() {
+            self.handle(Input::CrlJobDone(result))?;
+        }
         self.handle_settings_result()?;
         self.apply_reloaded_certificates();
         self.handle_requests()
@@ -757,6 +762,7 @@ impl Controller {
                     // The request may already have been answered.
                     self.has_pending_work = true;
                 }
+                Output::RunCrlJob(job) => self.parts.crls.run(job),
                 Output::RunJob(job) => self.parts.public_key.run(job),
                 Output::Disconnected { ticket, outcome } => {
                     self.parts.disconnects.conclude(ticket, outcome);

@@ -226,6 +226,11 @@ fn assemble(
     let seeds = [member_config.maglev_seed, member_config.flow_seed];
     let mut member = Member::new(member_config, recovered, *seed, clock::now())?;
     member.offload_jobs();
+    if let Some(traffic) = &config.traffic {
+        member.set_cas(Arc::clone(&traffic.cas));
+    }
+    let crls = crate::daemon::auth::crls::CrlThreads::start(event_loop.wake())
+        .map_err(io("cannot start the threads for CRLs"))?;
     let listening =
         config.own_address().map(|address| format!("cannot listen for other members on {address}"));
     let agent_listener = config.traffic.as_ref().and_then(|traffic| traffic.agent_listen_address);
@@ -286,6 +291,7 @@ fn assemble(
         disconnects,
         resolver,
         public_key,
+        crls,
         server,
         storage,
         workers,
@@ -405,6 +411,7 @@ pub(crate) fn shared_config(
 ) -> SharedConfig {
     SharedConfig {
         credentials: config.credentials.clone(),
+        cas: Arc::clone(&config.cas),
         connections: config.connections.clone(),
         connection_digests: None,
         users: config.users.clone(),

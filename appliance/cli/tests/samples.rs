@@ -269,6 +269,7 @@ pub(in crate::cli) fn status() -> Status {
         common_address: "198.51.100.100".into(),
         inside_address: "192.0.2.100".into(),
         further_common_addresses: Vec::new(),
+        crls: Vec::new(),
         role: Role::Owner.into(),
         lease_left_us: 24_310,
         cluster: Some(cluster()),

@@ -196,6 +196,14 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
                 "This member has reread its cluster certificates (info), or has rejected them and keeps the previous certificates (error).",
             ),
             (
+                "crl_updated",
+                "This member uses a new CRL of the CA `ca`, which the owner has downloaded from `url`. `revoked` is the number of certificates that the CRL revokes.",
+            ),
+            (
+                "crl_download_failed",
+                "The owner got no current CRL of the CA `ca` from `url`. The message gives the reason. The last downloaded CRL stays in use, and the owner tries again.",
+            ),
+            (
                 "socket_group",
                 "The system group `group` could not be given access to the control socket.",
             ),

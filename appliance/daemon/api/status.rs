@@ -174,6 +174,7 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
         version: env!("HOLDFAST_VERSION").to_owned(),
         health: health.into(),
         problems: reply.problems,
+        crls: reply.crls,
         common_address: reply.common.to_string(),
         further_common_addresses: reply.further_commons.iter().map(ToString::to_string).collect(),
         inside_address: reply.inside.to_string(),

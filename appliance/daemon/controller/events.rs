@@ -260,6 +260,12 @@ fn log(event: &MemberEvent) {
         MemberEvent::SasOrdered { ike_sas, child_sas, left, .. } => {
             log::info!(event = "sas_ordered", ike_sas, child_sas, left, "{event}");
         }
+        MemberEvent::CrlUpdated { ca, url, revoked } => {
+            log::info!(event = "crl_updated", ca, url, revoked, "{event}");
+        }
+        MemberEvent::CrlDownloadFailed { ca, url, .. } => {
+            log::warn!(event = "crl_download_failed", ca, url, "{event}");
+        }
         MemberEvent::SettingsUsed { generation } => {
             log::info!(event = "configuration", revision = generation, "{event}");
         }

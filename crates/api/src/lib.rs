@@ -46,6 +46,7 @@
 mod capture;
 mod client;
 mod cluster;
+mod crls;
 mod dials;
 mod events;
 mod explain;
@@ -64,6 +65,7 @@ mod targets;
 pub use capture::*;
 pub use client::*;
 pub use cluster::*;
+pub use crls::*;
 pub use dials::*;
 pub use events::*;
 pub use explain::*;

@@ -28,7 +28,7 @@ pub struct Request {
     /// know.
     #[prost(
         oneof = "RequestKind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 50, 51, 70, 71, 72, 90, 100, 101, 102, 110, 120, 130, 131, 132, 140, 150, 160, 170, 171"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 50, 51, 70, 71, 72, 90, 100, 101, 102, 110, 120, 130, 131, 132, 140, 150, 160, 170, 171, 210"
     )]
     pub kind: Option<RequestKind>,
 }
@@ -108,6 +108,9 @@ pub enum RequestKind {
     /// Reloads the cluster member's certificates from their files.
     #[prost(message, tag = "140")]
     TakeCertificates(TakeCertificates),
+    /// Downloads the certificate revocation lists (CRLs) now.
+    #[prost(message, tag = "210")]
+    RefreshCrls(crate::RefreshCrls),
     /// Reports the state of the hook runner or the guardian (crash monitor).
     #[prost(message, tag = "150")]
     ServiceReport(crate::ServiceReport),
@@ -160,6 +163,7 @@ impl RequestKind {
             | Self::CaptureNext(_)
             | Self::ServiceReport(_)
             | Self::SetLogLevel(_)
+            | Self::RefreshCrls(_)
             | Self::TakeCertificates(_) => AccessLevel::Local,
             Self::ChangeMembers(_)
             | Self::CancelMemberChange(_)

@@ -49,6 +49,9 @@ pub struct Status {
     /// The state of all targets (backend servers).
     #[prost(message, repeated, tag = "11")]
     pub targets: Vec<Target>,
+    /// The certificate revocation lists (CRLs) that the cluster downloads.
+    #[prost(message, repeated, tag = "210")]
+    pub crls: Vec<crate::Crl>,
     /// The drop reasons with a non-zero count: first losses at the ports, then drops by workers.
     /// Each group is sorted by count, highest first.
     #[prost(message, repeated, tag = "12")]

@@ -3,6 +3,7 @@
 mod parameters;
 
 use crate::command::{Command, Direction, GrantItem, StateChange};
+use crate::crls::{CrlCommand, Crls};
 use crate::digest::sha256_words;
 use crate::records::{
     ChildRecord, Hold, HoldKind, IkeRecord, RecordName, RecordOwnership, fixed_digest,
@@ -118,6 +119,7 @@ impl State {
         state.membership = Membership::from_wire(message.membership.take());
         check_level(state.membership.level())?;
         state.settings = Arc::new(Settings::from_wire(message.settings.take())?);
+        state.crls = Crls::from_wire(std::mem::take(&mut message.crls))?;
         state.settlement = settlement_from_wire(message.settlement)?;
         for ike in std::mem::take(&mut message.ike_sas) {
             let (spi, record) = ike_from_wire(ike, default_owner)?;
@@ -147,7 +149,7 @@ impl State {
     pub fn hash(&self) -> u64 {
         let (ike_sas, children) = (self.ike_sas.digest(), self.children.digest());
         let rest = self.freeze_without_records().encode();
-        let settings = self.settings.digest();
+        let settings = self.settings.digest() ^ self.crls.digest();
         let parts: [&[u8]; 4] =
             [&rest, &ike_sas.to_le_bytes(), &children.to_le_bytes(), &settings.to_le_bytes()];
         // Leave out an empty configuration, so that older releases compute the same hash.
@@ -175,6 +177,7 @@ impl Frozen {
             settlement: settlement_to_wire(self.settlement),
             membership: self.membership.to_wire(),
             settings: self.settings.to_wire(),
+            crls: self.crls.to_wire(),
         };
         Zeroizing::new(message.encode_to_vec())
     }
@@ -203,6 +206,10 @@ fn body_to_wire(command: &Command) -> wire::Body {
         Command::Noop => wire::Body::Noop(wire::Noop {}),
         Command::Members(members) => wire::Body::Members(members.to_wire()),
         Command::Settings { owner, command } => wire::Body::Settings(wire::ChangeSettings {
+            owner: Some(owner_to_wire(*owner)),
+            step: Some(command.to_wire()),
+        }),
+        Command::Crl { owner, command } => wire::Body::Crl(wire::ChangeCrl {
             owner: Some(owner_to_wire(*owner)),
             step: Some(command.to_wire()),
         }),
@@ -264,6 +271,10 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
             command: SettingsCommand::from_wire(
                 change.step.ok_or(CodecError::Invalid("the configuration change"))?,
             )?,
+        },
+        wire::Body::Crl(change) => Command::Crl {
+            owner: required_owner(change.owner)?,
+            command: CrlCommand::from_wire(change.step)?,
         },
         wire::Body::TakeOwnership(owner) => {
             Command::TakeOwnership { owner: owner_from_wire(&owner) }

@@ -119,6 +119,13 @@ pub enum Command {
         /// The step of the configuration change, such as proposing or activating it.
         command: SettingsCommand,
     },
+    /// Stores a part of a downloaded certificate revocation list (CRL), or removes a list.
+    Crl {
+        /// The active node that downloaded the list.
+        owner: Owner,
+        /// The change of the stored lists.
+        command: crate::CrlCommand,
+    },
 }
 
 /// One change that an IKE exchange made to the replicated SA records.
@@ -273,6 +280,7 @@ impl Command {
                 level::SAFE_OPERATIONS
             }
             Self::Settings { .. } => level::SETTINGS,
+            Self::Crl { .. } => level::SERVICES,
             Self::DrainUntil { .. } => level::SAFE_OPERATIONS,
             Self::Members(_) => level::MEMBERSHIP,
             Self::Ike { changes, .. } => {
@@ -293,6 +301,7 @@ impl Command {
             | Self::Grant { owner, .. }
             | Self::SetMarkSecret { owner, .. }
             | Self::Settings { owner, .. }
+            | Self::Crl { owner, .. }
             | Self::Settle { owner, .. } => Some(*owner),
             Self::Noop | Self::SetTarget { .. } | Self::DrainUntil { .. } | Self::Members(_) => {
                 None

@@ -212,6 +212,9 @@ pub enum Refusal {
         "the configuration change was already completed or cancelled; see `holdfast config log`"
     )]
     NoSettingsChange,
+    /// A part of a downloaded CRL does not continue the parts before it.
+    #[error("a part of a downloaded CRL does not continue the parts before it")]
+    CrlPartUnexpected,
     /// A field or a list in the log command exceeds its size limit.
     #[error("{0} is larger than allowed")]
     TooLarge(&'static str),

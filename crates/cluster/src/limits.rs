@@ -90,3 +90,19 @@ pub const REVISIONS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The maximum bytes of the one-line reason why an SA is inactive.
 pub const HOLD_REASON_BYTES_MAX: usize = 255;
+
+/// The maximum bytes of one downloaded CRL as DER: about 400,000 revoked certificates.
+pub const CRL_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The maximum total bytes of all downloaded CRLs, which every snapshot contains.
+pub const CRLS_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// The maximum number of downloaded CRLs: 16 for each of the 64 CAs of a configuration.
+pub const CRLS_MAX: usize = 1_024;
+
+/// The bytes of a CRL in one log entry. The entry is small, so that it delays a grant by at most a
+/// few milliseconds. The value is part of the log's format.
+pub const CRL_PART_BYTES: usize = 128 * 1024;
+
+/// The maximum bytes of the URL of a CRL. The URLs of real CAs have fewer than 200.
+pub const CRL_URL_BYTES_MAX: usize = 512;

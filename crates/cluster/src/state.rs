@@ -1,6 +1,7 @@
 //! The replicated state and the function that applies commands to it.
 
 use crate::command::{Command, GrantItem, StateChange};
+use crate::crls::Crls;
 use crate::effect::{Effect, Refusal};
 use crate::record_map::RecordMap;
 use crate::records::{
@@ -40,6 +41,7 @@ pub struct State {
     pub(crate) settlement: Settlement,
     pub(crate) membership: Membership,
     pub(crate) settings: Arc<Settings>,
+    pub(crate) crls: Crls,
     /// The number of SA records that belong to the currently active node. All other records are
     /// inherited.
     owned_records: usize,
@@ -65,6 +67,7 @@ pub struct Frozen {
     pub(crate) settlement: Settlement,
     pub(crate) membership: Membership,
     pub(crate) settings: Arc<Settings>,
+    pub(crate) crls: Crls,
 }
 
 /// The information needed to roll back one change to an SA record if a later change in the same log
@@ -88,7 +91,8 @@ impl State {
     pub fn freeze(&self) -> Frozen {
         let (ike_sas, children) = (self.ike_sas.clone(), self.children.clone());
         let settings = Arc::clone(&self.settings);
-        Frozen { ike_sas, children, settings, ..self.freeze_without_records() }
+        let crls = self.crls.clone();
+        Frozen { ike_sas, children, settings, crls, ..self.freeze_without_records() }
     }
 
     pub(crate) fn freeze_without_records(&self) -> Frozen {
@@ -102,6 +106,7 @@ impl State {
             settlement: self.settlement,
             membership: self.membership.clone(),
             settings: Arc::default(),
+            crls: Crls::default(),
         }
     }
 
@@ -138,6 +143,9 @@ impl State {
             Command::DrainUntil { target, unix_s } => self.drain(*target, Some(*unix_s)),
             Command::Settings { owner, command } => {
                 self.owned_by(*owner).and_then(|()| self.change_settings(index, command))
+            }
+            Command::Crl { owner, command } => {
+                self.owned_by(*owner).and_then(|()| self.crls.apply(command)).map(|()| Vec::new())
             }
             Command::SetMarkSecret { owner, secret } => {
                 self.owned_by(*owner).and_then(|()| self.init_mark_secret(secret))
@@ -194,6 +202,7 @@ impl State {
         let exact = std::mem::take(&mut self.settlement) == Settlement::Complete;
         // The records keep their old owner, and count as inherited until the new owner adopts them.
         self.owned_records = 0;
+        self.crls.abandon_incoming();
         let same = previous.is_some_and(|previous| previous.member == claimed.member);
         if retire_keys {
             self.children.update_all(ChildRecord::retire_keys);
@@ -525,6 +534,13 @@ impl State {
     #[must_use]
     pub fn mark_secret(&self) -> Option<&SecretBytes> {
         self.mark_secret.as_ref()
+    }
+
+    /// Returns the downloaded certificate revocation lists. A change of them has no [`Effect`],
+    /// because [`Crls::version`] shows it, also after a snapshot.
+    #[must_use]
+    pub const fn crls(&self) -> &Crls {
+        &self.crls
     }
 
     /// Returns the index of the last applied Raft log entry.

@@ -37,7 +37,7 @@ impl std::fmt::Debug for Secret {
 pub(crate) struct Command {
     #[prost(uint32, tag = "1")]
     pub(crate) version_major: u32,
-    #[prost(oneof = "Body", tags = "2, 3, 4, 5, 6, 20, 40, 41, 50, 60, 80, 90, 120")]
+    #[prost(oneof = "Body", tags = "2, 3, 4, 5, 6, 20, 40, 41, 50, 60, 80, 90, 120, 175")]
     pub(crate) body: Option<Body>,
 }
 
@@ -73,6 +73,47 @@ pub(crate) enum Body {
     /// feature level `SETTINGS` on.
     #[prost(message, tag = "90")]
     Settings(ChangeSettings),
+    /// The log command that changes the downloaded CRLs. It is written only from cluster feature
+    /// level `SERVICES` on.
+    #[prost(message, tag = "175")]
+    Crl(ChangeCrl),
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct ChangeCrl {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) owner: Option<Owner>,
+    #[prost(oneof = "CrlStep", tags = "2, 3")]
+    pub(crate) step: Option<CrlStep>,
+}
+
+#[derive(Clone, PartialEq, Eq, Oneof)]
+pub(crate) enum CrlStep {
+    #[prost(message, tag = "2")]
+    Part(Crl),
+    #[prost(string, tag = "3")]
+    Remove(String),
+}
+
+/// One part of a CRL in a command, or all its replicated parts in a snapshot.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Crl {
+    #[prost(string, tag = "1")]
+    pub(crate) url: String,
+    #[prost(uint32, tag = "2")]
+    pub(crate) number: u32,
+    #[prost(bytes = "vec", tag = "3")]
+    pub(crate) bytes: Vec<u8>,
+    #[prost(message, optional, tag = "4")]
+    pub(crate) origin: Option<CrlOrigin>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct CrlOrigin {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) signer: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub(crate) unix_s: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -374,6 +415,9 @@ pub(crate) struct Snapshot {
     /// cluster feature level `SETTINGS` on.
     #[prost(message, optional, tag = "90")]
     pub(crate) settings: Option<Settings>,
+    /// The downloaded CRLs. They are written only from cluster feature level `SERVICES` on.
+    #[prost(message, repeated, tag = "175")]
+    pub(crate) crls: Vec<Crl>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -5,6 +5,7 @@
 //! cluster-wide configuration, so every member has the same certificates after a failover.
 
 pub(super) mod acceptance;
+mod crl_urls;
 mod files;
 
 pub use files::conversion_remedy;
@@ -17,7 +18,7 @@ use super::{AUTHORITIES_MAX, CREDENTIALS_MAX};
 use files::Content;
 use holdfast_eap::Offer;
 use holdfast_ike::{LocalAuth, RemoteAuth};
-use holdfast_pki::{CaEntry, CaStore, Credential, CrlProblem, PkiError, Trust};
+use holdfast_pki::{CaEntry, CaStore, Credential, CrlProblem, CrlUrls, PkiError, Trust};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -39,7 +40,7 @@ pub(super) struct Certificates {
     /// The index of each `[[authority]]` in `store`, by name.
     cas: BTreeMap<String, usize>,
     /// All CAs and CRLs, parsed once for all connections.
-    store: Arc<CaStore>,
+    pub(super) store: Arc<CaStore>,
     /// The trust anchors for each list of CA names. Connections with the same CAs share one
     /// instance, so that a peer's certificate is verified only once.
     trusts: BTreeMap<Vec<String>, Arc<Trust>>,
@@ -62,6 +63,7 @@ struct Authority {
     name: String,
     certificate: usize,
     crl: usize,
+    has_crl_url: bool,
 }
 
 impl Certificates {
@@ -265,6 +267,7 @@ fn authority(
     let certificate = files::CERTIFICATE.read(&s, origin, None, true);
     let crl = files::CRL.read(&s, origin, None, false);
     let allow_missing_crl = s.or("allow_missing_crl", false, flag).value;
+    let urls = crl_urls::read(&s);
     let problems = s.problems();
     s.finish();
     let (name, certificate) = (new_name(name, names, problems)?, certificate?);
@@ -272,8 +275,11 @@ fn authority(
     let crls: Vec<&[u8]> = crl.iter().map(|crl| crl.pem.as_bytes()).collect();
     let error = match CaEntry::new(&[certificate.pem.as_bytes()], &crls, allow_missing_crl) {
         Ok(entry) => {
+            let has_crl_url = !urls.urls.is_empty();
+            let entry =
+                entry.with_crl_urls(CrlUrls { ca: name.clone(), ..urls }, allow_missing_crl);
             return Some((
-                Authority { name, certificate: certificate.offset, crl: crl_offset },
+                Authority { name, certificate: certificate.offset, crl: crl_offset, has_crl_url },
                 entry,
             ));
         }
@@ -301,11 +307,16 @@ impl Authority {
         let whose = format!("certificate authority {:?}", self.name);
         let (end, next_crl) = store.expiry_times(index);
         warn_of_expiry(problems, self.certificate, &whose, end, now_unix_s);
-        if next_crl.is_some_and(|next| next < now_unix_s) {
+        // A download may replace an expired CRL or supply a missing CRL. The member's status reports
+        // it if that does not happen.
+        if !self.has_crl_url && next_crl.is_some_and(|next| next < now_unix_s) {
             let what = format!("{whose}: its revocation list (CRL) is out of date");
             problems.fault(self.crl, what, "install a current CRL; until then, peers with certificates from this CA cannot log in");
         }
         for problem in store.problems(index) {
+            if self.has_crl_url && matches!(problem, CrlProblem::Missing(_)) {
+                continue;
+            }
             let offset = if matches!(problem, CrlProblem::Revoked(_) | CrlProblem::Unusable(_)) {
                 self.certificate
             } else {

@@ -144,6 +144,8 @@ pub struct Traffic {
     pub tunnel: TunnelRules,
     /// The certificates and private keys that authenticate the gateway to peers.
     pub credentials: Vec<Arc<Credential>>,
+    /// All configured CAs, with their CRLs and the URLs of further CRLs.
+    pub cas: Arc<holdfast_pki::CaStore>,
     /// The IKE connections, which define the peers that may connect.
     pub connections: Vec<Connection>,
     /// The local users, who log in with a name and a password.

@@ -273,6 +273,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
         },
         tunnel,
         credentials: certificates.credentials,
+        cas: certificates.store,
         connections: connections?,
         users: users?,
         groups,

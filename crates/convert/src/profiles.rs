@@ -139,9 +139,10 @@ fn check(client: Client, access: &ClientSettings) -> Result<(), Unusable> {
     let (name, connection) = (client.name(), &access.connection);
     let unusable = |what: &str, remedy: &str| Err(Unusable::new(format!("{name} {what}"), remedy));
     match access.method {
-        _ if access.on_demand.is_some() && client != Client::Apple => {
-            unusable("has no profile that connects on demand", "omit --on-demand, or use --for apple")
-        }
+        _ if access.on_demand.is_some() && client != Client::Apple => unusable(
+            "has no profile that connects on demand",
+            "omit --on-demand, or use --for apple",
+        ),
         method
             if access.user_certificate.is_some()
                 && (client, method) != (Client::Apple, AuthMethod::Tls) =>

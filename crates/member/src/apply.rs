@@ -202,6 +202,7 @@ fn refusal_name(refusal: &Refusal) -> &'static str {
         Refusal::TooManyIkeSas => "too_many_ike_sas",
         Refusal::TooManyChildSas => "too_many_child_sas",
         Refusal::TooManyTargets => "too_many_targets",
+        Refusal::CrlPartUnexpected => "crl_part_unexpected",
         Refusal::TooLarge(_) => "too_large",
         Refusal::SettingsChanged { .. } => "settings_changed",
         Refusal::SettingsChangeUnderWay => "settings_change_under_way",

@@ -105,6 +105,8 @@ impl Traffic {
 pub struct SharedConfig {
     /// The gateway's credentials for certificate authentication.
     pub credentials: Vec<Arc<Credential>>,
+    /// All configured CAs, including those that no connection trusts.
+    pub cas: Arc<holdfast_pki::CaStore>,
     /// The IKE connections.
     pub connections: Vec<Connection>,
     /// The result of [`crate::connection_digests`], if the I/O shell has computed it. Otherwise the

@@ -395,6 +395,24 @@ pub enum MemberEvent {
         /// A description of the full queue that dropped IKE datagrams or frames.
         queue: &'static str,
     },
+    /// This member uses a new downloaded CRL.
+    CrlUpdated {
+        /// The name of the `[[ca]]` section that has the URL.
+        ca: String,
+        /// The URL from which the owner downloaded the CRL.
+        url: String,
+        /// The number of certificates that the CRL revokes.
+        revoked: usize,
+    },
+    /// The owner got no current CRL from a URL.
+    CrlDownloadFailed {
+        /// The name of the `[[ca]]` section that has the URL.
+        ca: String,
+        /// The configured URL.
+        url: String,
+        /// The reason why the download failed or its CRL was refused.
+        reason: String,
+    },
     /// This member switched to another revision of the shared configuration.
     SettingsUsed {
         /// The revision number of the cluster-wide configuration.
@@ -527,6 +545,12 @@ write!(f, "{done} {ike_sas} and {child_sas} at the operator's request")?;
 write!(f, "; {left} did not start because the owner changed")?;
                 }
                 Ok(())
+            }
+            Self::CrlUpdated { ca, url, revoked } => {
+                write!(f, "this member now uses a new CRL of CA {ca} from {url}; revoked certificates: {revoked}")
+            }
+            Self::CrlDownloadFailed { ca, url, reason } => {
+                write!(f, "cannot update the CRL of CA {ca} from {url}: {reason}")
             }
             Self::SettingsUsed { generation } => {
                 write!(f, "this member now uses revision {generation} of the configuration")

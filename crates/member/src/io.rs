@@ -121,6 +121,8 @@ pub enum Input {
     },
     /// Another thread has finished the public-key operation in [`Output::RunJob`].
     JobDone(holdfast_ike::JobResult),
+    /// Another thread has finished the work in [`Output::RunCrlJob`].
+    CrlJobDone(crate::CrlJobResult),
     /// An operator request. It is answered, possibly later, by exactly one [`Output::Operator`]
     /// with the same ID.
     Operator {
@@ -200,6 +202,8 @@ pub enum Output {
     /// Run a public-key operation on another thread, then answer with [`Input::JobDone`]. Emitted
     /// only after [`crate::Member::offload_jobs`].
     RunJob(holdfast_ike::Job),
+    /// Download or parse CRLs on another thread, then answer with [`Input::CrlJobDone`].
+    RunCrlJob(crate::CrlJob),
     /// Answer the Disconnect-Request of an [`Input::Disconnect`].
     Disconnected {
         /// The number of the request.

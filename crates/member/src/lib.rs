@@ -115,6 +115,7 @@
 mod apply;
 mod config;
 mod context;
+mod crls;
 mod disconnects;
 mod error;
 mod event;
@@ -142,6 +143,7 @@ pub use config::{
     Addresses, Backend, Check, Delivery, MemberConfig, ServiceConfig, SharedConfig,
     SuccessionPolicy, Takeback, TargetConfig, Traffic,
 };
+pub use crls::{CrlJob, CrlJobResult, CrlRequest};
 pub use error::MemberError;
 pub use event::{FailureCause, HandoverCause, LossCause, MemberEvent, VacateCause};
 pub use ike::refused_peers::RefusedPeerReply;

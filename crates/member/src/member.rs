@@ -2,6 +2,7 @@
 
 use crate::config::MemberConfig;
 use crate::context::{Context, Outputs};
+use crate::crls::CrlKeeper;
 use crate::disconnects::Disconnects;
 use crate::error::MemberError;
 use crate::event::MemberEvent;
@@ -48,6 +49,7 @@ pub struct Member {
     pub(crate) networks: Networks,
     pub(crate) targets: Targets,
     pub(crate) operations: Operations,
+    pub(crate) crls: CrlKeeper,
     /// The configuration that all members share.
     pub(crate) settings: SettingsKeeper,
 }
@@ -101,6 +103,7 @@ impl Member {
             targets: Targets::new(config.targets(), &seed),
             succession: Succession::new(now, &config, Self::process_of(&seed)),
             operations: Operations::default(),
+            crls: CrlKeeper::default(),
             settings: SettingsKeeper::new(now, config.settings_generation),
             now,
             cx: Context {
@@ -115,6 +118,7 @@ impl Member {
         // afterwards.
         member.drain_replica(now);
         member.cx.out.discard_events();
+        member.crls = CrlKeeper::start(&mut member.cx);
         member.reload_records(now);
         member.networks.review_next_hops(&member.cx, now);
         member.tables.reload_rest(member.cx.replica.state(), member.cx.config.spi_mask());
@@ -192,6 +196,7 @@ impl Member {
                 self.on_settings_read(now, purpose, outcome)
             }
             Input::ServerAnswered { ike, answer } => self.on_server_answer(now, ike, answer),
+            Input::CrlJobDone(result) => self.on_crl_job_done(now, result),
             Input::Disconnect { ticket, filter } => {
                 self.disconnects.on_received(&mut self.cx, now, ticket, filter)
             }
@@ -244,6 +249,7 @@ impl Member {
             self.targets.due(),
             self.settings.due(),
             self.operations.due(),
+            self.crls.due(),
             self.disconnects.due(),
             self.succession.due(&self.cx),
             self.sas.warming_due(),
@@ -350,6 +356,7 @@ impl Member {
                 let is_ike_ready = self.may_begin_exchange(now) && self.ike_is_complete();
                 self.initiator.advance(&mut self.cx, &mut self.ike, now, is_ike_ready);
             }
+            self.advance_crls(now);
             self.advance_settings(now);
             self.advance_sa_changes(now);
             self.advance_disconnects(now);

@@ -115,6 +115,7 @@ impl Member {
                 OperatorReply::ClusterStatus(Box::new(self.cluster_status(now)))
             }
             RequestKind::TargetList(_) => OperatorReply::TargetList(self.target_replies(now)),
+            RequestKind::RefreshCrls(_) => OperatorReply::Done(self.crls.refresh(cx, now)?),
             RequestKind::Refusals(_) => OperatorReply::RefusedPeers(self.exchanges.refused_peers()),
             RequestKind::Dials(_) => OperatorReply::Dials(self.initiator.replies(cx)),
             RequestKind::StoreList(request) => operations.list_records(cx, &request)?,

@@ -26,17 +26,17 @@ const CRLS_MAX: usize = 4_096;
 /// A complete CRL of the CA that signed it.
 #[derive(Debug)]
 pub(crate) struct Crl {
-    der: Vec<u8>,
+    pub(crate) der: Vec<u8>,
     pub(crate) digest: String,
     /// The name of the CA that issued the CRL, for diagnostic messages.
     pub(crate) issuer: String,
     pub(crate) hint: IssuerHint,
-    this_update: i64,
-    number: Option<BigUint>,
+    pub(crate) this_update: i64,
+    pub(crate) number: Option<BigUint>,
     /// The time after which the CRL is stale, in seconds since 1970.
     pub(crate) next_update: Option<u64>,
-    scope: Scope,
-    revoked: BTreeSet<Vec<u8>>,
+    pub(crate) scope: Scope,
+    pub(crate) revoked: BTreeSet<Vec<u8>>,
     /// Whether the CRL was found in a file of CA certificates. Such a CRL might not be kept up to
     /// date, so it revokes the certificates that it lists and has no other effect.
     pub(crate) only_revokes: bool,
@@ -44,7 +44,7 @@ pub(crate) struct Crl {
 
 /// The part of its CA's certificates that a CRL covers (RFC 5280 section 5.2.5).
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Scope {
+pub(crate) struct Scope {
     points: Vec<Vec<u8>>,
     only_peers: bool,
     only_cas: bool,
@@ -69,7 +69,7 @@ impl Crl {
         )
     }
 
-    fn parse(der: Vec<u8>) -> Result<Self, PkiError> {
+    pub(crate) fn parse(der: Vec<u8>) -> Result<Self, PkiError> {
         let Ok(([], crl)) = CertificateRevocationList::from_der(&der) else {
             return Err(PkiError::Crl);
         };
@@ -176,7 +176,7 @@ fn check(extension: &X509Extension<'_>) -> Result<(), PkiError> {
     }
 }
 
-fn ders(bytes: &[u8]) -> Result<Vec<Vec<u8>>, PkiError> {
+pub(crate) fn ders(bytes: &[u8]) -> Result<Vec<Vec<u8>>, PkiError> {
     if is_der(bytes) {
         return Ok(vec![bytes.to_vec()]);
     }

@@ -4,13 +4,17 @@
 //! Parsing and signature checks happen once, when the store is built. A CRL that no configured CA
 //! signed is *unbound*: it may be that of an intermediate CA which only peers send, so its
 //! signature is checked once for each such CA that a verified path contains.
+//!
+//! Downloaded CRLs change without a change of the configuration. They are not part of the store's
+//! identity: [`CaStore::use_downloads`] attaches a second store that includes them, and every
+//! `Trust` of the store judges peers by that second store.
 
-use crate::PkiError;
 use crate::certificate::Certificate;
 use crate::crl::Crl;
 use crate::distinguished_name::text_of;
 use crate::record::{IssuerHint, KeyHash, LINKS_MAX, Link};
 use crate::trust::read_certificates;
+use crate::{CrlUrls, DownloadedCrl, PkiError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -29,6 +33,7 @@ pub struct CaEntry {
     embedded_error: Option<PkiError>,
     /// Whether a peer is refused if no CRL covers its certificate.
     pub(crate) requires_crl: bool,
+    pub(crate) downloads: CrlUrls,
 }
 
 impl CaEntry {
@@ -62,7 +67,8 @@ impl CaEntry {
         let crls = crls.iter().map(|text| Crl::read_all(text));
         let crls = crls.collect::<Result<Vec<_>, _>>()?.concat();
         let requires_crl = !crls.is_empty() && !allow_missing_crl;
-        Ok(Self { certificates, crls, embedded_crls, embedded_error, requires_crl })
+        let downloads = CrlUrls::default();
+        Ok(Self { certificates, crls, embedded_crls, embedded_error, requires_crl, downloads })
     }
 }
 
@@ -94,7 +100,7 @@ impl CrlProblem {
                  that CA's certificate to certificate_file"
             }
             Self::Missing(_) => {
-                "add the CA's CRL to crl_file, or set allow_missing_crl = true in the [[ca]] section"
+                "add the CA's CRL to crl_file or its URL to crl_url, or set allow_missing_crl = true in the [[ca]] section"
             }
             Self::Revoked(_) => {
                 "replace or remove the revoked CA certificate in the [[ca]] section"
@@ -107,7 +113,7 @@ impl CrlProblem {
 }
 
 /// One configured CA certificate.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Ca {
     pub(crate) certificate: Certificate,
     /// The index of the `[[ca]]` section of the configuration that contains the CA certificate.
@@ -123,7 +129,7 @@ pub(crate) struct Ca {
 /// All configured CAs and their CRLs.
 #[derive(Debug, Default)]
 pub struct CaStore {
-    pub(crate) entries: Vec<CaEntry>,
+    pub(crate) entries: Arc<Vec<CaEntry>>,
     pub(crate) cas: Vec<Ca>,
     /// The current CRLs of each configured CA key. Every configured key has an entry.
     bound: BTreeMap<KeyHash, Vec<Arc<Crl>>>,
@@ -137,6 +143,8 @@ pub struct CaStore {
     /// The current CRLs of the intermediate CAs that peers have sent. This is only a cache, and
     /// does not affect any result.
     learned: Mutex<BTreeMap<KeyHash, Vec<Arc<Crl>>>>,
+    /// A copy of this store that also has the downloaded CRLs, if there are any.
+    with_downloads: Mutex<Option<Arc<Self>>>,
 }
 
 impl CaStore {
@@ -173,10 +181,42 @@ impl CaStore {
         }
         let current_unbound = current(&unbound, IssuerHint::has_key_id_of);
         let other_keys = other_keys(&entries);
-        let learned = Mutex::default();
-        let mut store = Self { entries, cas, bound, other_keys, unbound, current_unbound, learned };
+        let entries = Arc::new(entries);
+        let mut store =
+            Self { entries, cas, bound, other_keys, unbound, current_unbound, ..Self::default() };
         store.mark_revoked();
         store
+    }
+
+    /// Makes every `Trust` of this store apply these downloaded CRLs, in place of earlier ones.
+    /// Nothing is parsed or verified. Returns the previous CRLs, which are slow to drop.
+    pub fn use_downloads(&self, crls: &[&DownloadedCrl]) -> Option<Arc<Self>> {
+        let store = (!crls.is_empty()).then(|| {
+            let mut store = Self {
+                entries: Arc::clone(&self.entries),
+                cas: self.cas.iter().map(|ca| Ca { is_revoked: false, ..ca.clone() }).collect(),
+                bound: self.bound.clone(),
+                other_keys: self.other_keys.clone(),
+                unbound: self.unbound.clone(),
+                current_unbound: self.current_unbound.clone(),
+                ..Self::default()
+            };
+            for DownloadedCrl { crl, signer } in crls {
+                if let Some(bound) = store.bound.get_mut(signer) {
+                    bound.push(Arc::clone(crl));
+                    *bound = current(bound, IssuerHint::has_name_of);
+                }
+            }
+            store.mark_revoked();
+            Arc::new(store)
+        });
+        let mut attached = self.with_downloads.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut *attached, store)
+    }
+
+    /// Returns the copy of this store that also has the downloaded CRLs, if there are any.
+    pub(crate) fn with_downloads(&self) -> Option<Arc<Self>> {
+        self.with_downloads.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Marks as revoked the CAs that a CRL lists, and then, level by level, the CAs whose issuer

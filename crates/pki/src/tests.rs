@@ -2,6 +2,7 @@
 
 mod certificate_info;
 mod credential;
+mod downloads;
 mod formats;
 mod hostile;
 mod names;

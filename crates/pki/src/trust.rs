@@ -5,7 +5,7 @@ use crate::path::candidates;
 use crate::record::{KeyHash, Link};
 use crate::signature::verify;
 use crate::store::Ca;
-use crate::{CaEntry, CaStore, CertificatePath, CrlProblem, Holder, Name, PkiError};
+use crate::{CaEntry, CaStore, CertificatePath, CrlProblem, CrlUrls, Holder, Name, PkiError};
 use openssl::sha::{sha1, sha256};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
@@ -78,6 +78,18 @@ impl Trust {
         &self.store
     }
 
+    /// Returns the store that this connection shares with the others.
+    #[must_use]
+    pub const fn shared_store(&self) -> &Arc<CaStore> {
+        &self.store
+    }
+
+    /// Returns the same CAs together with the downloaded CRLs, if there are any. Every method that
+    /// depends on CRLs must defer to the result.
+    fn with_downloads(&self) -> Option<Self> {
+        self.store.with_downloads().map(|store| Self::of(&store, &self.entries))
+    }
+
     fn cas(&self) -> impl Iterator<Item = &Ca> {
         self.entries.iter().flat_map(|at| self.store.cas.iter().filter(move |ca| ca.entry == *at))
     }
@@ -96,6 +108,9 @@ impl Trust {
     /// current CRL expire.
     #[must_use]
     pub fn expiry_times(&self) -> (u64, Option<u64>) {
+        if let Some(trust) = self.with_downloads() {
+            return trust.expiry_times();
+        }
         let ends: Vec<_> = self.entries.iter().map(|at| self.store.expiry_times(*at)).collect();
         let certificates = ends.iter().map(|(end, _)| *end).min();
         (certificates.unwrap_or(0), ends.iter().filter_map(|(_, end)| *end).min())
@@ -104,6 +119,9 @@ impl Trust {
     /// Returns the problems with the CRLs of the trusted CAs.
     #[must_use]
     pub fn problems(&self) -> BTreeSet<CrlProblem> {
+        if let Some(trust) = self.with_downloads() {
+            return trust.problems();
+        }
         self.entries.iter().flat_map(|at| self.store.problems(*at)).collect()
     }
 
@@ -131,6 +149,9 @@ impl Trust {
     /// public-key operations.
     #[must_use]
     pub fn still_trusts(&self, path: &CertificatePath) -> bool {
+        if let Some(trust) = self.with_downloads() {
+            return trust.still_trusts(path);
+        }
         let mut unrevoked = path.links.iter().take_while(|link| !self.store.lists(link));
         unrevoked.any(|link| self.keys.contains(&link.issuer))
     }
@@ -189,6 +210,9 @@ impl Trust {
         unix_s: u64,
         certificates: &[&[u8]],
     ) -> Result<Verified, PkiError> {
+        if let Some(trust) = self.with_downloads() {
+            return trust.build_and_verify_path(unix_s, certificates);
+        }
         let [own, others @ ..] = certificates else { return Err(PkiError::Missing) };
         if certificates.len() > CERTIFICATES_MAX {
             return Err(PkiError::ChainTooLong);
@@ -288,7 +312,8 @@ impl Trust {
         self.store.entries.iter().enumerate().map(|(at, entry)| {
             let certificates = entry.certificates.iter().map(|it| it.der.as_slice());
             let crls = entry.crls.iter().chain(&entry.embedded_crls).map(|it| it.digest.as_bytes());
-            let all = certificates.chain(crls).collect();
+            let urls = entry.downloads.urls.iter().map(String::as_bytes);
+            let all = certificates.chain(crls).chain(urls).collect();
             (self.entries.contains(&at), entry.requires_crl, entry.crls.len(), all)
         })
     }
@@ -333,6 +358,10 @@ impl fmt::Debug for Trust {
         all.field("authorities", &cas).field("crls", &crls);
         if self.own_entries().any(|entry| !entry.crls.is_empty() && !entry.requires_crl) {
             all.field("allow_missing_crl", &true);
+        }
+        for entry in self.own_entries().filter(|entry| !entry.downloads.urls.is_empty()) {
+            let CrlUrls { urls, refresh_s, .. } = &entry.downloads;
+            all.field("crl_url", &(urls, refresh_s, entry.requires_crl));
         }
         all.finish()
     }

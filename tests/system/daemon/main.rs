@@ -6,7 +6,9 @@
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a failing helper fails its test")]
 
 mod ca_rotation;
+mod certbot;
 mod cpus;
+mod crls;
 mod descriptors;
 mod hooks;
 mod report;

@@ -101,6 +101,33 @@ pub(super) const FAMILIES: &[Family] = &[
         |it| single(it.status.started_unix_ms as f64 / 1e3),
     )
     .unit(SECONDS),
+    gauge(
+        "crl_last_success",
+        "Time of the last successful download of the CRL, in seconds since the Unix epoch, or 0 \
+         before the first. Only the owner exports this metric.",
+        |it| by_crl(it, |crl| it.is_owner().then_some(crl.last_success_unix_ms as f64 / 1e3)),
+    )
+    .unit(SECONDS)
+    .labels(&["ca", "url"]),
+    gauge(
+        "crl_next_update",
+        "Time at which the downloaded CRL expires, in seconds since the Unix epoch. Absent if \
+         there is no CRL yet, or if the CRL does not expire.",
+        |it| {
+            by_crl(it, |crl| {
+                (crl.next_update_unix_ms > 0).then_some(crl.next_update_unix_ms as f64 / 1e3)
+            })
+        },
+    )
+    .unit(SECONDS)
+    .labels(&["ca", "url"]),
+    gauge(
+        "crl_download_failures",
+        "Number of failed downloads of the CRL since the last successful download. Only the owner \
+         exports this metric.",
+        |it| by_crl(it, |crl| it.is_owner().then_some(f64::from(crl.failures))),
+    )
+    .labels(&["ca", "url"]),
     gauge("ike_sas", "Number of IKE SAs.", |it| single(f64::from(it.status.ike_sas))),
     gauge(
         "child_sas",
@@ -321,6 +348,11 @@ pub(super) const FAMILIES: &[Family] = &[
     )
     .labels(&["counter"]),
 ];
+
+fn by_crl(sample: &Sample, value: impl Fn(&holdfast_api::Crl) -> Option<f64>) -> Series {
+    let crls = sample.status.crls.iter();
+    crls.filter_map(|it| Some((vec![it.ca.clone(), it.url.clone()], value(it)?))).collect()
+}
 
 fn truth(value: bool) -> f64 {
     f64::from(u8::from(value))

@@ -54,6 +54,7 @@ statistics file next to the daemon's socket, it omits the byte and packet counte
 
 | Label | Values |
 |---|---|
+| `ca` | The name of a `[[ca]]` in the configuration. |
 | `connection` | The name of an IKE connection in the configuration. |
 | `counter` | The name of a worker counter from the table below. |
 | `direction` | For a connection, `in` (from the peer) or `out` (to the peer). For a port, `rx` or `tx`. |
@@ -61,6 +62,7 @@ statistics file next to the daemon's socket, it omits the byte and packet counte
 | `reason` | For dropped packets, a [drop reason](drop-reasons.md). For rejected management connections and messages, a reason that `holdfast cluster status` shows. |
 | `side` | `outside` (towards the peers) or `inside` (towards the targets). |
 | `target` | The name of a target in the configuration. |
+| `url` | A `crl_url` in the configuration. |
 | `version` | The Holdfast release. |
 
 ## Worker counters
@@ -95,6 +97,7 @@ fn prometheus_scrape_has_the_documented_metric_names_and_labels() {
     });
     sample.status.targets.push(Target::default());
     sample.connections.insert("road".into(), Connection::default());
+    sample.status.crls.push(holdfast_api::Crl { next_update_unix_ms: 1, ..Default::default() });
     sample.drops.push(DropReason::default());
     sample.counters.extend(Metric::ALL.iter().map(|metric| Counter {
         kind: Kind::Metric,

@@ -10,6 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 const EXAMPLE: &str = include_str!("../example.toml");
+const CRL_URL: &str = "crl_url = \"http://ca.example.org/ca.crl\"";
 const OUR_NAMES: &str = "local_id = [\"198.51.100.100\", \"vpn.example.org\"]";
 
 /// Returns the example file with its certificate sections uncommented and with mutual certificate
@@ -27,6 +28,7 @@ fn example() -> String {
         .replace("local_auth = \"certificate\"", "")
         .replace("psk_file = \"road.psk\"", "")
         .replace("crl_file = \"company.crl\"", "")
+        .replace(CRL_URL, "")
         .replace("local_id = \"198.51.100.100\"", OUR_NAMES)
 }
 
@@ -68,6 +70,38 @@ fn auth_certificate_makes_both_sides_use_certificates_by_default() {
     let config = Config::parse(&ours, folder.path()).unwrap();
     assert_eq!(config.expect_traffic().connections[0].local_auth, LocalAuth::Certificate);
     assert_eq!(config.expect_traffic().connections[0].remote_auth, RemoteAuth::Psk);
+}
+
+#[test]
+fn crl_url_takes_one_or_several_http_urls_and_needs_no_crl_file() {
+    let folder = folder();
+    let with = |value: &str| {
+        example().replace("crl_refresh_s = 3600", &format!("crl_refresh_s = 90\ncrl_url = {value}"))
+    };
+    for (value, expected) in [
+        ("'http://a/1.crl'", &["http://a/1.crl"][..]),
+        (
+            "['http://a/My%20CA.crl', 'https://[::1]:8443']",
+            &["http://a/My%20CA.crl", "https://[::1]:8443"],
+        ),
+    ] {
+        let config = Config::parse(&with(value), folder.path()).unwrap();
+        assert!(config.warnings.is_empty(), "{:?}", config.warnings);
+        let sources = config.expect_traffic().cas.crl_sources();
+        assert_eq!(sources.keys().collect::<Vec<_>>(), expected);
+        assert!(sources.values().all(|it| it.ca == "company" && it.refresh_s == 90));
+    }
+    for (value, expected) in [
+        ("'ldap://a/cn=crl'", "must start with http://"),
+        ("'http:///ca.crl'", "and a host name"),
+        ("['https://ann:hush@a/']", "user name or password"),
+        ("'http://a/My CA.crl'", "percent-encoded"),
+        (&format!("'http://a/{}'", "x".repeat(512)), "longer than 512 bytes"),
+        (&format!("{:?}", ["http://a"; 17]), "at most 16"),
+    ] {
+        let said = problems(&with(value), folder.path()).join("\n");
+        assert!(said.contains(expected) && !said.contains("hush"), "{said}");
+    }
 }
 
 #[test]

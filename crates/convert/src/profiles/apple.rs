@@ -150,7 +150,8 @@ fn on_demand(access: &ClientSettings, plist: &mut Plist) -> Result<(), Unusable>
         for name in trusted {
             plain(name)?;
             if !(1..=SSID_BYTES_MAX).contains(&name.len()) {
-                let what = format!("the Wi-Fi name {name:?} does not have 1 to {SSID_BYTES_MAX} bytes");
+                let what =
+                    format!("the Wi-Fi name {name:?} does not have 1 to {SSID_BYTES_MAX} bytes");
                 return Err(Unusable::new(what, "give each name its own --trusted-wifi"));
             }
             plist.line(&format!("<string>{}</string>", *xml(name)));

@@ -12,7 +12,7 @@ const DAY_S: u64 = 24 * 3_600;
 const EXPIRED: &str = "has expired";
 const RENEW_CA: &str =
     "put the renewed CA certificate into its [[ca]] section and run `holdfast config apply FILE`";
-const RENEW_CRL: &str = "put the CA's current CRL into its [[ca]] section and run `holdfast config apply FILE`; until then, new logins with that CA's certificates are refused";
+const RENEW_CRL: &str = "put the CA's current CRL into its [[ca]] section and run `holdfast config apply FILE`, or publish the CRL at its crl_url; until then, new logins with that CA's certificates are refused";
 
 /// Reports the certificates and CRLs that have expired or expire soon. `now` is in Unix seconds.
 pub(super) fn certificate_problems(

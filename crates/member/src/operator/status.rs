@@ -48,6 +48,8 @@ pub struct StatusReply {
     pub problems: Vec<Problem>,
     /// The status of Raft replication and of the cluster's members.
     pub cluster: ClusterStatusReply,
+    /// The state of each downloaded CRL.
+    pub crls: Vec<holdfast_api::Crl>,
     /// The number of IKE SAs in the cluster.
     pub ike_sas: usize,
     /// The Child SAs, at most [`crate::limits::STATUS_CHILDREN_MAX`] of them.
@@ -168,6 +170,7 @@ impl Member {
             inside_up: self.succession.is_port_up(Side::Inside),
             problems: self.problems(now),
             cluster: self.cluster_status(now),
+            crls: self.crls.replies(&self.cx, now, self.ike.unix_s(now)),
             ike_sas: state.ike_sas().len(),
             child_sas: state
                 .children()
@@ -297,6 +300,7 @@ impl Member {
                 "no action is needed; wait for loading to finish",
             );
         }
+        self.crls.problems(&self.cx, &mut add);
         certificate_problems(&self.cx.config, self.ike.unix_s(now), &mut add);
         renewal_problems(&self.sas, &mut add);
         self.initiator.problems(&self.cx, &mut add);

@@ -211,6 +211,7 @@ impl Member {
         self.targets.set_targets(now, self.cx.config.targets());
         self.tables.follow(&self.cx.config, self.cx.replica.state());
         self.succession.update_digests(&self.cx.config, shared.connection_digests);
+        self.crls.follow(&mut self.cx, generation, Some(shared.cas));
         self.settings.used = generation;
         self.settings.unusable = None;
         self.settings.at_next_start = shared.at_next_start;
@@ -237,6 +238,10 @@ impl Member {
         // revision admitted.
         let is_behind = self.settings.used < self.cx.replica.state().settings().generation();
         if is_owner && is_behind && self.settings.unusable.is_none() {
+            return;
+        }
+        // A newer CRL may have lifted a hold on a certificate.
+        if is_owner && self.crls.is_behind(&self.cx) {
             return;
         }
         let mut budget = Budget::new();

@@ -29,6 +29,7 @@ fn config_previews_count_affected_sas_in_batches_and_are_limited_in_number() {
     let without_connections = SharedConfig {
         services: Vec::new(),
         credentials: Vec::new(),
+        cas: Default::default(),
         connections: Vec::new(),
         connection_digests: None,
         users: Default::default(),

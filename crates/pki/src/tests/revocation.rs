@@ -26,15 +26,15 @@ pub(super) fn extension(number: u8, is_critical: bool, value: &[u8]) -> Vec<u8> 
 /// A CRL that is encoded by hand, because rcgen writes only one form.
 #[derive(Clone)]
 pub(super) struct List {
-    issuer: Vec<u8>,
-    revoked: Vec<u8>,
+    pub(super) issuer: Vec<u8>,
+    pub(super) revoked: Vec<u8>,
     /// The month of 2026 in which the test CRL was issued.
-    month: u8,
+    pub(super) month: u8,
     /// The two-digit year in which the test CRL becomes stale.
     pub(super) until: u8,
-    is_version_1: bool,
-    extensions: Vec<Vec<u8>>,
-    entry_extension: Option<Vec<u8>>,
+    pub(super) is_version_1: bool,
+    pub(super) extensions: Vec<Vec<u8>>,
+    pub(super) entry_extension: Option<Vec<u8>>,
 }
 
 impl List {

@@ -114,6 +114,17 @@ impl World {
         self.edits.insert(id, edit);
     }
 
+    /// Answers the CRL download that a member waits for with a body or an error. Returns false if
+    /// the member waits for none.
+    pub fn serve_crl(&mut self, id: MemberId, response: Result<&[u8], &str>) -> bool {
+        let job = self.nodes.get_mut(&id).and_then(|node| node.crl_download.take());
+        let Some(job) = job else { return false };
+        let response = response.map(<[u8]>::to_vec).map_err(str::to_owned);
+        let result = job.run(holdfast_ike::testing::certificates::UNIX_S, |_| response);
+        self.input(id, Input::CrlJobDone(result));
+        true
+    }
+
     /// Returns a backup copy of a member's disk.
     #[must_use]
     pub fn copy_disk(&self, id: MemberId) -> Disk {

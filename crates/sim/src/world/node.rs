@@ -135,6 +135,8 @@ pub struct Node {
     events: Vec<(Nanos, MemberEvent)>,
     notices: Vec<(Nanos, TargetId, OwnerAnnouncement)>,
     replies: BTreeMap<u64, OperatorReply>,
+    /// The download of a CRL that waits for [`super::World::serve_crl`].
+    pub(super) crl_download: Option<holdfast_member::CrlJob>,
     radius: RadiusServer,
     /// The accounting messages sent to the RADIUS server.
     accounting: Vec<Accounting>,
@@ -283,6 +285,7 @@ impl Node {
             events: Vec::new(),
             notices: Vec::new(),
             replies: BTreeMap::new(),
+            crl_download: None,
             radius: RadiusServer::default(),
             accounting: Vec::new(),
             disconnects: BTreeMap::new(),
@@ -605,6 +608,10 @@ impl Node {
                 Output::AskServer { ike, question, .. } => {
                     let answer = self.radius.answer(ike, &question);
                     self.inbox.push_back(Input::ServerAnswered { ike, answer });
+                }
+                Output::RunCrlJob(job) if job.is_download() => self.crl_download = Some(job),
+                Output::RunCrlJob(job) => {
+                    self.inbox.push_back(Input::CrlJobDone(job.run(0, |_| Err(String::new()))));
                 }
                 Output::RunJob(job) => self.inbox.push_back(Input::JobDone(job.run())),
                 Output::Disconnected { ticket, outcome } => {

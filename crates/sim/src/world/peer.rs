@@ -328,6 +328,11 @@ impl Peer {
         self.ike().refuse_rekeys(stubborn);
     }
 
+    /// Replaces the certificate and key with which the peer logs in.
+    pub fn set_credential(&mut self, credential: std::sync::Arc<holdfast_pki::Credential>) {
+        self.ike().ike().set_credentials(vec![credential]);
+    }
+
     /// Makes the peer refuse all new Child SAs, including rekeys.
     pub fn refuse_children(&mut self) {
         self.ike().ike().set_connections(Vec::new());

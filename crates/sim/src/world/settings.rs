@@ -118,6 +118,7 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
     let spread = if settings.contains_key("spread") { Affinity::Identity } else { tunnel.spread };
     Ok(SharedConfig {
         credentials: ike.credentials.clone(),
+        cas: Default::default(),
         connections,
         connection_digests: None,
         users: users.collect(),

@@ -13,6 +13,7 @@ mod accounting;
 mod addresses;
 mod backup_tunnels;
 mod blackholed_port;
+mod crl_downloads;
 mod crls;
 mod disconnects;
 mod diverged_config;

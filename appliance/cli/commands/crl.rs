@@ -1,0 +1,88 @@
+//! `holdfast crl`: lists and refreshes the CRLs that the cluster downloads.
+
+use crate::cli::answer::{Answer, Fault, Outcome};
+use crate::cli::render::{Column, Table, Width, escape, rfc3339};
+use crate::cli::request::{call, status};
+use crate::common::programs::examples;
+use clap::Subcommand;
+use holdfast_api::{Crl, RefreshCrls, RequestKind, Role};
+use serde_json::json;
+use std::path::Path;
+use std::time::Duration;
+
+/// The pause between two looks at the downloads in progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of looks for each URL: twice the time limit of a download.
+const POLLS_PER_URL: usize = 600;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum CrlCommand {
+    /// List the CRL from each crl_url, and the result of its last download.
+    ///
+    /// Only the owner knows about failed downloads. The exit code is 3 if the last download of a
+    /// URL failed, or if a URL has no CRL yet.
+    #[command(after_help = examples!["holdfast crl list", "holdfast crl list --json"])]
+    List,
+    /// Check every crl_url for a new CRL now, and wait for the result.
+    ///
+    /// Run this command on the owner. Peers whose certificates a new CRL revokes are disconnected.
+    /// The exit code is 3 if a download fails.
+    #[command(after_help = examples!["holdfast crl refresh"])]
+    Refresh,
+}
+
+/// Runs a `holdfast crl` subcommand.
+pub(super) fn run(socket: &Path, command: &CrlCommand, width: Width) -> Outcome {
+    let crls = match command {
+        CrlCommand::List => status(socket)?.crls,
+        CrlCommand::Refresh => refresh(socket)?,
+    };
+    let is_healthy = crls.iter().all(|crl| crl.bytes > 0 && crl.error.is_empty());
+    Ok(Answer::new(render(&crls, width), &json!({ "crls": crls }))?.degraded_unless(is_healthy))
+}
+
+fn refresh(socket: &Path) -> Result<Vec<Crl>, Fault> {
+    call(socket, RequestKind::RefreshCrls(RefreshCrls {}))?;
+    let next_action = "run `holdfast crl list` on the owner to see the result";
+    for polls in 0.. {
+        let status = status(socket)?;
+        if status.role != i32::from(Role::Owner) {
+            return Err(Fault::failure("the owner changed during the downloads", next_action));
+        }
+        if !status.crls.iter().any(|crl| crl.in_progress) {
+            return Ok(status.crls);
+        }
+        if polls >= POLLS_PER_URL.saturating_mul(status.crls.len()) {
+            break;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Err(Fault::failure("the downloads have not finished in time", next_action))
+}
+
+fn render(crls: &[Crl], width: Width) -> String {
+    if crls.is_empty() {
+        return "No CA has a crl_url.".to_owned();
+    }
+    let time = |unix_ms: u64| {
+        Some(unix_ms).filter(|it| *it > 0).and_then(rfc3339).unwrap_or_else(|| "-".to_owned())
+    };
+    let mut text = Table::new(width, crls)
+        .column(Column::Text("CA"), |crl| crl.ca.clone())
+        .column(Column::Text("URL"), |crl| crl.url.clone())
+        .column(Column::Number("REVOKED"), |crl| match crl.bytes {
+            0 => "-".to_owned(),
+            _ => crl.revoked.to_string(),
+        })
+        .column(Column::WideText("ISSUER"), |crl| crl.issuer.clone())
+        .column(Column::WideText("ISSUED"), |crl| time(crl.this_update_unix_ms))
+        .column(Column::Key("EXPIRES"), |crl| time(crl.next_update_unix_ms))
+        .column(Column::Key("DOWNLOADED"), |crl| time(crl.last_success_unix_ms))
+        .column(Column::WideText("NEXT DOWNLOAD"), |crl| time(crl.next_download_unix_ms))
+        .render();
+    for crl in crls.iter().filter(|crl| !crl.error.is_empty()) {
+        let (url, error) = (escape(&crl.url), escape(&crl.error));
+        text.push_str(&format!("\nThe last download of {url} failed: {error}"));
+    }
+    text
+}

@@ -1,0 +1,190 @@
+//! The two threads that download and parse certificate revocation lists (CRLs).
+//!
+//! Parsing has its own thread, so that a slow server never delays a CRL that is already in the log.
+//! Only configured URLs and their redirects are requested, and never through a proxy.
+
+use crate::common::clock;
+use crate::config::files::{CERTIFICATE_BYTES_MAX, read};
+use crossbeam::channel::{Receiver, Sender, unbounded};
+use holdfast_cluster::limits::CRL_BYTES_MAX;
+use holdfast_member::{CrlJob, CrlJobResult, CrlRequest};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread::Builder;
+use std::time::Duration;
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use ureq::{Agent, Error};
+
+/// The time limit for a whole download. The largest CRL needs about 2.5 Mbit/s.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time limit for resolving a name and for connecting, so that a dead server delays the other
+/// URLs only briefly.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of redirects. Content delivery networks use one or two.
+const REDIRECTS_MAX: u32 = 5;
+/// The size limit of a response, which leaves room for the largest CRL as PEM.
+const RESPONSE_BYTES_MAX: u64 = CRL_BYTES_MAX as u64 * 3 / 2;
+/// The CA certificates that the host trusts, as Debian's `ca-certificates` package provides them.
+const SYSTEM_CAS: &str = "/etc/ssl/certs/ca-certificates.crt";
+
+/// The controller's handle to the threads that download and parse CRLs.
+#[derive(Debug)]
+pub struct CrlThreads {
+    downloads: Sender<CrlJob>,
+    parsing: Sender<CrlJob>,
+    results: Receiver<CrlJobResult>,
+}
+
+impl CrlThreads {
+    /// Starts both threads, which call `wake` after each result. This must be called before the
+    /// controller switches to real-time scheduling, which the threads would inherit.
+    ///
+    /// # Errors
+    /// Fails if the system cannot create a thread.
+    pub fn start(wake: impl Fn() + Send + Clone + 'static) -> io::Result<Self> {
+        // The member has at most one job outstanding for each thread, which bounds the channels.
+        let (report, results) = unbounded();
+        let start = |name: &str| {
+            let (jobs, inbox) = unbounded::<CrlJob>();
+            let (report, wake) = (report.clone(), wake.clone());
+            let work = move || {
+                for job in inbox {
+                    let fetch = |request: &CrlRequest<'_>| fetch(request, DOWNLOAD_TIMEOUT);
+                    // The send fails only if the daemon is shutting down.
+                    let _ended = report.send(job.run(clock::unix_ms() / 1_000, fetch));
+                    wake();
+                }
+            };
+            Builder::new().name(name.into()).spawn(work).map(|_| jobs)
+        };
+        Ok(Self { downloads: start("holdfast-fetch")?, parsing: start("holdfast-crls")?, results })
+    }
+
+    /// Queues a job. Never blocks.
+    pub fn run(&self, job: CrlJob) {
+        let queue = if job.is_download() { &self.downloads } else { &self.parsing };
+        // A send fails only after the thread has panicked, which ends the process.
+        let _sent = queue.send(job);
+    }
+
+    /// Returns the result of a job, if there is one.
+    #[must_use]
+    pub fn poll(&self) -> Option<CrlJobResult> {
+        self.results.try_recv().ok()
+    }
+}
+
+/// Returns the body of the response to a request, or the reason why there is none.
+fn fetch(request: &CrlRequest<'_>, timeout: Duration) -> Result<Vec<u8>, String> {
+    let config = Agent::config_builder()
+        .tls_config(tls_config(request))
+        .proxy(None)
+        .user_agent("holdfast")
+        .max_redirects(REDIRECTS_MAX)
+        .timeout_resolve(Some(CONNECT_TIMEOUT))
+        .timeout_connect(Some(CONNECT_TIMEOUT))
+        .timeout_global(Some(timeout));
+    let response = config.build().new_agent().get(request.url).call();
+    let body = response
+        .and_then(|it| it.into_body().into_with_config().limit(RESPONSE_BYTES_MAX).read_to_vec());
+    body.map_err(|error| match error {
+        Error::StatusCode(status) => format!("the server answered with HTTP status {status}"),
+        Error::Timeout(_) => "the server did not answer in time".to_owned(),
+        Error::HostNotFound => "the server's name cannot be resolved".to_owned(),
+        Error::TooManyRedirects => format!("the server redirected more than {REDIRECTS_MAX} times"),
+        Error::BodyExceedsLimit(_) => {
+            format!("the response is larger than {} MiB", RESPONSE_BYTES_MAX >> 20)
+        }
+        Error::Io(error) => error.to_string(),
+        error => error.to_string(),
+    })
+}
+
+/// Returns a TLS configuration that trusts the host's CAs and the CA whose CRL is requested.
+fn tls_config(request: &CrlRequest<'_>) -> TlsConfig {
+    // A host without the file can still use HTTP, and servers with a certificate of the CA.
+    let system = read(Path::new(SYSTEM_CAS), CERTIFICATE_BYTES_MAX).unwrap_or_default();
+    let system = CertificateDer::pem_slice_iter(&system).flatten().map(|der| der.to_vec());
+    let all = system.chain(request.ca_certificates.iter().cloned());
+    let roots: Vec<_> = all.map(|der| Certificate::from_der(&der).to_owned()).collect();
+    TlsConfig::builder()
+        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .root_certs(RootCerts::new_with_certs(&roots))
+        .build()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::{BufRead, BufReader, Read, Write};
+    use std::net::{TcpListener, TcpStream};
+
+    /// Starts a server on loopback that passes each connection to `serve`, and returns its address.
+    fn server(serve: impl Fn(TcpStream) + Send + 'static) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        std::thread::spawn(move || listener.incoming().flatten().for_each(serve));
+        address
+    }
+
+    fn answer(mut stream: impl Read + Write, response: &[u8]) {
+        let lines = BufReader::new(&mut stream).lines().map_while(Result::ok);
+        lines.take_while(|line| !line.is_empty()).for_each(drop);
+        stream.write_all(response).and_then(|()| stream.flush()).ok();
+    }
+
+    fn get(url: &str, ca_certificates: Vec<Vec<u8>>) -> Result<Vec<u8>, String> {
+        fetch(&CrlRequest { url, ca_certificates }, DOWNLOAD_TIMEOUT)
+    }
+
+    #[test]
+    fn crl_download_fails_for_an_error_a_redirect_loop_and_a_truncated_or_oversized_body() {
+        let oversized = "x".repeat(RESPONSE_BYTES_MAX as usize + 1);
+        for (status, rest, expected) in [
+            ("404 Not Found", "\r\n".to_owned(), "HTTP status 404"),
+            (
+                "302 Found",
+                "Location: /\r\nContent-Length: 0\r\n\r\n".to_owned(),
+                "more than 5 times",
+            ),
+            ("200 OK", "Content-Length: 9\r\n\r\nshort".to_owned(), ""),
+            ("200 OK", format!("\r\n{oversized}"), "larger than 24 MiB"),
+        ] {
+            let response = format!("HTTP/1.1 {status}\r\nConnection: close\r\n{rest}");
+            let address = server(move |stream| answer(stream, response.as_bytes()));
+            let error = get(&format!("http://{address}/"), Vec::new()).map(drop).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn crl_download_from_a_server_that_never_answers_times_out() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        let request = CrlRequest { url: &url, ca_certificates: Vec::new() };
+        let outcome = fetch(&request, Duration::from_millis(20));
+        assert_eq!(outcome, Err("the server did not answer in time".to_owned()));
+    }
+
+    #[test]
+    fn crl_download_over_https_needs_a_server_certificate_from_a_trusted_ca() {
+        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let config = rustls::ServerConfig::builder_with_provider(provider);
+        let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+        let key = own.signing_key.serialize_der().try_into().unwrap();
+        let config = Arc::new(config.with_single_cert(vec![own.cert.der().clone()], key).unwrap());
+        let address = server(move |stream| {
+            let tls = rustls::ServerConnection::new(Arc::clone(&config)).unwrap();
+            let response = b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nlist";
+            answer(rustls::StreamOwned::new(tls, stream), response);
+        });
+        let url = format!("https://{address}/");
+        assert_eq!(get(&url, vec![own.cert.der().to_vec()]), Ok(b"list".to_vec()));
+        let error = get(&url, Vec::new()).unwrap_err();
+        assert!(error.contains("certificate"), "{error}");
+    }
+}

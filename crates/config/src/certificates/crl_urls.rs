@@ -1,0 +1,48 @@
+//! Parses the options with which a `[[ca]]` has its CRLs downloaded.
+
+use crate::read::{Section, list, number, text};
+use holdfast_cluster::limits::{CRL_URL_BYTES_MAX, CRLS_MAX};
+use holdfast_pki::CrlUrls;
+use toml::de::DeValue;
+
+/// The maximum number of CRL URLs of one `[[ca]]`, so that the replicated state has room for the
+/// CRLs of all entries.
+const URLS_MAX: usize = CRLS_MAX / crate::AUTHORITIES_MAX;
+const REFRESH_S_DEFAULT: u32 = 3_600;
+/// The shortest refresh interval, which spares the CA's server.
+const REFRESH_S_MIN: u64 = 60;
+/// The longest refresh interval. Most CAs issue a CRL at least once a week.
+const REFRESH_S_MAX: u64 = 7 * 24 * 3_600;
+
+/// Reads `crl_url` and `crl_refresh_s`. The caller fills in the name of the CA.
+pub(super) fn read(s: &Section<'_, '_>) -> CrlUrls {
+    let urls = s.optional("crl_url", urls).map(|it| it.value).unwrap_or_default();
+    let refresh_s = s.or("crl_refresh_s", REFRESH_S_DEFAULT, number(REFRESH_S_MIN, REFRESH_S_MAX));
+    CrlUrls { ca: String::new(), urls, refresh_s: refresh_s.value }
+}
+
+fn urls(value: &DeValue<'_>) -> Result<Vec<String>, String> {
+    let urls = if value.as_array().is_some() { list(url)(value)? } else { vec![url(value)?] };
+    if urls.len() > URLS_MAX {
+        return Err(format!("has {} URLs, but at most {URLS_MAX} are allowed", urls.len()));
+    }
+    Ok(urls)
+}
+
+fn url(value: &DeValue<'_>) -> Result<String, String> {
+    let url = text(value)?;
+    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
+    let host = rest.and_then(|rest| rest.split(['/', '?', '#']).next()).unwrap_or_default();
+    // The messages leave out the URL, because it might contain a password.
+    if host.is_empty() || host.starts_with(':') {
+        Err("must start with http:// or https:// and a host name".to_owned())
+    } else if host.contains('@') {
+        Err("must not contain a user name or password, because status and logs show it".to_owned())
+    } else if !url.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"<>\\".contains(&byte)) {
+        Err("must have spaces and special characters percent-encoded, as in %20".to_owned())
+    } else if url.len() > CRL_URL_BYTES_MAX {
+        Err(format!("must not be longer than {CRL_URL_BYTES_MAX} bytes"))
+    } else {
+        Ok(url)
+    }
+}

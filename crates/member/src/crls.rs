@@ -1,0 +1,305 @@
+//! Downloaded certificate revocation lists (CRLs).
+//!
+//! ```text
+//!   owner:         URL is due --> CrlJob: download, verify --> changed? --> log, a part at a time
+//!   every member:  lists in the log changed --> CrlJob: parse --> CA store --> review of the SAs
+//! ```
+//!
+//! Only the lists are replicated. The schedule and the last error belong to the owner, so a new
+//! owner starts by downloading every URL.
+
+mod job;
+mod report;
+mod schedule;
+
+pub use job::{CrlJob, CrlJobResult, CrlRequest};
+
+use crate::context::Context;
+use crate::event::MemberEvent;
+use crate::io::{Discarded, Output};
+use crate::member::Member;
+use holdfast_cluster::{Command, CrlCommand, StoredCrl, level};
+use holdfast_ike::RemoteAuth;
+use holdfast_packet::Nanos;
+use holdfast_pki::{CaStore, DownloadedCrl};
+use job::{Download, DownloadFailure, Outcome, ParsedLists};
+use schedule::Schedule;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The interval at which the owner looks for a download that is due, and retries a proposal.
+const CHECK_INTERVAL_MS: u64 = 1_000;
+
+/// The owner's work on the CRL of one URL. The owner works on one URL at a time.
+#[derive(Debug, Default)]
+enum Transfer {
+    #[default]
+    Idle,
+    /// The I/O shell is downloading `url`, to replace a list of the lists with this `version`.
+    Downloading { url: String, version: u64 },
+    /// The part `next` of `list` is the next to be proposed.
+    Storing { url: String, list: Box<StoredCrl>, next_update: Option<u64>, next: u32 },
+}
+
+/// This member's state about downloaded CRLs.
+#[derive(Debug, Default)]
+pub(crate) struct CrlKeeper {
+    /// The CA stores of the configuration in use.
+    stores: Vec<Arc<CaStore>>,
+    /// The revision of the configuration in use.
+    revision: u64,
+    urls: BTreeMap<String, Schedule>,
+    parsed: Arc<ParsedLists>,
+    is_parsing: bool,
+    is_owner: bool,
+    transfer: Transfer,
+    /// The log index of the last proposed command. The next command waits until that command is
+    /// applied, so that a grant never queues behind more than one part.
+    proposed: u64,
+    check_at: Nanos,
+}
+
+impl CrlKeeper {
+    /// Creates the state of a starting member. The stored CRLs are parsed at once, so that the
+    /// member never judges a peer without them.
+    pub(crate) fn start(cx: &mut Context) -> Self {
+        let mut keeper = Self::default();
+        if !cx.config.is_witness() {
+            keeper.parsed = Arc::new(keeper.parsed.update(cx.replica.state().crls()));
+            keeper.follow(cx, cx.config.settings_generation, None);
+        }
+        keeper
+    }
+
+    /// Takes the URLs from a new configuration, and applies the downloaded CRLs to its CAs. `cas`
+    /// is needed only if no connection trusts a CA.
+    pub(crate) fn follow(&mut self, cx: &mut Context, revision: u64, cas: Option<Arc<CaStore>>) {
+        let mut stores = Vec::from_iter(cas);
+        for connection in cx.config.connections() {
+            if let RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust) =
+                &connection.remote_auth
+                && !stores.iter().any(|known| Arc::ptr_eq(known, trust.shared_store()))
+            {
+                stores.push(Arc::clone(trust.shared_store()));
+            }
+        }
+        let mut before = std::mem::take(&mut self.urls);
+        for (url, source) in stores.iter().flat_map(|store| store.crl_sources()) {
+            let kept = before.remove(&url).filter(|it| it.source == source);
+            self.urls.entry(url).or_insert_with(|| kept.unwrap_or_else(|| Schedule::new(source)));
+        }
+        let old = std::mem::replace(&mut self.stores, stores);
+        if !old.is_empty() {
+            cx.out.push(Output::Discard(Discarded::new("CA stores", old)));
+        }
+        (self.revision, self.check_at) = (revision, Nanos::ZERO);
+        self.install(cx);
+    }
+
+    /// Returns the parsed CRL of a configured URL, if a CA of that URL has signed it.
+    fn in_use(&self, url: &str) -> Option<&DownloadedCrl> {
+        let (schedule, list) = (self.urls.get(url)?, self.parsed.lists.get(url)?);
+        list.crl.as_ref().filter(|crl| schedule.source.accepts(&crl.signer()))
+    }
+
+    fn install(&self, cx: &mut Context) {
+        let crls: Vec<_> = self.urls.keys().filter_map(|url| self.in_use(url)).collect();
+        for old in self.stores.iter().filter_map(|store| store.use_downloads(&crls)) {
+            cx.out.push(Output::Discard(Discarded::new("CRLs", old)));
+        }
+    }
+
+    /// Returns whether the log has CRLs that this member has not parsed yet.
+    pub(crate) fn is_behind(&self, cx: &Context) -> bool {
+        self.parsed.version != cx.replica.state().crls().version()
+    }
+
+    fn has_work(&self) -> bool {
+        !self.urls.is_empty() || !self.parsed.lists.is_empty()
+    }
+
+    /// Returns the time at which the owner next looks for work.
+    pub(crate) fn due(&self) -> Option<Nanos> {
+        (self.is_owner && self.has_work()).then_some(self.check_at)
+    }
+
+    /// Has new lists parsed and, on the owner, takes the next step of a download. Nothing is
+    /// proposed while `is_paused`.
+    fn advance(&mut self, cx: &mut Context, now: Nanos, unix_s: u64, is_paused: bool) {
+        if self.is_behind(cx) && !self.is_parsing {
+            self.is_parsing = true;
+            let job = CrlJob::parse(Arc::clone(&self.parsed), cx.replica.state().crls().clone());
+            cx.out.push(Output::RunCrlJob(job));
+        }
+        if std::mem::replace(&mut self.is_owner, cx.is_owner()) != cx.is_owner() {
+            self.urls.values_mut().for_each(Schedule::restart);
+            (self.proposed, self.check_at) = (0, Nanos::ZERO);
+            if matches!(self.transfer, Transfer::Storing { .. }) {
+                self.end_transfer(cx);
+            }
+        }
+        if !self.is_owner || !self.has_work() {
+            return;
+        }
+        let is_due = self.check_at <= now;
+        if is_due {
+            self.check_at = now.plus_ms(CHECK_INTERVAL_MS);
+        }
+        if is_paused || cx.replica.state().applied() < self.proposed {
+            return;
+        }
+        let has_progressed = std::mem::take(&mut self.proposed) > 0;
+        if is_due || has_progressed {
+            self.store_next_part(cx, now, unix_s);
+            self.begin_transfer(cx, now);
+        }
+    }
+
+    fn end_transfer(&mut self, cx: &mut Context) {
+        let old = std::mem::take(&mut self.transfer);
+        cx.out.push(Output::Discard(Discarded::new("a downloaded CRL", old)));
+    }
+
+    fn propose(&mut self, cx: &mut Context, now: Nanos, command: CrlCommand) -> bool {
+        let Some(owner) = cx.ownership.owner() else { return false };
+        let id = cx.replica.propose(now, &Command::Crl { owner, command });
+        id.map(|id| self.proposed = id.index).is_ok()
+    }
+
+    fn store_next_part(&mut self, cx: &mut Context, now: Nanos, unix_s: u64) {
+        let Transfer::Storing { url, list, next_update, next } = &self.transfer else { return };
+        if let Some(part) = list.part(url, *next) {
+            if self.propose(cx, now, part)
+                && let Transfer::Storing { next, .. } = &mut self.transfer
+            {
+                *next = next.saturating_add(1);
+            }
+            return;
+        }
+        let stored = cx.replica.state().crls().lists().get(url);
+        let outcome = match stored.is_some_and(|it| it.digest() == list.digest()) {
+            true => Ok(*next_update),
+            false => Err(DownloadFailure::not_stored()),
+        };
+        let url = url.clone();
+        self.end_transfer(cx);
+        self.conclude(cx, now, unix_s, &url, outcome);
+    }
+
+    /// Returns whether the owner may change the lists. An owner with an outdated configuration
+    /// would remove lists that the current configuration needs.
+    fn may_change(&self, cx: &Context) -> bool {
+        let revision = cx.replica.state().settings().generation();
+        cx.level() >= level::SERVICES && revision > 0 && revision == self.revision
+    }
+
+    /// Removes a list that the configuration no longer needs, or else starts the download that has
+    /// been due for the longest time.
+    fn begin_transfer(&mut self, cx: &mut Context, now: Nanos) {
+        if !matches!(self.transfer, Transfer::Idle) || !self.may_change(cx) || self.is_behind(cx) {
+            return;
+        }
+        if let Some(url) = self.parsed.lists.keys().find(|url| self.in_use(url).is_none()) {
+            self.propose(cx, now, CrlCommand::Remove { url: url.clone() });
+            return;
+        }
+        let due = self.urls.iter_mut().filter(|(_, it)| it.due <= now);
+        let Some((url, schedule)) = due.min_by_key(|(_, it)| it.due) else { return };
+        let Some(cas) = self.stores.iter().find(|it| it.has_crl_url(url)) else { return };
+        schedule.is_requested = false;
+        let (url, cas) = (url.clone(), Arc::clone(cas));
+        let job = CrlJob::download(url.clone(), cas, self.in_use(&url).cloned());
+        cx.out.push(Output::RunCrlJob(job));
+        self.transfer = Transfer::Downloading { url, version: self.parsed.version };
+    }
+
+    fn on_download(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        unix_s: u64,
+        outcome: Result<Download, DownloadFailure>,
+    ) {
+        let Transfer::Downloading { url, version } = std::mem::take(&mut self.transfer) else {
+            return;
+        };
+        let crls = cx.replica.state().crls();
+        // Another owner may have stored a newer list in the meantime.
+        if !cx.is_owner() || version != crls.version() || !self.urls.contains_key(&url) {
+            return cx.out.push(Output::Discard(Discarded::new("a downloaded CRL", outcome)));
+        }
+        let outcome = match outcome {
+            Ok(Download { next_update, changed: Some(list) }) => {
+                if crls.check_room(&url, list.size()).is_ok() {
+                    self.transfer = Transfer::Storing { url, list, next_update, next: 0 };
+                    return;
+                }
+                cx.out.push(Output::Discard(Discarded::new("a downloaded CRL", list)));
+                Err(DownloadFailure::no_room())
+            }
+            outcome => outcome.map(|unchanged| unchanged.next_update),
+        };
+        self.conclude(cx, now, unix_s, &url, outcome);
+    }
+
+    /// Records the result of a download: the expiry time of the list, or the failure.
+    fn conclude(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        unix_s: u64,
+        url: &str,
+        outcome: Result<Option<u64>, DownloadFailure>,
+    ) {
+        let Some(schedule) = self.urls.get_mut(url) else { return };
+        schedule.record(now, unix_s, outcome);
+        if let Some(failure) = &schedule.failure {
+            let (ca, reason) = (schedule.source.ca.clone(), failure.reason.clone());
+            cx.out.event(MemberEvent::CrlDownloadFailed { ca, url: url.to_owned(), reason });
+        }
+    }
+
+    fn on_parsed(&mut self, cx: &mut Context, parsed: ParsedLists) {
+        self.is_parsing = false;
+        let old = std::mem::replace(&mut self.parsed, Arc::new(parsed));
+        self.install(cx);
+        for (url, schedule) in &self.urls {
+            if let Some(crl) = self.in_use(url)
+                && old.digest_of(url) != self.parsed.digest_of(url)
+            {
+                let (ca, revoked) = (schedule.source.ca.clone(), crl.revoked());
+                cx.out.event(MemberEvent::CrlUpdated { ca, url: url.clone(), revoked });
+            }
+        }
+        cx.out.push(Output::Discard(Discarded::new("CRLs", old)));
+    }
+}
+
+impl Member {
+    /// Gives a member that has just been created the CAs of its configuration, so that it also
+    /// keeps and downloads their CRLs if no connection trusts a CA yet.
+    pub fn set_cas(&mut self, cas: Arc<CaStore>) {
+        let revision = self.crls.revision;
+        self.crls.follow(&mut self.cx, revision, Some(cas));
+    }
+
+    pub(crate) fn advance_crls(&mut self, now: Nanos) {
+        if !self.cx.config.is_witness() {
+            let is_paused = self.succession.is_handing_over();
+            self.crls.advance(&mut self.cx, now, self.ike.unix_s(now), is_paused);
+        }
+    }
+
+    pub(crate) fn on_crl_job_done(&mut self, now: Nanos, result: CrlJobResult) {
+        self.crls.check_at = now;
+        match result.0 {
+            Outcome::Downloaded(outcome) => {
+                self.crls.on_download(&mut self.cx, now, self.ike.unix_s(now), outcome);
+            }
+            Outcome::Parsed(parsed) => {
+                self.crls.on_parsed(&mut self.cx, parsed);
+                self.settings.begin_sweep();
+            }
+        }
+    }
+}

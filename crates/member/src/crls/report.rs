@@ -1,0 +1,88 @@
+//! The operator's view of the downloaded CRLs, and the command that downloads them now.
+
+use super::{CrlKeeper, Transfer};
+use crate::context::Context;
+use crate::plural::counted;
+use holdfast_api::{Crl, Done, Failure, FailureKind};
+use holdfast_packet::Nanos;
+
+const NOT_SHARED: &str = "CRLs are downloaded only with a cluster-wide configuration at feature level 17; see `holdfast config show` and `holdfast cluster status`";
+
+impl CrlKeeper {
+    /// Returns the state of each configured URL.
+    pub(crate) fn replies(&self, cx: &Context, now: Nanos, unix_s: u64) -> Vec<Crl> {
+        let ms = |unix_s: u64| unix_s.saturating_mul(1_000);
+        let replies = self.urls.iter().map(|(url, schedule)| {
+            let crl = self.in_use(url);
+            let stored = self.parsed.lists.get(url).filter(|_| crl.is_some()).map(|it| &it.stored);
+            let stored_s = stored.map_or(0, |it| it.origin().unix_s);
+            let is_transferred = match &self.transfer {
+                Transfer::Downloading { url: own, .. } | Transfer::Storing { url: own, .. } => {
+                    own == url
+                }
+                Transfer::Idle => false,
+            };
+            let next_download_ms = ms(unix_s).saturating_add(schedule.due.ms_since(now));
+            Crl {
+                ca: schedule.source.ca.clone(),
+                url: url.clone(),
+                issuer: crl.map(|it| it.issuer().to_owned()).unwrap_or_default(),
+                revoked: crl.map_or(0, |it| it.revoked() as u64),
+                bytes: stored.map_or(0, |it| it.size() as u64),
+                this_update_unix_ms: crl.map_or(0, |it| ms(it.this_update())),
+                next_update_unix_ms: crl.and_then(|it| it.next_update()).map_or(0, ms),
+                last_success_unix_ms: ms(schedule.last_success_s.max(stored_s)),
+                next_download_unix_ms: if self.is_owner { next_download_ms } else { 0 },
+                failures: schedule.failures,
+                error: schedule.failure.as_ref().map(|it| it.reason.clone()).unwrap_or_default(),
+                in_progress: schedule.is_requested || is_transferred || self.is_behind(cx),
+            }
+        });
+        replies.collect()
+    }
+
+    /// Reports the URLs whose last download failed, or that have no CRL yet.
+    pub(crate) fn problems(&self, cx: &Context, add: &mut impl FnMut(String, &str)) {
+        for (url, schedule) in &self.urls {
+            let (ca, has_crl) = (&schedule.source.ca, self.in_use(url).is_some());
+            if let Some(failure) = &schedule.failure {
+                let kept = match has_crl {
+                    true => "the last downloaded CRL stays in use",
+                    false => "no CRL has been downloaded from this URL yet",
+                };
+                let reason = &failure.reason;
+                add(
+                    format!("cannot update the CRL of CA {ca} from {url}: {reason}; {kept}"),
+                    failure.remedy,
+                );
+            } else if !has_crl {
+                let next_action = match self.may_change(cx) {
+                    true => "run `holdfast crl list` on the owner to see the state of the download",
+                    false => NOT_SHARED,
+                };
+                add(
+                    format!("the CRL of CA {ca} has not been downloaded from {url} yet"),
+                    next_action,
+                );
+            }
+        }
+    }
+
+    /// Makes the downloads of all URLs due at once.
+    pub(crate) fn refresh(&mut self, cx: &Context, now: Nanos) -> Result<Done, Failure> {
+        cx.require_owner()?;
+        if self.urls.is_empty() {
+            let next_action = "set crl_url in a [[ca]] section";
+            return Err(Failure::new(FailureKind::Usage, "no CA has a crl_url", next_action));
+        }
+        if !self.may_change(cx) {
+            let message = "the owner cannot download CRLs at present";
+            return Err(Failure::new(FailureKind::Degraded, message, NOT_SHARED));
+        }
+        for schedule in self.urls.values_mut() {
+            (schedule.is_requested, schedule.due) = (true, schedule.due.min(now));
+        }
+        self.check_at = now;
+        Ok(Done { operation: 0, text: format!("downloading {}", counted(self.urls.len(), "CRL")) })
+    }
+}

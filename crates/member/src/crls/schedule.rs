@@ -1,0 +1,99 @@
+//! The owner's schedule for downloading one CRL.
+
+use super::job::DownloadFailure;
+use holdfast_packet::Nanos;
+use holdfast_pki::CrlSource;
+
+/// The shortest interval between two downloads, and the delay after the first failure. The delay
+/// doubles with each further failure.
+const INTERVAL_S_MIN: u64 = 10;
+/// The longest delay after a failure, so that logins resume soon after a server has been repaired.
+const RETRY_S_MAX: u64 = 600;
+
+/// The configuration of one URL, and the results of its downloads during this ownership.
+#[derive(Debug)]
+pub(super) struct Schedule {
+    pub(super) source: CrlSource,
+    pub(super) due: Nanos,
+    /// Whether an operator has asked for a download that has not started yet.
+    pub(super) is_requested: bool,
+    /// The time of the last successful download, in seconds since 1970, or 0.
+    pub(super) last_success_s: u64,
+    /// The number of failed downloads since the last successful download.
+    pub(super) failures: u32,
+    pub(super) failure: Option<DownloadFailure>,
+}
+
+impl Schedule {
+    /// Creates a schedule whose first download is due at once.
+    pub(super) const fn new(source: CrlSource) -> Self {
+        let due = Nanos::ZERO;
+        Self { source, due, is_requested: false, last_success_s: 0, failures: 0, failure: None }
+    }
+
+    /// Forgets the results of an earlier ownership.
+    pub(super) fn restart(&mut self) {
+        *self = Self::new(self.source.clone());
+    }
+
+    /// Records the result of a download, which is the expiry time of the CRL or a failure, and
+    /// schedules the next download.
+    pub(super) fn record(
+        &mut self,
+        now: Nanos,
+        unix_s: u64,
+        outcome: Result<Option<u64>, DownloadFailure>,
+    ) {
+        let outcome = outcome.and_then(|end| match end {
+            Some(end) if end <= unix_s => Err(DownloadFailure::new(
+                "the CRL on the server has expired",
+                "have the CA publish a new CRL, then run `holdfast crl refresh`",
+            )),
+            end => Ok(end),
+        });
+        let delay_s = match &outcome {
+            Ok(end) => {
+                (self.failures, self.last_success_s) = (0, unix_s);
+                // Halving the remaining time finds a CRL that is published just before the expiry.
+                end.map_or(u64::MAX, |end| (end.saturating_sub(unix_s) / 2).max(INTERVAL_S_MIN))
+            }
+            Err(_) => {
+                let factor = 2_u64.saturating_pow(self.failures);
+                self.failures = self.failures.saturating_add(1);
+                INTERVAL_S_MIN.saturating_mul(factor).min(RETRY_S_MAX)
+            }
+        };
+        self.failure = outcome.err();
+        if !self.is_requested {
+            self.due = now.plus_secs(delay_s.min(self.source.refresh_s.into()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_ike::testing::certificates::{CA, UNIX_S};
+    use holdfast_pki::{CaEntry, CaStore, CrlUrls};
+
+    #[test]
+    fn crl_download_comes_sooner_near_the_expiry_and_backs_off_after_failures() {
+        let urls = CrlUrls { ca: "a".into(), urls: vec!["http://a".into()], refresh_s: 3_600 };
+        let entry = CaEntry::new(&[CA.as_bytes()], &[], false).unwrap().with_crl_urls(urls, false);
+        let (_, source) = CaStore::new(vec![entry]).crl_sources().pop_first().unwrap();
+        let mut schedule = Schedule::new(source);
+        let mut delay_s = |outcome| {
+            schedule.record(Nanos::ZERO, UNIX_S, outcome);
+            (schedule.due.ms_since(Nanos::ZERO) / 1_000, schedule.failure.is_some())
+        };
+        let failed = || Err(DownloadFailure::not_stored());
+        for expected in [10, 20, 40, 80, 160, 320].into_iter().chain([600; 70]) {
+            assert_eq!(delay_s(failed()), (expected, true));
+        }
+        for (left_s, expected) in [(86_400, 3_600), (1_000, 500), (3, 10)] {
+            assert_eq!(delay_s(Ok(Some(UNIX_S + left_s))), (expected, false));
+        }
+        assert_eq!(delay_s(Ok(None)), (3_600, false));
+        assert_eq!(delay_s(Ok(Some(UNIX_S))), (10, true), "an expired CRL is a failure");
+    }
+}
