@@ -18,6 +18,8 @@ pub(crate) mod mutation;
 pub(crate) mod punts;
 pub(crate) mod ring;
 pub(crate) mod routes;
+pub(crate) mod service_map;
+pub(crate) mod services;
 pub(crate) mod siblings;
 pub(crate) mod single_worker;
 pub(crate) mod tables;

@@ -102,6 +102,8 @@ pub use control::mutation::set_mutation;
 pub use control::punts::PuntClass;
 pub use control::ring::{COMMAND_RING, EVENT_RING, RingReceiver, RingSender, ring};
 pub use control::routes::InsideRoutes;
+pub use control::service_map::{ServiceDefinition, ServiceMap};
+pub use control::services::{BackendState, Services};
 pub use control::siblings::Siblings;
 pub use control::single_worker::Controls;
 pub use control::tables::{

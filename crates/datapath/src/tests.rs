@@ -30,6 +30,7 @@ mod outside_v6;
 mod reassembly;
 mod sa_loading;
 mod scattered_fragments;
+mod services;
 mod targets;
 mod transport;
 mod tunnel;

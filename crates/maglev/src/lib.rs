@@ -13,6 +13,9 @@
 //!   id 8: 0 2 4 6 1 3 5 ----> turns -->      8 7 8 7 7 8 7 <-- lookup(hash % 7)
 //! ```
 //!
+//! A table takes a millisecond or two to build, which is too long for hundreds of services. Named
+//! services use [`rendezvous()`] hashing instead.
+//!
 //! This crate does not deal with packets, cluster members or target health. The datapath's flow
 //! table keeps existing flows on their targets; this table only selects targets for new flows.
 //!
@@ -41,6 +44,10 @@
 //! assert_eq!(here.lookup(flow_hash), there.lookup(flow_hash));
 //! ```
 #![forbid(unsafe_code)]
+
+mod rendezvous;
+
+pub use rendezvous::rendezvous;
 
 use std::collections::BTreeMap;
 

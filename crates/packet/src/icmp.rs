@@ -37,6 +37,8 @@ pub const TYPE_PARAMETER_PROBLEM: u8 = 12;
 /// Code of [`TYPE_UNREACHABLE`]: there is no route to the destination's network (RFC 1812,
 /// 5.2.7.1).
 pub const CODE_NO_ROUTE: u8 = 0;
+/// Code of [`TYPE_UNREACHABLE`]: nothing listens on the destination port (RFC 792).
+pub const CODE_PORT_UNREACHABLE: u8 = 3;
 /// Code of [`TYPE_UNREACHABLE`]: administratively prohibited (RFC 1812, 5.2.7.1).
 pub const CODE_PROHIBITED: u8 = 13;
 /// Code of [`TYPE_UNREACHABLE`]: fragmentation is needed but Don't Fragment is set.

@@ -27,6 +27,8 @@ pub const TYPE_UNREACHABLE: u8 = 1;
 pub const CODE_NO_ROUTE: u8 = 0;
 /// Code of [`TYPE_UNREACHABLE`]: administratively prohibited (RFC 4443, 3.1).
 pub const CODE_PROHIBITED: u8 = 1;
+/// Code of [`TYPE_UNREACHABLE`]: nothing listens on the destination port (RFC 4443, 3.1).
+pub const CODE_PORT_UNREACHABLE: u8 = 4;
 /// The ICMPv6 type of a Packet Too Big error.
 pub const TYPE_PACKET_TOO_BIG: u8 = 2;
 /// The ICMPv6 type of a Time Exceeded error.

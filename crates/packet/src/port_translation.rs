@@ -9,18 +9,18 @@ use std::net::IpAddr;
 /// Rewrites the source or destination port of the IP packet in `packet` and updates the checksum
 /// (RFC 1624). Returns whether the port was rewritten.
 ///
-/// `change` receives the address and port at `end`, and returns the new port or `None` to leave the
-/// packet unchanged. In an ICMP error, the port at the opposite end of the quoted packet is
-/// rewritten.
+/// `change` receives the address at `end`, the protocol and the port at `end`. It returns the new
+/// port, or `None` to leave the packet unchanged. In an ICMP error, the port at the opposite end of
+/// the quoted packet is rewritten.
 pub fn change_port(
     packet: &mut [u8],
     end: End,
-    change: impl Fn(IpAddr, u16) -> Option<u16>,
+    change: impl Fn(IpAddr, u8, u16) -> Option<u16>,
 ) -> bool {
     changed(packet, end, change).is_some()
 }
 
-fn changed(packet: &mut [u8], end: End, change: impl Fn(IpAddr, u16) -> Option<u16>) -> Option<()> {
+fn changed(packet: &mut [u8], end: End, change: impl Fn(IpAddr, u8, u16) -> Option<u16>) -> Option<()> {
     let payload_info = PayloadInfo::in_packet(packet).filter(PayloadInfo::is_first)?;
     let payload = payload_info.payload(packet)?;
     let checksum_at = match payload_info.protocol {
@@ -32,7 +32,7 @@ fn changed(packet: &mut [u8], end: End, change: impl Fn(IpAddr, u16) -> Option<u
         _ => return None,
     };
     let old = u16_at(payload, end.port_at());
-    let new = change(payload_info.address(end), old)?;
+    let new = change(payload_info.address(end), payload_info.protocol, old)?;
     put(payload, end.port_at(), &new.to_be_bytes());
     correct(payload, checksum_at, old, new, payload_info.protocol == ipv4::PROTOCOL_UDP);
     Some(())
@@ -42,14 +42,14 @@ fn quoted(
     message: &mut [u8],
     payload_info: &PayloadInfo,
     end: End,
-    change: impl Fn(IpAddr, u16) -> Option<u16>,
+    change: impl Fn(IpAddr, u8, u16) -> Option<u16>,
 ) -> Option<()> {
     let (head, quote) = payload_info.split_error(message)?;
     let about = PayloadInfo::in_quote(quote).filter(PayloadInfo::is_first)?;
     let (there, at) = (end.opposite(), about.at + end.opposite().port_at());
     let has_ports = matches!(about.protocol, ipv4::PROTOCOL_TCP | ipv4::PROTOCOL_UDP);
     let old = quote.get(at..at + 2).filter(|_| has_ports).map(|port| u16_at(port, 0))?;
-    let new = change(about.address(there), old)?;
+    let new = change(about.address(there), about.protocol, old)?;
     put(quote, at, &new.to_be_bytes());
     // The quoted packet's own checksum is not updated. Receivers do not verify it, because the
     // quoted packet may be truncated.
@@ -78,8 +78,8 @@ mod tests {
     }
 
     /// Returns a mapping that translates the service's port `old` to `new`.
-    fn of_service(old: u16, new: u16) -> impl Fn(IpAddr, u16) -> Option<u16> {
-        move |address, port| (SERVICE.contains(&address) && port == old).then_some(new)
+    fn of_service(old: u16, new: u16) -> impl Fn(IpAddr, u8, u16) -> Option<u16> {
+        move |address, _, port| (SERVICE.contains(&address) && port == old).then_some(new)
     }
 
     proptest! {
@@ -100,8 +100,8 @@ mod tests {
 
         #[test]
         fn port_translation_does_not_panic_on_arbitrary_input(mut bytes: Vec<u8>) {
-            change_port(&mut bytes, End::Source, |_, port| Some(!port));
-            change_port(&mut bytes, End::Destination, |_, port| Some(!port));
+            change_port(&mut bytes, End::Source, |_, _, port| Some(!port));
+            change_port(&mut bytes, End::Destination, |_, _, port| Some(!port));
         }
     }
 

@@ -9,7 +9,7 @@ use crate::nodes::too_big::longest_over;
 use crate::state::flows::FlowInfo;
 use crate::state::placement::Arrival;
 use crate::worker::{Context, Nodes};
-use holdfast_ipsec::DropReason;
+use holdfast_ipsec::{DropReason, ServiceId};
 use holdfast_packet::{Flow, PackedFlow, PackedFlowV6, Port, Side};
 use std::net::Ipv4Addr;
 
@@ -25,7 +25,9 @@ pub struct Explanation {
     pub known: Option<FlowInfo>,
     /// The flow's slot in the Maglev load-balancing table, and the size of that table.
     pub row: (usize, usize),
-    /// The ID of the target (backend) that would receive the flow's next packet.
+    /// The service whose backend has the flow, or else the service that matches the flow.
+    pub service: Option<ServiceId>,
+    /// The ID of the backend that would receive the flow's next packet.
     pub target: Option<u64>,
     /// The inside next hop, if the destination is not a service address.
     pub via: Option<Ipv4Addr>,
@@ -43,6 +45,7 @@ impl Explanation {
         pair: None,
         known: None,
         row: (0, 0),
+        service: None,
         target: None,
         via: None,
         to_target: Err(DropReason::NotOwner),
@@ -71,19 +74,20 @@ impl<P: Port> Nodes<P> {
         };
         let sa = sa.map(|named| self.nearest(context, *named));
         let hash = tables.tunnel.spread.hash(flow, seed, &tables.identities);
-        let arrival = Arrival { flow: *flow, hash, opens: true };
+        let arrival = Arrival { flow: *flow, opens: true };
         let (_, destination) = flow.addresses();
         let is_served = tables.serves(destination);
-        let target = tables.targets.choose(known.map(|flow| flow.target), &arrival);
+        let target = tables.choose(known.map(|flow| flow.target), &arrival);
         let target = target.filter(|_| is_served);
         Explanation {
             sa,
             pair: sa.and_then(|sa| self.sad.info(sa.spi)),
             known,
             row: (tables.targets.table.slot(hash), tables.targets.table.size()),
-            target: target.map(|(id, _)| id),
+            service: target.map(|backend| backend.service).or_else(|| tables.service_of(flow)),
+            target: target.map(|backend| backend.id),
             via: if is_served { None } else { tables.inside_hop(destination).ok() },
-            to_target: self.mtu_to_target(context, flow, sa, target.map(|(_, entry)| entry)),
+            to_target: self.mtu_to_target(context, flow, sa, target.map(|backend| backend.target)),
             to_peer: self.mtu_to_peer(context, flow, sa),
         }
     }
@@ -115,7 +119,7 @@ impl<P: Port> Nodes<P> {
             mac_address.ok_or(DropReason::NeighbourUnresolved)?;
             return Ok(self.io.mtu(Side::Inside));
         }
-        let target = target.ok_or(DropReason::NoTarget)?;
+        let target = target.ok_or_else(|| context.tables.refusal_of(flow))?;
         match target.delivery {
             TargetDelivery::Local => self.io.local_mac().ok_or(DropReason::NoTarget)?,
             _ => target.mac.ok_or(DropReason::NeighbourUnresolved)?,

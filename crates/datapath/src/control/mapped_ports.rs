@@ -4,7 +4,7 @@ use crate::control::lease::LeaseState;
 use crate::control::tables::Tables;
 use crate::worker::Context;
 use holdfast_packet::port_translation::{End, change_port};
-use holdfast_packet::{PacketBuf, ethernet};
+use holdfast_packet::{PacketBuf, ethernet, ipv4, ipv6};
 use std::net::IpAddr;
 
 /// A port mapping of a service, for both TCP and UDP. No port may be both a `port` and a `served`
@@ -39,13 +39,51 @@ impl Tables {
     }
 }
 
+/// Gives a packet from a peer the target port of its flow's service. Flows that began before the
+/// service existed belong to another backend, and so keep their port.
+pub(crate) fn use_target_port(packet: &mut [u8], target_port: u16) {
+    change_port(packet, End::Destination, |_, _, _| Some(target_port));
+}
+
+/// Returns the bytes at the place of the source port in a TCP or UDP packet without IP options or
+/// extension headers, or `None` for any other packet.
+#[inline]
+fn plain_source_port(packet: &[u8]) -> Option<u16> {
+    let (protocol, at) = match packet.first()? {
+        0x45 => (packet.get(9)?, ipv4::HEADER_LEN),
+        0x60..=0x6f => (packet.get(6)?, ipv6::HEADER_LEN),
+        _ => return None,
+    };
+    let port = packet.get(at..)?.first_chunk().copied().map(u16::from_be_bytes);
+    port.filter(|_| matches!(*protocol, ipv4::PROTOCOL_TCP | ipv4::PROTOCOL_UDP))
+}
+
 impl Context<'_> {
+    /// Translates the source ports of frames from targets from the target ports of named services
+    /// back to the ports that peers use. Does nothing without a valid lease, because another member
+    /// may process the frames.
+    #[inline(never)]
+    pub(crate) fn restore_service_ports<B: PacketBuf>(&self, frames: &mut [B]) {
+        if self.lease != LeaseState::Valid {
+            return;
+        }
+        let map = &*self.tables.services.map;
+        for frame in frames {
+            let packet = frame.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
+            // The replies of services without a target port are not parsed.
+            if plain_source_port(packet).is_none_or(|port| map.is_target_port(port)) {
+                let known = |address, protocol, port| map.peers_port(address, protocol, port);
+                change_port(packet, End::Source, known);
+            }
+        }
+    }
+
     /// Translates the destination ports of decrypted packets to the ports that the targets listen
     /// on.
     #[cold]
     pub(crate) fn map_ports_in<B: PacketBuf>(&self, packets: &mut [B]) {
         for packet in packets {
-            let served = |service, port| self.tables.served_port(service, port);
+            let served = |service, _, port| self.tables.served_port(service, port);
             change_port(packet.bytes_mut(), End::Destination, served);
         }
     }
@@ -59,7 +97,7 @@ impl Context<'_> {
         }
         for frame in frames {
             let packet = frame.bytes_mut().get_mut(ethernet::HEADER_LEN..);
-            let known = |service, served| self.tables.port_of(service, served);
+            let known = |service, _, served| self.tables.port_of(service, served);
             change_port(packet.unwrap_or_default(), End::Source, known);
         }
     }

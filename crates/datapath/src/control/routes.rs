@@ -54,17 +54,22 @@ impl Tables {
     /// its IP version first.
     #[cold]
     pub(crate) fn is_additional_service(&self, address: IpAddr) -> bool {
-        self.more_services.contains(&address)
+        self.services.map.has_address(address) || self.more_services.contains(&address)
     }
 
     /// Returns whether `address` is a service address, whose traffic is load-balanced over the
     /// targets (backends).
     pub(crate) fn serves(&self, address: IpAddr) -> bool {
-        let is_first = match address {
+        self.is_first_service(address) || self.is_additional_service(address)
+    }
+
+    /// Returns whether `address` is the primary service address of its IP version.
+    #[inline]
+    pub(crate) fn is_first_service(&self, address: IpAddr) -> bool {
+        match address {
             IpAddr::V4(address) => address == self.service,
             IpAddr::V6(address) => self.v6.is_some_and(|own| own.service == address),
-        };
-        is_first || self.is_additional_service(address)
+        }
     }
 
     /// Returns the inside next hop for a decrypted packet that is not for a service address.

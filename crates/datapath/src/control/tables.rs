@@ -7,10 +7,11 @@ use crate::control::mapped_ports::MappedPort;
 use crate::control::member_addresses::MemberAddresses;
 use crate::control::ring::{RingReceiver, RingSender, ring};
 use crate::control::routes::InsideRoutes;
+use crate::control::services::Services;
 use crate::control::siblings::Siblings;
 use crate::nodes::source_check::Nested;
 use crate::state::mark::{MARK_OVERHEAD, Marker};
-use crate::state::placement::{Arrival, Placement};
+use crate::state::placement::Placement;
 use holdfast_ipsec::{Spd, Spi};
 use holdfast_maglev::Table;
 use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
@@ -138,22 +139,6 @@ impl TargetTable {
     #[inline]
     pub(crate) fn keeping(&self, id: u64, protocol: u8) -> Option<&TargetEntry> {
         self.by_id.get(&id).filter(|target| target.keeps.includes(protocol))
-    }
-
-    /// Returns the target (backend) for a flow. The flow keeps the target that it has, or had
-    /// before a failover, unless it must leave that target. Otherwise the Maglev table decides,
-    /// with the same result on every member.
-    pub(crate) fn choose(
-        &self,
-        known: Option<u64>,
-        arrival: &Arrival,
-    ) -> Option<(u64, &TargetEntry)> {
-        let had = known.or_else(|| self.inherited.as_ref()?.target(arrival));
-        let kept = had.and_then(|id| Some((id, self.keeping(id, arrival.flow.protocol())?)));
-        kept.or_else(|| {
-            let id = self.table.lookup(arrival.hash)?;
-            Some((id, self.by_id.get(&id).filter(|target| target.keeps != Keeps::Nothing)?))
-        })
     }
 }
 
@@ -345,6 +330,11 @@ pub struct Tables {
     pub nested: Nested,
     /// The load balancer's targets (backends) that receive packets from peers.
     pub targets: TargetTable,
+    /// The named services, which take precedence over the default service in `targets`.
+    pub services: Services,
+    /// The generation in which `services`, or the MAC address, delivery or retention of a target,
+    /// last changed. With `None`, workers assume that every generation changes them.
+    pub targets_generation: Option<u64>,
     /// The known MAC addresses on the outside network.
     pub neighbours: BTreeMap<IpAddr, MacAddr>,
     /// The path MTU in bytes for each peer whose path MTU is below the outside port's MTU.
@@ -392,6 +382,8 @@ impl Tables {
                 inherited: None,
                 mark_overhead: MARK_OVERHEAD,
             },
+            services: Services::default(),
+            targets_generation: None,
             neighbours: BTreeMap::new(),
             path_mtus: BTreeMap::new(),
             flow_seed: 0,

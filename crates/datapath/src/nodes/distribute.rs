@@ -4,6 +4,8 @@
 use crate::control::affinity::Affinity;
 use crate::control::command::WorkerEvent;
 use crate::control::counters::Metric;
+use crate::control::mapped_ports::use_target_port;
+use crate::control::services::Chosen;
 use crate::control::tables::{TargetDelivery, TargetEntry};
 use crate::nodes::classify::from_local;
 use crate::nodes::fragmentation::TooLong;
@@ -322,15 +324,15 @@ impl<P: Port> Nodes<P> {
     fn forward<K: Inner>(
         &mut self,
         context: &Context<'_>,
-        buf: P::Buf,
+        mut buf: P::Buf,
         flow: &K,
         connection: &K,
         hash: u64,
         known: Option<TargetNumber>,
     ) -> bool {
         let role = role_of(flow, connection, buf.bytes());
-        let Some(target) = self.choose_target(context, connection, hash, known, role) else {
-            context.drop_packet(DropReason::NoTarget);
+        let Some(target) = self.choose_target(context, &mut buf, connection, hash, known, role) else {
+            self.drop_unassigned(context, &buf, connection);
             return false;
         };
         match self.address(context, buf, flow, connection, target) {
@@ -345,6 +347,16 @@ impl<P: Port> Nodes<P> {
                 false
             }
         }
+    }
+
+    /// Drops a packet that got no target, and rejects it if no service matches it.
+    #[cold]
+    fn drop_unassigned<K: Inner>(&mut self, context: &Context<'_>, buf: &P::Buf, connection: &K) {
+        let reason = context.tables.refusal_of(&connection.into_flow());
+        if reason == DropReason::NoService && self.unreachable_limiter.allow(context.now) {
+            self.report_to_peer(context, buf.bytes(), IcmpErrorKind::PortUnreachable);
+        }
+        context.drop_packet(reason);
     }
 
     /// Prepares a packet for its target: builds the frame, delivers the packet locally, or sets it
@@ -429,11 +441,12 @@ fn role_of<K: Inner>(flow: &K, connection: &K, packet: &[u8]) -> Role {
 
 impl<P: Port> Nodes<P> {
     /// Returns the connection's current target, or assigns a target if the connection is new or
-    /// must leave its target.
+    /// must leave its target. Gives the packet the target port of the connection's service.
     #[inline]
     fn choose_target<'a, K: Inner>(
         &mut self,
         context: &Context<'a>,
+        buf: &mut P::Buf,
         connection: &K,
         hash: u64,
         known: Option<TargetNumber>,
@@ -445,12 +458,31 @@ impl<P: Port> Nodes<P> {
             id = id.filter(|_| flows.track(connection, hash, role));
         }
         let kept = id.and_then(|id| context.tables.targets.keeping(id, connection.protocol()));
-        kept.or_else(|| self.assign(context, connection, hash, id, role))
+        kept.or_else(|| self.choose_backend(context, buf, connection, hash, id, role))
+    }
+
+    /// Continues [`Self::choose_target`] for new connections, for those that must leave their
+    /// target, and for those of named services.
+    #[inline(never)]
+    fn choose_backend<'a, K: Inner>(
+        &mut self,
+        context: &Context<'a>,
+        buf: &mut P::Buf,
+        connection: &K,
+        hash: u64,
+        before: Option<u64>,
+        role: Role,
+    ) -> Option<&'a TargetEntry> {
+        let backend = self.assign(context, connection, hash, before, role)?;
+        if let Some(target_port) = backend.target_port {
+            use_target_port(buf.bytes_mut(), target_port);
+        }
+        Some(backend.target)
     }
 
     /// Assigns a target to a connection and records it in the flow table. `before` is the previous
     /// target, if any.
-    #[inline(never)]
+    #[inline]
     fn assign<'a, K: Inner>(
         &mut self,
         context: &Context<'a>,
@@ -458,26 +490,26 @@ impl<P: Port> Nodes<P> {
         hash: u64,
         before: Option<u64>,
         role: Role,
-    ) -> Option<&'a TargetEntry> {
+    ) -> Option<Chosen<'a>> {
         let Context { tables, counters, now, .. } = *context;
         let (flow, seed) = (connection.into_flow(), tables.flow_seed);
         let is_tcp = flow.protocol() == ipv4::PROTOCOL_TCP;
         let arrival = Arrival {
             flow,
-            hash: tables.tunnel.spread.hash(&flow, seed, &tables.identities),
             opens: !is_tcp || role == Role::Opens,
         };
-        let (chosen, entry) = tables.targets.choose(before, &arrival)?;
+        let backend = tables.choose(before, &arrival)?;
+        let chosen = backend.id;
         let Parts { connections: Connections { flows, overflows, .. }, events, .. } =
             K::parts(self);
         if before == Some(chosen) {
-            return Some(entry);
+            return Some(backend);
         }
         if before.is_some() {
             flows.redirect(connection, hash, chosen);
             counters.add(Metric::FlowsMoved, 1);
-            entry.connections.add_one();
-            return Some(entry);
+            backend.count_flow();
+            return Some(backend);
         }
         // A peer is recognized by its identity, so more addresses, more Child SAs and rekeys give
         // it no more room.
@@ -498,14 +530,15 @@ impl<P: Port> Nodes<P> {
             Inserted::Refused => {
                 counters.add(Metric::Untracked, 1);
                 // Later segments will be treated as a connection from before a failover, so the SYN
-                // must go to the same target.
+                // must go to the same target, but never to a target of another service.
                 let later = Arrival { opens: !is_tcp, ..arrival };
-                return tables.targets.choose(None, &later).map(|(_, entry)| entry);
+                let later = tables.choose(None, &later).filter(|it| it.service == backend.service);
+                return later.or(Some(backend));
             }
         }
         counters.add(Metric::FlowsAssigned, 1);
-        entry.connections.add_one();
-        Some(entry)
+        backend.count_flow();
+        Some(backend)
     }
 
     /// Returns the longest packet that can be forwarded to a target (backend) without fragmenting

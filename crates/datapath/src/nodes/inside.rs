@@ -22,6 +22,9 @@ impl<P: Port> Nodes<P> {
         if !context.tables.mapped_ports.is_empty() {
             context.map_ports_out(burst);
         }
+        if context.tables.services.map.has_target_ports() {
+            context.restore_service_ports(burst);
+        }
         let mut outgoing = OutboundBurst::new();
         let mut outgoing_v6 = OutboundBurst::new();
         let own = PackedMac::from(context.tables.inside_mac);

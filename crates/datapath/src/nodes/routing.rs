@@ -33,7 +33,7 @@ pub(crate) struct UnreachableLimiter {
 }
 
 impl UnreachableLimiter {
-    fn allow(&mut self, now: Nanos) -> bool {
+    pub(crate) fn allow(&mut self, now: Nanos) -> bool {
         if self.period.allows(now, UNREACHABLE_PERIOD_MS) {
             self.left = UNREACHABLES_PER_PERIOD;
         }

@@ -6,10 +6,13 @@ use crate::state::flows::{FlowTable, TARGETS_MAX, TargetNumber};
 use holdfast_packet::ethernet::{self, HEADER_LEN};
 
 /// Ethernet headers, indexed by the flow table's target numbers. Only fast-path targets have one:
-/// those that take unencapsulated packets, keep all their flows, and have a known MAC address.
+/// those that take unencapsulated packets, keep all their flows, have no target port and have a
+/// known MAC address.
 #[derive(Debug)]
 pub(crate) struct TargetHeaders {
     generation: u64,
+    /// The generation of the tables in which the cached targets last changed.
+    targets_generation: u64,
     version: u64,
     headers: Vec<Option<[u8; HEADER_LEN]>>,
 }
@@ -19,7 +22,7 @@ impl TargetHeaders {
     /// of targets.
     pub(crate) fn new() -> Self {
         let headers = Vec::with_capacity(TARGETS_MAX);
-        Self { generation: u64::MAX, version: u64::MAX, headers }
+        Self { generation: u64::MAX, targets_generation: u64::MAX, version: u64::MAX, headers }
     }
 
     /// Rebuilds the cache of per-target Ethernet headers if the flow table's targets or the shared
@@ -40,8 +43,9 @@ impl TargetHeaders {
     #[cold]
     fn renew<K: Inner>(&mut self, flows: &FlowTable<K>, tables: &Tables) {
         let header = |id: &u64| {
-            let target = tables.targets.by_id.get(id)?;
-            if !matches!(target.delivery, TargetDelivery::Clear) || target.keeps != Keeps::All {
+            let backend = tables.backend(*id).filter(|backend| backend.target_port.is_none())?;
+            let target = backend.target;
+            if !matches!(target.delivery, TargetDelivery::Clear) || backend.keeps() != Keeps::All {
                 return None;
             }
             let header = ethernet::Repr {
@@ -51,8 +55,15 @@ impl TargetHeaders {
             };
             Some(header.bytes())
         };
-        self.headers.clear();
-        self.headers.extend(flows.targets().iter().map(header));
+        // Every change of an SA publishes tables, and there may be thousands of backends, so the
+        // headers that are still valid are kept.
+        let changed = tables.targets_generation.unwrap_or(tables.generation);
+        let added = flows.targets().len().checked_sub(self.headers.len()).map(|it| it as u64);
+        let only_added = added == Some(flows.version().wrapping_sub(self.version));
+        if std::mem::replace(&mut self.targets_generation, changed) != changed || !only_added {
+            self.headers.clear();
+        }
+        self.headers.extend(flows.targets().iter().skip(self.headers.len()).map(header));
         (self.generation, self.version) = (tables.generation, flows.version());
     }
 }

@@ -29,7 +29,7 @@ pub const TCP_IDLE_S: u64 = 7_440;
 /// The idle timeout of all other flows (RFC 4787 recommends five minutes).
 pub const OTHER_IDLE_S: u64 = 300;
 /// The number of targets that a flow table can distinguish. One more target clears the table.
-/// Target IDs are not reused, so removed targets count too.
+/// A target counts once for each of its services, and removed targets count too.
 pub(crate) const TARGETS_MAX: usize = 1 << 16;
 
 /// The idle time in seconds after which a UDP stream or a half-closed TCP connection is evicted as
@@ -251,6 +251,8 @@ pub(crate) struct FlowTable<K: Key = PackedFlow> {
     shares: Shares,
     /// The target IDs, indexed by [`TargetNumber`]. The full capacity is preallocated.
     targets: Vec<u64>,
+    /// The target numbers, sorted by their IDs. The full capacity is preallocated.
+    numbers: Vec<u16>,
     /// The number of changes to the flow table's list of target IDs, which invalidate the cached
     /// Ethernet headers.
     version: u64,
@@ -271,6 +273,7 @@ impl<K: Key> FlowTable<K> {
             peers: vec![[u32::MAX; WAYS]; sets],
             shares: Shares::new(sets * WAYS),
             targets: Vec::with_capacity(TARGETS_MAX),
+            numbers: Vec::with_capacity(TARGETS_MAX),
             version: 0,
         }
     }
@@ -341,7 +344,7 @@ impl<K: Key> FlowTable<K> {
         self.targets.get(usize::from(number.0)).copied()
     }
 
-    /// Returns a value that changes whenever the mapping from target numbers to IDs changes.
+    /// Returns a value that increases by one when a target gets a number or the table is cleared.
     #[inline]
     pub(crate) const fn version(&self) -> u64 {
         self.version
@@ -450,6 +453,7 @@ impl<K: Key> FlowTable<K> {
         self.sets.fill(Set::EMPTY);
         self.shares.clear();
         self.targets.clear();
+        self.numbers.clear();
         self.version = self.version.wrapping_add(1);
     }
 
@@ -471,15 +475,20 @@ impl<K: Key> FlowTable<K> {
     /// Returns the flow table's compact index for a target (backend), and assigns one if the target
     /// is new.
     fn number_of(&mut self, target: u64) -> u16 {
-        if let Some(known) = self.targets.iter().position(|id| *id == target) {
-            return u16::try_from(known).unwrap_or(u16::MAX);
-        }
+        let id_of = |number: &u16| self.target(TargetNumber(*number));
+        let mut at = match self.numbers.binary_search_by_key(&Some(target), id_of) {
+            Ok(at) => return self.numbers.get(at).copied().unwrap_or(u16::MAX),
+            Err(at) => at,
+        };
         if self.targets.len() == TARGETS_MAX {
             self.clear();
+            at = 0;
         }
+        let number = u16::try_from(self.targets.len()).unwrap_or(u16::MAX);
         self.targets.push(target);
+        self.numbers.insert(at, number);
         self.version = self.version.wrapping_add(1);
-        u16::try_from(self.targets.len() - 1).unwrap_or(u16::MAX)
+        number
     }
 
     #[inline]

@@ -1,9 +1,12 @@
 //! The previous owner's assignment of flows to targets.
 //!
 //! A new owner's workers start with empty flow tables. Most flows are on the target that the
-//! previous Maglev table selects. Flows that were assigned before the set of targets changed are
-//! listed individually. A worker consults this data once per flow and then uses its own flow table.
+//! previous Maglev table or the previous weights of a named service select. Flows that were
+//! assigned before the services or their targets changed are listed individually. A worker consults
+//! this data once per flow and then uses its own flow table.
 
+use crate::control::services::Services;
+use crate::control::tables::Tables;
 use holdfast_maglev::Table;
 use holdfast_packet::Flow;
 use std::sync::Arc;
@@ -12,7 +15,8 @@ use std::sync::Arc;
 #[derive(Debug, Clone)]
 pub struct Placement {
     table: Arc<Table>,
-    /// The flows whose target differs from the choice of the Maglev `table`, sorted by flow.
+    services: Services,
+    /// The flows whose target differs from the choice of `table` or `services`, sorted by flow.
     exceptions: Vec<(Flow, u64)>,
 }
 
@@ -21,8 +25,6 @@ pub struct Placement {
 pub(crate) struct Arrival {
     /// The flow, in the direction from the peer to the service.
     pub(crate) flow: Flow,
-    /// The load-balancing hash of the flow.
-    pub(crate) hash: u64,
     /// Whether the packet may be the first of its connection.
     pub(crate) opens: bool,
 }
@@ -33,10 +35,22 @@ impl Placement {
     #[must_use]
     pub fn new(table: Arc<Table>, mut exceptions: Vec<(Flow, u64)>) -> Self {
         exceptions.sort_unstable();
-        Self { table, exceptions }
+        Self { table, services: Services::default(), exceptions }
     }
 
-    /// Returns the Maglev table, which applies to all flows that are not exceptions.
+    /// Adds the named services as they were at the time of the snapshot.
+    #[must_use]
+    pub fn with_services(self, services: Services) -> Self {
+        Self { services, ..self }
+    }
+
+    /// Returns the named services as they were at the time of the snapshot.
+    #[must_use]
+    pub const fn services(&self) -> &Services {
+        &self.services
+    }
+
+    /// Returns the Maglev table, which applies to the default service's flows other than exceptions.
     #[must_use]
     pub const fn table(&self) -> &Arc<Table> {
         &self.table
@@ -49,12 +63,12 @@ impl Placement {
     }
 
     /// Returns the flow's previous target, or `None` if the flow may be new.
-    pub(crate) fn target(&self, arrival: &Arrival) -> Option<u64> {
+    pub(crate) fn target(&self, arrival: &Arrival, tables: &Tables) -> Option<u64> {
         let found = self.exceptions.binary_search_by_key(&arrival.flow, |(flow, _)| *flow);
         match found.ok().and_then(|at| self.exceptions.get(at)) {
             Some((_, target)) => Some(*target),
             None if arrival.opens => None,
-            None => self.table.lookup(arrival.hash),
+            None => tables.balance(&self.table, &self.services, arrival),
         }
     }
 }

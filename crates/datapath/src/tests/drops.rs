@@ -209,6 +209,13 @@ const SCENARIOS: &[Scenario] = &[
         bench.publish();
         seal_one(bench);
     }),
+    (DropReason::NoService, |bench| {
+        super::services::configure(bench, vec![super::services::service(53, &[1])], &[]);
+        // The packet is an ICMP error, so dropping it sends no further error.
+        let error = icmp::Repr::TimeExceeded { packet: &reply(1) };
+        let sealed = bench.peer.seal(&frame::icmp_packet(CLIENT, COMMON, &error));
+        bench.receive(Side::Outside, &sealed);
+    }),
     (DropReason::MarkKeyMissing, |bench| {
         let entry = crate::TargetEntry { delivery: crate::TargetDelivery::KeyMissing, ..target(1) };
         bench.tables.targets = targets(&[1]);

@@ -676,6 +676,8 @@ impl TablesKeeper {
             siblings: self.siblings(state),
             nested: self.nested.clone(),
             targets: self.targets(cx, &networks.inside, targets, now, unix_s),
+            services: holdfast_datapath::Services::default(),
+            targets_generation: None,
             neighbours: networks.outside.known(),
             path_mtus: networks.paths.mtus(),
             flow_seed: config.flow_seed,

@@ -1,0 +1,201 @@
+//! The choice of a flow's service and target.
+//!
+//! ```text
+//!   flow --> its backend so far, if that backend keeps it
+//!        --> the previous owner's choice, if the flow is not new
+//!        --> named service? --yes--> rendezvous hashing over the service's backends
+//!                 '--no--> default service: the Maglev table
+//! ```
+//!
+//! A backend is one target in one service. In the default service, its ID is the target's ID.
+
+use crate::control::affinity::PeerIdentity;
+use crate::control::service_map::ServiceMap;
+use crate::control::tables::{ConnectionCount, Keeps, Tables, TargetEntry};
+use crate::state::placement::Arrival;
+use holdfast_ipsec::{DropReason, ServiceId, Spd};
+use holdfast_maglev::rendezvous;
+use holdfast_packet::Flow;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// The current state of one target in one named service.
+#[derive(Debug, Clone)]
+pub struct BackendState {
+    /// The backend's relative share of the service's new flows; 0 for none.
+    pub weight: u32,
+    /// The kinds of existing flows that stay with the backend.
+    pub keeps: Keeps,
+    /// The number of flows assigned to the backend.
+    pub connections: ConnectionCount,
+}
+
+/// The named services and the states of their backends. Cloning copies two pointers.
+#[derive(Debug, Clone, Default)]
+pub struct Services {
+    /// The definitions of the services.
+    pub map: Arc<ServiceMap>,
+    /// The states of each service's backends, in the order of the definitions.
+    pub backends: Arc<[Arc<[BackendState]>]>,
+}
+
+impl Services {
+    /// Creates the services of `map`, whose backends keep all flows and have the weights that
+    /// `weight_of` returns for their IDs.
+    #[must_use]
+    pub fn with_weights(map: Arc<ServiceMap>, weight_of: impl Fn(u64) -> u32) -> Self {
+        let state = |(id, _): &(u64, u64)| BackendState {
+            weight: weight_of(*id),
+            keeps: Keeps::All,
+            connections: ConnectionCount::default(),
+        };
+        let services = map.definitions().iter();
+        let backends = services.map(|it| it.backends.iter().map(state).collect()).collect();
+        Self { map, backends }
+    }
+
+    /// Returns whether both values are clones of each other, or both have no services.
+    #[must_use]
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.map.digest() == other.map.digest()
+            && (self.backends.is_empty() || Arc::ptr_eq(&self.backends, &other.backends))
+    }
+
+    /// Returns the ID and weight of each backend that gets new flows.
+    pub fn weights(&self) -> impl Iterator<Item = (u64, u32)> {
+        let services = self.map.definitions().iter().zip(self.backends.iter());
+        let backends = services.flat_map(|(it, states)| it.backends.iter().zip(states.iter()));
+        backends.map(|((id, _), state)| (*id, state.weight)).filter(|(_, weight)| *weight > 0)
+    }
+
+    /// Returns the state of the backend with this ID.
+    #[must_use]
+    pub fn backend(&self, id: u64) -> Option<&BackendState> {
+        let (service, position) = self.map.position(id)?;
+        self.backends.get(service)?.get(position)
+    }
+
+    /// Returns the ID of the backend for a new flow of the service at position `service`.
+    #[must_use]
+    pub fn balance(
+        &self,
+        service: usize,
+        flow: &Flow,
+        seed: u64,
+        identities: &Spd<PeerIdentity>,
+    ) -> Option<u64> {
+        let definition = self.map.definitions().get(service)?;
+        let backends = definition.backends.iter().zip(self.backends.get(service)?.iter());
+        // Hashing the target's ID gives a peer with affinity the same host in all services that
+        // have the same targets and weights.
+        let targets = backends.map(|((_, target), state)| (*target, state.weight));
+        let position = rendezvous(definition.affinity.hash(flow, seed, identities), targets)?;
+        definition.backends.get(position).map(|(id, _)| *id)
+    }
+}
+
+/// A backend with everything that is needed to forward a packet to it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Chosen<'a> {
+    pub(crate) id: u64,
+    pub(crate) service: ServiceId,
+    pub(crate) target: &'a TargetEntry,
+    pub(crate) target_port: Option<u16>,
+    /// The backend's state, unless the backend belongs to the default service.
+    state: Option<&'a BackendState>,
+}
+
+impl Chosen<'_> {
+    /// Returns the kinds of existing flows that stay with the backend.
+    pub(crate) fn keeps(&self) -> Keeps {
+        self.state.map_or(self.target.keeps, |state| state.keeps)
+    }
+
+    /// Counts a flow that was assigned to the backend.
+    pub(crate) fn count_flow(&self) {
+        self.target.connections.add_one();
+        if let Some(state) = self.state {
+            state.connections.add_one();
+        }
+    }
+}
+
+impl Tables {
+    /// Returns the service that a flow from a peer belongs to, or `None` if no service matches its
+    /// destination. The flow has the port that the peer used.
+    #[must_use]
+    #[inline]
+    pub fn service_of(&self, flow: &Flow) -> Option<ServiceId> {
+        let map = &self.services.map;
+        match map.find(flow) {
+            Some(service) => map.definitions().get(service).map(|definition| definition.id),
+            None => {
+                let is_default = !map.lacks_default() && self.is_default_address(flow.addresses().1);
+                is_default.then_some(ServiceId::DEFAULT)
+            }
+        }
+    }
+
+    /// Returns whether `address` is one of the addresses in `addresses.service`.
+    pub(crate) fn is_default_address(&self, address: IpAddr) -> bool {
+        self.is_first_service(address) || self.more_services.contains(&address)
+    }
+
+    /// Returns the reason why a flow to a service address got no target.
+    #[cold]
+    pub(crate) fn refusal_of(&self, flow: &Flow) -> DropReason {
+        // An ICMP error may quote a flow to any address, and is then not about a service.
+        let is_unmatched = self.service_of(flow).is_none() && self.serves(flow.addresses().1);
+        if is_unmatched { DropReason::NoService } else { DropReason::NoTarget }
+    }
+
+    /// Returns the backend with this ID, in any service.
+    #[inline]
+    pub(crate) fn backend(&self, id: u64) -> Option<Chosen<'_>> {
+        let Some((service, position)) = self.services.map.position(id) else {
+            let (service, target) = (ServiceId::DEFAULT, self.targets.by_id.get(&id)?);
+            return Some(Chosen { id, service, target, target_port: None, state: None });
+        };
+        let definition = self.services.map.definitions().get(service)?;
+        Some(Chosen {
+            id,
+            service: definition.id,
+            target: self.targets.by_id.get(&definition.backends.get(position)?.1)?,
+            target_port: definition.target_port,
+            state: Some(self.services.backends.get(service)?.get(position)?),
+        })
+    }
+
+    /// Returns the backend for a flow. The flow keeps the backend that it has, or had before a
+    /// failover, unless it must leave that backend. Otherwise its service decides, with the same
+    /// result on every member.
+    #[inline]
+    pub(crate) fn choose(&self, known: Option<u64>, arrival: &Arrival) -> Option<Chosen<'_>> {
+        let flow = &arrival.flow;
+        let had = known.or_else(|| self.targets.inherited.as_ref()?.target(arrival, self));
+        let kept = had.and_then(|id| self.backend(id));
+        kept.filter(|backend| backend.keeps().includes(flow.protocol())).or_else(|| {
+            let id = self.balance(&self.targets.table, &self.services, arrival)?;
+            self.backend(id).filter(|backend| backend.keeps() != Keeps::Nothing)
+        })
+    }
+
+    /// Returns the ID of the backend that `services`, or else the default service with the Maglev
+    /// `table`, gives to a new flow.
+    #[inline]
+    pub(crate) fn balance(
+        &self,
+        table: &holdfast_maglev::Table,
+        services: &Services,
+        arrival: &Arrival,
+    ) -> Option<u64> {
+        let flow = &arrival.flow;
+        if let Some(service) = services.map.find(flow) {
+            return services.balance(service, flow, self.flow_seed, &self.identities);
+        }
+        let (_, destination) = flow.addresses();
+        let is_default = self.is_default_address(destination) || !self.serves(destination);
+        let hash = || self.tunnel.spread.hash(flow, self.flow_seed, &self.identities);
+        if is_default { table.lookup(hash()) } else { None }
+    }
+}

@@ -1,0 +1,239 @@
+//! Tests of named services: classification, balancing, target ports and failover.
+
+use super::bench::*;
+use super::ipv6 as v6;
+use crate::{Affinity, DropReason, Keeps, Metric, Placement, ServiceDefinition, ServiceMap, Services};
+use holdfast_ipsec::ServiceId;
+use holdfast_packet::ipv4::{PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP};
+use holdfast_packet::{Flow, FlowKey, MacAddr, Side, frame, icmp, ipv4, tcp, udp};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+const OTHER_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 8);
+const ACK: u8 = 0x10;
+
+/// Returns a TCP and UDP service on one port of the common address. Its backend IDs are 1000 times
+/// the port plus the target's ID.
+pub(super) fn service(port: u16, targets: &[u64]) -> ServiceDefinition {
+    ServiceDefinition {
+        id: ServiceId(port.into()),
+        addresses: vec![COMMON.into()],
+        protocols: vec![PROTOCOL_TCP, PROTOCOL_UDP],
+        ports: vec![(port, port)],
+        target_port: None,
+        affinity: Affinity::Connection,
+        backends: targets.iter().map(|id| (1_000 * u64::from(port) + id, *id)).collect(),
+    }
+}
+
+/// Publishes named services, beside a default service with the targets `default`.
+pub(super) fn configure(bench: &mut Bench, definitions: Vec<ServiceDefinition>, default: &[u64]) {
+    let addresses: Vec<IpAddr> = default.first().map(|_| COMMON.into()).into_iter().collect();
+    let map = Arc::new(ServiceMap::new(definitions, &addresses));
+    bench.tables.services = Services::with_weights(map, |_| 1);
+    bench.tables.targets.table = targets(default).table;
+    bench.publish();
+}
+
+fn datagram(from: u16, to: u16) -> Vec<u8> {
+    frame::udp_packet(CLIENT, from, COMMON, to, b"ask")
+}
+
+fn segment(from: u16, to: u16, flags: u8) -> Vec<u8> {
+    let mut segment = [from.to_be_bytes(), to.to_be_bytes()].concat();
+    segment.extend([0, 0, 0, 1, 0, 0, 0, 1, 0x50, flags, 255, 255, 0, 0, 0, 0]);
+    frame::ipv4_packet(&ipv4::Repr::new(CLIENT, COMMON, PROTOCOL_TCP, 0), &segment)
+}
+
+fn forwarded(bench: &mut Bench, packet: &[u8]) -> Vec<u8> {
+    let sealed = bench.peer.seal(packet);
+    bench.inbound(&[sealed]).remove(0)
+}
+
+/// Returns the receiver of the packet from each of 30 source ports.
+fn receivers(bench: &mut Bench, packet: impl Fn(u16) -> Vec<u8>) -> Vec<MacAddr> {
+    (1..=30).map(|port| destination(&forwarded(bench, &packet(port)))).collect()
+}
+
+/// Returns the IDs of the targets with these MAC addresses.
+fn ids(receivers: &[MacAddr]) -> Vec<u8> {
+    receivers.iter().map(|mac| mac.0[5]).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+#[test]
+fn most_specific_service_gets_a_flow() {
+    let mut bench = Bench::new();
+    let elsewhere = |it| ServiceDefinition { addresses: vec![OTHER_ADDRESS.into()], ..it };
+    let definitions = vec![
+        ServiceDefinition { protocols: vec![PROTOCOL_UDP], ports: Vec::new(), ..service(1, &[]) },
+        ServiceDefinition { ports: vec![(2, 2), (8_000, 8_010)], ..service(2, &[]) },
+        elsewhere(service(3, &[])),
+        elsewhere(service(4, &[])),
+    ];
+    configure(&mut bench, definitions.clone(), &[1]);
+    let of = |bench: &Bench, dst, protocol, dst_port| {
+        let flow = Flow::V4(FlowKey { src: CLIENT, dst, protocol, src_port: 9, dst_port });
+        bench.tables.service_of(&flow).map(|service| service.0)
+    };
+    let ports = [2, 7_999, 8_000, 8_010, 8_011];
+    assert_eq!(ports.map(|port| of(&bench, COMMON, PROTOCOL_UDP, port)), [2, 1, 2, 2, 1].map(Some));
+    assert_eq!(ports.map(|port| of(&bench, COMMON, PROTOCOL_TCP, port)), [2, 0, 2, 2, 0].map(Some));
+    let found = [3, 4, 5].map(|port| of(&bench, OTHER_ADDRESS, PROTOCOL_TCP, port));
+    assert_eq!(found, [Some(3), Some(4), None]);
+    let pinged = [COMMON, OTHER_ADDRESS, INSIDE].map(|to| of(&bench, to, PROTOCOL_ICMP, 9));
+    assert_eq!(pinged, [Some(0), Some(3), None]);
+
+    configure(&mut bench, definitions, &[]);
+    assert_eq!(of(&bench, COMMON, PROTOCOL_TCP, 7_999), None, "the default service has no target");
+    assert_eq!(of(&bench, COMMON, PROTOCOL_ICMP, 9), Some(1));
+}
+
+#[test]
+fn each_service_balances_over_its_own_targets_with_its_own_affinity() {
+    let mut bench = Bench::new();
+    let sticky = ServiceDefinition { affinity: Affinity::Peer, ..service(22, &[1, 2, 3]) };
+    let mut definitions = vec![service(53, &[2, 3]), sticky];
+    definitions.extend((1_000..1_256).map(|port| service(port, &[u64::from(port % 3) + 1])));
+    configure(&mut bench, definitions, &[1]);
+    assert_eq!(ids(&receivers(&mut bench, |port| datagram(port, 53))), [2, 3]);
+    assert_eq!(ids(&receivers(&mut bench, |port| datagram(port, 54))), [1]);
+    assert_eq!(ids(&receivers(&mut bench, |port| datagram(port, 22))).len(), 1);
+    // The second packet of each flow uses the cached header.
+    for port in (1_000..1_256).chain(1_000..1_256) {
+        let receiver = destination(&forwarded(&mut bench, &datagram(7, port)));
+        assert_eq!(receiver, target_mac(u64::from(port % 3) + 1));
+    }
+    let flows = |id| bench.tables.services.backend(id).unwrap().connections.get();
+    assert_eq!(flows(53_002) + flows(53_003), 30);
+}
+
+#[test]
+fn flows_stay_when_services_are_added_and_leave_a_removed_backend() {
+    let mut bench = Bench::new();
+    let before = receivers(&mut bench, |port| datagram(port, 53));
+    let with_target_port = ServiceDefinition { target_port: Some(5_353), ..service(53, &[2]) };
+    configure(&mut bench, vec![with_target_port, service(80, &[1, 2])], &[]);
+    assert_eq!(receivers(&mut bench, |port| datagram(port, 53)), before);
+    assert_eq!(forwarded(&mut bench, &datagram(1, 53))[36..38], 53_u16.to_be_bytes());
+
+    let web = receivers(&mut bench, |port| datagram(port, 80));
+    configure(&mut bench, vec![service(80, &[3, 2, 1])], &[]);
+    assert_eq!(receivers(&mut bench, |port| datagram(port, 80)), web);
+    assert_eq!(bench.metric(Metric::FlowsMoved), 0);
+    configure(&mut bench, vec![service(80, &[2])], &[]);
+    assert_eq!(ids(&receivers(&mut bench, |port| datagram(port, 80))), [2]);
+}
+
+#[test]
+fn backend_that_fails_its_check_loses_only_the_datagrams_of_its_service() {
+    let mut bench = Bench::new();
+    configure(&mut bench, vec![service(53, &[1, 2]), service(80, &[1, 2])], &[]);
+    let connections = receivers(&mut bench, |port| segment(port, 53, ACK));
+    let web = receivers(&mut bench, |port| datagram(port, 80));
+    assert_eq!(ids(&receivers(&mut bench, |port| datagram(port, 53))), [1, 2]);
+    let services = Arc::make_mut(&mut bench.tables.services.backends);
+    let failed = &mut Arc::make_mut(&mut services[0])[0];
+    (failed.weight, failed.keeps) = (0, Keeps::Tcp);
+    bench.publish();
+    assert_eq!(ids(&receivers(&mut bench, |port| datagram(port, 53))), [2]);
+    assert_eq!(receivers(&mut bench, |port| segment(port, 53, ACK)), connections);
+    assert_eq!(receivers(&mut bench, |port| datagram(port, 80)), web);
+}
+
+#[test]
+fn new_owner_places_segments_by_the_previous_owners_services() {
+    let mut previous = Bench::new();
+    configure(&mut previous, vec![service(80, &[1, 2])], &[3]);
+    let web = receivers(&mut previous, |port| segment(port, 80, tcp::FLAG_SYN));
+    let (table, services) = (previous.tables.targets.table.clone(), &previous.tables.services);
+    let placement = Placement::new(table, Vec::new()).with_services(services.clone());
+
+    let mut bench = Bench::new();
+    bench.tables.targets.inherited = Some(Arc::new(placement));
+    configure(&mut bench, vec![service(80, &[1, 2, 3]), service(22, &[1])], &[3]);
+    assert_eq!(receivers(&mut bench, |port| segment(port, 80, ACK)), web);
+    assert_eq!(ids(&receivers(&mut bench, |port| segment(port, 22, ACK))), [3]);
+    assert_eq!(ids(&receivers(&mut bench, |port| segment(100 + port, 22, tcp::FLAG_SYN))), [1]);
+    let opened = receivers(&mut bench, |port| segment(100 + port, 80, tcp::FLAG_SYN));
+    assert_eq!(ids(&opened), [1, 2, 3]);
+}
+
+#[test]
+fn target_port_is_translated_in_both_directions_for_the_services_protocol_only() {
+    let mut bench = Bench::new();
+    let (protocols, target_port) = (vec![PROTOCOL_UDP], Some(5_353));
+    let dns = ServiceDefinition { protocols, target_port, ..service(53, &[2]) };
+    configure(&mut bench, vec![dns], &[1]);
+    for _ in 0..2 {
+        let sent = forwarded(&mut bench, &datagram(7, 53));
+        assert_eq!(packet_of(&sent), with_ttl_decremented(&datagram(7, 5_353)));
+    }
+    assert_eq!(forwarded(&mut bench, &segment(7, 53, ACK))[36..38], 53_u16.to_be_bytes());
+
+    let answer = |port| frame::udp_packet(COMMON, port, CLIENT, 7, b"answer");
+    let header = ipv4::Repr::new(COMMON, CLIENT, PROTOCOL_TCP, 0);
+    let over_tcp = frame::ipv4_packet(&header, &segment(5_353, 7, ACK)[20..]);
+    let closed = datagram(7, 5_353);
+    let error = icmp::Repr::Unreachable { code: icmp::CODE_PORT_UNREACHABLE, packet: &closed };
+    let error = frame::icmp_packet(COMMON, CLIENT, &error);
+    let left = bench.outbound(&[answer(5_353), answer(80), over_tcp.clone(), error]);
+    let opened: Vec<_> = left.iter().map(|it| bench.peer.open(it).unwrap()).collect();
+    assert_eq!(opened[..3], [answer(53), answer(80), over_tcp].map(|it| with_ttl_decremented(&it)));
+    assert_eq!(opened[3][50..52], 53_u16.to_be_bytes(), "the quoted destination port");
+
+    let quoted = answer(53);
+    let error = icmp::Repr::FragmentationNeeded { mtu: 1_300, packet: &quoted };
+    let sent = forwarded(&mut bench, &frame::icmp_packet(CLIENT, COMMON, &error));
+    assert_eq!((destination(&sent), &sent[62..64]), (target_mac(2), &5_353_u16.to_be_bytes()[..]));
+}
+
+#[test]
+fn fragmented_datagram_reaches_the_target_port() {
+    let mut bench = Bench::new();
+    let definition = ServiceDefinition { target_port: Some(8_080), ..service(80, &[2]) };
+    configure(&mut bench, vec![definition], &[1]);
+    let fragments = cut(&long_request(2_000), 1_000);
+    let sealed: Vec<_> = fragments.iter().rev().map(|it| bench.peer.seal(it)).collect();
+    let sent = bench.inbound(&sealed);
+    assert!(sent.iter().all(|frame| destination(frame) == target_mac(2)));
+    let whole = packet_of(&reassemble_frames(&sent));
+    let packet = ipv4::View::parse(&whole).unwrap();
+    let datagram = udp::View::parse(packet.payload()).unwrap();
+    assert_eq!(datagram.destination_port(), 8_080);
+    assert!(datagram.checksum_is_valid(CLIENT, COMMON));
+}
+
+#[test]
+fn ipv6_address_of_a_named_service_is_served_and_its_other_ports_are_rejected() {
+    let mut bench = v6::bench();
+    let address = v6::OWN.service;
+    bench.tables.v6 = Some(crate::AddressesV6 { service: COMMON_V6, ..v6::OWN });
+    let (addresses, target_port) = (vec![address.into()], Some(8_080));
+    let definition = ServiceDefinition { addresses, target_port, ..service(80, &[2]) };
+    configure(&mut bench, vec![definition], &[1]);
+    let request = |port| frame::udp_packet_v6(v6::CLIENT, 7, address, port, b"ask");
+    let sent = forwarded(&mut bench, &request(80));
+    assert_eq!((destination(&sent), &sent[56..58]), (target_mac(2), &8_080_u16.to_be_bytes()[..]));
+    let left = bench.outbound(&[frame::udp_packet_v6(address, 8_080, v6::CLIENT, 7, b"answer")]);
+    assert_eq!(bench.peer.open(&left[0]).unwrap()[40..42], 80_u16.to_be_bytes());
+
+    let sealed = bench.peer.seal(&request(81));
+    assert!(bench.inbound(&[sealed]).is_empty());
+    let error = bench.sent(Side::Outside).remove(0);
+    assert_eq!(bench.peer.open(&error).unwrap()[40..42], [1, 4]);
+}
+
+#[test]
+fn packets_for_no_service_are_rejected_at_a_limited_rate() {
+    let mut bench = Bench::new();
+    configure(&mut bench, vec![service(80, &[1])], &[]);
+    for port in 0..50 {
+        let sealed = bench.peer.seal(&datagram(port, 81));
+        assert!(bench.inbound(&[sealed]).is_empty());
+    }
+    assert_eq!(bench.dropped(DropReason::NoService), 50);
+    let errors = bench.sent(Side::Outside);
+    assert_eq!(errors.len(), 20);
+    assert_eq!(bench.peer.open(&errors[0]).unwrap()[20..22], [3, 3]);
+}
