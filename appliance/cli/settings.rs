@@ -259,6 +259,8 @@ pub(super) fn format_plan(plan: &SettingsPlan) -> String {
         return format!("No changes: the configuration is the same as revision {}.", plan.revision);
     }
     let mut text = String::new();
+    // The service addresses wait for a restart only if all other settings do.
+    let all_wait = plan.at_next_start.iter().any(|name| name == "[target]");
     for change in &plan.changes {
         let sign = match SettingChangeKind::try_from(change.kind) {
             Ok(SettingChangeKind::Added) => '+',
@@ -266,8 +268,10 @@ pub(super) fn format_plan(plan: &SettingsPlan) -> String {
             Ok(SettingChangeKind::Changed) | Err(_) => '~',
         };
         let section = change.name.split('.').next().unwrap_or_default();
-        let later = plan.at_next_start.iter().any(|name| *name == format!("[{section}]"));
+        let later = plan.at_next_start.iter().any(|name| *name == format!("[{section}]"))
+            && (section != "addresses" || shared::needs_restart(&change.name) || all_wait);
         let when = match (later, section) {
+            (_, "service") if all_wait => "takes effect when each member restarts",
             (true, _) => "takes effect when each member restarts",
             (_, "connection") if sign == '~' => {
                 "takes effect now, and for connected peers when they next rekey or reconnect"

@@ -9,8 +9,8 @@
 //! Guarantees:
 //! * Settings are validated together with the member's own sections as they were when this process
 //!   started.
-//! * Those sections, `[addresses]` and `[ike]` keep their values from startup, and edits to them
-//!   are reported.
+//! * Those sections, `[ike]` and most of `[addresses]` keep their values from startup, and edits to
+//!   them are reported.
 //! * Edits since the file was last applied are detected by digests in the data directory, so an old
 //!   file undoes nothing.
 //! * Only a reload removes settings that the file lacks. At startup, an edit looks the same as a
@@ -319,7 +319,7 @@ fn read(
     let Config { cluster, traffic, .. } = config?;
     let config = traffic.ok_or(WITNESS)?;
     let sections = [
-        ("[addresses]", config.addresses != started.addresses),
+        ("[addresses]", config.addresses.need_restart_after(&started.addresses)),
         ("[ike]", config.ike != started.ike),
     ];
     let mut later: Vec<String> =

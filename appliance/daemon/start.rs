@@ -418,6 +418,7 @@ pub(crate) fn shared_config(
         radius: config.radius.clone(),
         targets: config.targets.clone(),
         services: config.services.clone(),
+        addresses: Some(addresses_of(config)),
         tunnel: config.tunnel,
         groups: config.groups.clone(),
         succession: succession(cluster, &config.takeover),

@@ -41,7 +41,13 @@ fn flow_list(list: &FlowList, width: Width) -> String {
     let table = Table::new(width, &list.flows)
         .column(Column::Key("PROTO"), |flow| &flow.protocol)
         .column(Column::Text("SOURCE"), |flow| &flow.source)
-        .column(Column::Text("DESTINATION"), |flow| &flow.destination)
+        .column(Column::Text("DESTINATION"), |flow| &flow.destination);
+    let has_services = list.flows.iter().any(|flow| !matches!(&*flow.service, "" | "default"));
+    let table = match has_services {
+        true => table.column(Column::Text("SERVICE"), |flow| dash(&flow.service)),
+        false => table,
+    };
+    let table = table
         .column(Column::Text("TARGET"), |flow| dash(&flow.target))
         .column(Column::Key("PATH"), |flow| dash(&flow.way))
         .column(Column::Number("IDLE"), |flow| duration(flow.idle_ms))

@@ -181,6 +181,7 @@ pub(super) fn flows() -> FlowList {
         source: "10.77.0.10:49152".into(),
         destination: "198.51.100.100:443".into(),
         target: "web1".into(),
+        service: "default".into(),
         idle_ms: 192_000,
         worker: 1,
         way: "distributed".into(),

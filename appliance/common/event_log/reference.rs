@@ -151,6 +151,10 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
                 "target_standing",
                 "The reported health or load of a target has changed. `open` says whether the target gets new flows, and `quarters` is its effective weight in quarters of the configured weight.",
             ),
+            (
+                "service_check",
+                "A target has begun (`passes` is true) or ceased to pass the health check of the service `service`.",
+            ),
             ("target_draining", "A target has started (`draining` is true) or stopped draining."),
             (
                 "target_vacated",

@@ -184,7 +184,7 @@ fn log(event: &MemberEvent) {
         MemberEvent::TargetVacated { target, .. } => {
             log::warn!(event = "target_vacated", target, target_name = target, "{event}");
         }
-        MemberEvent::FailOpen { active: true } => log::warn!(event = "fail_open", "{event}"),
+        MemberEvent::FailOpen { active: true, .. } => log::warn!(event = "fail_open", "{event}"),
         MemberEvent::FailOpen { .. } => log::info!(event = "fail_open_ended", "{event}"),
         MemberEvent::FlowTableFull { worker } => {
             log::warn!(event = "flow_table_full", worker, "{event}");
@@ -204,6 +204,9 @@ fn log(event: &MemberEvent) {
             quarters,
             "{event}"
         ),
+        MemberEvent::BackendChecked { service, target, passes } => {
+            log::info!(event = "service_check", service, target_name = target, passes, "{event}");
+        }
         MemberEvent::TargetAcknowledged { target, name, epoch } => log::info!(
             event = "target_acknowledged",
             target_id = target.0,

@@ -64,6 +64,9 @@ pub struct Explanation {
     /// The path of packets from the target (backend server) to the peer.
     #[prost(message, optional, tag = "11")]
     pub to_peer: Option<Journey>,
+    /// The name of the service that the flow belongs to; empty if there is none.
+    #[prost(string, tag = "12")]
+    pub service: String,
 }
 
 /// The processing of a flow's packets in one direction.

@@ -65,6 +65,9 @@ pub struct Flow {
     /// The index of the worker thread that handles the flow.
     #[prost(uint32, tag = "6")]
     pub worker: u32,
+    /// The name of the service that the flow belongs to; "default" for the default service.
+    #[prost(string, tag = "7")]
+    pub service: String,
     /// "local" if the target (backend server) is on the member's own host, so that the flow never
     /// uses the inside network; otherwise "distributed".
     #[prost(string, tag = "60")]

@@ -320,6 +320,19 @@ pub struct Addresses {
 }
 
 impl Addresses {
+    /// Returns whether these addresses differ from those that a member `started` with in more than
+    /// the service addresses and the mapped ports, which a running member applies.
+    pub fn need_restart_after(&self, started: &Self) -> bool {
+        let without_services = |all: &Self| Self {
+            service: Vec::new(),
+            ipv6: all.ipv6.map(|own| AddressesV6 { service: own.inside, ..own }),
+            additional_services_v6: Vec::new(),
+            mapped_ports: Vec::new(),
+            ..all.clone()
+        };
+        without_services(self) != without_services(started)
+    }
+
     /// Returns whether `host` is directly reachable on the inside network.
     pub fn is_inside(&self, host: IpAddr) -> bool {
         match host {

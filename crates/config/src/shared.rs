@@ -406,7 +406,8 @@ fn wipe(value: &mut Value) {
 
 /// Returns whether a change of a cluster-wide setting takes effect only when a member starts.
 pub fn needs_restart(setting: &str) -> bool {
-    setting.starts_with("addresses.") || setting.starts_with("ike.")
+    let is_live = matches!(setting, "addresses.service" | "addresses.mapped_ports");
+    setting.starts_with("addresses.") && !is_live || setting.starts_with("ike.")
 }
 
 #[cfg(test)]

@@ -75,7 +75,8 @@ mod tests {
     /// Members of different releases must choose the same target after a failover.
     #[test]
     fn rendezvous_hashing_never_changes_its_choices() {
-        let choices: Vec<u64> = (0..16).map(|hash| chosen(hash, &[(1, 1), (2, 3), (3, 2)])).collect();
+        let choices: Vec<u64> =
+            (0..16).map(|hash| chosen(hash, &[(1, 1), (2, 3), (3, 2)])).collect();
         assert_eq!(choices, [2, 1, 1, 1, 2, 1, 3, 2, 2, 2, 3, 3, 2, 2, 2, 2]);
     }
 

@@ -149,6 +149,7 @@ impl Member {
             }
             Effect::Settled(_) => {}
             Effect::TargetChanged { target, draining } => {
+                tables.balancer.on_drain(target);
                 tables.mark_changed();
                 let name = cx.config.target_name(target);
                 cx.out.event(MemberEvent::TargetDraining { target, name, draining });

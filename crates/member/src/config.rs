@@ -13,6 +13,7 @@ use holdfast_datapath::{
 use holdfast_eap::PasswordHash;
 use holdfast_eap::radius::Server;
 use holdfast_ike::{Connection, Datagram, Identity, IkeConfig, TakeoverPolicy};
+use holdfast_ipsec::ServiceId;
 use holdfast_packet::{MacAddr, Side, arp};
 use holdfast_pki::Credential;
 use holdfast_replica::Timing;
@@ -120,6 +121,9 @@ pub struct SharedConfig {
     pub targets: Vec<TargetConfig>,
     /// The named services.
     pub services: Vec<ServiceConfig>,
+    /// The cluster's addresses, of which the member applies the service addresses and the mapped
+    /// ports. `None` leaves them as they are.
+    pub addresses: Option<Addresses>,
     /// The rules for packets that enter or leave tunnels.
     pub tunnel: TunnelRules,
     /// The group memberships of local users and certificates.
@@ -154,11 +158,37 @@ impl MemberConfig {
         self.traffic.as_ref().map_or(&[], |traffic| &traffic.services)
     }
 
-    /// Returns the name of a target for the log. A witness knows no names, and the log may mention
-    /// a removed target.
+    /// Returns the target that a backend ID stands for, with its service unless that is the default
+    /// service.
+    pub(crate) fn backend(&self, id: TargetId) -> Option<(&TargetConfig, Option<&ServiceConfig>)> {
+        let target = |id: TargetId| self.targets().iter().find(|target| target.id == id);
+        target(id).map(|target| (target, None)).or_else(|| {
+            self.services().iter().find_map(|service| {
+                let backend = service.backends.iter().find(|backend| backend.id == id)?;
+                Some((target(backend.target)?, Some(service)))
+            })
+        })
+    }
+
+    /// Returns the name of a target or a backend for the log. A witness knows no names, and the log
+    /// may mention a removed target.
     pub(crate) fn target_name(&self, id: TargetId) -> String {
-        let target = self.targets().iter().find(|target| target.id == id);
-        target.map_or_else(|| format!("(unknown to this member, ID {id})"), |it| it.name.clone())
+        match self.backend(id) {
+            Some((target, None)) => target.name.clone(),
+            Some((target, Some(service))) => format!("{} of service {}", target.name, service.name),
+            None => format!("(unknown to this member, ID {id})"),
+        }
+    }
+
+    /// Returns the name of a service, or an empty string if it has been removed.
+    pub(crate) fn service_name(&self, id: ServiceId) -> &str {
+        let named = self.services().iter().find(|service| service.id == id);
+        named.map_or(if id == ServiceId::DEFAULT { "default" } else { "" }, |it| &it.name)
+    }
+
+    /// Returns whether new flows go to unhealthy targets while a service has no healthy one.
+    pub(crate) fn may_fail_open(&self) -> bool {
+        self.traffic.as_ref().is_some_and(|traffic| traffic.tunnel.fail_open)
     }
 
     /// Returns the cluster's addresses, or `None` on a witness.
@@ -356,7 +386,29 @@ impl Addresses {
         }
     }
 
-    /// Returns all service addresses.
+    /// Takes the service addresses and the mapped ports from `new`. Only these change without a
+    /// restart.
+    pub(crate) fn use_services_of(&mut self, new: Self) {
+        self.service = new.service;
+        self.more_services = new.more_services;
+        self.mapped_ports = new.mapped_ports;
+        if let Some((own, new)) = self.v6.as_mut().zip(new.v6) {
+            own.service = new.service;
+        }
+    }
+
+    /// Returns the addresses without those that change without a restart.
+    pub(crate) fn without_services(self) -> Self {
+        Self {
+            service: self.common,
+            v6: self.v6.map(|own| AddressesV6 { service: own.inside, ..own }),
+            more_services: Arc::default(),
+            mapped_ports: Arc::default(),
+            ..self
+        }
+    }
+
+    /// Returns the addresses of the default service.
     pub fn services(&self) -> impl Iterator<Item = IpAddr> {
         let first = [Some(IpAddr::from(self.service)), self.v6.map(|own| own.service.into())];
         first.into_iter().flatten().chain(self.more_services.iter().copied())

@@ -175,6 +175,15 @@ pub enum MemberEvent {
         /// The target's effective load-balancing weight, in quarters of its configured weight.
         quarters: u32,
     },
+    /// A target began or ceased to pass the health check of one of its services.
+    BackendChecked {
+        /// The service's name.
+        service: String,
+        /// The target's name.
+        target: String,
+        /// Whether the target now passes the check.
+        passes: bool,
+    },
     /// A target's agent acknowledged the announcement of the cluster's current owner.
     TargetAcknowledged {
         /// The target's ID.
@@ -216,6 +225,8 @@ pub enum MemberEvent {
     FailOpen {
         /// Whether new flows now go to targets that fail their health checks.
         active: bool,
+        /// The name of the service; `None` for the default service.
+        service: Option<String>,
     },
     /// A worker's flow table lost an established TCP connection. Reported once a minute at most.
     FlowTableFull {
@@ -640,6 +651,10 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
             Self::TargetStanding { name, quarters, .. } => {
                 write!(f, "target {name} gets new flows, at {quarters}/4 of its configured weight")
             }
+            Self::BackendChecked { service, target, passes } => {
+                let verb = if *passes { "passes" } else { "fails" };
+                write!(f, "target {target} {verb} the health check of service {service}")
+            }
             Self::TargetAcknowledged { name, epoch, .. } => {
                 write!(f, "target {name} acknowledged this member as the owner (epoch {epoch})")
             }
@@ -661,7 +676,9 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
                 };
                 write!(f, "moving {flows} away from target {target}: {why}")
             }
-            Self::FailOpen { active: true } => f.write_str(FAILING_OPEN),
+            Self::FailOpen { active: true, service: Some(service) } => write!(f, "every target of service {service} fails its health check, so new flows go to all of them (fail_open)"),
+            Self::FailOpen { service: Some(service), .. } => write!(f, "new flows of service {service} no longer go to unhealthy targets (fail_open has ended)"),
+            Self::FailOpen { active: true, .. } => f.write_str(FAILING_OPEN),
             Self::FailOpen { .. } => f.write_str("new flows no longer go to unhealthy targets (fail_open has ended)"),
             Self::FlowTableFull { worker } => write!(
                 f,

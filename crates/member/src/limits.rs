@@ -11,6 +11,10 @@ pub const SERVICES_MAX: usize = 1_024;
 /// each of its services. Each has its own health check.
 pub const BACKENDS_MAX: usize = 4_096;
 
+/// The room for service addresses in an owner announcement, which an agent accepts up to 4096 bytes.
+/// An IPv4 address takes 6 bytes and an IPv6 address 18.
+pub const ANNOUNCED_ADDRESS_BYTES_MAX: usize = 3_600;
+
 /// The size of the Maglev table: a prime above 100 times the number of targets, which balances to
 /// within 1%.
 pub const MAGLEV_ROWS: usize = 65_537;
@@ -379,6 +383,10 @@ pub const PLACEMENTS_MAX: usize = 65_536;
 
 /// The number of flow-to-target assignments per message, which is then a few packets long.
 pub const PLACEMENTS_PER_PART: usize = 128;
+
+/// The number of backend weights in one message of the list of flow-to-target assignments, which is
+/// then a few packets long.
+pub const BACKEND_WEIGHTS_PER_PART: usize = 512;
 
 /// The delay between a change of the target table and the owner's scan for flows that differ from
 /// it. By then the workers have the table, and changes that come together share one scan.

@@ -100,7 +100,7 @@ impl Member {
             sas: Sas::default(),
             networks: Networks::new(now, &config),
             tables: TablesKeeper::new(&config),
-            targets: Targets::new(config.targets(), &seed),
+            targets: Targets::new(&config, &seed),
             succession: Succession::new(now, &config, Self::process_of(&seed)),
             operations: Operations::default(),
             crls: CrlKeeper::default(),

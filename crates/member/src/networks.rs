@@ -2,6 +2,7 @@
 //! tables.
 
 pub(crate) mod announce;
+pub(crate) mod balancing;
 pub(crate) mod conflicts;
 pub(crate) mod frames;
 mod host_probes;

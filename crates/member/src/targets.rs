@@ -5,7 +5,7 @@ mod overflow;
 pub(crate) mod placement;
 pub(crate) mod retention;
 
-use crate::config::TargetConfig;
+use crate::config::{MemberConfig, TargetConfig};
 use crate::targets::announcements::{Announcements, Eligibility, MarkSecret, TargetStatus};
 use crate::targets::overflow::Overflows;
 use crate::targets::placement::Placements;
@@ -21,17 +21,20 @@ pub(crate) struct Targets {
     mark_secret: MarkSecret,
     placements: Placements,
     overflows: Overflows,
+    /// A digest of the service addresses that the targets were told.
+    addresses_digest: u64,
 }
 
 impl Targets {
     /// Creates the state with no target connected. The seed must be fresh at every start, because a
     /// secret is derived from it.
-    pub(crate) fn new(targets: &[TargetConfig], seed: &[u8; 32]) -> Self {
+    pub(crate) fn new(config: &MemberConfig, seed: &[u8; 32]) -> Self {
         Self {
-            notices: Announcements::new(targets),
+            notices: Announcements::new(config.targets()),
             mark_secret: MarkSecret::draw(seed),
             placements: Placements::default(),
             overflows: Overflows::default(),
+            addresses_digest: announcements::addresses_digest(config),
         }
     }
 

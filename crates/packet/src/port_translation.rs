@@ -20,7 +20,11 @@ pub fn change_port(
     changed(packet, end, change).is_some()
 }
 
-fn changed(packet: &mut [u8], end: End, change: impl Fn(IpAddr, u8, u16) -> Option<u16>) -> Option<()> {
+fn changed(
+    packet: &mut [u8],
+    end: End,
+    change: impl Fn(IpAddr, u8, u16) -> Option<u16>,
+) -> Option<()> {
     let payload_info = PayloadInfo::in_packet(packet).filter(PayloadInfo::is_first)?;
     let payload = payload_info.payload(packet)?;
     let checksum_at = match payload_info.protocol {

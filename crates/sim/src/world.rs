@@ -42,6 +42,7 @@ mod nic;
 mod node;
 mod peer;
 mod radius;
+mod services;
 mod settings;
 mod setup;
 mod trace;
@@ -62,6 +63,7 @@ pub use nic::{Driver, KeyUpdate, Nic, SpiRules, toeplitz};
 pub use node::{Node, RunState};
 pub use peer::Peer;
 pub use radius::INTERIM_S;
+pub use services::service_id;
 pub use settings::{setting, settings_of, traffic_of};
 pub use setup::{BEYOND, GATEWAY, HOST, PEERS_MAX, SERVICE, Setup};
 

@@ -278,7 +278,12 @@ impl ServiceMap {
     }
 
     /// Returns the port at which peers reach the service whose targets listen on `target_port`.
-    pub(crate) fn peers_port(&self, address: IpAddr, protocol: u8, target_port: u16) -> Option<u16> {
+    pub(crate) fn peers_port(
+        &self,
+        address: IpAddr,
+        protocol: u8,
+        target_port: u16,
+    ) -> Option<u16> {
         sorted_get(&self.at(address)?.target_ports, port_key(protocol, target_port))
     }
 }

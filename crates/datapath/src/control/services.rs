@@ -130,7 +130,8 @@ impl Tables {
         match map.find(flow) {
             Some(service) => map.definitions().get(service).map(|definition| definition.id),
             None => {
-                let is_default = !map.lacks_default() && self.is_default_address(flow.addresses().1);
+                let is_default =
+                    !map.lacks_default() && self.is_default_address(flow.addresses().1);
                 is_default.then_some(ServiceId::DEFAULT)
             }
         }

@@ -92,6 +92,12 @@ impl ConnectionCount {
         self.0.load(Ordering::Relaxed)
     }
 
+    /// Returns whether both values are handles of the same counter.
+    #[must_use]
+    pub fn is_shared_with(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     pub(crate) fn add_one(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }

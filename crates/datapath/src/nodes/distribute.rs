@@ -331,7 +331,8 @@ impl<P: Port> Nodes<P> {
         known: Option<TargetNumber>,
     ) -> bool {
         let role = role_of(flow, connection, buf.bytes());
-        let Some(target) = self.choose_target(context, &mut buf, connection, hash, known, role) else {
+        let Some(target) = self.choose_target(context, &mut buf, connection, hash, known, role)
+        else {
             self.drop_unassigned(context, &buf, connection);
             return false;
         };
@@ -494,10 +495,7 @@ impl<P: Port> Nodes<P> {
         let Context { tables, counters, now, .. } = *context;
         let (flow, seed) = (connection.into_flow(), tables.flow_seed);
         let is_tcp = flow.protocol() == ipv4::PROTOCOL_TCP;
-        let arrival = Arrival {
-            flow,
-            opens: !is_tcp || role == Role::Opens,
-        };
+        let arrival = Arrival { flow, opens: !is_tcp || role == Role::Opens };
         let backend = tables.choose(before, &arrival)?;
         let chosen = backend.id;
         let Parts { connections: Connections { flows, overflows, .. }, events, .. } =

@@ -46,7 +46,9 @@ impl IcmpErrorKind {
         match self {
             Self::Prohibited => Some((icmp::CODE_PROHIBITED, icmpv6::CODE_PROHIBITED)),
             Self::NoRoute => Some((icmp::CODE_NO_ROUTE, icmpv6::CODE_NO_ROUTE)),
-            Self::PortUnreachable => Some((icmp::CODE_PORT_UNREACHABLE, icmpv6::CODE_PORT_UNREACHABLE)),
+            Self::PortUnreachable => {
+                Some((icmp::CODE_PORT_UNREACHABLE, icmpv6::CODE_PORT_UNREACHABLE))
+            }
             Self::TooBig(_) | Self::Expired => None,
         }
     }
@@ -73,7 +75,9 @@ impl ReportsLeft {
         let left = match error_kind {
             IcmpErrorKind::TooBig(_) => &mut self.too_big,
             IcmpErrorKind::Expired => &mut self.expired,
-            IcmpErrorKind::Prohibited | IcmpErrorKind::NoRoute | IcmpErrorKind::PortUnreachable => &mut self.unreachable,
+            IcmpErrorKind::Prohibited | IcmpErrorKind::NoRoute | IcmpErrorKind::PortUnreachable => {
+                &mut self.unreachable
+            }
         };
         *left = left.checked_sub(1)?;
         Some(())
@@ -138,7 +142,9 @@ impl<P: Port> Nodes<P> {
         let metric = match error_kind {
             IcmpErrorKind::TooBig(_) => Metric::TooBigReported,
             IcmpErrorKind::Expired => Metric::TimeExceededReported,
-            IcmpErrorKind::Prohibited | IcmpErrorKind::NoRoute | IcmpErrorKind::PortUnreachable => Metric::UnreachableReported,
+            IcmpErrorKind::Prohibited | IcmpErrorKind::NoRoute | IcmpErrorKind::PortUnreachable => {
+                Metric::UnreachableReported
+            }
         };
         context.counters.add(metric, 1);
         Some(error)

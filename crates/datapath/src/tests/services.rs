@@ -2,7 +2,9 @@
 
 use super::bench::*;
 use super::ipv6 as v6;
-use crate::{Affinity, DropReason, Keeps, Metric, Placement, ServiceDefinition, ServiceMap, Services};
+use crate::{
+    Affinity, DropReason, Keeps, Metric, Placement, ServiceDefinition, ServiceMap, Services,
+};
 use holdfast_ipsec::ServiceId;
 use holdfast_packet::ipv4::{PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP};
 use holdfast_packet::{Flow, FlowKey, MacAddr, Side, frame, icmp, ipv4, tcp, udp};

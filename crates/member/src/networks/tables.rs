@@ -1,24 +1,20 @@
 //! Maintains the workers' lookup tables and publishes them.
 
-use crate::config::{Delivery, MemberConfig, TargetConfig, Traffic};
+use crate::config::{MemberConfig, Traffic};
 use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
 use crate::networks::Networks;
+use crate::networks::balancing::Balancer;
 use crate::networks::identities::Identities;
-use crate::networks::neighbours::Neighbours;
 use crate::succession::Succession;
 use crate::targets::Targets;
-use crate::targets::announcements::{QUARTERS, mark_key};
-use crate::targets::retention::{Condition, Retention};
-use holdfast_cluster::{ChildRecord, IkeSpi, Owner, State, TargetId};
-use holdfast_datapath::{
-    ConnectionCount, IkeSpis, MARK_OVERHEAD, Marker, Nested, Placement, SaRef, Siblings,
-    TCP_IDLE_S, Tables, TargetDelivery, TargetEntry, TargetTable, VirtualRouter, mark_overhead,
-};
+use crate::targets::retention::Retention;
+use holdfast_cluster::{ChildRecord, IkeSpi, State, TargetId};
+use holdfast_datapath::{IkeSpis, Nested, Placement, SaRef, Siblings, Tables, VirtualRouter};
 use holdfast_ike::Start;
 use holdfast_ipsec::{AddressRange, Limits, Selectors, Spd, Spi, TrafficSelector};
-use holdfast_maglev::Table;
+use holdfast_maglev::rendezvous;
 use holdfast_packet::{Flow, Nanos, Side};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -76,30 +72,13 @@ pub(crate) struct TablesKeeper {
     unreviewed: VecDeque<Spi>,
     reordering: Option<Reordering>,
     review_due: Nanos,
-    /// The target IDs and weights from which the Maglev table was built. Rebuilding takes
-    /// milliseconds.
-    distributed: Vec<(u64, u32)>,
-    maglev: Arc<Table>,
+    /// The state from which the targets and the services in the tables are made.
+    pub(crate) balancer: Balancer,
     generation: u64,
     dirty: bool,
     /// Whether a Child SA has come into use since the tables were last published.
     has_unpublished_sas: bool,
     published: Option<Nanos>,
-    connections: BTreeMap<TargetId, ConnectionCount>,
-    inherited: Option<Arc<Placement>>,
-    /// The time by which all flows inherited from the previous owner would have timed out.
-    inherited_until: Nanos,
-    /// The time until which the previous owner's Maglev table is used.
-    trusted_until: Nanos,
-    retention: Retention,
-    /// The time since which each target has received new flows; zero if it did so under the
-    /// previous owner.
-    opened: BTreeMap<TargetId, Nanos>,
-    /// The time of the next slow-start step.
-    next_share: Nanos,
-    /// The per-target GUE packet authenticators for the current epoch. They are cached because
-    /// deriving a key takes a microsecond.
-    markers: BTreeMap<TargetId, Arc<Marker>>,
 }
 
 /// Returns the competing SA after both sides rekeyed at once: the SA in use for the same traffic
@@ -172,7 +151,6 @@ fn own_policies(config: &MemberConfig) -> Spd<SaRef> {
 impl TablesKeeper {
     /// Creates the policy and forwarding tables without SAs or targets.
     pub(crate) fn new(config: &MemberConfig) -> Self {
-        let seed = config.maglev_seed;
         Self {
             per_worker: per_worker_connections(config),
             spread: BTreeMap::new(),
@@ -190,20 +168,11 @@ impl TablesKeeper {
             unreviewed: VecDeque::new(),
             reordering: None,
             review_due: Nanos::ZERO,
-            distributed: Vec::new(),
-            maglev: Arc::new(Table::new(&[], limits::MAGLEV_ROWS, seed)),
+            balancer: Balancer::new(config),
             generation: 0,
             dirty: true,
             has_unpublished_sas: false,
             published: None,
-            connections: BTreeMap::new(),
-            inherited: None,
-            inherited_until: Nanos::ZERO,
-            trusted_until: Nanos::ZERO,
-            retention: Retention::default(),
-            opened: BTreeMap::new(),
-            next_share: Nanos::ZERO,
-            markers: BTreeMap::new(),
         }
     }
 
@@ -216,8 +185,7 @@ impl TablesKeeper {
         }
         self.limits = limited(config);
         self.awaited = awaited(config);
-        // A target's address may have changed.
-        self.markers.clear();
+        self.balancer.follow(config);
         self.dirty = true;
     }
 
@@ -265,12 +233,7 @@ impl TablesKeeper {
         self.dirty |= self.reordering.is_none();
     }
 
-    /// Resets the flow counters and installs the `inherited` flow placements when this member
-    /// becomes the owner.
-    ///
-    /// New flows use the previous owner's table, built from `weights`, until this member has
-    /// checked all targets itself, because what it learned as a standby may be stale. Otherwise,
-    /// existing flows that look new would all move to the target that answers first.
+    /// Continues the previous owner's balancing; see [`Balancer::begin_ownership`].
     pub(crate) fn begin_ownership(
         &mut self,
         now: Nanos,
@@ -279,19 +242,7 @@ impl TablesKeeper {
         weights: &[(u64, u32)],
         inherited: Arc<Placement>,
     ) {
-        self.connections.clear();
-        self.retention.begin_ownership();
-        self.opened = weights.iter().map(|(id, _)| (TargetId(*id), Nanos::ZERO)).collect();
-        let serves =
-            |id| config.targets().iter().any(|target| target.id == id) && !state.is_draining(id);
-        let stands = weights.iter().all(|(id, _)| serves(TargetId(*id)));
-        if stands && !weights.is_empty() {
-            self.distributed = weights.to_vec();
-            self.maglev = Arc::clone(inherited.table());
-            self.trusted_until = now.plus_ms(limits::TARGETS_TRUSTED_MS);
-        }
-        self.inherited = Some(inherited);
-        self.inherited_until = now.plus_secs(TCP_IDLE_S);
+        self.balancer.begin_ownership(now, config, state, weights, inherited);
         self.dirty = true;
     }
 
@@ -300,42 +251,19 @@ impl TablesKeeper {
         self.limits.get(connection).copied()
     }
 
-    /// Returns the flow-to-target assignments inherited from the previous owner.
-    pub(crate) fn inherited(&self) -> Option<&Placement> {
-        self.inherited.as_deref()
-    }
-
-    /// Returns the Maglev table that assigns new flows to targets.
-    pub(crate) const fn maglev(&self) -> &Arc<Table> {
-        &self.maglev
-    }
-
     /// Returns which flows stay with each target, as last published to the workers.
     pub(crate) const fn retention(&self) -> &Retention {
-        &self.retention
+        self.balancer.retention()
     }
 
     /// Returns the log events that publishing the tables has produced.
     pub(crate) fn take_events(&mut self) -> Vec<MemberEvent> {
-        self.retention.take_events()
-    }
-
-    /// Returns the ID and weight of each target in the Maglev table.
-    pub(crate) fn weights(&self) -> &[(u64, u32)] {
-        &self.distributed
-    }
-
-    /// Returns the Maglev table for `weights`. Building a new table takes a millisecond or two.
-    pub(crate) fn table_of(&self, config: &MemberConfig, weights: &[(u64, u32)]) -> Arc<Table> {
-        if weights == self.distributed {
-            return Arc::clone(&self.maglev);
-        }
-        Arc::new(Table::new(weights, limits::MAGLEV_ROWS, config.maglev_seed))
+        self.balancer.take_events()
     }
 
     /// Returns the number of flows assigned to a target since this member became the owner.
     pub(crate) fn connections(&self, target: TargetId) -> u64 {
-        self.connections.get(&target).map_or(0, ConnectionCount::get)
+        self.balancer.connections(target)
     }
 
     /// Returns the SA for an outbound flow, according to the policies that will be published next.
@@ -355,50 +283,34 @@ impl TablesKeeper {
         std::iter::once(sa.worker).chain(others.filter(|worker| *worker != sa.worker)).collect()
     }
 
-    /// Returns the target that a new flow would get if all targets were in service, including those
-    /// with weight 0. If some are not, this builds a table, which takes a millisecond or two.
+    /// Returns the backend that a new flow would get if all targets were in service, including
+    /// those with weight 0. If some are not, this builds a table, which takes a millisecond or two.
     pub(crate) fn target_if_all_served(&self, config: &MemberConfig, flow: &Flow) -> Option<u64> {
+        if let Some(at) = self.balancer.services().map.find(flow) {
+            let service = config.services().get(at)?;
+            let regular = || service.backends.iter().filter(|backend| !backend.is_backup);
+            let hash = service.affinity.hash(flow, config.flow_seed, self.identities.policies());
+            let position = rendezvous(hash, regular().map(|it| (it.target.0, it.weight.max(1))))?;
+            return regular().nth(position).map(|backend| backend.id.0);
+        }
+        let targets = config.targets().iter().filter(|target| target.in_default_service);
         let all: Vec<(u64, u32)> =
-            config.targets().iter().map(|target| (target.id.0, target.weight.max(1))).collect();
-        self.table_of(config, &all).lookup(self.affinity_hash(config, flow))
+            targets.map(|target| (target.id.0, target.weight.max(1))).collect();
+        self.balancer.table_of(config, &all).lookup(self.affinity_hash(config, flow))
+    }
+
+    /// Returns the backend that a new flow to a service address gets.
+    pub(crate) fn backend_of_new_flow(&self, config: &MemberConfig, flow: &Flow) -> Option<u64> {
+        let (services, identities) = (self.balancer.services(), self.identities.policies());
+        match services.map.find(flow) {
+            Some(service) => services.balance(service, flow, config.flow_seed, identities),
+            None => self.balancer.maglev().lookup(self.affinity_hash(config, flow)),
+        }
     }
 
     /// Returns the hash that selects a flow's row in the Maglev table.
-    pub(crate) fn affinity_hash(&self, config: &MemberConfig, flow: &Flow) -> u64 {
+    fn affinity_hash(&self, config: &MemberConfig, flow: &Flow) -> u64 {
         config.affinity().hash(flow, config.flow_seed, self.identities.policies())
-    }
-
-    /// Returns how packets are delivered to a target: locally if it runs on this member's host,
-    /// otherwise plain or marked with the current epoch's key, as configured.
-    fn delivery_method(
-        &mut self,
-        config: &MemberConfig,
-        state: &State,
-        target: &TargetConfig,
-        owner: Option<Owner>,
-    ) -> TargetDelivery {
-        if target.member == Some(config.id) {
-            return TargetDelivery::Local;
-        }
-        if target.delivery == Delivery::Clear {
-            return TargetDelivery::Clear;
-        }
-        let (Some(owner), Some(secret)) = (owner, state.mark_secret()) else {
-            return TargetDelivery::KeyMissing;
-        };
-        let kept = self.markers.get(&target.id).filter(|marker| marker.epoch == owner.epoch.0);
-        if let Some(marker) = kept {
-            return TargetDelivery::Marked(Arc::clone(marker));
-        }
-        let Some(key) = mark_key(secret, owner.epoch, target.id) else {
-            return TargetDelivery::KeyMissing;
-        };
-        let Some(ends) = config.addresses().and_then(|own| own.mark_ends(target.address)) else {
-            return TargetDelivery::KeyMissing;
-        };
-        let marker = Arc::new(Marker { epoch: owner.epoch.0, key, ends });
-        self.markers.insert(target.id, Arc::clone(&marker));
-        TargetDelivery::Marked(marker)
     }
 
     /// Publishes to the workers whether an IKE SA exists, so that a flood cannot use up the rate
@@ -546,6 +458,7 @@ impl TablesKeeper {
     /// Schedules a review of all old and new SAs after the replicated state was replaced.
     pub(crate) fn reload(&mut self, state: &State) {
         self.held_back.clear();
+        self.balancer.reload();
         self.ike_spis = state.ike_sas().map(|(spi, _)| spi.0).collect();
         let present = state.children().map(|child| child.parameters.inbound_spi);
         self.unreviewed = self.selectors.keys().copied().chain(present).collect();
@@ -629,8 +542,7 @@ impl TablesKeeper {
         let pause_ms = limits::PUBLISH_PAUSE_MS.saturating_mul(times);
         let pause = |published: Nanos| published.plus_ms(pause_ms);
         let changed = self.dirty.then(|| self.published.map_or(Nanos::ZERO, pause));
-        let ends = [&self.trusted_until, &self.inherited_until, &self.next_share];
-        let ends = ends.into_iter().copied().chain(self.retention.due());
+        let ends = self.balancer.timers();
         changed.into_iter().chain(ends.filter(|end| Some(*end) > self.published)).min()
     }
 
@@ -675,9 +587,15 @@ impl TablesKeeper {
             identities: self.identities.policies().clone(),
             siblings: self.siblings(state),
             nested: self.nested.clone(),
-            targets: self.targets(cx, &networks.inside, targets, now, unix_s),
-            services: holdfast_datapath::Services::default(),
-            targets_generation: None,
+            targets: self.balancer.review(
+                cx,
+                &networks.inside,
+                targets,
+                (now, unix_s),
+                self.generation,
+            ),
+            services: self.balancer.services().clone(),
+            targets_generation: self.balancer.changed_in(),
             neighbours: networks.outside.known(),
             path_mtus: networks.paths.mtus(),
             flow_seed: config.flow_seed,
@@ -686,74 +604,6 @@ impl TablesKeeper {
             member: *own,
             ike_spis: self.ike_spis.clone(),
         }))
-    }
-
-    /// Returns a target's slow-start share in quarters, and schedules its next increase.
-    fn share(&mut self, now: Nanos, target: &TargetConfig) -> u32 {
-        let since = *self.opened.entry(target.id).or_insert(now);
-        let (quarters, wait_ms) = ramp(target.slow_start_ms, now.ms_since(since));
-        if let Some(wait_ms) = wait_ms {
-            let next = now.plus_ms(wait_ms);
-            self.next_share = if self.next_share <= now { next } else { next.min(self.next_share) };
-        }
-        quarters
-    }
-
-    fn targets(
-        &mut self,
-        cx: &Context,
-        inside: &Neighbours,
-        targets: &Targets,
-        now: Nanos,
-        unix_s: u64,
-    ) -> TargetTable {
-        let (config, state, owner) = (&cx.config, cx.replica.state(), cx.ownership.owner());
-        let conditions = config.targets().iter().map(|target| Condition {
-            target,
-            // A router's answer says nothing about the target behind it.
-            is_up: inside.is_up(target.hop())
-                && (target.behind.is_none() || targets.has_joined(target.id)),
-            eligibility: targets.eligibility(target.id),
-            draining: state.is_draining(target.id),
-            deadline_in_s: state.drain_deadline(target.id).map(|at| at.saturating_sub(unix_s)),
-        });
-        let conditions: Vec<Condition<'_>> = conditions.collect();
-        let may_fail_open = config.traffic.as_ref().is_some_and(|traffic| traffic.tunnel.fail_open);
-        self.retention.review(now, self.trusted_until, &conditions, may_fail_open);
-        let mut by_id = BTreeMap::new();
-        let mut distributed = Vec::new();
-        for condition in &conditions {
-            let Condition { target, eligibility, draining, .. } = *condition;
-            let TargetId(id) = target.id;
-            let entry = TargetEntry {
-                address: target.address,
-                mac: inside.mac(target.hop()),
-                draining,
-                keeps: self.retention.keeps(target.id),
-                delivery: self.delivery_method(config, state, target, owner),
-                connections: self.connections.entry(target.id).or_default().clone(),
-            };
-            by_id.insert(id, entry);
-            if condition.serves() {
-                let share = self.share(now, target);
-                distributed.push((id, target.weight, eligibility.quarters.min(share)));
-            } else {
-                self.opened.remove(&target.id);
-                if self.retention.fails_open() && condition.is_eligible() {
-                    distributed.push((id, target.weight, QUARTERS));
-                }
-            }
-        }
-        let distributed = weights(&distributed);
-        if distributed != self.distributed && self.trusted_until <= now {
-            let table = Table::new(&distributed, limits::MAGLEV_ROWS, config.maglev_seed);
-            self.maglev = Arc::new(table);
-            self.distributed = distributed;
-        }
-        let inherited = self.inherited.clone().filter(|_| now < self.inherited_until);
-        let overheads = config.targets().iter().map(|target| mark_overhead(target.address));
-        let mark_overhead = overheads.max().unwrap_or(MARK_OVERHEAD);
-        TargetTable { table: Arc::clone(&self.maglev), by_id, inherited, mark_overhead }
     }
 }
 
@@ -775,39 +625,4 @@ fn age_of(child: &ChildRecord) -> u64 {
 const fn place(metric: u8, age: u64) -> u64 {
     const AGES: u64 = (1 << 56) - 1;
     ((u8::MAX - metric) as u64) << 56 | if age < AGES { age } else { AGES }
-}
-
-/// Returns each target's effective weight from its configured weight and its share in quarters. The
-/// weights stay as configured while all targets have their full share.
-fn weights(targets: &[(u64, u32, u32)]) -> Vec<(u64, u32)> {
-    let whole = targets.iter().all(|(.., quarters)| *quarters == QUARTERS);
-    let weight = |weight: u32, quarters: u32| {
-        if whole { weight } else { weight.saturating_mul(quarters) }
-    };
-    targets.iter().map(|(id, configured, q)| (*id, weight(*configured, *q))).collect()
-}
-
-/// Returns the slow-start share in quarters after `served_ms`, and the time until the next
-/// increase.
-fn ramp(slow_start_ms: u64, served_ms: u64) -> (u32, Option<u64>) {
-    let step_ms = slow_start_ms.div_ceil(u64::from(QUARTERS - 1)).max(1);
-    let steps = u32::try_from(served_ms / step_ms).unwrap_or(QUARTERS);
-    if slow_start_ms == 0 || steps >= QUARTERS - 1 {
-        return (QUARTERS, None);
-    }
-    (1 + steps, Some(step_ms - served_ms % step_ms))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn slow_start_raises_a_targets_share_in_quarters() {
-        let at = [0, 19_999, 20_000, 40_500, 60_000, 90_000].map(|ms| ramp(60_000, ms));
-        let [first, soon, second, third, whole, later] = at;
-        assert_eq!([first, soon], [(1, Some(20_000)), (1, Some(1))]);
-        assert_eq!([second, third], [(2, Some(20_000)), (3, Some(19_500))]);
-        assert_eq!([whole, later, ramp(0, 0)], [(QUARTERS, None); 3]);
-    }
 }

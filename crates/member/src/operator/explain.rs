@@ -2,6 +2,7 @@
 
 mod journey;
 
+use crate::config::ServiceConfig;
 use crate::context::{Context, Outputs};
 use crate::limits;
 use crate::member::Member;
@@ -98,6 +99,10 @@ struct Findings {
     explanation: Explanation,
     /// The SA that the flow's policy selects.
     child: Option<ChildSa>,
+    /// The name of the flow's service.
+    service: Option<String>,
+    /// The flow's service, unless that is the default service.
+    named: Option<ServiceConfig>,
     /// The load-balancing target that the flow's next packet goes to.
     target: Option<TargetReply>,
     /// Whether the target is on this member's own host, so that the flow never uses the inside
@@ -148,7 +153,10 @@ impl Operations {
             }
             (IpAddr::V4(_), _) => addresses.service.into(),
         };
-        let serves = |address| addresses.services().any(|service| service == address);
+        let serves = |address| {
+            addresses.services().any(|service| service == address)
+                || cx.config.services().iter().any(|service| service.addresses.contains(&address))
+        };
         let Some((flow, ports_known)) = name.resolve(service, serves) else {
             let (message, next_action) = (
                 "the source and the destination have different IP versions",
@@ -183,6 +191,21 @@ impl Operations {
 }
 
 impl Member {
+    /// Returns the status of a backend's target, with the weight, drain and health that the target
+    /// has in the backend's service.
+    fn as_backend(&self, targets: &[TargetReply], id: TargetId) -> Option<TargetReply> {
+        let (target, service) = self.cx.config.backend(id)?;
+        let reply = targets.iter().find(|reply| reply.id == target.id)?.clone();
+        let Some(service) = service else { return Some(reply) };
+        let status = self.backend_status(id)?;
+        Some(TargetReply {
+            weight: service.backends.iter().find(|backend| backend.id == id)?.weight,
+            draining: reply.draining || self.cx.replica.state().is_draining(id),
+            open: status.gets_new_flows || reply.open && status.passes_check != Some(false),
+            ..reply
+        })
+    }
+
     /// Handles a worker's answer. The answer of the worker that knows the flow is used, or else
     /// that of the first worker asked.
     pub(crate) fn on_explained(
@@ -212,7 +235,9 @@ impl Member {
         let record = explanation.sa.and_then(|sa| self.cx.replica.state().child(sa.spi));
         let child = record.map(|child| child_sa(&self.cx, &self.sas, child, &readiness));
         let targets = self.target_replies(now);
-        let find = |id: u64| targets.iter().find(|target| target.id == TargetId(id)).cloned();
+        let find = |id: u64| self.as_backend(&targets, TargetId(id));
+        let config = &self.cx.config;
+        let named = config.services().iter().find(|it| Some(it.id) == explanation.service);
         let had = explanation.known.map(|flow| flow.target);
         let all_serving = || self.tables.target_if_all_served(&self.cx.config, &flow);
         let has_target = ports_known && explanation.via.is_none();
@@ -224,6 +249,8 @@ impl Member {
             length,
             worker,
             child,
+            service: explanation.service.map(|id| config.service_name(id).to_owned()),
+            named: named.cloned(),
             local: target.as_ref().is_some_and(|target| target.member == Some(self.cx.config.id)),
             target,
             passed_over: passed_over.filter(|id| explanation.target != Some(*id)).and_then(find),

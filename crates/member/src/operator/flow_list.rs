@@ -7,6 +7,7 @@ use crate::limits;
 use crate::operator::Operations;
 use crate::operator::sa_list::{limit, protocol};
 use holdfast_api::{Failure, Flow, FlowList, FlowListRequest, ResponseKind};
+use holdfast_cluster::TargetId;
 use holdfast_datapath::{FlowInfo, WorkerCommand};
 use holdfast_packet::Nanos;
 use std::net::SocketAddr;
@@ -141,7 +142,9 @@ impl Operations {
 }
 
 fn flow(config: &MemberConfig, worker: u32, info: &FlowInfo) -> Flow {
-    let target = config.targets().iter().find(|target| target.id.0 == info.target);
+    let backend = config.backend(TargetId(info.target));
+    let target = backend.map(|(target, _)| target);
+    let service = backend.map(|(_, service)| service.map_or("default", |it| &it.name));
     let is_local = target.is_some_and(|target| target.member == Some(config.id));
     let (source, destination) = info.key.addresses();
     let (source_port, destination_port) = info.key.ports();
@@ -150,6 +153,7 @@ fn flow(config: &MemberConfig, worker: u32, info: &FlowInfo) -> Flow {
         source: SocketAddr::new(source, source_port).to_string(),
         destination: SocketAddr::new(destination, destination_port).to_string(),
         target: target.map(|target| target.name.clone()).unwrap_or_default(),
+        service: service.unwrap_or_default().to_owned(),
         idle_ms: info.idle_ms,
         worker,
         way: if is_local { "local" } else { "distributed" }.to_owned(),

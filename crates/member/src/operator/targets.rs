@@ -3,6 +3,7 @@
 use crate::context::Context;
 use crate::limits;
 use crate::member::Member;
+use crate::networks::balancing::BackendStatus;
 use crate::operator::Operations;
 use crate::{Delivery, NoticeState, TargetReport};
 use holdfast_api::{Failure, FailureKind, TargetDrain, TargetSet};
@@ -54,6 +55,13 @@ pub struct TargetReply {
 }
 
 impl Member {
+    /// Returns the state of a named service's backend, or `None` if there is no such backend. Only
+    /// the owner counts flows.
+    pub(crate) fn backend_status(&self, id: TargetId) -> Option<BackendStatus> {
+        let status = self.tables.balancer.backend_status(id)?;
+        Some(BackendStatus { flows: if self.cx.is_owner() { status.flows } else { 0 }, ..status })
+    }
+
     pub(crate) fn target_replies(&self, now: Nanos) -> Vec<TargetReply> {
         let state = self.cx.replica.state();
         let reply = |target: &crate::TargetConfig| {

@@ -186,8 +186,8 @@ impl Keeper {
 }
 
 impl Member {
-    /// Applies a new configuration revision. The addresses and IKE's own settings change only at
-    /// the next start.
+    /// Applies a new configuration revision. IKE's own settings and the addresses other than
+    /// those of services change only at the next start.
     pub(super) fn use_settings(&mut self, now: Nanos, generation: u64, shared: SharedConfig) {
         let untracked = self.settings.untracked_changes(&self.cx, generation);
         let counts = |name: &str| untracked.contains(&format!("user.{name}"));
@@ -205,10 +205,14 @@ impl Member {
         traffic.ike.groups = shared.groups;
         traffic.targets = shared.targets;
         traffic.services = shared.services;
+        if let Some(addresses) = shared.addresses {
+            traffic.addresses.use_services_of(addresses);
+        }
         self.cx.config.succession = shared.succession;
         self.initiator.follow(now, self.cx.config.connections());
         self.networks.set_targets(now, self.cx.config.targets());
         self.targets.set_targets(now, self.cx.config.targets());
+        self.targets.announce_addresses(now, &self.cx.config);
         self.tables.follow(&self.cx.config, self.cx.replica.state());
         self.succession.update_digests(&self.cx.config, shared.connection_digests);
         self.crls.follow(&mut self.cx, generation, Some(shared.cas));

@@ -37,6 +37,8 @@ enum Section {
     Tunnel = 6,
     Takeover = 7,
     Timing = 8,
+    /// The part of `[addresses]` that changes only with a restart.
+    FixedAddresses = 9,
 }
 
 impl Section {
@@ -60,7 +62,7 @@ impl Section {
     const fn name(self) -> &'static str {
         match self {
             Self::Release => "the release",
-            Self::Addresses => "[addresses]",
+            Self::Addresses | Self::FixedAddresses => "[addresses]",
             Self::Connections => "[[connection]]",
             Self::Targets => "[[target]]",
             Self::Ike => "[ike]",
@@ -169,9 +171,9 @@ impl ConfigComparison {
         other.lists.insert(digest, entries);
     }
 
-    /// Returns whether another member's `[addresses]` differ from this member's.
-    pub(crate) fn addresses_differ(&self, other: MemberId) -> bool {
-        let section = Section::Addresses.number();
+    /// Returns whether a section of another member's configuration differs from this member's.
+    fn section_differs(&self, other: MemberId, section: Section) -> bool {
+        let section = section.number();
         self.others.get(&other).is_some_and(|other| self.own.differs_from(other, section))
     }
 
@@ -233,11 +235,18 @@ impl ConfigDigests {
         let Some(Traffic { addresses, ike, tunnel, .. }) = &config.traffic else {
             return Self { sections, lists: BTreeMap::new() };
         };
-        let target =
-            |it: &crate::TargetConfig| (it.name.clone(), digest(Section::Targets, it, &[]));
+        let target = |it: &crate::TargetConfig| {
+            // The default is left out, so that members of an earlier release compute the same digest.
+            let text = format!("{it:?}").replace(", in_default_service: true", "");
+            (it.name.clone(), digest(Section::Targets, &format_args!("{text}"), &[]))
+        };
+        let service = |it: &crate::ServiceConfig| {
+            (format!("configuration of service {}", it.name), digest(Section::Targets, it, &[]))
+        };
         let connections =
             connections.unwrap_or_else(|| connection_digests(seeds, &ike.connections));
-        let targets: Entries = config.targets().iter().map(target).collect();
+        let services = config.services().iter().map(service);
+        let targets: Entries = config.targets().iter().map(target).chain(services).collect();
         let of_connections = plain(Section::Connections, &connections);
         let of_targets = plain(Section::Targets, &targets);
         // Without users, the digest stays the same as in earlier releases.
@@ -260,6 +269,7 @@ impl ConfigDigests {
         let tunnel = tunnel.replace(", fail_open: false", "");
         sections.extend([
             plain(Section::Addresses, &config.shared_addresses(addresses)),
+            plain(Section::FixedAddresses, &config.shared_addresses(addresses).without_services()),
             of_connections,
             of_targets,
             (Section::Ike.number(), of_ike),
@@ -314,7 +324,11 @@ impl Succession {
     /// Returns whether this member's `[addresses]` differ from the owner's.
     pub(crate) fn differs_from_owner(&self, cx: &Context) -> bool {
         let owner = cx.replica.state().owner();
-        owner.is_some_and(|owner| self.configs.addresses_differ(owner.member))
+        // Members apply replicated service addresses at slightly different times, and an owner that
+        // fails in between must not leave its standbys unfit.
+        let is_replicated = cx.replica.state().settings().generation() > 0;
+        let section = if is_replicated { Section::FixedAddresses } else { Section::Addresses };
+        owner.is_some_and(|owner| self.configs.section_differs(owner.member, section))
     }
 
     /// Returns the entries of this member's file that the other members' files lack. Returns `None`

@@ -12,7 +12,7 @@
 //! dropped when it loses ownership. A target that does not run the `holdfast-target` agent never
 //! connects and gets no announcements; it follows gratuitous ARP.
 
-use crate::config::{Addresses, Delivery, TargetConfig};
+use crate::config::{Addresses, Delivery, MemberConfig, TargetConfig};
 use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::io::Output;
@@ -23,7 +23,8 @@ use holdfast_cluster::{Command, Epoch, Owner, TargetId};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_datapath::{MARK_KEY_LEN, MarkKey};
 use holdfast_packet::{MacAddr, Nanos, Side};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The owner's announcement to a target. The I/O shell sends it over a mutually authenticated,
@@ -162,7 +163,7 @@ pub(crate) struct Eligibility {
 
 impl Eligibility {
     /// The eligibility and weight of a target that sends no reports: healthy, at its full weight.
-    const PLAIN: Self = Self { healthy: true, follows: true, quarters: QUARTERS };
+    pub(crate) const PLAIN: Self = Self { healthy: true, follows: true, quarters: QUARTERS };
 
     /// Returns whether the target may get new connections.
     pub(crate) const fn is_open(self) -> bool {
@@ -228,6 +229,13 @@ impl Announcements {
     pub(crate) fn begin(&mut self, now: Nanos, epoch: Epoch) {
         self.epoch = Some(epoch);
         for entry in self.entries.values_mut() {
+            entry.notice = Notice::Pending(Pending { attempts: 0, since: now, next: now });
+        }
+    }
+
+    /// Repeats the announcements that targets have acknowledged.
+    fn repeat(&mut self, now: Nanos) {
+        for entry in self.entries.values_mut().filter(|it| it.notice == Notice::Acknowledged) {
             entry.notice = Notice::Pending(Pending { attempts: 0, since: now, next: now });
         }
     }
@@ -469,6 +477,14 @@ impl Targets {
         event: TargetEvent,
     ) {
         if !self.notices.record_event(now, target, event) {
+            if let TargetEvent::Checked { serves: passes } = event
+                && tables.balancer.record_check(&cx.config, target, passes)
+                && let Some((target, Some(service))) = cx.config.backend(target)
+            {
+                tables.mark_changed();
+                let (service, target) = (service.name.clone(), target.name.clone());
+                cx.out.event(MemberEvent::BackendChecked { service, target, passes });
+            }
             return;
         }
         match event {
@@ -520,6 +536,14 @@ impl Targets {
         }
     }
 
+    /// Repeats the owner announcements if the service addresses in them have changed.
+    pub(crate) fn announce_addresses(&mut self, now: Nanos, config: &MemberConfig) {
+        let digest = addresses_digest(config);
+        if std::mem::replace(&mut self.addresses_digest, digest) != digest {
+            self.notices.repeat(now);
+        }
+    }
+
     /// Repeats the owner announcements once the GUE authentication secret is set, because the
     /// earlier ones carried no key.
     pub(crate) fn on_mark_secret(&mut self, cx: &Context, tables: &mut TablesKeeper, now: Nanos) {
@@ -544,6 +568,36 @@ impl Targets {
     }
 }
 
+/// Returns a digest that changes when the service addresses of any target do.
+pub(super) fn addresses_digest(config: &MemberConfig) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    config
+        .addresses()
+        .into_iter()
+        .flat_map(Addresses::services)
+        .for_each(|it| it.hash(&mut hasher));
+    for service in config.services() {
+        service.addresses.hash(&mut hasher);
+        service.backends.iter().for_each(|backend| backend.target.0.hash(&mut hasher));
+    }
+    hasher.finish()
+}
+
+/// Returns the addresses of the default service, where any target may still have flows, and of the
+/// target's named services, as far as they fit into an announcement.
+fn service_addresses(config: &MemberConfig, target: TargetId) -> Vec<IpAddr> {
+    let default = config.addresses().into_iter().flat_map(Addresses::services);
+    let named =
+        config.services().iter().filter(|it| it.backends.iter().any(|it| it.target == target));
+    let all = default.chain(named.flat_map(|service| service.addresses.iter().copied()));
+    let (mut seen, mut bytes) = (BTreeSet::new(), 0);
+    let fits = |address: &IpAddr| {
+        bytes += if address.is_ipv4() { 6 } else { 18 };
+        bytes <= limits::ANNOUNCED_ADDRESS_BYTES_MAX
+    };
+    all.filter(|address| seen.insert(*address)).take_while(fits).collect()
+}
+
 fn announcement(cx: &Context, owner: Owner, target: TargetId) -> OwnerAnnouncement {
     let marked = cx
         .config
@@ -551,11 +605,10 @@ fn announcement(cx: &Context, owner: Owner, target: TargetId) -> OwnerAnnounceme
         .iter()
         .any(|config| config.id == target && config.delivery == Delivery::Marked);
     let secret = cx.replica.state().mark_secret().filter(|_| marked);
-    let services = cx.config.addresses().into_iter().flat_map(Addresses::services);
     OwnerAnnouncement {
         owner,
         common: cx.config.address(Side::Outside),
-        services: services.collect(),
+        services: service_addresses(&cx.config, target),
         inside: cx.config.address(Side::Inside),
         inside_mac: cx.config.floating_macs(Side::Inside)[0],
         key: secret.and_then(|secret| mark_key(secret, owner.epoch, target)),

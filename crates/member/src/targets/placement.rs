@@ -1,4 +1,4 @@
-//! Replicates to the standbys the flows whose target differs from the one in the Maglev table.
+//! Replicates to the standbys the flows whose target differs from the one that a new flow would get.
 //!
 //! A flow keeps its target when the set of targets changes, but only its worker knows that. Without
 //! this list, a successor would send the flow to the table's target, which would reset the
@@ -16,6 +16,10 @@
 //! A list stays correct for as long as its flows live, however the table changes, so a standby that
 //! takes over before it has the newest list uses the previous list. The owner does not track which
 //! standby has which list; standbys ask for what they lack.
+//!
+//! For named services, the list has the weight of each backend and a digest of the services. A
+//! standby accepts the list only while its own services have that digest, and keeps these services
+//! with the list.
 
 mod wire;
 
@@ -30,7 +34,7 @@ use crate::succession::Succession;
 use crate::succession::messages::MemberMessage;
 use crate::targets::Targets;
 use holdfast_cluster::{Epoch, MemberId, TargetId};
-use holdfast_datapath::{FlowInfo, Placement, TCP_IDLE_S, WorkerCommand};
+use holdfast_datapath::{FlowInfo, Placement, Services, TCP_IDLE_S, WorkerCommand};
 use holdfast_ike::Ike;
 use holdfast_maglev::Table;
 use holdfast_packet::{Flow, Nanos};
@@ -54,6 +58,8 @@ struct List {
     number: u64,
     /// The ID and weight of each target in the list's Maglev table.
     weights: Vec<(u64, u32)>,
+    /// The ID and weight of each backend that gets new flows of a named service.
+    backends: Vec<(u64, u32)>,
     placement: Arc<Placement>,
 }
 
@@ -84,6 +90,7 @@ struct Fetch {
     part: u32,
     asked: Nanos,
     weights: Vec<(u64, u32)>,
+    backends: Vec<(u64, u32)>,
     elsewhere: Vec<(Flow, u64)>,
 }
 
@@ -94,6 +101,8 @@ pub(crate) struct Placements {
     list: List,
     /// The Maglev table at the last scan, or at the time when this member became the owner.
     table: Arc<Table>,
+    /// The named services at the last scan.
+    services: Services,
     /// The version of the set of targets that flows must leave, at the last scan of the flow
     /// tables.
     retention: u64,
@@ -114,8 +123,9 @@ impl Default for Placements {
         let table = Arc::new(Table::new(&[], 2, 0));
         let placement = Arc::new(Placement::new(Arc::clone(&table), Vec::new()));
         Self {
-            list: List { number: 0, weights: Vec::new(), placement },
+            list: List { number: 0, weights: Vec::new(), backends: Vec::new(), placement },
             table,
+            services: Services::default(),
             retention: 0,
             scan: None,
             next_scan: Nanos::MAX,
@@ -151,10 +161,11 @@ impl Placements {
     /// Returns the requested part of the list of flow-to-target assignments, unless the list has
     /// been replaced.
     fn part(&self, request: &ListRequest) -> Option<Part> {
-        let List { number, weights, placement } = &self.list;
+        let List { number, weights, backends, placement } = &self.list;
+        let mut backends = backends.chunks(limits::BACKEND_WEIGHTS_PER_PART);
         let mut parts = placement.exceptions().chunks(limits::PLACEMENTS_PER_PART);
         // An empty list still has one part, which carries the weights.
-        let last = u32::try_from(parts.len().saturating_sub(1)).ok()?;
+        let last = u32::try_from(parts.len().max(backends.len()).saturating_sub(1)).ok()?;
         let wanted = request.number == *number && request.part <= last;
         let elsewhere = parts.nth(request.part as usize).map(<[_]>::to_vec);
         wanted.then(|| Part {
@@ -162,6 +173,8 @@ impl Placements {
             part: request.part,
             last: request.part == last,
             weights: if request.part == 0 { weights.clone() } else { Vec::new() },
+            services_digest: placement.services().map.digest(),
+            backends: backends.nth(request.part as usize).map(<[_]>::to_vec).unwrap_or_default(),
             elsewhere: elsewhere.unwrap_or_default(),
         })
     }
@@ -180,8 +193,8 @@ impl Scan {
 /// Returns whether a flow stays with a target that the table does not name for it. A flow that must
 /// leave its target is not listed, or a successor would send it back there.
 fn stays_elsewhere(tables: &TablesKeeper, config: &MemberConfig, flow: &Flow, target: u64) -> bool {
-    tables.maglev().lookup(tables.affinity_hash(config, flow)) != Some(target)
-        && tables.retention().keeps(TargetId(target)).includes(flow.protocol())
+    tables.backend_of_new_flow(config, flow) != Some(target)
+        && tables.balancer.keeps(TargetId(target)).includes(flow.protocol())
 }
 
 impl Targets {
@@ -197,9 +210,14 @@ impl Targets {
         let Some(owner) = cx.ownership.owner() else { return };
         let placements = &mut self.placements;
         let retention = tables.retention().version();
-        if !Arc::ptr_eq(&placements.table, tables.maglev()) || placements.retention != retention {
+        let balancer = &tables.balancer;
+        if !Arc::ptr_eq(&placements.table, balancer.maglev())
+            || !placements.services.is_same(balancer.services())
+            || placements.retention != retention
+        {
+            placements.services = balancer.services().clone();
             placements.retention = retention;
-            placements.table = Arc::clone(tables.maglev());
+            placements.table = Arc::clone(balancer.maglev());
             placements.scan = None;
             let soon = now.plus_ms(limits::FLOW_SCAN_DELAY_MS).max(placements.first_scan);
             placements.next_scan = placements.next_scan.min(soon);
@@ -207,7 +225,8 @@ impl Targets {
         // An SA that changes workers leaves its flow entries behind, so its flows would be placed
         // by the table again.
         let list = &placements.list;
-        let is_outdated = list.weights != tables.weights();
+        let is_outdated = list.weights != balancer.weights()
+            || !list.placement.services().is_same(balancer.services());
         ike.pin_children(is_outdated || !list.placement.exceptions().is_empty());
         if now < placements.due() {
             return;
@@ -220,7 +239,7 @@ impl Targets {
         placements.scans = placements.scans.wrapping_add(1);
         let Epoch(epoch) = owner.epoch;
         let query = SCAN_BIT | (epoch << 32) | u64::from(placements.scans);
-        let inherited = tables.inherited().filter(|_| now < placements.unseen_until);
+        let inherited = balancer.inherited().filter(|_| now < placements.unseen_until);
         placements.scan = Some(Scan {
             query,
             worker: 0,
@@ -306,12 +325,20 @@ impl Targets {
         scan.short_lived.truncate(limits::PLACEMENTS_MAX.saturating_sub(scan.elsewhere.len()));
         scan.elsewhere.append(&mut scan.short_lived);
         let placement = Placement::new(Arc::clone(&placements.table), scan.elsewhere);
-        let (weights, list) = (tables.weights(), &mut placements.list);
-        if list.weights == weights && list.placement.exceptions() == placement.exceptions() {
+        let placement = Arc::new(placement.with_services(placements.services.clone()));
+        let backends: Vec<(u64, u32)> = placements.services.weights().collect();
+        let (weights, list) = (tables.balancer.weights(), &mut placements.list);
+        if list.weights == weights
+            && list.backends == backends
+            && list.placement.services().map.digest() == placements.services.map.digest()
+            && list.placement.exceptions() == placement.exceptions()
+        {
+            // The list now shares the current services, so it no longer counts as outdated.
+            list.placement = placement;
             return;
         }
         let number = scan.query & !SCAN_BIT;
-        *list = List { number, weights: weights.to_vec(), placement: Arc::new(placement) };
+        *list = List { number, weights: weights.to_vec(), backends, placement };
         // Announce the new list to the other members immediately.
         succession.send_status_now(now);
         if scan.left_out > 0 {
@@ -373,26 +400,45 @@ impl Targets {
         let expected = |fetch: &Fetch| {
             (fetch.number, fetch.part) == (part.number, part.part)
                 && (fetch.part as usize) < limits::PLACEMENTS_MAX / limits::PLACEMENTS_PER_PART
+                && fetch.backends.len() + part.backends.len() <= limits::BACKENDS_MAX
         };
+        // Until this member has the same services as the owner, the request times out and is
+        // repeated.
+        let map = &tables.balancer.services().map;
+        if part.services_digest != map.digest() {
+            return;
+        }
         if cx.ownership.claim().is_some() || !self.placements.fetch.as_ref().is_some_and(expected) {
             return;
         }
         let Some(mut fetch) = self.placements.fetch.take() else { return };
         fetch.weights.extend(part.weights);
+        fetch.backends.extend(part.backends);
         fetch.elsewhere.extend(part.elsewhere);
         if !part.last {
             fetch.part = fetch.part.saturating_add(1);
             self.placements.fetch = Some(fetch);
             return self.request_part(cx, now, from);
         }
-        let table = tables.table_of(&cx.config, &fetch.weights);
-        let placement = Arc::new(Placement::new(table, fetch.elsewhere));
-        self.placements.list = List { number: fetch.number, weights: fetch.weights, placement };
+        let table = tables.balancer.table_of(&cx.config, &fetch.weights);
+        let Fetch { number, weights, backends, elsewhere, .. } = fetch;
+        let by_id: BTreeMap<u64, u32> = backends.iter().copied().collect();
+        let weight_of = |id| by_id.get(&id).copied().unwrap_or(0);
+        let services = Services::with_weights(Arc::clone(map), weight_of);
+        let placement = Arc::new(Placement::new(table, elsewhere).with_services(services));
+        self.placements.list = List { number, weights, backends, placement };
     }
 }
 
 impl Fetch {
     fn new(number: u64, now: Nanos) -> Self {
-        Self { number, part: 0, asked: now, weights: Vec::new(), elsewhere: Vec::new() }
+        Self {
+            number,
+            part: 0,
+            asked: now,
+            weights: Vec::new(),
+            backends: Vec::new(),
+            elsewhere: Vec::new(),
+        }
     }
 }

@@ -11,8 +11,7 @@
 //! A flow that has moved stays with its new target, so nothing moves back when the old target
 //! recovers.
 
-use crate::config::TargetConfig;
-use crate::event::{MemberEvent, VacateCause};
+use crate::event::VacateCause;
 use crate::limits;
 use crate::targets::announcements::Eligibility;
 use holdfast_cluster::TargetId;
@@ -20,10 +19,14 @@ use holdfast_datapath::Keeps;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
-/// The health and drain state of one target, which decide whether its flows stay on it.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Condition<'a> {
-    pub(crate) target: &'a TargetConfig,
+/// The health and drain state of one target in one service, which decide whether its flows stay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Condition {
+    pub(crate) id: TargetId,
+    /// The target's configured weight in the service.
+    pub(crate) weight: u32,
+    pub(crate) patience_ms: u64,
+    pub(crate) slow_start_ms: u64,
     /// Whether the target's host answers ARP or neighbour discovery.
     pub(crate) is_up: bool,
     pub(crate) eligibility: Eligibility,
@@ -32,10 +35,22 @@ pub(crate) struct Condition<'a> {
     pub(crate) deadline_in_s: Option<u64>,
 }
 
-impl Condition<'_> {
+impl Condition {
+    /// The condition of a target that is not configured.
+    pub(crate) const ABSENT: Self = Self {
+        id: TargetId(0),
+        weight: 0,
+        patience_ms: 0,
+        slow_start_ms: 0,
+        is_up: false,
+        eligibility: Eligibility::PLAIN,
+        draining: false,
+        deadline_in_s: None,
+    };
+
     /// Returns whether nothing but a failed health check could keep new flows from the target.
     pub(crate) const fn is_eligible(&self) -> bool {
-        self.is_up && !self.draining && self.target.weight > 0 && self.eligibility.follows
+        self.is_up && !self.draining && self.weight > 0 && self.eligibility.follows
     }
 
     /// Returns whether the target is eligible and healthy.
@@ -64,7 +79,15 @@ pub(crate) struct Retention {
     any_served: bool,
     fails_open: bool,
     due: Option<Nanos>,
-    events: Vec<MemberEvent>,
+}
+
+/// The changes that one review has found, for the log.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    /// Whether the service now fails open, if that has changed.
+    pub(crate) fails_open: Option<bool>,
+    /// The targets that flows must leave from now on.
+    pub(crate) vacated: Vec<(TargetId, VacateCause)>,
 }
 
 impl Retention {
@@ -80,32 +103,33 @@ impl Retention {
         &mut self,
         now: Nanos,
         trusted_until: Nanos,
-        conditions: &[Condition<'_>],
+        conditions: &[Condition],
         may_fail_open: bool,
-    ) {
+    ) -> Changes {
+        let mut changes = Changes::default();
         let any_serves = conditions.iter().any(Condition::serves);
         let resumes = any_serves && !self.any_served;
         self.any_served = any_serves;
         let fails_open =
             may_fail_open && !any_serves && conditions.iter().any(Condition::is_eligible);
         if std::mem::replace(&mut self.fails_open, fails_open) != fails_open {
-            self.events.push(MemberEvent::FailOpen { active: fails_open });
+            changes.fails_open = Some(fails_open);
         }
         let (before, mut vacated) = (std::mem::take(&mut self.grace), BTreeMap::new());
         self.due = None;
-        for Condition { target, is_up, eligibility, deadline_in_s, .. } in conditions {
-            let running = before.get(&target.id).copied().unwrap_or_default();
-            let until = now.plus_ms(target.patience_ms).max(trusted_until);
+        for Condition { id, patience_ms, is_up, eligibility, deadline_in_s, .. } in conditions {
+            let running = before.get(id).copied().unwrap_or_default();
+            let until = now.plus_ms(*patience_ms).max(trusted_until);
             let silent_until = (!is_up).then(|| running.silent_until.unwrap_or(until));
             let mut unhealthy_until =
                 (!eligibility.healthy).then(|| running.unhealthy_until.unwrap_or(until));
             if resumes {
                 // Targets that failed together recover together. The first one must not get the
                 // flows of all others.
-                let recovered = now.plus_ms(target.patience_ms.min(limits::RECOVERY_GRACE_MS));
+                let recovered = now.plus_ms(limits::RECOVERY_GRACE_MS.min(*patience_ms));
                 unhealthy_until = unhealthy_until.map(|end| end.max(recovered));
             }
-            self.grace.insert(target.id, Grace { silent_until, unhealthy_until });
+            self.grace.insert(*id, Grace { silent_until, unhealthy_until });
             let deadline =
                 deadline_in_s.map(|in_s| now.plus_secs(in_s.min(limits::DRAIN_REVIEW_S)));
             let ends = [
@@ -117,14 +141,15 @@ impl Retention {
             self.due = coming.chain(self.due).min();
             let passed = ends.into_iter().find(|(end, _)| end.is_some_and(|end| end <= now));
             let Some((_, cause)) = passed else { continue };
-            vacated.insert(target.id, cause);
-            if self.vacated.get(&target.id) != Some(&cause) {
-                self.events.push(MemberEvent::TargetVacated { target: target.name.clone(), cause });
+            vacated.insert(*id, cause);
+            if self.vacated.get(id) != Some(&cause) {
+                changes.vacated.push((*id, cause));
             }
         }
         if vacated != self.vacated {
             (self.vacated, self.version) = (vacated, self.version.wrapping_add(1));
         }
+        changes
     }
 
     /// Returns the flows that stay with a target.
@@ -149,11 +174,5 @@ impl Retention {
     /// Returns when the next grace period or drain ends.
     pub(crate) const fn due(&self) -> Option<Nanos> {
         self.due
-    }
-
-    /// Returns the log events about flows leaving targets and about failing open since the last
-    /// call.
-    pub(crate) fn take_events(&mut self) -> Vec<MemberEvent> {
-        std::mem::take(&mut self.events)
     }
 }

@@ -38,6 +38,7 @@ fn config_previews_count_affected_sas_in_batches_and_are_limited_in_number() {
         tunnel: Default::default(),
         groups: Default::default(),
         succession: Default::default(),
+        addresses: None,
         at_next_start: Vec::new(),
     };
     let purpose = ReadingPurpose::Plan { operator: 0 };

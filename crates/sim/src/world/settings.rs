@@ -67,7 +67,7 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
     if settings.contains_key(&format!("refused.{}", config.id)) {
         return Err("it is told to refuse".to_owned());
     }
-    let Some(Traffic { ike, tunnel, .. }) = &config.traffic else {
+    let Some(traffic @ Traffic { ike, tunnel, .. }) = &config.traffic else {
         return Err("a witness has no such configuration".to_owned());
     };
     let text = |kind: &str, name: &str| text(settings, kind, name);
@@ -116,7 +116,7 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
         Some((name.to_owned(), as_started.unwrap_or_else(|| PasswordHash::of(password))))
     });
     let spread = if settings.contains_key("spread") { Affinity::Identity } else { tunnel.spread };
-    Ok(SharedConfig {
+    let shared = SharedConfig {
         credentials: ike.credentials.clone(),
         cas: Default::default(),
         connections,
@@ -132,8 +132,10 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
         },
         groups: groups(settings).into(),
         succession: config.succession.clone(),
+        addresses: None,
         at_next_start: Vec::new(),
-    })
+    };
+    Ok(super::services::add(shared, traffic, settings))
 }
 
 fn groups(settings: &SettingMap) -> holdfast_ike::Groups {

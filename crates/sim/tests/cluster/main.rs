@@ -45,6 +45,7 @@ mod records;
 mod restored;
 mod sa_changes;
 mod second_vip;
+mod services;
 mod settings;
 mod shapes;
 mod steering;

@@ -25,7 +25,8 @@ pub(super) fn explanation(findings: Findings) -> Explanation {
         worker,
         known: findings.explanation.known.is_some(),
         idle_ms: findings.explanation.known.map(|flow| flow.idle_ms),
-        row: row.filter(|_| findings.ports_known),
+        row: row.filter(|_| findings.ports_known && findings.named.is_none()),
+        service: findings.service.clone().unwrap_or_default(),
         target: findings.target.as_ref().map(|target| target.name.clone()).unwrap_or_default(),
         to_target: Some(to_target(&findings)),
         to_peer: Some(to_peer(&findings)),
@@ -49,6 +50,10 @@ fn to_target(findings: &Findings) -> Journey {
             pair.horizon
         );
         steps.push(step("numbers", found));
+    }
+    if let Some(service) = &findings.named {
+        let port = service.target_port.map(|port| format!(", whose targets listen on port {port}"));
+        steps.push(step("service", format!("{}{}", service.name, port.unwrap_or_default())));
     }
     if is_before_the_target(end) {
         return dropped(steps, end, findings);
@@ -76,10 +81,10 @@ fn to_target(findings: &Findings) -> Journey {
     }
     steps.push(step("flow", known(findings)));
     let (row, rows) = findings.explanation.row;
-    steps.push(step(
-        "row",
-        format!("the flow hashes to row {row} of {rows} in the load-balancing table"),
-    ));
+    if findings.named.is_none() {
+        let found = format!("the flow hashes to row {row} of {rows} in the load-balancing table");
+        steps.push(step("row", found));
+    }
     if let Some(target) = &findings.target {
         steps.push(step("target", format!("{}: {}", target.name, target_reason(findings))));
         steps.push(step("way", delivery(target, findings.local)));
@@ -140,6 +145,9 @@ fn known(findings: &Findings) -> String {
 fn target_reason(findings: &Findings) -> String {
     match (&findings.passed_over, findings.explanation.known) {
         (None, Some(_)) => "the flow stays with its current target".to_owned(),
+        (None, None) if findings.named.is_some() => {
+            "the flow's hash selects this target among those of the service".to_owned()
+        }
         (None, None) => {
             "the flow's row in the load-balancing table belongs to this target".to_owned()
         }
@@ -243,6 +251,9 @@ const fn remedy(reason: DropReason) -> &'static str {
         }
         DropReason::NoRoute => "set `addresses.inside_gateway` to the router on the inside network",
         DropReason::NoTarget => "run `holdfast target list`, then start or undrain a target",
+        DropReason::NoService => {
+            "specify the destination port, or run `holdfast service list` to see the protocols and ports of the services"
+        }
         DropReason::NeighbourUnresolved => {
             "the first packet triggers an ARP or ND request; if the drops continue, check the next hop or the target"
         }

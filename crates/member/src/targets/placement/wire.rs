@@ -25,6 +25,10 @@ pub(crate) struct Part {
     pub(crate) last: bool,
     /// The ID and weight of each target in the Maglev table; only in the first part.
     pub(crate) weights: Vec<(u64, u32)>,
+    /// The digest of the named services that the list was made for; 0 if there are none.
+    pub(crate) services_digest: u64,
+    /// The IDs and weights of some of the backends that get new flows of named services.
+    pub(crate) backends: Vec<(u64, u32)>,
     /// The flows that deviate from the Maglev table, each with the ID of its target.
     pub(crate) elsewhere: Vec<(Flow, u64)>,
 }
@@ -49,6 +53,10 @@ pub(crate) struct PartWire {
     weights: Vec<WeightWire>,
     #[prost(message, repeated, tag = "5")]
     elsewhere: Vec<PlacedWire>,
+    #[prost(fixed64, tag = "6")]
+    services_digest: u64,
+    #[prost(message, repeated, tag = "7")]
+    backends: Vec<WeightWire>,
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -94,6 +102,8 @@ impl Part {
             part: self.part,
             last: self.last,
             weights: self.weights.iter().map(weight).collect(),
+            services_digest: self.services_digest,
+            backends: self.backends.iter().map(weight).collect(),
             elsewhere: self.elsewhere.iter().map(PlacedWire::of).collect(),
         }
     }
@@ -102,6 +112,7 @@ impl Part {
     /// malformed or the part exceeds the size limits.
     pub(crate) fn from_wire(wire: &PartWire) -> Option<Self> {
         let is_bounded = wire.weights.len() <= limits::TARGETS_MAX
+            && wire.backends.len() <= limits::BACKEND_WEIGHTS_PER_PART
             && wire.elsewhere.len() <= limits::PLACEMENTS_PER_PART;
         let elsewhere = wire.elsewhere.iter().filter(|_| is_bounded).map(PlacedWire::read);
         let elsewhere = elsewhere.collect::<Option<Vec<_>>>()?;
@@ -110,6 +121,8 @@ impl Part {
             part: wire.part,
             last: wire.last,
             weights: wire.weights.iter().map(|wire| (wire.target, wire.weight)).collect(),
+            services_digest: wire.services_digest,
+            backends: wire.backends.iter().map(|wire| (wire.target, wire.weight)).collect(),
             elsewhere,
         })
     }
@@ -170,6 +183,8 @@ mod tests {
             part: 0,
             last: true,
             weights: vec![(1, 1), (u64::MAX, 100)],
+            services_digest: 5,
+            backends: vec![(9, 4)],
             elsewhere: vec![(Flow::V4(four), u64::MAX), (Flow::V6(six), 1)],
         }
     }
@@ -188,6 +203,7 @@ mod tests {
         let Part { elsewhere, .. } = part();
         let longest = Part {
             weights: vec![(u64::MAX, u32::MAX); limits::TARGETS_MAX],
+            backends: vec![(u64::MAX, u32::MAX); limits::BACKEND_WEIGHTS_PER_PART],
             elsewhere: vec![elsewhere[1]; limits::PLACEMENTS_PER_PART],
             ..part()
         };

@@ -1,0 +1,406 @@
+//! Decides which targets get the new flows of each service, and which keep their existing flows.
+
+mod services;
+
+use crate::config::{Delivery, MemberConfig, TargetConfig};
+use crate::context::Context;
+use crate::event::MemberEvent;
+use crate::limits;
+use crate::networks::neighbours::Neighbours;
+use crate::targets::Targets;
+use crate::targets::announcements::{QUARTERS, mark_key};
+use crate::targets::retention::{Condition, Retention};
+use holdfast_cluster::{Owner, State, TargetId};
+use holdfast_datapath::{
+    ConnectionCount, Keeps, MARK_OVERHEAD, Marker, Placement, Services, TCP_IDLE_S, TargetDelivery,
+    TargetEntry, TargetTable, mark_overhead,
+};
+use holdfast_maglev::Table;
+use holdfast_packet::{MacAddr, Nanos};
+use services::NamedServices;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The state of one target in one service, as this member sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct BackendStatus {
+    /// The result of the service's health check; `None` if there is no check or no result yet.
+    pub(crate) passes_check: Option<bool>,
+    /// Whether the backend has a share of the service's new flows.
+    pub(crate) gets_new_flows: bool,
+    /// Whether the service gives new flows to unhealthy backends, because it has no healthy one.
+    pub(crate) fails_open: bool,
+    /// The number of flows assigned to the backend since this member last became the owner.
+    pub(crate) flows: u64,
+}
+
+/// The slow start of the targets of one service.
+#[derive(Debug, Default)]
+struct SlowStart {
+    /// The time since which each target has served; zero if it did so under the previous owner.
+    opened: BTreeMap<TargetId, Nanos>,
+    /// The time of the next step.
+    next: Nanos,
+}
+
+impl SlowStart {
+    fn inherit(&mut self, serving: impl Iterator<Item = TargetId>) {
+        self.opened = serving.map(|id| (id, Nanos::ZERO)).collect();
+    }
+
+    /// Returns the quarters of its weight that slow start and its load leave to a target, and
+    /// schedules the next increase. Returns `None` if the target does not serve.
+    fn quarters(&mut self, now: Nanos, target: &Condition) -> Option<u32> {
+        if !target.serves() {
+            self.opened.remove(&target.id);
+            return None;
+        }
+        let since = *self.opened.entry(target.id).or_insert(now);
+        let (quarters, wait_ms) = ramp(target.slow_start_ms, now.ms_since(since));
+        if let Some(wait_ms) = wait_ms {
+            let next = now.plus_ms(wait_ms);
+            self.next = if self.next <= now { next } else { next.min(self.next) };
+        }
+        Some(quarters.min(target.eligibility.quarters))
+    }
+}
+
+/// The properties of a target on which the workers' cached Ethernet headers depend: its MAC
+/// address if it takes unencapsulated packets, and the flows that it keeps.
+type HeaderInputs = (u64, Option<MacAddr>, Keeps);
+
+/// The load-balancing state of the default service and of the named services.
+#[derive(Debug)]
+pub(crate) struct Balancer {
+    /// The target IDs and weights from which the Maglev table was built. Rebuilding takes
+    /// milliseconds.
+    distributed: Vec<(u64, u32)>,
+    maglev: Arc<Table>,
+    connections: BTreeMap<TargetId, ConnectionCount>,
+    inherited: Option<Arc<Placement>>,
+    /// The time by which all flows inherited from the previous owner would have timed out.
+    inherited_until: Nanos,
+    /// The time until which the previous owner's Maglev table is used.
+    trusted_until: Nanos,
+    retention: Retention,
+    slow_start: SlowStart,
+    /// The per-target GUE packet authenticators for the current epoch. They are cached because
+    /// deriving a key takes a microsecond.
+    markers: BTreeMap<TargetId, Arc<Marker>>,
+    named: NamedServices,
+    header_inputs: Vec<HeaderInputs>,
+    /// The generation of the tables in which `header_inputs` or the named services last changed.
+    /// `None` after a configuration change, until the next publication.
+    changed_in: Option<u64>,
+    events: Vec<MemberEvent>,
+}
+
+impl Balancer {
+    /// Creates the state in which no target gets flows.
+    pub(crate) fn new(config: &MemberConfig) -> Self {
+        let mut named = NamedServices::default();
+        named.follow(config);
+        Self {
+            distributed: Vec::new(),
+            maglev: Arc::new(Table::new(&[], limits::MAGLEV_ROWS, config.maglev_seed)),
+            connections: BTreeMap::new(),
+            inherited: None,
+            inherited_until: Nanos::ZERO,
+            trusted_until: Nanos::ZERO,
+            retention: Retention::default(),
+            slow_start: SlowStart::default(),
+            markers: BTreeMap::new(),
+            named,
+            header_inputs: Vec::new(),
+            changed_in: None,
+            events: Vec::new(),
+        }
+    }
+
+    /// Applies a configuration change.
+    pub(super) fn follow(&mut self, config: &MemberConfig) {
+        // A target's address may have changed.
+        self.markers.clear();
+        self.named.follow(config);
+        self.changed_in = None;
+    }
+
+    /// Resets the flow counters and installs the `inherited` flow placements when this member
+    /// becomes the owner.
+    ///
+    /// New flows use the previous owner's table, built from `weights`, until this member has
+    /// checked all targets itself, because what it learned as a standby may be stale. Otherwise,
+    /// existing flows that look new would all move to the target that answers first.
+    pub(super) fn begin_ownership(
+        &mut self,
+        now: Nanos,
+        config: &MemberConfig,
+        state: &State,
+        weights: &[(u64, u32)],
+        inherited: Arc<Placement>,
+    ) {
+        self.connections.clear();
+        self.retention.begin_ownership();
+        self.slow_start.inherit(weights.iter().map(|(id, _)| TargetId(*id)));
+        let serves = |id| {
+            config.targets().iter().any(|target| target.id == id && target.in_default_service)
+                && !state.is_draining(id)
+        };
+        let stands = weights.iter().all(|(id, _)| serves(TargetId(*id)));
+        if stands && !weights.is_empty() {
+            self.distributed = weights.to_vec();
+            self.maglev = Arc::clone(inherited.table());
+            self.trusted_until = now.plus_ms(limits::TARGETS_TRUSTED_MS);
+        }
+        self.named.begin_ownership(now, inherited.services());
+        self.inherited = Some(inherited);
+        self.inherited_until = now.plus_secs(TCP_IDLE_S);
+    }
+
+    /// Notes that the drain of a target or a backend has changed.
+    pub(crate) fn on_drain(&mut self, id: TargetId) {
+        self.named.review_backend(id);
+    }
+
+    /// Notes that the replicated state, with all drains, was replaced.
+    pub(super) fn reload(&mut self) {
+        self.named.review_all();
+    }
+
+    /// Records the result of a named service's health check. Returns whether the backend's health
+    /// has changed.
+    pub(crate) fn record_check(
+        &mut self,
+        config: &MemberConfig,
+        id: TargetId,
+        passes: bool,
+    ) -> bool {
+        self.named.record_check(config, id, passes)
+    }
+
+    /// Returns the flow-to-target assignments inherited from the previous owner.
+    pub(crate) fn inherited(&self) -> Option<&Placement> {
+        self.inherited.as_deref()
+    }
+
+    /// Returns the Maglev table that assigns the default service's new flows to targets.
+    pub(crate) const fn maglev(&self) -> &Arc<Table> {
+        &self.maglev
+    }
+
+    /// Returns the named services, as last published to the workers.
+    pub(crate) const fn services(&self) -> &Services {
+        self.named.published()
+    }
+
+    /// Returns the generation of the tables in which the targets or the services last changed.
+    pub(super) const fn changed_in(&self) -> Option<u64> {
+        self.changed_in
+    }
+
+    /// Returns which of the default service's flows stay with each target.
+    pub(crate) const fn retention(&self) -> &Retention {
+        &self.retention
+    }
+
+    /// Returns the flows that stay with a backend of any service. None stay with a removed backend.
+    pub(crate) fn keeps(&self, id: TargetId) -> Keeps {
+        match self.services().backend(id.0) {
+            Some(backend) => backend.keeps,
+            None if self.is_target(id) => self.retention.keeps(id),
+            None => Keeps::Nothing,
+        }
+    }
+
+    fn is_target(&self, id: TargetId) -> bool {
+        self.header_inputs.binary_search_by_key(&id.0, |(id, ..)| *id).is_ok()
+    }
+
+    /// Returns the state of a named service's backend, or `None` if there is no such backend.
+    pub(crate) fn backend_status(&self, id: TargetId) -> Option<BackendStatus> {
+        let backend = self.services().backend(id.0)?;
+        Some(BackendStatus {
+            passes_check: self.named.check(id),
+            gets_new_flows: backend.weight > 0,
+            fails_open: self.named.fails_open(id),
+            flows: backend.connections.get(),
+        })
+    }
+
+    /// Returns the log events that publishing the tables has produced.
+    pub(super) fn take_events(&mut self) -> Vec<MemberEvent> {
+        std::mem::take(&mut self.events)
+    }
+
+    /// Returns the ID and weight of each target in the Maglev table.
+    pub(crate) fn weights(&self) -> &[(u64, u32)] {
+        &self.distributed
+    }
+
+    /// Returns the Maglev table for `weights`. Building a new table takes a millisecond or two.
+    pub(crate) fn table_of(&self, config: &MemberConfig, weights: &[(u64, u32)]) -> Arc<Table> {
+        if weights == self.distributed {
+            return Arc::clone(&self.maglev);
+        }
+        Arc::new(Table::new(weights, limits::MAGLEV_ROWS, config.maglev_seed))
+    }
+
+    /// Returns the number of flows of all services that were assigned to a target since this member
+    /// became the owner.
+    pub(crate) fn connections(&self, target: TargetId) -> u64 {
+        self.connections.get(&target).map_or(0, ConnectionCount::get)
+    }
+
+    /// Returns the times at which the balancing changes without any further input. Some may have
+    /// passed.
+    pub(super) fn timers(&self) -> impl Iterator<Item = Nanos> {
+        let ends = [self.trusted_until, self.inherited_until, self.slow_start.next];
+        ends.into_iter().chain(self.retention.due()).chain(self.named.due())
+    }
+
+    /// Returns how packets are delivered to a target: locally if it runs on this member's host,
+    /// otherwise plain or marked with the current epoch's key, as configured.
+    fn delivery_method(
+        &mut self,
+        config: &MemberConfig,
+        state: &State,
+        target: &TargetConfig,
+        owner: Option<Owner>,
+    ) -> TargetDelivery {
+        if target.member == Some(config.id) {
+            return TargetDelivery::Local;
+        }
+        if target.delivery == Delivery::Clear {
+            return TargetDelivery::Clear;
+        }
+        let (Some(owner), Some(secret)) = (owner, state.mark_secret()) else {
+            return TargetDelivery::KeyMissing;
+        };
+        let kept = self.markers.get(&target.id).filter(|marker| marker.epoch == owner.epoch.0);
+        if let Some(marker) = kept {
+            return TargetDelivery::Marked(Arc::clone(marker));
+        }
+        let Some(key) = mark_key(secret, owner.epoch, target.id) else {
+            return TargetDelivery::KeyMissing;
+        };
+        let Some(ends) = config.addresses().and_then(|own| own.mark_ends(target.address)) else {
+            return TargetDelivery::KeyMissing;
+        };
+        let marker = Arc::new(Marker { epoch: owner.epoch.0, key, ends });
+        self.markers.insert(target.id, Arc::clone(&marker));
+        TargetDelivery::Marked(marker)
+    }
+
+    /// Reviews the targets and the services for a new `generation` of the workers' tables, and
+    /// returns the table of the targets.
+    pub(super) fn review(
+        &mut self,
+        cx: &Context,
+        inside: &Neighbours,
+        targets: &Targets,
+        (now, unix_s): (Nanos, u64),
+        generation: u64,
+    ) -> TargetTable {
+        let (config, state, owner) = (&cx.config, cx.replica.state(), cx.ownership.owner());
+        let conditions = config.targets().iter().map(|target| Condition {
+            id: target.id,
+            // A target that has left the default service keeps the flows that it got there.
+            weight: if target.in_default_service { target.weight } else { 0 },
+            patience_ms: target.patience_ms,
+            slow_start_ms: target.slow_start_ms,
+            // A router's answer says nothing about the target behind it.
+            is_up: inside.is_up(target.hop())
+                && (target.behind.is_none() || targets.has_joined(target.id)),
+            eligibility: targets.eligibility(target.id),
+            draining: state.is_draining(target.id),
+            deadline_in_s: state.drain_deadline(target.id).map(|at| at.saturating_sub(unix_s)),
+        });
+        let conditions: Vec<Condition> = conditions.collect();
+        self.review_default_service(config, now, &conditions);
+        let has_changed =
+            self.named.review(config, state, (now, unix_s), &conditions, &mut self.events);
+        let mut by_id = BTreeMap::new();
+        for (target, condition) in config.targets().iter().zip(&conditions) {
+            let entry = TargetEntry {
+                address: target.address,
+                mac: inside.mac(target.hop()),
+                draining: condition.draining,
+                keeps: self.retention.keeps(target.id),
+                delivery: self.delivery_method(config, state, target, owner),
+                connections: self.connections.entry(target.id).or_default().clone(),
+            };
+            by_id.insert(target.id.0, entry);
+        }
+        let header_inputs = by_id.iter().map(|(id, target)| {
+            (*id, target.mac.filter(|_| target.delivery == TargetDelivery::Clear), target.keeps)
+        });
+        let before = std::mem::replace(&mut self.header_inputs, header_inputs.collect());
+        let is_unchanged = !has_changed && before == self.header_inputs;
+        self.changed_in = self.changed_in.filter(|_| is_unchanged).or(Some(generation));
+        let inherited = self.inherited.clone().filter(|_| now < self.inherited_until);
+        let overheads = config.targets().iter().map(|target| mark_overhead(target.address));
+        let mark_overhead = overheads.max().unwrap_or(MARK_OVERHEAD);
+        TargetTable { table: Arc::clone(&self.maglev), by_id, inherited, mark_overhead }
+    }
+
+    fn review_default_service(&mut self, config: &MemberConfig, now: Nanos, targets: &[Condition]) {
+        let changes =
+            self.retention.review(now, self.trusted_until, targets, config.may_fail_open());
+        let fails_open = changes.fails_open;
+        self.events
+            .extend(fails_open.map(|active| MemberEvent::FailOpen { active, service: None }));
+        self.events.extend(changes.vacated.into_iter().map(|(id, cause)| {
+            MemberEvent::TargetVacated { target: config.target_name(id), cause }
+        }));
+        let fails_open = self.retention.fails_open();
+        let shares = targets.iter().filter_map(|target| {
+            let regardless = (fails_open && target.is_eligible()).then_some(QUARTERS);
+            Some((
+                target.id.0,
+                target.weight,
+                self.slow_start.quarters(now, target).or(regardless)?,
+            ))
+        });
+        let distributed = weights(&shares.collect::<Vec<_>>());
+        if distributed != self.distributed && self.trusted_until <= now {
+            let table = Table::new(&distributed, limits::MAGLEV_ROWS, config.maglev_seed);
+            self.maglev = Arc::new(table);
+            self.distributed = distributed;
+        }
+    }
+}
+
+/// Returns each target's effective weight from its configured weight and its share in quarters. The
+/// weights stay as configured while all targets have their full share.
+fn weights(targets: &[(u64, u32, u32)]) -> Vec<(u64, u32)> {
+    let whole = targets.iter().all(|(.., quarters)| *quarters == QUARTERS);
+    let weight = |weight: u32, quarters: u32| {
+        if whole { weight } else { weight.saturating_mul(quarters) }
+    };
+    targets.iter().map(|(id, configured, q)| (*id, weight(*configured, *q))).collect()
+}
+
+/// Returns the slow-start share in quarters after `served_ms`, and the time until the next
+/// increase.
+fn ramp(slow_start_ms: u64, served_ms: u64) -> (u32, Option<u64>) {
+    let step_ms = slow_start_ms.div_ceil(u64::from(QUARTERS - 1)).max(1);
+    let steps = u32::try_from(served_ms / step_ms).unwrap_or(QUARTERS);
+    if slow_start_ms == 0 || steps >= QUARTERS - 1 {
+        return (QUARTERS, None);
+    }
+    (1 + steps, Some(step_ms - served_ms % step_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_start_raises_a_targets_share_in_quarters() {
+        let at = [0, 19_999, 20_000, 40_500, 60_000, 90_000].map(|ms| ramp(60_000, ms));
+        let [first, soon, second, third, whole, later] = at;
+        assert_eq!([first, soon], [(1, Some(20_000)), (1, Some(1))]);
+        assert_eq!([second, third], [(2, Some(20_000)), (3, Some(19_500))]);
+        assert_eq!([whole, later, ramp(0, 0)], [(QUARTERS, None); 3]);
+    }
+}

@@ -1,0 +1,282 @@
+//! The weights and the retention of the backends of named services.
+//!
+//! The tables are published after every change of an SA. A service is therefore reviewed only when
+//! one of its inputs has changed or one of its timers has expired, and all other services keep
+//! their published state.
+
+use super::SlowStart;
+use crate::config::{Addresses, Backend, MemberConfig, ServiceConfig};
+use crate::event::{MemberEvent, VacateCause};
+use crate::limits;
+use crate::targets::announcements::{Eligibility, QUARTERS};
+use crate::targets::retention::{Condition, Retention};
+use holdfast_cluster::{State, TargetId};
+use holdfast_datapath::{BackendState, ConnectionCount, ServiceDefinition, ServiceMap, Services};
+use holdfast_ipsec::ServiceId;
+use holdfast_packet::Nanos;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// The state of one named service that lasts across configuration changes.
+#[derive(Debug, Default)]
+struct Service {
+    /// The latest result of the service's health check for each backend.
+    checks: BTreeMap<TargetId, bool>,
+    connections: BTreeMap<TargetId, ConnectionCount>,
+    retention: Retention,
+    slow_start: SlowStart,
+    /// The previous owner's weights, which apply until `trusted_until`.
+    inherited: BTreeMap<TargetId, u32>,
+    trusted_until: Nanos,
+    /// The time of the next review; zero if an input has changed.
+    due: Nanos,
+}
+
+/// The balancing state of all named services.
+#[derive(Debug, Default)]
+pub(super) struct NamedServices {
+    /// The services, in the order of the configuration and of `published`.
+    services: Vec<(ServiceId, Service)>,
+    /// The condition of each target at the last review.
+    hosts: BTreeMap<TargetId, Condition>,
+    published: Services,
+    /// The time of the earliest timer of any service.
+    due: Option<Nanos>,
+}
+
+fn definition(service: &ServiceConfig) -> ServiceDefinition {
+    ServiceDefinition {
+        id: service.id,
+        addresses: service.addresses.clone(),
+        protocols: service.protocols.clone(),
+        ports: service.ports.clone(),
+        target_port: service.target_port,
+        affinity: service.affinity,
+        backends: service.backends.iter().map(|it| (it.id.0, it.target.0)).collect(),
+    }
+}
+
+impl NamedServices {
+    /// Applies a configuration. Services and backends that remain keep their state.
+    pub(super) fn follow(&mut self, config: &MemberConfig) {
+        let mut before: BTreeMap<ServiceId, Service> = self.services.drain(..).collect();
+        for configured in config.services() {
+            let mut service = before.remove(&configured.id).unwrap_or_default();
+            let ids: BTreeSet<TargetId> = configured.backends.iter().map(|it| it.id).collect();
+            service.checks.retain(|id, _| configured.check.is_some() && ids.contains(id));
+            service.connections.retain(|id, _| ids.contains(id));
+            service.slow_start.opened.retain(|id, _| ids.contains(id));
+            self.services.push((configured.id, service));
+        }
+        self.hosts.clear();
+        self.review_all();
+        let has_default = config.targets().iter().any(|target| target.in_default_service);
+        let default = config.addresses().filter(|_| has_default);
+        let default: Vec<IpAddr> = default.into_iter().flat_map(Addresses::services).collect();
+        let definitions: Vec<_> = config.services().iter().map(definition).collect();
+        if ServiceMap::digest_of(&definitions, &default) != self.published.map.digest() {
+            let map = Arc::new(ServiceMap::new(definitions, &default));
+            self.published = Services::with_weights(map, |_| 0);
+        }
+    }
+
+    /// Makes the next review cover every service.
+    pub(super) fn review_all(&mut self) {
+        self.services.iter_mut().for_each(|(_, service)| service.due = Nanos::ZERO);
+    }
+
+    /// Makes the next review cover the service of a backend. The ID of a target has no effect.
+    pub(super) fn review_backend(&mut self, backend: TargetId) {
+        let position = self.published.map.position(backend.0);
+        if let Some((_, service)) = position.and_then(|(at, _)| self.services.get_mut(at)) {
+            service.due = Nanos::ZERO;
+        }
+    }
+
+    /// Resets the flow counters, and uses the previous owner's weights until this member has
+    /// checked the targets itself.
+    pub(super) fn begin_ownership(&mut self, now: Nanos, previous: &Services) {
+        let definitions = self.published.map.definitions();
+        for ((_, service), definition) in self.services.iter_mut().zip(definitions) {
+            let weights = definition.backends.iter().filter_map(|(id, _)| {
+                let weight = previous.backend(*id)?.weight;
+                (weight > 0).then_some((TargetId(*id), weight))
+            });
+            service.inherited = weights.collect();
+            service.slow_start.inherit(service.inherited.keys().copied());
+            service.trusted_until = now.plus_ms(limits::TARGETS_TRUSTED_MS);
+            service.connections.clear();
+            service.retention.begin_ownership();
+            service.due = Nanos::ZERO;
+        }
+    }
+
+    /// Records the result of a backend's health check. Returns whether its health has changed.
+    pub(super) fn record_check(
+        &mut self,
+        config: &MemberConfig,
+        backend: TargetId,
+        passes: bool,
+    ) -> bool {
+        let Some((at, _)) = self.published.map.position(backend.0) else { return false };
+        // A result may arrive after its check was removed, and no later result would replace it.
+        let is_checked = config.services().get(at).is_some_and(|it| it.check.is_some());
+        let Some((_, service)) = self.services.get_mut(at).filter(|_| is_checked) else {
+            return false;
+        };
+        let has_changed = service.checks.insert(backend, passes).unwrap_or(true) != passes;
+        if has_changed {
+            service.due = Nanos::ZERO;
+        }
+        has_changed
+    }
+
+    fn service_of(&self, backend: TargetId) -> Option<&Service> {
+        let (at, _) = self.published.map.position(backend.0)?;
+        self.services.get(at).map(|(_, service)| service)
+    }
+
+    /// Returns the latest result of a backend's health check.
+    pub(super) fn check(&self, backend: TargetId) -> Option<bool> {
+        self.service_of(backend)?.checks.get(&backend).copied()
+    }
+
+    /// Returns whether a backend's service gives new flows to backends that fail their checks.
+    pub(super) fn fails_open(&self, backend: TargetId) -> bool {
+        self.service_of(backend).is_some_and(|service| service.retention.fails_open())
+    }
+
+    pub(super) const fn published(&self) -> &Services {
+        &self.published
+    }
+
+    pub(super) const fn due(&self) -> Option<Nanos> {
+        self.due
+    }
+
+    /// Reviews the services that are due or have a target whose condition has changed. Returns
+    /// whether the state of any backend has changed.
+    pub(super) fn review(
+        &mut self,
+        config: &MemberConfig,
+        state: &State,
+        (now, unix_s): (Nanos, u64),
+        targets: &[Condition],
+        events: &mut Vec<MemberEvent>,
+    ) -> bool {
+        self.due = None;
+        if self.services.is_empty() {
+            return false;
+        }
+        let changed = targets.iter().filter(|it| self.hosts.insert(it.id, **it) != Some(**it));
+        let changed: BTreeSet<TargetId> = changed.map(|it| it.id).collect();
+        let inputs = Inputs { config, state, now, unix_s, hosts: &self.hosts };
+        let mut has_changed = false;
+        let services = self.services.iter_mut().zip(config.services());
+        for (at, ((_, service), configured)) in services.enumerate() {
+            let is_affected = || configured.backends.iter().any(|it| changed.contains(&it.target));
+            if service.due <= now || !changed.is_empty() && is_affected() {
+                let states = service.review(&inputs, configured, events);
+                let published = &mut self.published.backends;
+                // An unchanged pointer spares the owner a scan of the workers' flow tables.
+                if published.get(at).is_some_and(|before| !are_alike(before, &states))
+                    && let Some(before) = Arc::make_mut(published).get_mut(at)
+                {
+                    *before = states;
+                    has_changed = true;
+                }
+            }
+            self.due =
+                self.due.into_iter().chain(Some(service.due).filter(|it| *it < Nanos::MAX)).min();
+        }
+        has_changed
+    }
+}
+
+/// Returns whether two states of a service's backends are interchangeable.
+fn are_alike(before: &[BackendState], after: &[BackendState]) -> bool {
+    let is_alike = |(one, other): (&BackendState, &BackendState)| {
+        (one.weight, one.keeps) == (other.weight, other.keeps)
+            && one.connections.is_shared_with(&other.connections)
+    };
+    before.iter().zip(after).all(is_alike)
+}
+
+/// The facts that the reviews of all services share.
+struct Inputs<'a> {
+    config: &'a MemberConfig,
+    state: &'a State,
+    now: Nanos,
+    unix_s: u64,
+    hosts: &'a BTreeMap<TargetId, Condition>,
+}
+
+impl Service {
+    /// Returns a backend's condition, which is never better than that of its target.
+    fn condition(&self, inputs: &Inputs<'_>, backend: &Backend) -> Condition {
+        let host = inputs.hosts.get(&backend.target).copied().unwrap_or(Condition::ABSENT);
+        let deadline = inputs.state.drain_deadline(backend.id);
+        let deadline_in_s = deadline.map(|at| at.saturating_sub(inputs.unix_s));
+        let healthy = host.eligibility.healthy && self.checks.get(&backend.id) != Some(&false);
+        Condition {
+            id: backend.id,
+            weight: backend.weight,
+            eligibility: Eligibility { healthy, ..host.eligibility },
+            draining: host.draining || inputs.state.is_draining(backend.id),
+            deadline_in_s: deadline_in_s.into_iter().chain(host.deadline_in_s).min(),
+            ..host
+        }
+    }
+
+    fn review(
+        &mut self,
+        inputs: &Inputs<'_>,
+        service: &ServiceConfig,
+        events: &mut Vec<MemberEvent>,
+    ) -> Arc<[BackendState]> {
+        let Inputs { config, now, .. } = *inputs;
+        let conditions: Vec<Condition> =
+            service.backends.iter().map(|backend| self.condition(inputs, backend)).collect();
+        let changes =
+            self.retention.review(now, self.trusted_until, &conditions, config.may_fail_open());
+        let name = || Some(service.name.clone());
+        events.extend(
+            changes.fails_open.map(|active| MemberEvent::FailOpen { active, service: name() }),
+        );
+        // A silent host is reported once, not for each of its services.
+        let vacated =
+            changes.vacated.into_iter().filter(|(_, cause)| *cause != VacateCause::Silent);
+        events.extend(vacated.map(|(id, cause)| MemberEvent::TargetVacated {
+            target: config.target_name(id),
+            cause,
+        }));
+
+        let fails_open = self.retention.fails_open();
+        let is_open = |it: &Condition| if fails_open { it.is_eligible() } else { it.serves() };
+        let backends = || service.backends.iter().zip(&conditions);
+        let uses_backups = !backends().any(|(backend, it)| !backend.is_backup && is_open(it));
+        let mut inherited =
+            conditions.iter().filter(|it| self.inherited.contains_key(&it.id)).peekable();
+        let is_trusted = now < self.trusted_until
+            && inherited.peek().is_some()
+            && inherited.all(|it| !it.draining && it.weight > 0);
+        let state = |(backend, condition): (&Backend, &Condition)| {
+            let quarters = self.slow_start.quarters(now, condition).unwrap_or(QUARTERS);
+            let weight = if is_trusted {
+                self.inherited.get(&backend.id).copied().unwrap_or(0)
+            } else if is_open(condition) && backend.is_backup == uses_backups {
+                backend.weight.saturating_mul(quarters)
+            } else {
+                0
+            };
+            let connections = self.connections.entry(backend.id).or_default().clone();
+            BackendState { weight, keeps: self.retention.keeps(backend.id), connections }
+        };
+        let states = backends().map(state).collect();
+        let timers =
+            [self.trusted_until, self.slow_start.next].into_iter().chain(self.retention.due());
+        self.due = timers.filter(|end| *end > now).min().unwrap_or(Nanos::MAX);
+        states
+    }
+}

@@ -1,0 +1,201 @@
+//! Named services: balancing, health, backup targets, configuration changes and failovers.
+
+use super::*;
+use holdfast_api::{ExplainRequest, FlowListRequest, RequestKind, ResponseKind};
+use holdfast_cluster::TargetId;
+use holdfast_member::{Backend, RequestedSettings, SettingsRequest, TargetEvent};
+use holdfast_sim::world::service_id;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
+
+/// The "service/target" of each flow, by the flow's source.
+type Flows = BTreeMap<String, String>;
+
+/// The time in which the client sends from all its ports more than once.
+const ALL_PORTS_MS: u64 = 800;
+
+/// Returns a cluster with these settings, whose client then begins 64 flows to port 7.
+fn serving(setup: Setup, settings: &[(&str, &str)]) -> World {
+    let mut world = world(Setup { peers: 1, shared_settings: true, ..setup });
+    world.run_until(TIMEOUT_MS, |world| world.revision() == Some(1)).expect("a revision");
+    settings.iter().for_each(|(name, text)| set(&mut world, name, text));
+    let mut world = connect(world);
+    let now = world.now();
+    world.peers_mut()[0].set_traffic(now, Some(10_000));
+    // The standbys get their first list of flows only after this time.
+    world.run_for_ms(holdfast_member::limits::FIRST_FLOW_SCAN_MS);
+    world
+}
+
+fn set(world: &mut World, name: &str, text: &str) {
+    world.run_until(TIMEOUT_MS, |world| world.revision().is_some()).expect("a stable revision");
+    let next = world.revision().map(|revision| revision + 1);
+    let change = RequestedSettings::Some(vec![(name.to_owned(), Some(text.as_bytes().into()))]);
+    let note = String::new();
+    let request =
+        SettingsRequest { change, note, confirm_within_s: 0, spares_users: false, is_plan: false };
+    let reply = ask(world, owner(world), OperatorRequest::ChangeSettings(Box::new(request)));
+    assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
+    world.run_until(TIMEOUT_MS, |world| world.revision() == next).expect("the next revision");
+    world.run_for_ms(10);
+}
+
+fn flows(world: &mut World) -> Flows {
+    let request = OperatorRequest::Api(RequestKind::FlowList(FlowListRequest::default()));
+    let OperatorReply::Response(ResponseKind::FlowList(list)) = ask(world, owner(world), request)
+    else {
+        panic!("no list")
+    };
+    list.flows.into_iter().map(|it| (it.source, format!("{}/{}", it.service, it.target))).collect()
+}
+
+fn backends<'a>(flows: impl IntoIterator<Item = &'a String>) -> String {
+    let names: BTreeSet<&str> = flows.into_iter().map(String::as_str).collect();
+    Vec::from_iter(names).join(" ")
+}
+
+/// Replaces the client's flows, and returns the backends of the new flows.
+fn open_flows(world: &mut World) -> String {
+    world.run_for_ms(10);
+    let known = flows(world);
+    world.peers_mut()[0].new_flows();
+    world.run_for_ms(ALL_PORTS_MS);
+    let all = flows(world);
+    backends(all.iter().filter(|(source, _)| !known.contains_key(*source)).map(|(_, it)| it))
+}
+
+fn set_check(world: &mut World, service: &str, target: u64, serves: bool) {
+    let backend = Backend::id_of(service_id(service), TargetId(target));
+    for member in [1, 2, 3].map(MemberId) {
+        world.target_event(member, backend, TargetEvent::Checked { serves });
+    }
+}
+
+fn take_over(world: &mut World) {
+    let first = owner(world);
+    world.kill(first);
+    takeover_ms(world, first);
+    world.run_for_ms(ALL_PORTS_MS);
+}
+
+#[test]
+fn service_balances_by_weight_through_its_target_port_before_and_after_a_failover() {
+    let mut world = serving(Setup::default(), &[("service.echo", "7>8 t1 t2*5")]);
+    let before = flows(&mut world);
+    assert_eq!(backends(before.values()), "echo/t1 echo/t2");
+    assert!(before.values().filter(|it| *it == "echo/t2").count() > 44, "{before:?}");
+    take_over(&mut world);
+    assert_eq!(flows(&mut world), before);
+    assert_eq!(world.targets()[2].received(), 0);
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn new_service_moves_no_flow_of_the_default_service_even_at_a_failover() {
+    let mut world = serving(Setup::default(), &[]);
+    let before = flows(&mut world);
+    set(&mut world, "service.echo", "7 t1 t2");
+    world.run_for_ms(ALL_PORTS_MS);
+    assert_eq!(flows(&mut world), before);
+    take_over(&mut world);
+    assert_eq!(flows(&mut world), before);
+    assert_eq!(open_flows(&mut world), "echo/t1 echo/t2");
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn failover_soon_after_a_service_changed_moves_only_the_flows_of_a_removed_target() {
+    let mut world = serving(Setup::default(), &[("service.echo", "7 t1 t2")]);
+    let before = flows(&mut world);
+    set(&mut world, "service.echo", "7 t3*9 t1");
+    world.run_for_ms(100);
+    take_over(&mut world);
+    let after = flows(&mut world);
+    assert_eq!(backends(after.values()), "echo/t1 echo/t3");
+    assert!(before.iter().all(|(source, it)| it == "echo/t2" || after[source] == *it), "{after:?}");
+}
+
+#[test]
+fn backup_target_gets_new_flows_only_while_no_regular_target_passes_the_services_check() {
+    let settings = [("service.echo", "7 t1 t2 t3?"), ("service.other", "9 t1 t2")];
+    let mut world = serving(Setup::default(), &settings);
+    set_check(&mut world, "other", 1, false);
+    assert_eq!(open_flows(&mut world), "echo/t1 echo/t2", "another service's check does not count");
+    set_check(&mut world, "echo", 1, false);
+    assert_eq!(open_flows(&mut world), "echo/t2");
+    set_check(&mut world, "echo", 2, false);
+    assert_eq!(open_flows(&mut world), "echo/t3");
+    let logged = "target t2 fails the health check of service echo";
+    assert_eq!(count(&world, |event| event.to_string() == logged), 3);
+
+    set_check(&mut world, "echo", 1, true);
+    world.run_for_ms(100);
+    take_over(&mut world);
+    assert_eq!(backends(flows(&mut world).values()), "echo/t3", "the backup keeps its flows");
+    world.run_for_ms(holdfast_member::limits::TARGETS_TRUSTED_MS);
+    assert_eq!(open_flows(&mut world), "echo/t1");
+}
+
+#[test]
+fn drain_deadline_of_a_target_applies_in_its_services() {
+    let mut world = serving(Setup::default(), &[("service.echo", "7 t1 t2")]);
+    let (before, first) = (flows(&mut world), owner(&world));
+    let reply = ask(&mut world, first, OperatorRequest::target_drain("t2", 3));
+    assert!(matches!(reply, OperatorReply::Done(_)));
+    world.run_for_ms(ALL_PORTS_MS);
+    assert_eq!(flows(&mut world), before);
+    world.run_for_ms(3_000 + ALL_PORTS_MS);
+    assert_eq!(backends(flows(&mut world).values()), "echo/t1");
+}
+
+#[test]
+fn service_fails_open_to_its_regular_targets() {
+    let settings = [("service.echo", "7 t1 t2 t3?"), ("tunnel.fail_open", "on")];
+    let mut world = serving(Setup::default(), &settings);
+    (1..=3).for_each(|target| set_check(&mut world, "echo", target, false));
+    assert_eq!(open_flows(&mut world), "echo/t1 echo/t2");
+    set_check(&mut world, "echo", 3, true);
+    assert_eq!(open_flows(&mut world), "echo/t3");
+}
+
+#[test]
+fn service_addresses_change_without_a_restart() {
+    let mut world = serving(Setup { phones: true, ..Setup::default() }, &[]);
+    let address = Ipv4Addr::new(203, 0, 113, 8);
+    world.peers_mut()[0].set_destination(address);
+    set(&mut world, "addresses.service", "none");
+    assert_eq!(open_flows(&mut world), "");
+    set(&mut world, "addresses.service", &address.to_string());
+    assert_eq!(open_flows(&mut world), "default/t1 default/t2 default/t3");
+    set(&mut world, "addresses.service", "none");
+    set(&mut world, "service.echo", &format!("7 t2 {address}"));
+    assert_eq!(open_flows(&mut world), "echo/t2");
+    take_over(&mut world);
+    assert_eq!(backends(flows(&mut world).values()), "echo/t2");
+}
+
+#[test]
+fn explain_names_the_service_or_the_lack_of_one() {
+    let mut world = serving(Setup::default(), &[("service.echo", "7 t1 t2 t3")]);
+    let (source, backend) = flows(&mut world).pop_first().unwrap();
+    let source: SocketAddr = source.parse().unwrap();
+    let mut explain = |port| {
+        let request = ExplainRequest {
+            protocol: 17,
+            source: source.ip().to_string(),
+            source_port: Some(source.port().into()),
+            destination: "198.51.100.100".to_owned(),
+            destination_port: Some(port),
+            length: 0,
+        };
+        let first = owner(&world);
+        match ask(&mut world, first, OperatorRequest::Api(RequestKind::Explain(request))) {
+            OperatorReply::Response(ResponseKind::Explain(explanation)) => explanation,
+            other => panic!("{other:?}"),
+        }
+    };
+    let (served, unmatched) = (explain(7), explain(8));
+    assert_eq!((format!("{}/{}", served.service, served.target), served.row), (backend, None));
+    assert_eq!(unmatched.service, "");
+    assert_eq!(unmatched.to_target.unwrap().drop_reason, "no_service");
+}
