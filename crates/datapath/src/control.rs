@@ -2,6 +2,7 @@
 //! tables, the ownership lease, and SAs and sequence number grants (over a ring). It returns
 //! counters and events.
 
+pub(crate) mod access;
 pub(crate) mod affinity;
 pub(crate) mod aggregation;
 pub(crate) mod command;

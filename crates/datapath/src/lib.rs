@@ -48,6 +48,8 @@
 //! * A packet whose TTL or hop limit expires is dropped, and its sender gets an ICMP error.
 //! * A packet from a peer that is not addressed to a service is routed by [`InsideRoutes`], or its
 //!   sender gets an ICMP error.
+//! * A packet from a peer is forwarded only if the [`AccessTable`] allows it. Mapped prefixes are
+//!   translated right after decryption and right before encryption.
 //! * An ICMP error that matches no traffic selector may use an SA that would carry replies to the
 //!   packet it quotes.
 //! * A target whose [`TargetDelivery`] is [`TargetDelivery::Marked`] always receives its packets
@@ -84,6 +86,7 @@ pub use capture::{
     COPIES_PER_BURST, CaptureCount, CaptureFate, CaptureFilter, CaptureProtocol, CaptureReader,
     Captured, Tap, tap,
 };
+pub use control::access::{AccessTable, Mapping, SaException};
 pub use control::affinity::{Affinity, PeerIdentity};
 #[cfg(any(test, feature = "testing"))]
 pub use control::aggregation::set_frame_packets;

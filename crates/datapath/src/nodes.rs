@@ -8,6 +8,7 @@
 //!      '---- classify, arp_and_echo: answered here, or for the controller
 //! ```
 
+pub(crate) mod access;
 pub(crate) mod acquire;
 pub(crate) mod arp_and_echo;
 pub(crate) mod backlog;

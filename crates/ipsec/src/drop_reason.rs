@@ -84,6 +84,7 @@ holdfast_packet::counter_enum! {
         NeighbourReplyLimit, "neighbour_reply_limit", "The sender exceeded its share of the rate limit for ARP and neighbour discovery replies and for probes between members.";
         KernelPortLimit, "kernel_port_limit", "The sender exceeded its share of the rate limit for packets that are passed to the member's Linux network stack.";
         NoService, "no_service", "The packet is addressed to a service address, but no service has its protocol and destination port.";
+        AccessDenied, "access_denied", "The access rules (`allow`) of the peer's connection do not allow the decrypted packet.";
     }
 }
 

@@ -12,8 +12,9 @@ use std::net::IpAddr;
 use std::ops::Range;
 
 use holdfast_crypto::{AeadBurst, AeadKey, Engine, OpenJob};
-use holdfast_packet::{Flow, FlowKey, IpFlow};
+use holdfast_packet::{Flow, FlowKey, IpFlow, Nanos};
 
+use crate::access::{ConnectionId, RejectionBudget};
 use crate::esp::{self, Aad, ESP_HEADER_LEN, Fields, NEXT_HEADER_NONE, TRAILER_LEN};
 use crate::parameters::SALT_LEN;
 use crate::processing_path::ProcessingPath;
@@ -72,6 +73,8 @@ pub struct InboundSa {
     remote: IpAddr,
     encapsulation: Encapsulation,
     limiter: Option<Box<Limiter>>,
+    connection: ConnectionId,
+    rejections: RejectionBudget,
 }
 
 const _: () = assert!(std::mem::offset_of!(InboundSa, width) < 64);
@@ -122,6 +125,8 @@ impl InboundSa {
                 (Some(_), Some(_)) => PairV6::DualStack,
             },
             limiter: None,
+            connection: ConnectionId::of(&parameters.connection),
+            rejections: RejectionBudget::default(),
             spi: parameters.inbound_spi,
             salt,
             initial_edge: floor.max(edge.right_edge),
@@ -186,6 +191,23 @@ impl InboundSa {
     /// Returns the rate limiter for traffic from the peer, if limits are set.
     pub fn limiter(&mut self) -> Option<&mut Limiter> {
         self.limiter.as_deref_mut()
+    }
+
+    /// Returns the connection whose access rules apply to the SA.
+    #[must_use]
+    pub const fn connection(&self) -> ConnectionId {
+        self.connection
+    }
+
+    /// Sets the connection of an SA whose IKE SA has moved since the SA was negotiated.
+    pub const fn set_connection(&mut self, connection: ConnectionId) {
+        self.connection = connection;
+    }
+
+    /// Returns whether the peer may get another ICMP error about a packet that the access rules
+    /// deny, and counts that error.
+    pub fn may_reject(&mut self, now: Nanos) -> bool {
+        self.rejections.take(now)
     }
 
     /// Changes the peer's address and encapsulation, like

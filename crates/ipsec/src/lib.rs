@@ -76,7 +76,7 @@ mod sequence;
 mod spd;
 mod spi;
 
-pub use access::{AccessRule, ServiceId};
+pub use access::{AccessRule, AllowList, ConnectionId, ConnectionRules, RuleBook, ServiceId};
 pub use drop_reason::DropReason;
 pub use error::IpsecError;
 pub use esp::{ESP_HEADER_LEN, ICV_LEN};

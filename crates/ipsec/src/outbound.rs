@@ -121,6 +121,13 @@ impl OutboundSa {
         self.path = ProcessingPath::of(&self.key, self.mode, self.limiter.is_some());
     }
 
+    /// Sets whether the destinations of the SA's packets are translated, which only the general
+    /// path does.
+    pub fn set_translated(&mut self, is_translated: bool) {
+        let is_general = is_translated || self.limiter.is_some();
+        self.path = ProcessingPath::of(&self.key, self.mode, is_general);
+    }
+
     /// Sets how many sequence numbers at the end of the range are a reserve. More numbers are
     /// requested before the reserve is needed.
     pub const fn set_reserve(&mut self, packets: u32) {

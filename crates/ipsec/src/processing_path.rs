@@ -14,14 +14,14 @@ pub(crate) enum ProcessingPath {
     Composed,
     /// The fast path for transport mode with an AEAD and no rate limits.
     Transport,
-    /// The general path, for an SA with rate limits or for transport mode with a separate integrity
-    /// algorithm.
+    /// The general path, for an SA with rate limits or mapped prefixes, or for transport mode with
+    /// a separate integrity algorithm.
     General,
 }
 
 impl ProcessingPath {
-    pub(crate) const fn of(key: &AeadKey, mode: Mode, is_limited: bool) -> Self {
-        match (key.etm_key().is_some(), mode.is_transport(), is_limited) {
+    pub(crate) const fn of(key: &AeadKey, mode: Mode, is_general: bool) -> Self {
+        match (key.etm_key().is_some(), mode.is_transport(), is_general) {
             (false, false, false) => Self::AeadTunnel,
             (true, false, false) => Self::Composed,
             (false, true, false) => Self::Transport,

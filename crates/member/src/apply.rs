@@ -109,6 +109,8 @@ impl Member {
             }
             Effect::IkeChanged(spi) => {
                 tables.note_ike_sa(spi, true);
+                let state = cx.replica.state();
+                state.children_of(spi).for_each(|child| tables.review_access(child, state));
                 sas.note_record(now, RecordName::Ike(spi), None);
                 if ours {
                     self.settings.check_login(cx, &self.ike, spi);
@@ -121,7 +123,10 @@ impl Member {
                 sas.note_record(now, RecordName::Ike(spi), None);
                 self.initiator.review_soon(now);
             }
-            Effect::ChildMoved { spi, .. } => sas.note_record(now, RecordName::Child(spi), None),
+            Effect::ChildMoved { spi, .. } => {
+                tables.review_access(spi, cx.replica.state());
+                sas.note_record(now, RecordName::Child(spi), None);
+            }
             Effect::RecordsAdopted { from, records } => {
                 cx.out.event(MemberEvent::RecordsCarriedOn { from, records });
             }

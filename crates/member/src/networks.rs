@@ -1,6 +1,7 @@
 //! The outside and inside networks: neighbour resolution, address announcements and the workers'
 //! tables.
 
+pub(crate) mod access;
 pub(crate) mod announce;
 pub(crate) mod balancing;
 pub(crate) mod conflicts;

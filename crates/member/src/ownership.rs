@@ -181,6 +181,7 @@ impl Member {
         let seed = mix(self.cx.ownership.jitter_seed, owner.epoch.0);
         self.sas.begin_takeover(&mut self.cx, &mut self.ike, &self.tables, now, seed);
         self.tables.reload_rest(self.cx.replica.state(), self.cx.config.spi_mask());
+        self.tables.suspend_outdated_rules(self.settings.used(), self.cx.replica.state());
         let (weights, inherited) = self.targets.inherit_connections(now);
         self.tables.begin_ownership(
             now,

@@ -190,7 +190,6 @@ impl Keeper {
     }
 
     /// Returns the revision of the cluster-wide configuration that this member uses.
-    #[cfg(any(test, feature = "testing"))]
     pub(crate) const fn used(&self) -> u64 {
         self.used
     }

@@ -9,9 +9,9 @@ use crate::nodes::too_big::longest_over;
 use crate::state::flows::FlowInfo;
 use crate::state::placement::Arrival;
 use crate::worker::{Context, Nodes};
-use holdfast_ipsec::{DropReason, ServiceId};
+use holdfast_ipsec::{AccessRule, DropReason, ServiceId};
 use holdfast_packet::{Flow, PackedFlow, PackedFlowV6, Port, Side};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 /// A worker's prediction of how it would handle a flow's packets.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +21,10 @@ pub struct Explanation {
     pub sa: Option<SaRef>,
     /// The traffic counters of the SA pair `sa`, if that pair is installed on this worker.
     pub pair: Option<SaInfo>,
+    /// The address that the peer uses for the flow's source, if that address is mapped.
+    pub peer_address: Option<IpAddr>,
+    /// The access rule that allows the flow, if the peer's connection has rules.
+    pub rule: Option<AccessRule>,
     /// The flow's entry in the flow table, if any.
     pub known: Option<FlowInfo>,
     /// The flow's slot in the Maglev load-balancing table, and the size of that table.
@@ -43,6 +47,8 @@ impl Explanation {
     pub const BLANK: Self = Self {
         sa: None,
         pair: None,
+        peer_address: None,
+        rule: None,
         known: None,
         row: (0, 0),
         service: None,
@@ -82,6 +88,8 @@ impl<P: Port> Nodes<P> {
         Explanation {
             sa,
             pair: sa.and_then(|sa| self.sad.info(sa.spi)),
+            peer_address: sa.and_then(|sa| tables.access.mapping(sa.spi)?.peer_address(flow.addresses().0)),
+            rule: sa.and_then(|sa| self.explain_rules(tables, sa.spi, flow).ok()?),
             known,
             row: (tables.targets.table.slot(hash), tables.targets.table.size()),
             service: target.map(|backend| backend.service).or_else(|| tables.service_of(flow)),
@@ -104,7 +112,8 @@ impl<P: Port> Nodes<P> {
         let sa = sa.ok_or(DropReason::SelectorMismatch)?;
         let inbound = self.sad.find_inbound(sa.spi.get()).and_then(|place| self.sad.inbound(place));
         let sa = &inbound.ok_or(DropReason::UnknownSpi)?.sa;
-        let selectors = sa.selectors();
+        let mapping = context.tables.access.mapping(sa.spi());
+        let selectors = mapping.map_or(sa.selectors(), |mapping| &*mapping.selectors);
         let allowed = match flow {
             Flow::V4(flow) => selectors.matches_inbound(flow),
             Flow::V6(flow) => selectors.matches_inbound(flow),
@@ -112,6 +121,7 @@ impl<P: Port> Nodes<P> {
         if !allowed {
             return Err(DropReason::SelectorMismatch);
         }
+        self.explain_rules(context.tables, sa.spi(), flow)?;
         let (_, destination) = flow.addresses();
         if !context.tables.serves(destination) {
             let hop = context.tables.inside_hop(destination)?.into();

@@ -1,6 +1,7 @@
 //! The lookup tables that all workers share. Each generation is immutable, and is published and
 //! replaced as a whole.
 
+use crate::control::access::AccessTable;
 use crate::control::affinity::{Affinity, PeerIdentity};
 use crate::control::ike_spis::IkeSpis;
 use crate::control::mapped_ports::MappedPort;
@@ -334,6 +335,8 @@ pub struct Tables {
     /// The pairs of SAs of one peer whose address ranges are nested, which the source address check
     /// must not treat as different peers.
     pub nested: Nested,
+    /// The access rules and mapped prefixes of the SAs.
+    pub access: AccessTable,
     /// The load balancer's targets (backends) that receive packets from peers.
     pub targets: TargetTable,
     /// The named services, which take precedence over the default service in `targets`.
@@ -382,6 +385,7 @@ impl Tables {
             on_demand: Arc::default(),
             siblings: Siblings::default(),
             nested: Nested::default(),
+            access: AccessTable::default(),
             targets: TargetTable {
                 table: Arc::new(Table::new(&[], 2, 0)),
                 by_id: BTreeMap::new(),

@@ -94,6 +94,13 @@ impl<B, K: Key> FragmentTable<B, K> {
         }
     }
 
+    /// Records the connection of a datagram whose first fragment was denied, so that its later
+    /// fragments are denied too. Fragments that are already held are not released.
+    pub(crate) fn remember_denied(&mut self, new: Known<K>, seed: u64) {
+        self.remember(new, seed);
+        self.begun.retain(|datagram| *datagram != new.datagram);
+    }
+
     /// Returns the connection of a datagram whose first fragment has been seen.
     pub(crate) fn connection(&mut self, datagram: &K, now: Nanos, seed: u64) -> Option<K> {
         let mut known = self.set(datagram, seed)?.iter_mut().flatten();

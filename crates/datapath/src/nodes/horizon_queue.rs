@@ -371,9 +371,9 @@ impl<P: Port> Nodes<P> {
             .filter_map(|place| self.sad.inbound(place?))
             .all(|inbound| inbound.sa.is_fast_path())
         {
-            self.accept::<AeadLayout, false>(context, places, &mut burst, &mut onward);
+            self.accept_by_rules::<AeadLayout, false>(context, places, &mut burst, &mut onward);
         } else {
-            self.accept::<AeadLayout, true>(context, places, &mut burst, &mut onward);
+            self.accept_by_rules::<AeadLayout, true>(context, places, &mut burst, &mut onward);
         }
         self.distribute_burst(context, &mut onward);
     }

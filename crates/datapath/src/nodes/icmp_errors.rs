@@ -33,6 +33,8 @@ pub(crate) enum IcmpErrorKind {
     Expired,
     /// Peers are not allowed to reach the destination.
     Prohibited,
+    /// The access rules of the peer's connection deny the packet.
+    Denied,
     /// There is no route to the destination.
     NoRoute,
     /// No service matches the protocol and the destination port.
@@ -44,7 +46,7 @@ impl IcmpErrorKind {
     /// applies.
     const fn unreachable(self) -> Option<(u8, u8)> {
         match self {
-            Self::Prohibited => Some((icmp::CODE_PROHIBITED, icmpv6::CODE_PROHIBITED)),
+            Self::Prohibited | Self::Denied => Some((icmp::CODE_PROHIBITED, icmpv6::CODE_PROHIBITED)),
             Self::NoRoute => Some((icmp::CODE_NO_ROUTE, icmpv6::CODE_NO_ROUTE)),
             Self::PortUnreachable => {
                 Some((icmp::CODE_PORT_UNREACHABLE, icmpv6::CODE_PORT_UNREACHABLE))
@@ -75,9 +77,9 @@ impl ReportsLeft {
         let left = match error_kind {
             IcmpErrorKind::TooBig(_) => &mut self.too_big,
             IcmpErrorKind::Expired => &mut self.expired,
-            IcmpErrorKind::Prohibited | IcmpErrorKind::NoRoute | IcmpErrorKind::PortUnreachable => {
-                &mut self.unreachable
-            }
+            IcmpErrorKind::Prohibited | IcmpErrorKind::NoRoute | IcmpErrorKind::PortUnreachable => &mut self.unreachable,
+            // Each SA has a budget of its own, so that no peer can use up another's.
+            IcmpErrorKind::Denied => return Some(()),
         };
         *left = left.checked_sub(1)?;
         Some(())
@@ -142,9 +144,7 @@ impl<P: Port> Nodes<P> {
         let metric = match error_kind {
             IcmpErrorKind::TooBig(_) => Metric::TooBigReported,
             IcmpErrorKind::Expired => Metric::TimeExceededReported,
-            IcmpErrorKind::Prohibited | IcmpErrorKind::NoRoute | IcmpErrorKind::PortUnreachable => {
-                Metric::UnreachableReported
-            }
+            IcmpErrorKind::Prohibited | IcmpErrorKind::Denied | IcmpErrorKind::NoRoute | IcmpErrorKind::PortUnreachable => Metric::UnreachableReported,
         };
         context.counters.add(metric, 1);
         Some(error)

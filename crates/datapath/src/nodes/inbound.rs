@@ -17,6 +17,7 @@
 use crate::control::command::WorkerEvent;
 use crate::control::counters::Metric;
 use crate::control::tables::Tables;
+use crate::nodes::access::map_source;
 use crate::nodes::classify::{ESP_START, EspAt, checked_packet, source_of};
 use crate::nodes::distribute::{DecryptedBurst, DecryptedPackets, Passed};
 use crate::nodes::icmp_errors::IcmpErrorKind;
@@ -142,25 +143,26 @@ impl<B: PacketBuf> InboundPacket<B> {
 
     /// Decapsulates a packet on the fast path, which applies if the SA accepts the packet and the
     /// outer header has no ECN mark. `None` means that the packet is unchanged and needs the slow
-    /// path. See [`FastPathBatch::finish`] for `allowed`.
+    /// path. See [`FastPathBatch::finish`] for `allowed` and `permits`.
     #[inline]
     fn decapsulate_fast_path<K: Inner, S: PacketLayout>(
         &mut self,
         run: &mut FastPathBatch<'_, S>,
         allowed: Option<K>,
         tables: &Tables,
+        permits: impl FnOnce(&InboundSa, &K) -> bool,
     ) -> Option<(B, FastPathOpened<K>)> {
         if !self.authentic || self.ecn != ECN_NOT_ECT {
             return None;
         }
         if S::IS_TRANSPORT {
-            return self.decapsulate_transport(run, allowed, tables);
+            return self.decapsulate_transport(run, allowed, tables, permits);
         }
         let (buf, opening) = (self.buf.as_mut()?, self.opening.as_ref().ok()?);
         let esp = buf.bytes_mut();
         let belongs_to_other_peer =
             |spi, flow: &K, around: &AddressRange| belongs_to_other_peer(tables, spi, flow, around);
-        let opened = K::finish_fast_path(run, opening, esp, allowed, belongs_to_other_peer)?;
+        let opened = K::finish_fast_path(run, opening, esp, allowed, belongs_to_other_peer, permits)?;
         K::decrement_ttl_unchecked(esp.get_mut(run.header_len()..).unwrap_or_default());
         let _ = buf.reframe(buf.headroom() + run.header_len(), opened.len);
         Some((self.buf.take()?, opened))
@@ -176,6 +178,7 @@ impl<B: PacketBuf> InboundPacket<B> {
         run: &mut FastPathBatch<'_, S>,
         allowed: Option<K>,
         tables: &Tables,
+        permits: impl FnOnce(&InboundSa, &K) -> bool,
     ) -> Option<(B, FastPathOpened<K>)> {
         if self.start != ESP_START {
             return None;
@@ -187,7 +190,7 @@ impl<B: PacketBuf> InboundPacket<B> {
         let belongs_to_other_peer =
             |spi, flow: &K, around: &AddressRange| belongs_to_other_peer(tables, spi, flow, around);
         let finished =
-            K::finish_transport(run, opening, esp, outer, allowed, belongs_to_other_peer);
+            K::finish_transport(run, opening, esp, outer, allowed, belongs_to_other_peer, permits);
         let Some((opened, header)) = finished else {
             // Restoring the previous bounds cannot fail.
             let _ = buf.reframe(start, len);
@@ -219,7 +222,7 @@ impl<P: Port> Nodes<P> {
             self.inbound_slow_path(context, &places, arriving, &mut onward);
         } else {
             self.open::<false>(&places, arriving);
-            self.accept::<AeadLayout, false>(context, &places, arriving, &mut onward);
+            self.accept_by_rules::<AeadLayout, false>(context, &places, arriving, &mut onward);
         }
         self.distribute_burst(context, &mut onward);
     }
@@ -238,14 +241,14 @@ impl<P: Port> Nodes<P> {
         let sas = || places.keys().filter_map(|place| self.sad.inbound(place?));
         if sas().all(|inbound| inbound.sa.is_etm_fast_path()) {
             self.open_etm(places, arriving);
-            self.accept::<EtmLayout, true>(context, places, arriving, onward);
+            self.accept_by_rules::<EtmLayout, true>(context, places, arriving, onward);
         } else if sas().all(|inbound| inbound.sa.is_transport_fast_path()) {
             self.open::<false>(places, arriving);
-            self.accept::<TransportLayout, true>(context, places, arriving, onward);
+            self.accept_by_rules::<TransportLayout, true>(context, places, arriving, onward);
         } else {
             self.enforce_inbound_limits(context, places, arriving);
             self.open::<true>(places, arriving);
-            self.accept::<AeadLayout, true>(context, places, arriving, onward);
+            self.accept_by_rules::<AeadLayout, true>(context, places, arriving, onward);
         }
     }
 
@@ -427,11 +430,28 @@ impl<P: Port> Nodes<P> {
         }
     }
 
+    /// Runs [`accept`](Self::accept), in the variant that enforces access rules if any connection
+    /// has rules. Without rules, this check per burst is their only cost on the fast path.
+    #[inline(always)]
+    pub(crate) fn accept_by_rules<S: PacketLayout, const GENERAL: bool>(
+        &mut self,
+        context: &Context<'_>,
+        places: &Runs<Option<Place>>,
+        arriving: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
+        onward: &mut DecryptedBurst<P::Buf>,
+    ) {
+        if context.tables.access.is_enforced() {
+            self.accept::<S, GENERAL, true>(context, places, arriving, onward);
+        } else {
+            self.accept::<S, GENERAL, false>(context, places, arriving, onward);
+        }
+    }
+
     /// Runs the SA's final checks on each decrypted packet, in order, and adds accepted packets to
     /// `onward`. With `GENERAL`, all packets that do not have the AEAD layout must have the layout
-    /// `S`.
+    /// `S`. With `RULES`, the fast path leaves denied and translated packets to the slow path.
     #[inline(never)]
-    pub(crate) fn accept<S: PacketLayout, const GENERAL: bool>(
+    fn accept<S: PacketLayout, const GENERAL: bool, const RULES: bool>(
         &mut self,
         context: &Context<'_>,
         places: &Runs<Option<Place>>,
@@ -446,9 +466,9 @@ impl<P: Port> Nodes<P> {
                 let fast_path = match rest.first() {
                     Some(_) if GENERAL && is_tunnel => 0,
                     Some(first) if is_tunnel && first.aead_carries_v6() => {
-                        self.accept_fast_path::<_, S>(context, place, rest, &mut onward.v6)
+                        self.accept_fast_path::<_, S, RULES>(context, place, rest, &mut onward.v6)
                     }
-                    _ => self.accept_fast_path::<_, S>(context, place, rest, &mut onward.v4),
+                    _ => self.accept_fast_path::<_, S, RULES>(context, place, rest, &mut onward.v4),
                 };
                 authenticated += fast_path;
                 let done = if fast_path > 0 {
@@ -472,14 +492,14 @@ impl<P: Port> Nodes<P> {
     /// Accepts the leading packets of an SA as long as they qualify for the fast path, and returns
     /// their number. Work that is common to all of them is done once.
     #[inline]
-    fn accept_fast_path<K: Inner, S: PacketLayout>(
+    fn accept_fast_path<K: Inner, S: PacketLayout, const RULES: bool>(
         &mut self,
         context: &Context<'_>,
         place: Place,
         packets: &mut [InboundPacket<P::Buf>],
         onward: &mut DecryptedPackets<P::Buf, K>,
     ) -> usize {
-        let Parts { sad, connections: Connections { flows, .. }, events, .. } = K::parts(self);
+        let Parts { sad, connections: Connections { flows, permitted, .. }, events, .. } = K::parts(self);
         let Some(inbound) = sad.inbound_mut(place) else { return 0 };
         let (mut count, mut allowed) = (0, None);
         // Packets that waited for their horizon have counted towards the rate already.
@@ -491,8 +511,10 @@ impl<P: Port> Nodes<P> {
         };
         let mut run = inbound.sa.fast_path_batch::<S>();
         for packet in packets.get_mut(..until).unwrap_or_default() {
+            let permits =
+                |sa: &InboundSa, flow: &K| !RULES || permitted.permits(context.tables, sa, flow);
             let Some((buf, opened)) =
-                packet.decapsulate_fast_path(&mut run, allowed, context.tables)
+                packet.decapsulate_fast_path(&mut run, allowed, context.tables, permits)
             else {
                 break;
             };
@@ -564,9 +586,12 @@ impl<P: Port> Nodes<P> {
             }
             None => sa.finish(opening, authentic, buf.bytes_mut()).map(Finished::V4),
         };
-        let finished = finished.and_then(|finished| {
-            if inbound.sa.networks().is_some() {
-                check_source(context.tables, &inbound.sa, &finished.flow())?;
+        let mut allow = None;
+        let finished = finished.and_then(|mut finished| {
+            if context.tables.access.is_enforced() {
+                allow = map_source(context.tables, &inbound.sa, &mut finished, buf.bytes_mut())?;
+            } else if let Some(networks) = inbound.sa.networks() {
+                check_source(context.tables, inbound.sa.spi(), networks, &finished.flow())?;
             }
             Ok(finished)
         });
@@ -583,6 +608,9 @@ impl<P: Port> Nodes<P> {
                 inbound.note_ambiguity(sequence, &mut self.events, context.counters);
             }
         })?;
+        if let Some(allow) = allow {
+            self.enforce_rules(context, place, allow, &finished, buf.bytes())?;
+        }
         let seed = context.tables.flow_seed;
         match finished {
             Finished::V4(opened) => {
@@ -624,13 +652,13 @@ impl<P: Port> Nodes<P> {
 }
 
 /// A decrypted IPv4 or IPv6 packet that has passed its SA's checks.
-enum Finished {
+pub(crate) enum Finished {
     V4(Opened),
     V6(Opened<FlowKeyV6>),
 }
 
 impl Finished {
-    fn flow(&self) -> Flow {
+    pub(crate) fn flow(&self) -> Flow {
         match self {
             Self::V4(opened) => Flow::V4(opened.flow),
             Self::V6(opened) => Flow::V6(opened.flow),

@@ -9,12 +9,13 @@ use crate::nodes::fragments::FragmentTable;
 use crate::nodes::io::Io;
 use crate::nodes::outer::TosAndDf;
 use crate::nodes::target_headers::TargetHeaders;
+use crate::state::allowed::AllowedCache;
 use crate::state::flows::FlowTable;
 use crate::state::key::Key;
 use crate::state::sad::Sad;
 use crate::worker::{Nodes, Origin};
 use holdfast_ipsec::{
-    AddressRange, DropReason, FastPathBatch, FastPathOpened, Opening, PacketLayout, Spd, Spi,
+    AddressRange, DropReason, FastPathBatch, FastPathOpened, InboundSa, Opening, PacketLayout, Spd, Spi,
 };
 use holdfast_packet::{
     FlowKey, FlowKeyV6, IpFlow, PackedFlow, PackedFlowV6, Port, ethernet, ipv4, ipv6, tcp,
@@ -34,6 +35,7 @@ pub(crate) struct Connections<B, K: Key> {
     pub(crate) fragments: FragmentTable<(B, K), K>,
     /// The rate limiter for reports that `flows` has no room for established connections.
     pub(crate) overflows: RateLimit,
+    pub(crate) permitted: AllowedCache,
 }
 
 impl<B, K: Key> Connections<B, K> {
@@ -44,6 +46,7 @@ impl<B, K: Key> Connections<B, K> {
             hops: TargetHeaders::new(),
             fragments: FragmentTable::new(),
             overflows: RateLimit::default(),
+            permitted: AllowedCache::new(),
         }
     }
 }
@@ -124,6 +127,7 @@ pub(crate) trait Inner: Key {
         esp: &[u8],
         allowed: Option<Self>,
         belongs_to_other_peer: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
+        permits: impl FnOnce(&InboundSa, &Self) -> bool,
     ) -> Option<FastPathOpened<Self>>;
 
     /// Runs the fast path's checks on a decrypted transport mode packet; see
@@ -136,6 +140,7 @@ pub(crate) trait Inner: Key {
         _outer: &[u8; ipv4::HEADER_LEN],
         _allowed: Option<Self>,
         _is_others: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
+        _permits: impl FnOnce(&InboundSa, &Self) -> bool,
     ) -> Option<(FastPathOpened<Self>, [u8; ipv4::HEADER_LEN])> {
         None
     }
@@ -252,8 +257,9 @@ impl Inner for PackedFlow {
         esp: &[u8],
         allowed: Option<Self>,
         belongs_to_other_peer: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
+        permits: impl FnOnce(&InboundSa, &Self) -> bool,
     ) -> Option<FastPathOpened<Self>> {
-        run.finish(opening, esp, allowed, belongs_to_other_peer)
+        run.finish(opening, esp, allowed, belongs_to_other_peer, permits)
     }
 
     #[inline]
@@ -264,8 +270,9 @@ impl Inner for PackedFlow {
         outer: &[u8; ipv4::HEADER_LEN],
         allowed: Option<Self>,
         belongs_to_other_peer: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
+        permits: impl FnOnce(&InboundSa, &Self) -> bool,
     ) -> Option<(FastPathOpened<Self>, [u8; ipv4::HEADER_LEN])> {
-        run.finish_transport(opening, esp, outer, allowed, belongs_to_other_peer)
+        run.finish_transport(opening, esp, outer, allowed, belongs_to_other_peer, permits)
     }
 
     fn tunnel_fragment_destination(
@@ -386,8 +393,9 @@ impl Inner for PackedFlowV6 {
         esp: &[u8],
         allowed: Option<Self>,
         belongs_to_other_peer: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
+        permits: impl FnOnce(&InboundSa, &Self) -> bool,
     ) -> Option<FastPathOpened<Self>> {
-        run.finish_v6(opening, esp, allowed, belongs_to_other_peer)
+        run.finish_v6(opening, esp, allowed, belongs_to_other_peer, permits)
     }
 
     fn tunnel_fragment_destination(

@@ -209,8 +209,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Returns whether any SA of the burst has a separate integrity algorithm or rate limits, uses
-    /// transport mode, or runs over IPv6.
+    /// Returns whether any SA of the burst has a separate integrity algorithm, rate limits or
+    /// mapped prefixes, uses transport mode, or runs over IPv6.
     ///
     /// Also prefetches the SAs. With 100,000 SAs, a packet misses the caches on ten lines to
     /// encrypt and twelve to decrypt (policy, index, SA, anti-replay window, flow, and five for the
@@ -229,24 +229,22 @@ impl<P: Port> Nodes<P> {
             outbound.sa.prefetch();
         }
         for outbound in sas() {
-            general |= !outbound.sa.is_fast_path() || outbound.outer.is_v6();
+            general |= needs_general_path(outbound);
             outdated |= !outbound.outer.is_of(context.tables.generation);
         }
-        if outdated {
-            self.renew_outers(context, places, outgoing);
-        }
-        general
+        if outdated { self.renew_outers(context, places, outgoing) } else { general }
     }
 
     /// Rebuilds the outer header templates that were made from older lookup tables. Drops the
-    /// packets whose template cannot be built.
+    /// packets whose template cannot be built. Returns whether any SA needs the general path now,
+    /// since new tables may have changed its mapped prefixes.
     #[cold]
     fn renew_outers(
         &mut self,
         context: &Context<'_>,
         places: &Places,
         outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
-    ) {
+    ) -> bool {
         for (place, packets) in places.over(outgoing) {
             let Some(Err(reason)) = place.map(|place| self.renew_outer(context, place)) else {
                 continue;
@@ -256,6 +254,7 @@ impl<P: Port> Nodes<P> {
                 context.drop_packet(reason);
             });
         }
+        places.keys().filter_map(|place| self.sad.outbound(place?)).any(needs_general_path)
     }
 
     /// Takes the sequence numbers that each SA needs for its packets. Packets that are too long or
@@ -372,7 +371,8 @@ impl<P: Port> Nodes<P> {
         TunnelMtu::of(self.io.mtu(Side::Outside), self.io.mtu(Side::Inside))
     }
 
-    /// Builds an SA's outer header template from the current lookup tables.
+    /// Builds an SA's outer header template from the current lookup tables, and notes whether they
+    /// give the SA mapped prefixes.
     #[cold]
     pub(crate) fn renew_outer(
         &mut self,
@@ -384,6 +384,7 @@ impl<P: Port> Nodes<P> {
         if outbound.outer.is_of(tables.generation) {
             return Ok(());
         }
+        outbound.sa.set_translated(tables.access.mapping(outbound.outer.id()).is_some());
         let hop = tables.next_hop(outbound.sa.local(), outbound.sa.remote());
         let hop = hop.ok_or(DropReason::NeighbourUnresolved)?;
         if let Some(mac) = tables.neighbours.get(&hop) {
@@ -509,6 +510,12 @@ impl<P: Port> Nodes<P> {
         }
         context.counters.add(Metric::Sealed, count);
     }
+}
+
+/// Returns whether the packets of an SA cannot take the main fast path.
+#[inline(always)]
+fn needs_general_path(outbound: &Outbound) -> bool {
+    !outbound.sa.is_fast_path() || outbound.outer.is_v6()
 }
 
 /// Takes sequence numbers one packet at a time, for an SA that may run out of numbers or must

@@ -1,6 +1,6 @@
 //! Nodes: the general outbound path, for cases that the fast path in `outbound` does not cover: SAs
-//! that use encrypt-then-MAC, transport mode, rate limits or outer IPv6, and IPv6 packets that are
-//! too long for their tunnel.
+//! that use encrypt-then-MAC, transport mode, rate limits, mapped prefixes or outer IPv6, and IPv6
+//! packets that are too long for their tunnel.
 //!
 //! ```text
 //!   fragment in transport mode -> reassemble, start again
@@ -11,6 +11,7 @@
 use crate::control::counters::Metric;
 use crate::control::mutation::{Mutation, mutated};
 use crate::control::tables::SaRef;
+use crate::nodes::access::unmap_destination;
 use crate::nodes::classify::InnerPacket;
 use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inner::Inner;
@@ -285,6 +286,11 @@ fn begin<K: Inner, B: PacketBuf>(
     K::decrement_ttl_in_place(buf.bytes_mut()).ok_or(DropReason::TtlExpired)?;
     if inner.opens {
         clamp(context, buf.bytes_mut(), segment_max);
+    }
+    // The translation comes last, so that errors to the sender, fragments and held packets keep the
+    // mapped address by which their policy is found.
+    if let Some(mapping) = context.tables.access.mapping(outer.id()) {
+        unmap_destination(mapping, buf.bytes_mut());
     }
     let sealing = sa.begin::<K::Unpacked, B>(buf)?;
     buf.prepend(outer.len()).map_err(|_| DropReason::NoRoom)?;

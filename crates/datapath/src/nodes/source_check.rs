@@ -3,7 +3,7 @@
 
 use crate::control::tables::Tables;
 use crate::nodes::inner::Inner;
-use holdfast_ipsec::{AddressRange, DropReason, InboundSa, Spi};
+use holdfast_ipsec::{AddressRange, DropReason, Selectors, Spi};
 use holdfast_packet::Flow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,19 +45,20 @@ pub(crate) fn belongs_to_other_peer<K: Inner>(
     owner.is_some_and(|owner| owner.spi != spi && !tables.nested.contains(spi, owner.spi))
 }
 
-/// Rejects a decrypted packet whose inner source address belongs to another peer.
-pub(crate) fn check_source(tables: &Tables, sa: &InboundSa, flow: &Flow) -> Result<(), DropReason> {
+/// Rejects a decrypted packet whose inner source address belongs to another peer. `networks` are
+/// the selectors of the SA `spi`. Both they and `flow` have mapped addresses.
+pub(crate) fn check_source(tables: &Tables, spi: Spi, networks: &Selectors, flow: &Flow) -> Result<(), DropReason> {
     let source = match flow {
         Flow::V4(flow) => flow.src.into(),
         Flow::V6(flow) => flow.src.into(),
     };
-    let Some(around) = sa.networks().and_then(|networks| networks.narrowest_remote_range(source))
+    let Some(around) = networks.narrowest_remote_range(source)
     else {
         return Ok(());
     };
     let belongs_to_other_peer = match flow {
-        Flow::V4(flow) => belongs_to_other_peer(tables, sa.spi(), &flow.packed(), &around),
-        Flow::V6(flow) => belongs_to_other_peer(tables, sa.spi(), &flow.packed(), &around),
+        Flow::V4(flow) => belongs_to_other_peer(tables, spi, &flow.packed(), &around),
+        Flow::V6(flow) => belongs_to_other_peer(tables, spi, &flow.packed(), &around),
     };
     if belongs_to_other_peer { Err(DropReason::SelectorMismatch) } else { Ok(()) }
 }

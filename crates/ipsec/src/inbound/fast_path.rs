@@ -199,7 +199,8 @@ impl<S: PacketLayout> FastPathBatch<'_, S> {
     /// Packets of that flow skip the selector check. For a flow from one of the SA's [remote
     /// networks](InboundSa::networks), `belongs_to_other_peer` must return whether another peer
     /// owns the source address. It receives the SPI, the flow and the SA's narrowest address range
-    /// that contains the source.
+    /// that contains the source. `permits` must return whether the SA's access rules let the flow
+    /// pass unchanged.
     ///
     /// Returns `None` and changes nothing if the packet does not qualify. The caller must then use
     /// `InboundSa::finish`.
@@ -210,6 +211,7 @@ impl<S: PacketLayout> FastPathBatch<'_, S> {
         esp: &[u8],
         allowed: Option<PackedFlow>,
         belongs_to_other_peer: impl FnOnce(Spi, &PackedFlow, &AddressRange) -> bool,
+        permits: impl FnOnce(&InboundSa, &PackedFlow) -> bool,
     ) -> Option<FastPathOpened> {
         let data = self.packet_layout.encrypted(esp)?;
         let inner = FastPathHeader::parse(data)?;
@@ -218,6 +220,9 @@ impl<S: PacketLayout> FastPathBatch<'_, S> {
         }
         let flow = inner.flow()?;
         let is_same_flow = allowed == Some(flow);
+        if !is_same_flow && !permits(self.sa, &flow) {
+            return None;
+        }
         let is_taken =
             is_same_flow || self.sa.pair.as_ref().is_some_and(|pair| pair.matches_by_address(flow));
         if !is_taken && !self.sa.matches::<FlowKey>(&flow, belongs_to_other_peer) {
@@ -235,8 +240,8 @@ impl<S: PacketLayout> FastPathBatch<'_, S> {
     /// header with the TTL decremented, which the caller must write in front of the decrypted
     /// payload.
     ///
-    /// Returns `None` and changes nothing if the packet does not qualify. For `allowed` and
-    /// `belongs_to_other_peer`, see [`finish`](Self::finish).
+    /// Returns `None` and changes nothing if the packet does not qualify. For `allowed`,
+    /// `belongs_to_other_peer` and `permits`, see [`finish`](Self::finish).
     #[inline]
     pub fn finish_transport(
         &mut self,
@@ -245,6 +250,7 @@ impl<S: PacketLayout> FastPathBatch<'_, S> {
         outer: &[u8; ipv4::HEADER_LEN],
         allowed: Option<PackedFlow>,
         belongs_to_other_peer: impl FnOnce(Spi, &PackedFlow, &AddressRange) -> bool,
+        permits: impl FnOnce(&InboundSa, &PackedFlow) -> bool,
     ) -> Option<(FastPathOpened, [u8; ipv4::HEADER_LEN])> {
         let data = self.packet_layout.encrypted(esp)?;
         let protocol = *data.last()?;
@@ -256,6 +262,9 @@ impl<S: PacketLayout> FastPathBatch<'_, S> {
         let ports: [u8; 4] = *data.first_chunk().filter(|_| payload_len >= 4)?;
         let flow = PackedFlow::new(*outer.last_chunk()?, protocol, ports);
         let is_same_flow = allowed == Some(flow);
+        if !is_same_flow && !permits(self.sa, &flow) {
+            return None;
+        }
         let is_taken =
             is_same_flow || self.sa.pair.as_ref().is_some_and(|pair| pair.matches_by_address(flow));
         if !is_taken && !self.sa.matches::<FlowKey>(&flow, belongs_to_other_peer) {
@@ -273,8 +282,8 @@ impl<S: PacketLayout> FastPathBatch<'_, S> {
     /// The packet qualifies if it has a new sequence number and minimal padding, and carries an
     /// unfragmented TCP or UDP packet with no extension headers and a hop limit above 1.
     ///
-    /// Returns `None` and changes nothing if the packet does not qualify. For `allowed` and
-    /// `belongs_to_other_peer`, see [`finish`](Self::finish).
+    /// Returns `None` and changes nothing if the packet does not qualify. For `allowed`,
+    /// `belongs_to_other_peer` and `permits`, see [`finish`](Self::finish).
     #[inline]
     pub fn finish_v6(
         &mut self,
@@ -282,6 +291,7 @@ impl<S: PacketLayout> FastPathBatch<'_, S> {
         esp: &[u8],
         allowed: Option<PackedFlowV6>,
         belongs_to_other_peer: impl FnOnce(Spi, &PackedFlowV6, &AddressRange) -> bool,
+        permits: impl FnOnce(&InboundSa, &PackedFlowV6) -> bool,
     ) -> Option<FastPathOpened<PackedFlowV6>> {
         let data = self.packet_layout.encrypted(esp)?;
         let FastPathHeaderV6 { len, hop_limit, flow, .. } = FastPathHeaderV6::parse(data)?;
@@ -289,6 +299,9 @@ impl<S: PacketLayout> FastPathBatch<'_, S> {
             return None;
         }
         let is_same_flow = allowed == Some(flow);
+        if !is_same_flow && !permits(self.sa, &flow) {
+            return None;
+        }
         let pair = self.sa.pair_v6();
         let is_taken = is_same_flow || pair.is_some_and(|pair| pair.matches_inbound(&flow.key()));
         if !is_taken && !self.sa.matches::<FlowKeyV6>(&flow, belongs_to_other_peer) {

@@ -123,7 +123,7 @@ mod tests {
                 let open_and_report_path = other.prepare(&copy).and_then(|opening| {
                     let job = opening.job(other, &mut copy).expect("long enough");
                     job.key.open_one(&job.nonce, job.aad, job.data, job.tag).expect("authentic");
-                    let fast_path = other.fast_path_batch::<AeadLayout>().finish_v6(&opening, &copy, allowed, |_, _, _| false);
+                    let fast_path = other.fast_path_batch::<AeadLayout>().finish_v6(&opening, &copy, allowed, |_, _, _| false, |_, _| true);
                     if let Some(opened) = fast_path {
                         let FastPathOpened { len, flow, .. } = opened;
                         (fast_path_count, allowed) = (fast_path_count + 1, Some(flow));

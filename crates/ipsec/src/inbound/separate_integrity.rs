@@ -113,7 +113,7 @@ mod tests {
         assert!(packets[0].ok, "authentic");
         let mut run = receiver.fast_path_batch::<EtmLayout>();
         let start = run.header_len();
-        let fast_path = run.finish(&opening, esp, None, |_, _, _| false);
+        let fast_path = run.finish(&opening, esp, None, |_, _, _| false, |_, _| true);
         drop(run);
         match fast_path {
             Some(FastPathOpened { len, flow, .. }) => {

@@ -397,7 +397,7 @@ proptest! {
             let open_and_report_path = other.prepare(&copy).and_then(|opening| {
                 let job = opening.job(other, &mut copy).expect("long enough");
                 job.key.open_one(&job.nonce, job.aad, job.data, job.tag).expect("authentic");
-                let fast_path = other.fast_path_batch::<AeadLayout>().finish(&opening, &copy, allowed, |_, _, _| false);
+                let fast_path = other.fast_path_batch::<AeadLayout>().finish(&opening, &copy, allowed, |_, _, _| false, |_, _| true);
                 match fast_path {
                     Some(FastPathOpened { len, flow, .. }) => {
                         (fast_path_count, allowed) = (fast_path_count + 1, Some(flow));

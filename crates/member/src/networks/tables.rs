@@ -1,10 +1,13 @@
 //! Maintains the workers' lookup tables and publishes them.
 
+mod access_review;
+
 use crate::config::{MemberConfig, Traffic};
 use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
 use crate::networks::Networks;
+use crate::networks::access::{Access, rule_book};
 use crate::networks::balancing::Balancer;
 use crate::networks::identities::Identities;
 use crate::succession::Succession;
@@ -13,7 +16,7 @@ use crate::targets::retention::Retention;
 use holdfast_cluster::{ChildRecord, IkeSpi, State, TargetId};
 use holdfast_datapath::{IkeSpis, Nested, Placement, SaRef, Siblings, Tables, VirtualRouter};
 use holdfast_ike::Start;
-use holdfast_ipsec::{AddressRange, Limits, Selectors, Spd, Spi, TrafficSelector};
+use holdfast_ipsec::{AddressRange, Limits, Selectors, Spd, Spi, TrafficSelector, mapped_selectors};
 use holdfast_maglev::rendezvous;
 use holdfast_packet::{Flow, Nanos, Side};
 use std::cmp::Reverse;
@@ -55,6 +58,7 @@ pub(crate) struct TablesKeeper {
     nested: Nested,
     ike_spis: IkeSpis,
     identities: Identities,
+    access: Access,
     /// The routing metric of each IKE connection whose metric is not 0.
     metrics: BTreeMap<String, u8>,
     /// The limits of the connections that have any.
@@ -120,8 +124,8 @@ fn limited(config: &MemberConfig) -> BTreeMap<String, Limits> {
 fn awaited(config: &MemberConfig) -> Arc<Spd<()>> {
     let mut awaited = Spd::new();
     for connection in config.connections().iter().filter(|it| it.start == Start::OnTraffic) {
-        let (local, remote) = (connection.local_ts.clone(), connection.remote_ts.clone());
-        awaited.insert(Selectors { local, remote }, ());
+        let remote = mapped_selectors(&connection.prefix_maps, &connection.remote_ts);
+        awaited.insert(Selectors { local: connection.local_ts.clone(), remote }, ());
     }
     Arc::new(awaited)
 }
@@ -161,6 +165,7 @@ impl TablesKeeper {
             nested: Nested::default(),
             ike_spis: IkeSpis::default(),
             identities: Identities::new(config.flow_seed),
+            access: Access::new(rule_book(config.connections())),
             metrics: metrics(config),
             limits: limited(config),
             awaited: awaited(config),
@@ -185,6 +190,7 @@ impl TablesKeeper {
         }
         self.limits = limited(config);
         self.awaited = awaited(config);
+        self.follow_rules(rule_book(config.connections()), state);
         self.balancer.follow(config);
         self.dirty = true;
     }
@@ -331,7 +337,11 @@ impl TablesKeeper {
     pub(crate) fn add(&mut self, child: &ChildRecord, state: &State, mask: u32) {
         let spi = child.parameters.inbound_spi;
         let sa = SaRef { worker: spi.worker(mask), spi };
-        let selectors = Arc::new(child.parameters.selectors.clone());
+        self.access.update(child, state);
+        let selectors = self.access.shared_selectors(child);
+        // The peer's first packets on a mapped SA need its mapped selectors.
+        self.has_unpublished_sas |= self.access.is_mapped(spi);
+        self.dirty |= self.has_unpublished_sas;
         let age = age_of(child);
         self.note_nested(child, state);
         self.identities.add(child, age, &selectors, state);
@@ -348,8 +358,7 @@ impl TablesKeeper {
     /// Records which SAs of the same peer have remote selectors nested in each other.
     fn note_nested(&mut self, child: &ChildRecord, state: &State) {
         let has_part = |wide: &ChildRecord, narrow: &ChildRecord| {
-            let (wide, narrow) =
-                (&wide.parameters.selectors.remote, &narrow.parameters.selectors.remote);
+            let [wide, narrow] = [wide, narrow].map(|it| &self.access.selectors(it).remote);
             wide != narrow
                 && narrow.iter().any(|part| {
                     let around = |whole: &TrafficSelector| whole.addresses.covers(&part.addresses);
@@ -425,6 +434,7 @@ impl TablesKeeper {
             self.spread.remove(spi);
             self.wide.remove(spi);
             self.identities.remove(*spi);
+            self.access.remove(*spi);
         }
         self.nested.remove(gone);
         self.dirty = true;
@@ -471,7 +481,8 @@ impl TablesKeeper {
 
     /// Returns when the next batch of security policies is due to be rebuilt or reordered.
     pub(crate) fn reload_due(&self) -> Option<Nanos> {
-        (!self.is_complete() || self.reordering.is_some()).then_some(self.review_due)
+        let is_sweeping = self.reordering.is_some() || self.access.is_sweeping();
+        (!self.is_complete() || is_sweeping).then_some(self.review_due)
     }
 
     /// Rebuilds or reorders the next batch of security policies, when it is due. Nobody uses the
@@ -482,6 +493,7 @@ impl TablesKeeper {
         }
         self.review_due = now.plus_ms(limits::WARM_PAUSE_MS);
         if self.is_complete() {
+            self.review_some_access(state);
             return self.reorder_some(state);
         }
         let dirty = self.dirty;
@@ -500,9 +512,10 @@ impl TablesKeeper {
         let mut gone = BTreeSet::new();
         for spi in self.unreviewed.drain(..count).collect::<Vec<_>>() {
             let child = state.child(spi);
+            self.review_access(spi, state);
             let known = self.selectors.get(&spi);
             let stands = child.zip(known);
-            let stands = stands.is_some_and(|(child, known)| child.parameters.selectors == **known);
+            let stands = stands.is_some_and(|(child, known)| *self.access.selectors(child) == **known);
             if stands || self.held_back.iter().any(|held| held.sa.spi == spi) {
                 continue;
             }
@@ -516,6 +529,7 @@ impl TablesKeeper {
                 None => {
                     self.wide.remove(&spi);
                     self.identities.remove(spi);
+                    self.access.remove(spi);
                     gone.insert(spi);
                 }
             }
@@ -539,6 +553,8 @@ impl TablesKeeper {
     pub(crate) fn due(&self) -> Option<Nanos> {
         let policies = u64::try_from(self.policies.len()).unwrap_or(u64::MAX);
         let times = 1u64.saturating_add(policies / limits::PUBLISH_POLICIES);
+        // New rules do not wait, so that no SA is installed before the rules of its connection.
+        let times = if self.access.has_unpublished_rules() { 0 } else { times };
         let pause_ms = limits::PUBLISH_PAUSE_MS.saturating_mul(times);
         let pause = |published: Nanos| published.plus_ms(pause_ms);
         let changed = self.dirty.then(|| self.published.map_or(Nanos::ZERO, pause));
@@ -559,6 +575,9 @@ impl TablesKeeper {
         let (config, state) = (&cx.config, cx.replica.state());
         let traffic = config.traffic.as_ref()?;
         (self.dirty, self.has_unpublished_sas) = (false, false);
+        let access = self.access.publish();
+        // Without rules, the next tables take the workers back to their fastest path.
+        self.dirty |= access.is_enforced() != self.access.is_enforced();
         self.published = Some(now);
         self.generation = self.generation.saturating_add(1);
         let Traffic { addresses, port_macs: stations, own, ike, tunnel, .. } = traffic;
@@ -587,6 +606,7 @@ impl TablesKeeper {
             identities: self.identities.policies().clone(),
             siblings: self.siblings(state),
             nested: self.nested.clone(),
+            access,
             targets: self.balancer.review(
                 cx,
                 &networks.inside,

@@ -5,6 +5,7 @@ use crate::context::{Context, Outputs};
 use crate::event::MemberEvent;
 use crate::io::{Discarded, Output};
 use crate::limits;
+use crate::networks::access::connection_of;
 use crate::networks::tables::TablesKeeper;
 use crate::sas::Sas;
 use crate::sas::accounting::Accounts;
@@ -14,7 +15,7 @@ use crate::sas::renewals::{Inherited, Renewals};
 use holdfast_cluster::{ChildRecord, Mutation, mutated};
 use holdfast_datapath::WorkerCommand;
 use holdfast_ike::{Ike, IkeError, TakeoverPolicy};
-use holdfast_ipsec::{InboundSa, Spi, TrafficSelector};
+use holdfast_ipsec::{ConnectionId, InboundSa, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
 use std::net::Ipv4Addr;
 
@@ -193,6 +194,7 @@ impl Sas {
             let resumed = InboundSa::resume(&parameters, child.floor, &child.edge, horizon);
             *inbound = resumed;
         }
+        inbound.set_connection(ConnectionId::of(connection_of(child, cx.replica.state())));
         cx.out.command(worker, WorkerCommand::InstallInbound(inbound));
         cx.out.command(worker, WorkerCommand::InstallOutbound { id: spi, sa: outbound });
     }

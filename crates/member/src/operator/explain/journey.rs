@@ -6,7 +6,7 @@ use crate::operator::sa_list::protocol;
 use crate::operator::targets::TargetReply;
 use crate::plural::counted;
 use holdfast_api::{ChildSa, Explanation, Journey, Step};
-use holdfast_ipsec::DropReason;
+use holdfast_ipsec::{AccessRule, DropReason};
 use std::net::{IpAddr, SocketAddr};
 
 pub(super) fn explanation(findings: Findings) -> Explanation {
@@ -51,10 +51,12 @@ fn to_target(findings: &Findings) -> Journey {
         );
         steps.push(step("numbers", found));
     }
+    steps.extend(mapping_step(findings, false));
     if let Some(service) = &findings.named {
         let port = service.target_port.map(|port| format!(", whose targets listen on port {port}"));
         steps.push(step("service", format!("{}{}", service.name, port.unwrap_or_default())));
     }
+    steps.extend(access_step(findings));
     if is_before_the_target(end) {
         return dropped(steps, end, findings);
     }
@@ -95,7 +97,7 @@ fn to_target(findings: &Findings) -> Journey {
 
 fn to_peer(findings: &Findings) -> Journey {
     let end = &findings.explanation.to_peer;
-    let mut steps = Vec::new();
+    let mut steps = Vec::from_iter(mapping_step(findings, true));
     if let Some(sa) = &findings.child {
         let found =
             format!("outbound SPI {:08x} to peer {}, {}", sa.outbound_spi, sa.peer, sa.suite);
@@ -111,6 +113,29 @@ fn to_peer(findings: &Findings) -> Journey {
     }
     let peer = findings.child.as_ref().map(|sa| format!("peer {}", sa.peer)).unwrap_or_default();
     finished(steps, end, findings, &peer)
+}
+
+/// Describes the translation of a mapped prefix, for packets from the peer or for replies.
+fn mapping_step(findings: &Findings, is_reply: bool) -> Option<Step> {
+    let (own, (mapped, _)) = (findings.explanation.peer_address?, findings.flow.addresses());
+    let found = match is_reply {
+        false => format!("`map_remote` translates the source {own} to {mapped}"),
+        true => format!("`map_remote` translates the destination {mapped} to {own}"),
+    };
+    Some(step("mapping", found))
+}
+
+/// Describes the verdict of the access rules, if the peer's connection has any.
+fn access_step(findings: &Findings) -> Option<Step> {
+    let found = match (findings.explanation.rule, findings.explanation.to_target) {
+        (Some(AccessRule::Service(_)), _) => "allowed, because `allow` lists the flow's service".to_owned(),
+        (Some(AccessRule::Network(network)), _) => {
+            format!("allowed by the entry for {} in `allow`", network.addresses)
+        }
+        (None, Err(DropReason::AccessDenied)) => "denied, because no entry in `allow` matches".to_owned(),
+        (None, _) => return None,
+    };
+    Some(step("access", found))
 }
 
 fn sa_steps(sa: &ChildSa) -> [Step; 2] {
@@ -219,6 +244,9 @@ fn dropped(steps: Vec<Step>, end: &Result<usize, DropReason>, findings: &Finding
     let reason = end.err();
     let selectors = [DropReason::SelectorMismatch, DropReason::NoPolicy];
     let next_action = match reason {
+        Some(DropReason::AccessDenied) if !findings.ports_known => {
+            "specify the source and destination ports, because access rules may cover only some ports"
+        }
         Some(reason) if selectors.contains(&reason) && !findings.ports_known => {
             "specify the source and destination ports, because an SA's traffic selectors may cover only some ports"
         }
@@ -249,6 +277,7 @@ const fn remedy(reason: DropReason) -> &'static str {
         DropReason::NotForUs => {
             "send to a service address, or set `addresses.inside_gateway` or `addresses.inside_hosts` to reach other addresses"
         }
+        DropReason::AccessDenied => "add the service or the network to `allow` of the peer's connection",
         DropReason::NoRoute => "set `addresses.inside_gateway` to the router on the inside network",
         DropReason::NoTarget => "run `holdfast target list`, then start or undrain a target",
         DropReason::NoService => {

@@ -1,0 +1,53 @@
+//! A cache of the destinations that each SA's access rules allow, so that the cost of an
+//! established flow does not depend on the number of rules and services.
+
+use crate::control::tables::Tables;
+use crate::nodes::access::passes_unchanged;
+use crate::state::key::Key;
+use holdfast_ipsec::InboundSa;
+
+/// The base-2 logarithm of the number of entries. The 32,768 entries take 1 MiB. A destination that
+/// has lost its entry costs one search of the rules.
+const ENTRY_BITS: u32 = 15;
+/// An odd multiplier without a regular bit pattern. A peer that causes collisions only causes
+/// searches, as it does by sending to new destinations, so the hash needs no secret.
+const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// A direct-mapped cache for one IP version. An entry holds the two halves of a destination address,
+/// a word with the SPI, protocol and destination port, and the generation of the tables that allowed
+/// the destination. New tables therefore invalidate every entry.
+#[derive(Debug)]
+pub(crate) struct AllowedCache(Box<[[u64; 4]]>);
+
+impl AllowedCache {
+    /// Creates an empty cache and allocates all of its memory. Zeros match no SA, because 0 is not
+    /// an SPI.
+    pub(crate) fn new() -> Self {
+        Self(vec![[0; 4]; 1 << ENTRY_BITS].into_boxed_slice())
+    }
+
+    /// Returns whether the TCP or UDP packets of a flow on `sa` are allowed and need no translation.
+    #[inline(always)]
+    pub(crate) fn permits<K: Key>(&mut self, tables: &Tables, sa: &InboundSa, flow: &K) -> bool {
+        let (high, low, rest) = match *flow.words().as_ref() {
+            [addresses, rest] => (0, addresses >> 32, rest),
+            [_, _, high, low, rest] => (high, low, rest),
+            _ => return false,
+        };
+        // The lowest 16 bits of `rest` are the source port, which no rule examines.
+        let tag = rest >> 16 | u64::from(sa.spi().get()) << 32;
+        let hash = ((high ^ low).wrapping_mul(MULTIPLIER) ^ tag).wrapping_mul(MULTIPLIER);
+        let Some(entry) = self.0.get_mut((hash >> (u64::BITS - ENTRY_BITS)) as usize) else {
+            return false;
+        };
+        let [known_high, known_low, known_tag, generation] = *entry;
+        if known_tag == tag && known_low == low && known_high == high && generation == tables.generation {
+            return true;
+        }
+        let passes = passes_unchanged(tables, sa, *flow);
+        if passes {
+            *entry = [high, low, tag, tables.generation];
+        }
+        passes
+    }
+}

@@ -1,0 +1,193 @@
+//! Keeps the workers' table of access rules and mapped prefixes in line with the configuration and
+//! the replicated records.
+//!
+//! The rules of a Child SA are those of its IKE SA's connection. The Child SA's own record keeps
+//! the name under which it was negotiated, even if the IKE SA moves to another connection.
+
+use holdfast_cluster::{ChildRecord, Setting, Settings, State};
+use holdfast_datapath::{AccessTable, Mapping, SaException};
+use holdfast_ike::Connection;
+use holdfast_ipsec::{ConnectionId, RuleBook, Selectors, Spi, mapped_selectors};
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// Compiles the access rules and mapped prefixes of all connections.
+pub(crate) fn rule_book(connections: &[Connection]) -> Arc<RuleBook> {
+    let rules = connections.iter();
+    let rules = rules.map(|it| (it.name.as_str(), it.allow.as_deref(), it.prefix_maps.as_slice()));
+    Arc::new(RuleBook::new(rules))
+}
+
+/// Returns the name of the connection that a Child SA belongs to now.
+pub(crate) fn connection_of<'a>(child: &'a ChildRecord, state: &'a State) -> &'a str {
+    state.ike_sa(child.ike).map_or(child.parameters.connection.as_str(), |ike| &*ike.connection)
+}
+
+/// The effect of reviewing one Child SA.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Change {
+    /// The SA's entry is unchanged.
+    Nothing,
+    /// The SA has moved to another connection, and keeps its addresses.
+    Connection,
+    /// The SA's mapped prefixes have changed, so its policies have to be replaced.
+    Mapping,
+}
+
+/// The table of access rules and mapped prefixes, and the work that remains after a change.
+#[derive(Debug)]
+pub(super) struct Access {
+    table: AccessTable,
+    /// The first Child SA that has not been reviewed since the configuration changed.
+    pub(super) sweep: Option<Bound<Spi>>,
+    /// The Child SAs whose connection is not in the configuration. They are about to move or end.
+    orphans: BTreeSet<Spi>,
+    /// The removed Child SAs that still have an entry. A worker gets the tables without an SA's
+    /// policy before it removes the SA, and needs the entry until then.
+    removed: BTreeSet<Spi>,
+    has_unpublished_rules: bool,
+}
+
+impl Access {
+    pub(super) fn new(book: Arc<RuleBook>) -> Self {
+        Self {
+            table: AccessTable::new(book),
+            sweep: None,
+            orphans: BTreeSet::new(),
+            removed: BTreeSet::new(),
+            has_unpublished_rules: false,
+        }
+    }
+
+    /// Switches to the rules of a new configuration, and starts to review all Child SAs if there
+    /// are or were any rules.
+    pub(super) fn follow(&mut self, book: Arc<RuleBook>) {
+        self.table.follow(book);
+        self.has_unpublished_rules = self.table.is_enforced();
+        self.sweep = self.table.is_enforced().then_some(Bound::Unbounded);
+    }
+
+    /// Denies the traffic of the connections whose rules may have changed after revision `used`.
+    pub(super) fn suspend_outdated(&mut self, used: u64, settings: &Settings) {
+        self.table.suspend(outdated_connections(used, settings));
+    }
+
+    pub(super) const fn is_enforced(&self) -> bool {
+        self.table.is_enforced()
+    }
+
+    pub(super) const fn is_sweeping(&self) -> bool {
+        self.sweep.is_some()
+    }
+
+    pub(super) const fn has_unpublished_rules(&self) -> bool {
+        self.has_unpublished_rules
+    }
+
+    pub(super) fn is_mapped(&self, spi: Spi) -> bool {
+        self.table.mapping(spi).is_some()
+    }
+
+    /// Returns a Child SA's selectors with mapped remote addresses.
+    pub(super) fn selectors<'a>(&'a self, child: &'a ChildRecord) -> &'a Selectors {
+        let mapping = self.table.mapping(child.parameters.inbound_spi);
+        mapping.map_or(&child.parameters.selectors, |mapping| &*mapping.selectors)
+    }
+
+    /// Returns [`Self::selectors`] in the form that policies keep.
+    pub(super) fn shared_selectors(&self, child: &ChildRecord) -> Arc<Selectors> {
+        match self.table.mapping(child.parameters.inbound_spi) {
+            Some(mapping) => Arc::clone(&mapping.selectors),
+            None => Arc::new(child.parameters.selectors.clone()),
+        }
+    }
+
+    /// Brings the entry of a Child SA up to date.
+    pub(super) fn update(&mut self, child: &ChildRecord, state: &State) -> Change {
+        let (spi, name) = (child.parameters.inbound_spi, connection_of(child, state));
+        if self.removed.remove(&spi) {
+            self.table.set_exception(spi, None);
+        }
+        let before = self.table.exception(spi);
+        // An SA keeps its entry when it moves back, because its worker may know it under any of its
+        // earlier connections.
+        let has_moved = before.is_some() || name != child.parameters.connection;
+        if !has_moved && !self.table.is_enforced() {
+            return Change::Nothing;
+        }
+        let connection = ConnectionId::of(name);
+        let mapped_before = before.and_then(|it| it.mapping.as_ref());
+        let rules = self.table.current(connection);
+        if rules.is_none() && self.table.is_enforced() {
+            self.orphans.insert(spi);
+        } else {
+            self.orphans.remove(&spi);
+        }
+        let mapping = match rules {
+            None => mapped_before.cloned(),
+            // In transport mode, the peer's address is that of the tunnel itself.
+            Some(rules) if rules.maps.is_empty() || child.parameters.mode.is_transport() => None,
+            Some(rules) => {
+                let Selectors { local, remote } = &child.parameters.selectors;
+                let (local, remote) = (local.clone(), mapped_selectors(&rules.maps, remote));
+                let selectors = Arc::new(Selectors { local, remote });
+                Some(Mapping { maps: Arc::from(&*rules.maps), selectors })
+            }
+        };
+        let change = if mapping.as_ref() != mapped_before {
+            Change::Mapping
+        } else if has_moved && before.is_none_or(|it| it.connection != connection) {
+            Change::Connection
+        } else {
+            return Change::Nothing;
+        };
+        self.table.set_exception(spi, Some(SaException { connection, mapping }));
+        change
+    }
+
+    /// Forgets a Child SA.
+    pub(super) fn remove(&mut self, spi: Spi) {
+        self.orphans.remove(&spi);
+        if self.table.exception(spi).is_some() {
+            self.removed.insert(spi);
+        }
+    }
+
+    /// Returns the table for the next generation of the workers' tables.
+    pub(super) fn publish(&mut self) -> AccessTable {
+        self.has_unpublished_rules = false;
+        let table = self.table.clone();
+        for spi in std::mem::take(&mut self.removed) {
+            self.table.set_exception(spi, None);
+        }
+        // This follows the clone, because the last orphans leave the workers after these tables.
+        if self.sweep.is_none() && self.orphans.is_empty() {
+            self.table.settle();
+        }
+        table
+    }
+}
+
+/// Returns the connections that have access rules or mapped prefixes in the active revision, and
+/// that may have been edited after revision `used`. A member that has not parsed the active
+/// revision knows only its text.
+fn outdated_connections(used: u64, settings: &Settings) -> BTreeSet<ConnectionId> {
+    if used >= settings.generation() {
+        return BTreeSet::new();
+    }
+    let has_rules = |setting: &Setting| {
+        let mut lines = setting.text().as_bytes().split(|byte| *byte == b'\n');
+        lines.any(|line| line.starts_with(b"allow =") || line.starts_with(b"map_remote ="))
+    };
+    let restricted = |name: &String| {
+        let connection = name.strip_prefix("connection.")?;
+        has_rules(settings.active().get(name)?).then(|| ConnectionId::of(connection))
+    };
+    let later = || settings.revisions().filter(|revision| revision.generation > used);
+    if later().any(|revision| revision.generation - 1 == used) {
+        later().flat_map(|it| &it.undo).filter_map(|edit| restricted(&edit.name)).collect()
+    } else {
+        settings.active().keys().filter_map(restricted).collect()
+    }
+}
