@@ -1,5 +1,6 @@
 //! Black-box tests of the worker, which exchange frames with a peer over real SAs.
 
+mod access_rules;
 mod backlog;
 mod bench;
 mod beyond_horizon;
@@ -22,6 +23,7 @@ mod lease;
 mod limits;
 mod local;
 mod mapped_ports;
+mod mapped_prefixes;
 mod member;
 mod nat_rebinding;
 mod nat_traversal;

@@ -10,11 +10,11 @@ use allocation_counter::measure;
 use crossbeam::queue::ArrayQueue;
 use holdfast_crypto::{AeadAlgorithm, Engine};
 use holdfast_datapath::{
-    AddressesV6, CaptureFilter, Controls, Handoff, Metric, SaInfo, Tables, Worker, WorkerCommand,
+    AccessTable, Mapping, SaException, AddressesV6, CaptureFilter, Controls, Handoff, Metric, SaInfo, Tables, Worker, WorkerCommand,
     WorkerLimits, WorkerParts, tap,
 };
 use holdfast_ipsec::{
-    AddressRange, ChildSaParameters, DropReason, Encapsulation, InboundSa, Mode, OutboundSa, SaKey,
+    AccessRule, ConnectionId, PrefixMap, RuleBook, mapped_selectors, AddressRange, ChildSaParameters, DropReason, Encapsulation, InboundSa, Mode, OutboundSa, SaKey,
     Selectors, SequenceRange, Spi, TrafficSelector,
 };
 use holdfast_packet::{
@@ -134,6 +134,40 @@ fn packets_held_for_a_higher_sequence_limit_allocate_and_free_nothing() {
     let counters = bench.worker.counters();
     assert_eq!(counters.metric(Metric::Ahead), 2 * RARE_PATH_POLLS);
     assert_eq!(counters.metric(Metric::Opened), 2 * RARE_PATH_POLLS - 5);
+}
+
+#[test]
+fn access_rules_and_mapped_prefixes_allocate_and_free_nothing() {
+    let mut bench = Bench::new(Handoff::mesh(1).remove(0));
+    bench.install();
+    let rule = [AccessRule::Network(TrafficSelector { ports: (80, 80), ..TrafficSelector::host(COMMON) })];
+    let [peer, mapped] = [CLIENT, UNROUTED_ADDRESS].map(|host| AddressRange::only(host.into()));
+    let mut memory = Memory::default();
+    for n in 1..=RARE_PATH_POLLS {
+        // Every second generation of the tables maps the client's address.
+        let maps = Vec::from_iter(n.is_multiple_of(2).then_some(PrefixMap { peer, mapped }));
+        let mut parameters = parameters(SPI);
+        parameters.selectors.remote = mapped_selectors(&maps, &parameters.selectors.remote);
+        let mut access = AccessTable::new(Arc::new(RuleBook::new([("test", Some(&rule[..]), &maps[..])])));
+        let selectors = Arc::new(parameters.selectors.clone());
+        let mapping = (!maps.is_empty()).then(|| Mapping { maps: maps.into(), selectors });
+        let connection = ConnectionId::of("test");
+        access.set_exception(spi(SPI), Some(SaException { connection, mapping }));
+        let tables = Tables { generation: n + 1, access, ..tables(&parameters) };
+        bench.controls.publisher.publish(Arc::new(tables));
+        for port in [80, 81] {
+            let arriving = bench.seal(&frame::udp_packet(CLIENT, 4000, COMMON, port, b"hello"));
+            bench.worker.port_mut(Side::Outside).deliver(&arriving);
+        }
+        // The polls are 50 ms apart, so that each denied packet is rejected.
+        memory.watch(|| bench.poll(5_000 * n));
+        bench.listen();
+    }
+    assert_eq!(memory, Memory::default(), "in {RARE_PATH_POLLS} polls");
+    let counters = bench.worker.counters();
+    assert_eq!(counters.metric(Metric::Opened), RARE_PATH_POLLS);
+    assert_eq!(counters.dropped(DropReason::AccessDenied), RARE_PATH_POLLS);
+    assert_eq!(counters.metric(Metric::Sealed), RARE_PATH_POLLS, "the ICMP errors");
 }
 
 /// The number of heap allocations and deallocations.

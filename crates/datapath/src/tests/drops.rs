@@ -11,6 +11,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 const NOT_HERE: &[DropReason] = &[
     DropReason::HandoffFull,     // needs two workers: in `workers`
     DropReason::FragmentOverlap, // takes two packets at least: in `reassembly`
+    DropReason::AccessDenied,    // needs access rules: in `access_rules`
     DropReason::OverLimit,       // needs an SA with limits: in `limits`
 ];
 

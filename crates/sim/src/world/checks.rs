@@ -170,6 +170,8 @@ pub struct Checks {
     /// The members that resumed after a VM pause, with the time until which each may still believe
     /// in an expired lease.
     woken: BTreeMap<MemberId, Nanos>,
+    /// The mapped prefixes under which targets may see the clients.
+    mappings: Vec<holdfast_ipsec::PrefixMap>,
     violations: Vec<Violation>,
     synchronisation: bool,
 }
@@ -178,6 +180,10 @@ impl Checks {
     /// Creates a checker for a cluster that owns `addresses`.
     pub(crate) fn new(addresses: impl IntoIterator<Item = Ipv4Addr>) -> Self {
         Self { addresses: addresses.into_iter().collect(), ..Self::default() }
+    }
+
+    pub(crate) fn expect_mapping(&mut self, map: holdfast_ipsec::PrefixMap) {
+        self.mappings.push(map);
     }
 
     /// Exempts INFORMATIONAL requests with Message ID zero from the retransmission check. They may
@@ -392,7 +398,8 @@ impl Checks {
     /// the network duplicates it.
     fn inside(&mut self, at: Nanos, member: MemberId, sent: Sent) {
         let Kind::Request { client, request } = sent.kind else { return };
-        if sent.source != client {
+        let mut mapped = self.mappings.iter().filter_map(|map| map.to_mapped(client.into()));
+        if sent.source != client && !mapped.any(|mapped| mapped == sent.source) {
             self.report(Violation::ForeignPacket { at, member, source: sent.source });
         }
         if !self.delivered.insert((client, request)) {

@@ -132,6 +132,8 @@ pub struct Node {
     paused: Option<Nanos>,
     /// The events that the simulated member has not processed yet.
     inbox: VecDeque<Input>,
+    /// The parsed configurations that are held back, while the parser is stalled.
+    unparsed: Option<Vec<Input>>,
     events: Vec<(Nanos, MemberEvent)>,
     notices: Vec<(Nanos, TargetId, OwnerAnnouncement)>,
     replies: BTreeMap<u64, OperatorReply>,
@@ -282,6 +284,7 @@ impl Node {
             aggregation: Aggregation::NONE,
             paused: None,
             inbox: VecDeque::new(),
+            unparsed: None,
             events: Vec::new(),
             notices: Vec::new(),
             replies: BTreeMap::new(),
@@ -348,6 +351,11 @@ impl Node {
     /// Takes the reply to an operator request, if there is a reply.
     pub fn take_reply(&mut self, id: u64) -> Option<OperatorReply> {
         self.replies.remove(&id)
+    }
+
+    /// Stalls or resumes the parsing of configurations, and returns the results that were held back.
+    pub(super) fn stall_parser(&mut self, stalled: bool) -> Vec<Input> {
+        std::mem::replace(&mut self.unparsed, stalled.then(Vec::new)).unwrap_or_default()
     }
 
     /// Returns the counters of the node's workers.
@@ -602,7 +610,11 @@ impl Node {
                 Output::Operator { id, reply } => drop(self.replies.insert(id, reply)),
                 Output::ReadSettings { purpose, settings } => {
                     let outcome = super::settings::read(&self.config, &settings).map(Box::new);
-                    self.inbox.push_back(Input::SettingsRead { purpose, outcome });
+                    let input = Input::SettingsRead { purpose, outcome };
+                    match &mut self.unparsed {
+                        Some(unparsed) => unparsed.push(input),
+                        None => self.inbox.push_back(input),
+                    }
                 }
                 Output::Others { .. } | Output::Discard(_) => {}
                 Output::AskServer { ike, question, .. } => {

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   connection.NAME   the peers' network, "10.77.0.0/16", and optionally a start mode,
-//!                     "10.77.0.0/16 now"
+//!                     "10.77.0.0/16 now"; further lines may hold "allow = default 192.0.2.0/24"
+//!                     and "map_remote = 10.77.0.0/24 -> 10.201.0.0/24"
 //!   renamed.NAME      the new name of a connection
 //!   identity.NAME     the `remote_id` of a connection: an IPv4 address or a name
 //!   key.NAME          the pre-shared key of a connection
@@ -22,8 +23,8 @@ use holdfast_cluster::{MemberId, Setting, SettingMap};
 use holdfast_datapath::{Affinity, TunnelRules};
 use holdfast_eap::PasswordHash;
 use holdfast_ike::testing::certificates::{self, CA, OTHER_CA};
-use holdfast_ike::{Identity, RemoteAuth, Start};
-use holdfast_ipsec::TrafficSelector;
+use holdfast_ike::{Connection, Identity, RemoteAuth, Start};
+use holdfast_ipsec::{AccessRule, PrefixMap, ServiceId, TrafficSelector};
 use holdfast_member::{MemberConfig, SharedConfig, Traffic, testing};
 use std::net::Ipv4Addr;
 
@@ -72,11 +73,13 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
     };
     let text = |kind: &str, name: &str| text(settings, kind, name);
     let connections = ike.connections.iter().filter_map(|connection| {
-        let own = text("connection", &connection.name)?;
+        let mut lines = text("connection", &connection.name)?.lines();
+        let own = lines.next()?;
         let (networks, start) = own.split_once(' ').unwrap_or((own, ""));
         let (network, length) = networks.split_once('/')?;
         let network: Ipv4Addr = network.parse().ok()?;
         let mut connection = connection.clone();
+        lines.try_for_each(|line| read_access_option(&mut connection, line))?;
         let start = Start::ALL.into_iter().find(|it| it.name() == start);
         connection.start = start.unwrap_or(connection.start);
         if let Some(id) = text("identity", &connection.name) {
@@ -148,12 +151,43 @@ fn words(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
+/// Parses a line with a connection's access rules or one of its mapped prefixes.
+fn read_access_option(connection: &mut Connection, line: &str) -> Option<()> {
+    let network = |text: &str| {
+        let (address, length) = text.split_once('/').unwrap_or((text, "32"));
+        Some(TrafficSelector::prefix(address.parse().ok()?, length.parse().ok()?))
+    };
+    if let Some(rules) = line.strip_prefix("allow =") {
+        let rule = |word| match word {
+            "default" => Some(AccessRule::Service(ServiceId::DEFAULT)),
+            _ => network(word).map(AccessRule::Network),
+        };
+        connection.allow = Some(rules.split_whitespace().map(rule).collect::<Option<_>>()?);
+    } else {
+        let (peer, mapped) = line.strip_prefix("map_remote = ")?.split_once(" -> ")?;
+        let (peer, mapped) = (network(peer)?.addresses, network(mapped)?.addresses);
+        connection.prefix_maps.push(PrefixMap { peer, mapped });
+    }
+    Some(())
+}
+
 fn text<'a>(settings: &'a SettingMap, kind: &str, name: &str) -> Option<&'a str> {
     let setting = settings.get(&format!("{kind}.{name}"))?;
     std::str::from_utf8(setting.text().as_bytes()).ok()
 }
 
 impl World {
+    /// Lets the invariant checks accept requests whose source was translated by `map`.
+    pub fn expect_mapping(&mut self, map: PrefixMap) {
+        self.checks.expect_mapping(map);
+    }
+
+    /// Holds back or releases the configurations that a member asks to have parsed.
+    pub fn stall_parser(&mut self, id: MemberId, stalled: bool) {
+        let released = self.nodes.get_mut(&id).map(|node| node.stall_parser(stalled));
+        released.into_iter().flatten().for_each(|input| self.input(id, input));
+    }
+
     /// Returns the running members that are not witnesses, according to the owner's membership
     /// list. The result is empty if there is no owner.
     #[must_use]

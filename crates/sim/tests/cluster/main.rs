@@ -9,6 +9,7 @@
     reason = "a test reports by panicking and prints"
 )]
 
+mod access_rules;
 mod accounting;
 mod addresses;
 mod backup_tunnels;

@@ -1,0 +1,196 @@
+//! Access rules and mapped prefixes, across changes of the configuration, rekeys and failovers.
+
+use super::*;
+use holdfast_api::{ExplainRequest, Journey, RequestKind, ResponseKind};
+use holdfast_ike::Start;
+use holdfast_ipsec::{PrefixMap, TrafficSelector};
+use holdfast_member::{RequestedSettings, SettingsRequest};
+use holdfast_sim::world::{BEYOND, HOST, SERVICE, Target};
+use std::net::Ipv4Addr;
+
+/// Returns a cluster that uses its first revision. No peer is connected yet.
+fn configured(setup: Setup) -> World {
+    let mut world = world(Setup { shared_settings: true, ..setup });
+    world.run_until(TIMEOUT_MS, |world| world.revision() == Some(1)).expect("the first revision");
+    world
+}
+
+fn request(name: &str, text: &str) -> OperatorRequest {
+    let change = RequestedSettings::Some(vec![(name.to_owned(), Some(text.as_bytes().into()))]);
+    let note = "test".to_owned();
+    let request =
+        SettingsRequest { change, note, confirm_within_s: 0, spares_users: false, is_plan: false };
+    OperatorRequest::ChangeSettings(Box::new(request))
+}
+
+/// Changes one setting, and gives the workers a few milliseconds to get the new tables.
+fn set(world: &mut World, name: &str, text: &str) {
+    let reply = ask(world, owner(world), request(name, text));
+    let OperatorReply::Done(done) = reply else { panic!("{reply:?}") };
+    world.run_until(TIMEOUT_MS, |it| it.revision() == Some(done.operation)).expect("in use");
+    world.run_for_ms(5);
+}
+
+fn allow(world: &mut World, rules: &str) {
+    set(world, "connection.peers", &format!("10.77.0.0/16\nallow = {rules}"));
+}
+
+fn received(world: &World) -> u64 {
+    world.targets().iter().map(Target::received).sum()
+}
+
+/// Returns whether the first peer's packets arrive at the service, the inside host and the routed
+/// host.
+fn reach(world: &mut World) -> [bool; 3] {
+    [SERVICE, HOST, BEYOND].map(|address| {
+        world.peers_mut()[0].set_destination(address);
+        world.run_for_ms(5);
+        let before = received(world);
+        world.run_for_ms(30);
+        received(world) > before
+    })
+}
+
+fn fail_over(world: &mut World) {
+    let first = owner(world);
+    world.kill(first);
+    let has_changed = |world: &World| world.owner().is_some_and(|owner| owner != first);
+    world.run_until(TIMEOUT_MS, has_changed).expect("a new owner");
+    world.run_for_ms(500);
+    world.restart(first, false).expect("a member");
+    world.run_until(TIMEOUT_MS, |world| world.revision().is_some()).expect("all members");
+    world.run_for_ms(500);
+}
+
+fn explain(world: &mut World, source: Ipv4Addr, destination: Ipv4Addr) -> Journey {
+    let request = RequestKind::Explain(ExplainRequest {
+        protocol: 17,
+        source: source.to_string(),
+        source_port: Some(4000),
+        destination: destination.to_string(),
+        destination_port: Some(7),
+        length: 0,
+    });
+    match ask(world, owner(world), OperatorRequest::Api(request)) {
+        OperatorReply::Response(ResponseKind::Explain(answer)) => answer.to_target.unwrap(),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn step<'a>(journey: &'a Journey, what: &str) -> &'a str {
+    &journey.steps.iter().find(|step| step.what == what).expect("the step").found
+}
+
+#[test]
+fn access_rules_apply_to_an_established_tunnel_at_once_and_after_failovers() {
+    let mut world = connect(configured(Setup { phones: true, ..Setup::default() }));
+    assert_eq!(reach(&mut world), [true; 3]);
+    for (rules, expected) in [("default", [true, false, false]), ("192.0.2.53", [false, true, false])] {
+        allow(&mut world, rules);
+        assert_eq!(reach(&mut world), expected, "{rules}");
+        let before = received(&world);
+        fail_over(&mut world);
+        assert_eq!(received(&world), before, "a denied packet passed during the failover");
+        assert_eq!(reach(&mut world), expected, "{rules}, after a failover");
+    }
+    let client = Ipv4Addr::new(10, 77, 0, 10);
+    assert_eq!(explain(&mut world, client, SERVICE).drop_reason, "access_denied");
+    let allowed = explain(&mut world, client, HOST);
+    assert_eq!(step(&allowed, "access"), "allowed by the entry for 192.0.2.53 in `allow`");
+    set(&mut world, "connection.peers", "10.77.0.0/16");
+    assert_eq!(reach(&mut world), [true; 3]);
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn rekeys_and_renaming_neither_lift_access_rules_nor_interrupt_allowed_traffic() {
+    let mut world = connect(configured(Setup { phones: true, peers: 2, ..Setup::default() }));
+    allow(&mut world, "default");
+    world.peers_mut()[0].set_destination(HOST);
+    world.run_for_ms(5);
+    let denied = Ipv4Addr::new(10, 77, 0, 10);
+    let leaked = |world: &World| world.targets().iter().map(|it| it.received_from(denied)).sum::<u64>();
+    let (start, before) = (world.now(), leaked(&world));
+    for rekey in [Peer::rekey, Peer::rekey_ike] {
+        let now = world.now();
+        world.peers_mut().iter_mut().for_each(|peer| rekey(peer, now));
+        world.run_for_ms(100);
+    }
+    set(&mut world, "renamed.peers", "staff");
+    world.run_for_ms(200);
+    assert_eq!(leaked(&world), before);
+    let silence = world.peers()[1].longest_silence_ms(start, world.now());
+    assert!(silence <= 2, "silent for {silence} ms");
+    // The Child SAs were negotiated under the old name, and get the rules of the new one.
+    allow(&mut world, "192.0.2.53");
+    assert_eq!(reach(&mut world), [false, true, false]);
+    fail_over(&mut world);
+    assert_eq!(reach(&mut world), [false, true, false]);
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn new_owner_that_cannot_parse_the_first_access_rules_forwards_nothing_of_their_connection() {
+    let mut world = connect(configured(Setup { phones: true, ..Setup::default() }));
+    let first = owner(&world);
+    let others: Vec<MemberId> = world.nodes().map(|(id, _)| id).filter(|id| *id != first).collect();
+    let generation = |world: &World, id| world.node(id).unwrap().member().state().settings().generation();
+    world.ask(first, request("connection.peers", "10.77.0.0/16\nallow = default"));
+    world.run_until(TIMEOUT_MS, |world| generation(world, first) == 2).expect("the revision");
+    others.iter().for_each(|id| world.stall_parser(*id, true));
+    world.kill(first);
+    world.run_until(TIMEOUT_MS, |it| it.owner().is_some_and(|id| id != first)).expect("an owner");
+    world.run_for_ms(500);
+    assert_eq!(testing::used_revision(world.node(owner(&world)).unwrap().member()), 1);
+    assert_eq!(reach(&mut world), [false; 3]);
+    others.iter().for_each(|id| world.stall_parser(*id, false));
+    world.run_for_ms(100);
+    assert_eq!(reach(&mut world), [true, false, false]);
+    assert_invariants(&mut world);
+}
+
+/// Maps the network of a partner, 10.77.0.0/24, to 10.201.`third`.0/24.
+fn map(world: &mut World, partner: u8, third: u8) {
+    let [peer, mapped] = [[10, 77, 0, 0], [10, 201, third, 0]]
+        .map(|network| TrafficSelector::prefix(network.into(), 24).addresses);
+    world.expect_mapping(PrefixMap { peer, mapped });
+    let text = format!("10.77.0.0/16\nmap_remote = {peer} -> {mapped}");
+    set(world, &format!("connection.site{partner}"), &text);
+}
+
+/// Asserts that both partners are answered, and that the targets see them in these mapped prefixes.
+fn assert_seen_in(world: &mut World, thirds: [u8; 2]) {
+    let counts = |world: &World| {
+        [0, 1].map(|partner| {
+            let mapped = Ipv4Addr::new(10, 201, thirds[partner], 10 + partner as u8);
+            let requests: u64 = world.targets().iter().map(|it| it.received_from(mapped)).sum();
+            (requests, world.peers()[partner].answers())
+        })
+    };
+    let before = counts(world);
+    world.run_for_ms(50);
+    for (before, after) in before.into_iter().zip(counts(world)) {
+        assert!(after.0 >= before.0 + 45 && after.1 >= before.1 + 45, "{before:?} to {after:?}");
+    }
+}
+
+#[test]
+fn partners_with_the_same_network_work_at_once_across_failovers_and_a_new_mapping() {
+    let start = Some(Start::Never);
+    let mut world = configured(Setup { peers: 2, subnets: 1, workers: 2, start, ..Setup::default() });
+    map(&mut world, 0, 1);
+    map(&mut world, 1, 2);
+    let mut world = connect(world);
+    assert_seen_in(&mut world, [1, 2]);
+    fail_over(&mut world);
+    assert_seen_in(&mut world, [1, 2]);
+    map(&mut world, 0, 3);
+    assert_seen_in(&mut world, [3, 2]);
+    fail_over(&mut world);
+    assert_seen_in(&mut world, [3, 2]);
+    let journey = explain(&mut world, [10, 201, 3, 10].into(), [198, 51, 100, 100].into());
+    assert_eq!(journey.drop_reason, "");
+    let expected = "`map_remote` translates the source 10.77.0.10 to 10.201.3.10";
+    assert_eq!(step(&journey, "mapping"), expected);
+    assert_invariants(&mut world);
+}
