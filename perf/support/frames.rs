@@ -32,7 +32,7 @@ pub(crate) const OTHER_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 0xaa]);
 /// assigned by its NAT.
 const UDP_PORTS: (u16, u16) = (udp::PORT_NAT_TRAVERSAL, 31_000);
 /// The source and destination port of the first flow. Further flows count up from this port.
-const PORT: u16 = 4444;
+pub(crate) const PORT: u16 = 4444;
 /// The number of flows that differ only in the peer's port.
 const PORTS: u32 = 50_000;
 /// The IMIX packet sizes: seven small, four medium and one large.
@@ -104,6 +104,8 @@ pub(crate) struct Load {
     pub(crate) window_packets: u32,
     /// Whether each peer has a /24 subnet behind it instead of a single host.
     pub(crate) networks: bool,
+    /// Whether the gateway has 256 named services, and the peers' connection has 100 access rules.
+    pub(crate) services: bool,
     /// The number of frames received per poll.
     pub(crate) burst: usize,
     /// The number of workers that the SAs are distributed over.
@@ -124,6 +126,7 @@ impl Load {
             flows: sas,
             window_packets: WINDOW,
             networks: false,
+            services: false,
             burst: BURST,
             workers: 1,
         }
@@ -132,6 +135,8 @@ impl Load {
     /// Returns a label for the direction and any non-default encapsulation, such as `encrypt-udp`.
     pub(crate) const fn way(&self, direction: Direction) -> &'static str {
         match (direction, self.tunnel) {
+            (Direction::Encrypt, _) if self.services => "encrypt-services",
+            (Direction::Decrypt, _) if self.services => "decrypt-services",
             (_, Tunnel::Esp) => direction.name(),
             (Direction::Encrypt, Tunnel::Udp) => "encrypt-udp",
             (Direction::Decrypt, Tunnel::Udp) => "decrypt-udp",

@@ -5,4 +5,5 @@ pub(crate) mod clock;
 pub(crate) mod frames;
 pub(crate) mod pcap;
 pub(crate) mod report;
+pub(crate) mod services;
 pub(crate) mod setup;

@@ -140,5 +140,8 @@ fn tables(load: &Load) -> Tables {
         let reference = SaRef { worker: sa % load.workers, spi: parameters.inbound_spi };
         tables.spd.insert(parameters.selectors, reference);
     }
+    if load.services {
+        super::services::add_to(&mut tables, load);
+    }
     tables
 }

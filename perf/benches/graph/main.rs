@@ -230,6 +230,10 @@ fn cases(quick: bool) -> Vec<(Direction, Load)> {
             }
         }
     }
+    for direction in [Direction::Encrypt, Direction::Decrypt] {
+        let of = |sas| (direction, Load { services: true, ..Load::usual(Size::Octets(64), sas) });
+        cases.extend([1, 1_000].map(of));
+    }
     if quick {
         let small = |load: &Load| {
             load.algorithm == AeadAlgorithm::Aes128Gcm16
