@@ -22,12 +22,18 @@ pub(crate) fn add_to(tables: &mut Tables, load: &Load) {
         ports: vec![(PORT + n, PORT + n)],
         target_port: None,
         affinity: Affinity::Connection,
-        backends: tables.targets.by_id.keys().map(|target| (id(n).0 << 8 | target, *target)).collect(),
+        backends: tables
+            .targets
+            .by_id
+            .keys()
+            .map(|target| (id(n).0 << 8 | target, *target))
+            .collect(),
     };
     let map = ServiceMap::new((0..SERVICES).map(service).collect(), &[SERVICE.into()]);
     tables.services = Services::with_weights(Arc::new(map), |_| 1);
     let network = |n: u16| TrafficSelector::prefix(Ipv4Addr::new(172, 16, n as u8, 0), 24);
-    let rules = (0..RULES / 2).map(|n| [AccessRule::Service(id(n)), AccessRule::Network(network(n))]);
+    let rules =
+        (0..RULES / 2).map(|n| [AccessRule::Service(id(n)), AccessRule::Network(network(n))]);
     let rules: Vec<AccessRule> = rules.flatten().collect();
     let connection = load.parameters(0).connection;
     let book = RuleBook::new([(connection.as_str(), Some(&rules[..]), &[][..])]);

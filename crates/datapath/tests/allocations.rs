@@ -10,12 +10,13 @@ use allocation_counter::measure;
 use crossbeam::queue::ArrayQueue;
 use holdfast_crypto::{AeadAlgorithm, Engine};
 use holdfast_datapath::{
-    AccessTable, Mapping, SaException, AddressesV6, CaptureFilter, Controls, Handoff, Metric, SaInfo, Tables, Worker, WorkerCommand,
-    WorkerLimits, WorkerParts, tap,
+    AccessTable, AddressesV6, CaptureFilter, Controls, Handoff, Mapping, Metric, SaException,
+    SaInfo, Tables, Worker, WorkerCommand, WorkerLimits, WorkerParts, tap,
 };
 use holdfast_ipsec::{
-    AccessRule, ConnectionId, PrefixMap, RuleBook, mapped_selectors, AddressRange, ChildSaParameters, DropReason, Encapsulation, InboundSa, Mode, OutboundSa, SaKey,
-    Selectors, SequenceRange, Spi, TrafficSelector,
+    AccessRule, AddressRange, ChildSaParameters, ConnectionId, DropReason, Encapsulation,
+    InboundSa, Mode, OutboundSa, PrefixMap, RuleBook, SaKey, Selectors, SequenceRange, Spi,
+    TrafficSelector, mapped_selectors,
 };
 use holdfast_packet::{
     ArrayVec, BURST, Flow, FlowKey, HeapBuf, MacAddr, Nanos, NoRoom, PacketBuf, Port, Side,
@@ -140,7 +141,8 @@ fn packets_held_for_a_higher_sequence_limit_allocate_and_free_nothing() {
 fn access_rules_and_mapped_prefixes_allocate_and_free_nothing() {
     let mut bench = Bench::new(Handoff::mesh(1).remove(0));
     bench.install();
-    let rule = [AccessRule::Network(TrafficSelector { ports: (80, 80), ..TrafficSelector::host(COMMON) })];
+    let rule =
+        [AccessRule::Network(TrafficSelector { ports: (80, 80), ..TrafficSelector::host(COMMON) })];
     let [peer, mapped] = [CLIENT, UNROUTED_ADDRESS].map(|host| AddressRange::only(host.into()));
     let mut memory = Memory::default();
     for n in 1..=RARE_PATH_POLLS {
@@ -148,7 +150,8 @@ fn access_rules_and_mapped_prefixes_allocate_and_free_nothing() {
         let maps = Vec::from_iter(n.is_multiple_of(2).then_some(PrefixMap { peer, mapped }));
         let mut parameters = parameters(SPI);
         parameters.selectors.remote = mapped_selectors(&maps, &parameters.selectors.remote);
-        let mut access = AccessTable::new(Arc::new(RuleBook::new([("test", Some(&rule[..]), &maps[..])])));
+        let mut access =
+            AccessTable::new(Arc::new(RuleBook::new([("test", Some(&rule[..]), &maps[..])])));
         let selectors = Arc::new(parameters.selectors.clone());
         let mapping = (!maps.is_empty()).then(|| Mapping { maps: maps.into(), selectors });
         let connection = ConnectionId::of("test");

@@ -253,7 +253,8 @@ impl Initiator {
         for connection in cx.config.connections() {
             let mapped = connection.prefix_maps.iter().find_map(|map| map.to_peer(destination));
             // An address in the peer's own numbering is not the peer's as seen from inside.
-            let is_hidden = || connection.prefix_maps.iter().any(|it| it.peer.contains(destination));
+            let is_hidden =
+                || connection.prefix_maps.iter().any(|it| it.peer.contains(destination));
             let takes = names(&connection.local_ts, source)
                 && names(&connection.remote_ts, mapped.unwrap_or(destination))
                 && (mapped.is_some() || !is_hidden());

@@ -146,7 +146,8 @@ impl AccessTable {
         if self.suspended.contains(&connection) {
             return None;
         }
-        let rules = self.book.get(connection).or_else(|| self.previous.as_ref()?.get(connection))?;
+        let rules =
+            self.book.get(connection).or_else(|| self.previous.as_ref()?.get(connection))?;
         let mapping = exception.and_then(|it| it.mapping.as_ref());
         let maps: &[PrefixMap] = match mapping {
             Some(mapping) => &mapping.maps,

@@ -88,7 +88,8 @@ impl<P: Port> Nodes<P> {
         Explanation {
             sa,
             pair: sa.and_then(|sa| self.sad.info(sa.spi)),
-            peer_address: sa.and_then(|sa| tables.access.mapping(sa.spi)?.peer_address(flow.addresses().0)),
+            peer_address: sa
+                .and_then(|sa| tables.access.mapping(sa.spi)?.peer_address(flow.addresses().0)),
             rule: sa.and_then(|sa| self.explain_rules(tables, sa.spi, flow).ok()?),
             known,
             row: (tables.targets.table.slot(hash), tables.targets.table.size()),

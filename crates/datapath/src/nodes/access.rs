@@ -20,8 +20,8 @@ use crate::state::key::Key;
 use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::{AccessRule, AllowList, DropReason, InboundSa, Opened, Spi};
-use holdfast_packet::address_translation::change_address;
 use holdfast_packet::address_translation::End;
+use holdfast_packet::address_translation::change_address;
 use holdfast_packet::{Flow, IpFlow, Port, icmp, icmpv6, ipv4, ipv6};
 
 /// The length of an IPv6 header and a Fragment header, in bytes.

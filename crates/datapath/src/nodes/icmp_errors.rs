@@ -46,7 +46,9 @@ impl IcmpErrorKind {
     /// applies.
     const fn unreachable(self) -> Option<(u8, u8)> {
         match self {
-            Self::Prohibited | Self::Denied => Some((icmp::CODE_PROHIBITED, icmpv6::CODE_PROHIBITED)),
+            Self::Prohibited | Self::Denied => {
+                Some((icmp::CODE_PROHIBITED, icmpv6::CODE_PROHIBITED))
+            }
             Self::NoRoute => Some((icmp::CODE_NO_ROUTE, icmpv6::CODE_NO_ROUTE)),
             Self::PortUnreachable => {
                 Some((icmp::CODE_PORT_UNREACHABLE, icmpv6::CODE_PORT_UNREACHABLE))
@@ -77,7 +79,9 @@ impl ReportsLeft {
         let left = match error_kind {
             IcmpErrorKind::TooBig(_) => &mut self.too_big,
             IcmpErrorKind::Expired => &mut self.expired,
-            IcmpErrorKind::Prohibited | IcmpErrorKind::NoRoute | IcmpErrorKind::PortUnreachable => &mut self.unreachable,
+            IcmpErrorKind::Prohibited | IcmpErrorKind::NoRoute | IcmpErrorKind::PortUnreachable => {
+                &mut self.unreachable
+            }
             // Each SA has a budget of its own, so that no peer can use up another's.
             IcmpErrorKind::Denied => return Some(()),
         };
@@ -144,7 +148,10 @@ impl<P: Port> Nodes<P> {
         let metric = match error_kind {
             IcmpErrorKind::TooBig(_) => Metric::TooBigReported,
             IcmpErrorKind::Expired => Metric::TimeExceededReported,
-            IcmpErrorKind::Prohibited | IcmpErrorKind::Denied | IcmpErrorKind::NoRoute | IcmpErrorKind::PortUnreachable => Metric::UnreachableReported,
+            IcmpErrorKind::Prohibited
+            | IcmpErrorKind::Denied
+            | IcmpErrorKind::NoRoute
+            | IcmpErrorKind::PortUnreachable => Metric::UnreachableReported,
         };
         context.counters.add(metric, 1);
         Some(error)

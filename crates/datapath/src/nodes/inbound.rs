@@ -162,7 +162,8 @@ impl<B: PacketBuf> InboundPacket<B> {
         let esp = buf.bytes_mut();
         let belongs_to_other_peer =
             |spi, flow: &K, around: &AddressRange| belongs_to_other_peer(tables, spi, flow, around);
-        let opened = K::finish_fast_path(run, opening, esp, allowed, belongs_to_other_peer, permits)?;
+        let opened =
+            K::finish_fast_path(run, opening, esp, allowed, belongs_to_other_peer, permits)?;
         K::decrement_ttl_unchecked(esp.get_mut(run.header_len()..).unwrap_or_default());
         let _ = buf.reframe(buf.headroom() + run.header_len(), opened.len);
         Some((self.buf.take()?, opened))
@@ -499,7 +500,8 @@ impl<P: Port> Nodes<P> {
         packets: &mut [InboundPacket<P::Buf>],
         onward: &mut DecryptedPackets<P::Buf, K>,
     ) -> usize {
-        let Parts { sad, connections: Connections { flows, permitted, .. }, events, .. } = K::parts(self);
+        let Parts { sad, connections: Connections { flows, permitted, .. }, events, .. } =
+            K::parts(self);
         let Some(inbound) = sad.inbound_mut(place) else { return 0 };
         let (mut count, mut allowed) = (0, None);
         // Packets that waited for their horizon have counted towards the rate already.

@@ -15,7 +15,8 @@ use crate::state::key::Key;
 use crate::state::sad::Sad;
 use crate::worker::{Nodes, Origin};
 use holdfast_ipsec::{
-    AddressRange, DropReason, FastPathBatch, FastPathOpened, InboundSa, Opening, PacketLayout, Spd, Spi,
+    AddressRange, DropReason, FastPathBatch, FastPathOpened, InboundSa, Opening, PacketLayout, Spd,
+    Spi,
 };
 use holdfast_packet::{
     FlowKey, FlowKeyV6, IpFlow, PackedFlow, PackedFlowV6, Port, ethernet, ipv4, ipv6, tcp,

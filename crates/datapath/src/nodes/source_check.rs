@@ -47,13 +47,17 @@ pub(crate) fn belongs_to_other_peer<K: Inner>(
 
 /// Rejects a decrypted packet whose inner source address belongs to another peer. `networks` are
 /// the selectors of the SA `spi`. Both they and `flow` have mapped addresses.
-pub(crate) fn check_source(tables: &Tables, spi: Spi, networks: &Selectors, flow: &Flow) -> Result<(), DropReason> {
+pub(crate) fn check_source(
+    tables: &Tables,
+    spi: Spi,
+    networks: &Selectors,
+    flow: &Flow,
+) -> Result<(), DropReason> {
     let source = match flow {
         Flow::V4(flow) => flow.src.into(),
         Flow::V6(flow) => flow.src.into(),
     };
-    let Some(around) = networks.narrowest_remote_range(source)
-    else {
+    let Some(around) = networks.narrowest_remote_range(source) else {
         return Ok(());
     };
     let belongs_to_other_peer = match flow {

@@ -41,7 +41,11 @@ impl AllowedCache {
             return false;
         };
         let [known_high, known_low, known_tag, generation] = *entry;
-        if known_tag == tag && known_low == low && known_high == high && generation == tables.generation {
+        if known_tag == tag
+            && known_low == low
+            && known_high == high
+            && generation == tables.generation
+        {
             return true;
         }
         let passes = passes_unchanged(tables, sa, *flow);

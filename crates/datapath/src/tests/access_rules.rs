@@ -64,7 +64,8 @@ fn access_rules_apply_to_every_kind_of_sa() {
     for (parameters, source) in kinds {
         let mut bench = Bench::with_sas(&parameters);
         allow(&mut bench, &[udp_port(COMMON, 80)]);
-        let burst = [80, 80, 81, 81, 80, 79].map(|to| frame::udp_packet(source, 80, COMMON, to, b"?"));
+        let burst =
+            [80, 80, 81, 81, 80, 79].map(|to| frame::udp_packet(source, 80, COMMON, to, b"?"));
         assert_eq!([(); 2].map(|()| forwarded(&mut bench, &burst)), [3, 3], "{parameters:?}");
         assert_eq!(bench.drops(), [(DropReason::AccessDenied, 6)].into());
         assert_eq!(bench.info().inbound_refused.other, 6);
@@ -78,7 +79,8 @@ fn denied_packet_is_rejected_through_the_tunnel() {
     let over_v6 = |port| frame::udp_packet_v6(v6::CLIENT, 4000, OWN.service, port, b"hello");
     assert_eq!(forwarded(&mut bench, &[to_port(80), over_v6(80), over_v6(81)]), 1);
     let error = icmp::Repr::Unreachable { code: icmp::CODE_PROHIBITED, packet: &to_port(80) };
-    let error_v6 = icmpv6::Repr::Unreachable { code: icmpv6::CODE_PROHIBITED, packet: &over_v6(81) };
+    let error_v6 =
+        icmpv6::Repr::Unreachable { code: icmpv6::CODE_PROHIBITED, packet: &over_v6(81) };
     let expected = [
         with_ttl_decremented(&frame::icmp_packet(COMMON, CLIENT, &error)),
         v6::after_a_hop(&frame::icmpv6_packet(OWN.service, v6::CLIENT, &error_v6)),
@@ -125,7 +127,8 @@ fn access_rules_cover_inside_hosts_and_other_peers() {
     let mut parameters = parameters(0, Encapsulation::Esp);
     parameters.selectors.local = vec![TrafficSelector::prefix(Ipv4Addr::UNSPECIFIED, 0)];
     let mut bench = Bench::with_sas(&parameters);
-    let [gateway, host, other_peer] = [[192, 0, 2, 1], [192, 0, 2, 53], [10, 77, 1, 9]].map(Ipv4Addr::from);
+    let [gateway, host, other_peer] =
+        [[192, 0, 2, 1], [192, 0, 2, 53], [10, 77, 1, 9]].map(Ipv4Addr::from);
     bench.tables.inside_routes.gateway = Some(gateway);
     bench.tables.inside_routes.neighbours = [(gateway.into(), MacAddr([2, 0, 0, 0, 4, 2]))].into();
     allow(&mut bench, &[udp_port(host, 53), AccessRule::Service(ServiceId::DEFAULT)]);

@@ -35,8 +35,13 @@ fn partner(n: u32) -> ChildSaParameters {
 }
 
 /// Publishes the policies and mappings of SAs on worker 0, as the controller does.
-fn publish(bench: &mut Bench, sas: &[(&ChildSaParameters, PrefixMap)], allow: Option<&[AccessRule]>) {
-    let rules = sas.iter().map(|(sa, map)| (sa.connection.as_str(), allow, std::slice::from_ref(map)));
+fn publish(
+    bench: &mut Bench,
+    sas: &[(&ChildSaParameters, PrefixMap)],
+    allow: Option<&[AccessRule]>,
+) {
+    let rules =
+        sas.iter().map(|(sa, map)| (sa.connection.as_str(), allow, std::slice::from_ref(map)));
     bench.tables.access = AccessTable::new(Arc::new(RuleBook::new(rules)));
     bench.tables.spd = Spd::new();
     for (sa, map) in sas {
@@ -45,7 +50,10 @@ fn publish(bench: &mut Bench, sas: &[(&ChildSaParameters, PrefixMap)], allow: Op
         bench.tables.spd.insert(Arc::clone(&selectors), SaRef { worker: 0, spi: sa.inbound_spi });
         let mapping = Some(Mapping { maps: [*map].into(), selectors });
         let connection = ConnectionId::of(&sa.connection);
-        bench.tables.access.set_exception(sa.inbound_spi, Some(SaException { connection, mapping }));
+        bench
+            .tables
+            .access
+            .set_exception(sa.inbound_spi, Some(SaException { connection, mapping }));
     }
     bench.publish();
     bench.poll();

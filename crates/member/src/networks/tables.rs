@@ -16,7 +16,9 @@ use crate::targets::retention::Retention;
 use holdfast_cluster::{ChildRecord, IkeSpi, State, TargetId};
 use holdfast_datapath::{IkeSpis, Nested, Placement, SaRef, Siblings, Tables, VirtualRouter};
 use holdfast_ike::Start;
-use holdfast_ipsec::{AddressRange, Limits, Selectors, Spd, Spi, TrafficSelector, mapped_selectors};
+use holdfast_ipsec::{
+    AddressRange, Limits, Selectors, Spd, Spi, TrafficSelector, mapped_selectors,
+};
 use holdfast_maglev::rendezvous;
 use holdfast_packet::{Flow, Nanos, Side};
 use std::cmp::Reverse;
@@ -515,7 +517,8 @@ impl TablesKeeper {
             self.review_access(spi, state);
             let known = self.selectors.get(&spi);
             let stands = child.zip(known);
-            let stands = stands.is_some_and(|(child, known)| *self.access.selectors(child) == **known);
+            let stands =
+                stands.is_some_and(|(child, known)| *self.access.selectors(child) == **known);
             if stands || self.held_back.iter().any(|held| held.sa.spi == spi) {
                 continue;
             }

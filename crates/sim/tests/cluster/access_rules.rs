@@ -85,7 +85,9 @@ fn step<'a>(journey: &'a Journey, what: &str) -> &'a str {
 fn access_rules_apply_to_an_established_tunnel_at_once_and_after_failovers() {
     let mut world = connect(configured(Setup { phones: true, ..Setup::default() }));
     assert_eq!(reach(&mut world), [true; 3]);
-    for (rules, expected) in [("default", [true, false, false]), ("192.0.2.53", [false, true, false])] {
+    for (rules, expected) in
+        [("default", [true, false, false]), ("192.0.2.53", [false, true, false])]
+    {
         allow(&mut world, rules);
         assert_eq!(reach(&mut world), expected, "{rules}");
         let before = received(&world);
@@ -109,7 +111,8 @@ fn rekeys_and_renaming_neither_lift_access_rules_nor_interrupt_allowed_traffic()
     world.peers_mut()[0].set_destination(HOST);
     world.run_for_ms(5);
     let denied = Ipv4Addr::new(10, 77, 0, 10);
-    let leaked = |world: &World| world.targets().iter().map(|it| it.received_from(denied)).sum::<u64>();
+    let leaked =
+        |world: &World| world.targets().iter().map(|it| it.received_from(denied)).sum::<u64>();
     let (start, before) = (world.now(), leaked(&world));
     for rekey in [Peer::rekey, Peer::rekey_ike] {
         let now = world.now();
@@ -134,7 +137,8 @@ fn new_owner_that_cannot_parse_the_first_access_rules_forwards_nothing_of_their_
     let mut world = connect(configured(Setup { phones: true, ..Setup::default() }));
     let first = owner(&world);
     let others: Vec<MemberId> = world.nodes().map(|(id, _)| id).filter(|id| *id != first).collect();
-    let generation = |world: &World, id| world.node(id).unwrap().member().state().settings().generation();
+    let generation =
+        |world: &World, id| world.node(id).unwrap().member().state().settings().generation();
     world.ask(first, request("connection.peers", "10.77.0.0/16\nallow = default"));
     world.run_until(TIMEOUT_MS, |world| generation(world, first) == 2).expect("the revision");
     others.iter().for_each(|id| world.stall_parser(*id, true));
@@ -177,7 +181,8 @@ fn assert_seen_in(world: &mut World, thirds: [u8; 2]) {
 #[test]
 fn partners_with_the_same_network_work_at_once_across_failovers_and_a_new_mapping() {
     let start = Some(Start::Never);
-    let mut world = configured(Setup { peers: 2, subnets: 1, workers: 2, start, ..Setup::default() });
+    let mut world =
+        configured(Setup { peers: 2, subnets: 1, workers: 2, start, ..Setup::default() });
     map(&mut world, 0, 1);
     map(&mut world, 1, 2);
     let mut world = connect(world);

@@ -67,7 +67,8 @@ impl TablesKeeper {
             is_found
         });
         if let Some(sa) = sa {
-            let metric = self.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
+            let metric =
+                self.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
             self.policies.insert_with_priority(place(metric, age), selectors, sa);
         }
     }

@@ -128,11 +128,15 @@ fn mapping_step(findings: &Findings, is_reply: bool) -> Option<Step> {
 /// Describes the verdict of the access rules, if the peer's connection has any.
 fn access_step(findings: &Findings) -> Option<Step> {
     let found = match (findings.explanation.rule, findings.explanation.to_target) {
-        (Some(AccessRule::Service(_)), _) => "allowed, because `allow` lists the flow's service".to_owned(),
+        (Some(AccessRule::Service(_)), _) => {
+            "allowed, because `allow` lists the flow's service".to_owned()
+        }
         (Some(AccessRule::Network(network)), _) => {
             format!("allowed by the entry for {} in `allow`", network.addresses)
         }
-        (None, Err(DropReason::AccessDenied)) => "denied, because no entry in `allow` matches".to_owned(),
+        (None, Err(DropReason::AccessDenied)) => {
+            "denied, because no entry in `allow` matches".to_owned()
+        }
         (None, _) => return None,
     };
     Some(step("access", found))
@@ -277,7 +281,9 @@ const fn remedy(reason: DropReason) -> &'static str {
         DropReason::NotForUs => {
             "send to a service address, or set `addresses.inside_gateway` or `addresses.inside_hosts` to reach other addresses"
         }
-        DropReason::AccessDenied => "add the service or the network to `allow` of the peer's connection",
+        DropReason::AccessDenied => {
+            "add the service or the network to `allow` of the peer's connection"
+        }
         DropReason::NoRoute => "set `addresses.inside_gateway` to the router on the inside network",
         DropReason::NoTarget => "run `holdfast target list`, then start or undrain a target",
         DropReason::NoService => {
