@@ -11,6 +11,7 @@ pub(crate) mod eap_methods;
 pub(crate) mod identity;
 pub(crate) mod ike_suites;
 pub(crate) mod peer_address;
+pub(crate) mod mapped_prefixes;
 pub(crate) mod per_worker;
 pub(crate) mod rekey_refused;
 pub(crate) mod subnet_pairs;

@@ -10,11 +10,14 @@
 //! addresses keeps its selectors unchanged, because they could not be narrowed again when a further
 //! peer connects. Where selectors overlap, the narrowest policy decides for each packet, in both
 //! directions.
+//!
+//! Addresses are indexed and compared after the connection's prefix maps have been applied, so
+//! peers whose connections map the same network to different prefixes do not compete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use holdfast_ipsec::{AddressRange, Selectors, Spi, TrafficSelector};
+use holdfast_ipsec::{AddressRange, PrefixMap, Selectors, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
 
 use crate::IkeSpi;
@@ -32,6 +35,10 @@ pub(crate) struct AddressClaims {
     /// before every SPI and serves as the lower bound of a lookup.
     hosts: BTreeSet<(IpAddr, Option<Spi>)>,
     networks: BTreeMap<Width, BTreeMap<u128, BTreeSet<Spi>>>,
+    /// The indexed ranges of the Child SAs with prefix maps, which differ from their selectors.
+    mapped: BTreeMap<Spi, Vec<AddressRange>>,
+    /// The prefix maps with which each connection's Child SAs were indexed, if it had any.
+    maps: BTreeMap<String, Vec<PrefixMap>>,
 }
 
 /// The size class of a range: whether it is IPv6, and the number of addresses after the first.
@@ -58,7 +65,9 @@ impl AddressClaims {
     /// Removes the inner addresses of a Child SA with these selectors from the index of held
     /// addresses.
     pub(crate) fn remove(&mut self, spi: Spi, selectors: &Selectors) {
-        for range in selectors.remote.iter().map(|selector| &selector.addresses) {
+        let own = || selectors.remote.iter().map(|selector| selector.addresses).collect();
+        let ranges = self.mapped.remove(&spi).unwrap_or_else(own);
+        for range in &ranges {
             let (width, (first, _)) = (width_of(range), range.ends());
             if let Some(of_width) = self.networks.get_mut(&width)
                 && let Some(holders) = of_width.get_mut(&first)
@@ -72,7 +81,7 @@ impl AddressClaims {
                 }
             }
         }
-        for host in selectors.remote.iter().map(|selector| selector.addresses.first()) {
+        for host in ranges.iter().map(AddressRange::first) {
             self.hosts.remove(&(host, Some(spi)));
         }
     }
@@ -130,7 +139,35 @@ struct Holder {
 impl SaTable {
     /// Records the inner addresses that a new Child SA holds exclusively for its peer.
     pub(crate) fn add_claims(&mut self, spi: Spi, connection: &Connection, selectors: &Selectors) {
-        self.claims.put(spi, claims(connection, &selectors.remote));
+        // A Child SA may be recorded again, after its prefix maps have changed.
+        self.claims.remove(spi, selectors);
+        let ranges = mapped_claims(connection, &selectors.remote);
+        if !connection.prefix_maps.is_empty() {
+            self.claims.mapped.insert(spi, ranges.clone());
+            self.claims.maps.insert(connection.name.clone(), connection.prefix_maps.clone());
+        }
+        self.claims.put(spi, ranges);
+    }
+
+    /// Records the inner addresses again for the connections whose prefix maps have changed.
+    pub(crate) fn follow_prefix_maps(&mut self, settings: &Settings) {
+        let mut previous = std::mem::take(&mut self.claims.maps);
+        for connection in settings.config.connections.iter() {
+            match previous.remove_entry(&connection.name) {
+                None if connection.prefix_maps.is_empty() => continue,
+                Some((name, maps)) if maps == connection.prefix_maps => {
+                    self.claims.maps.insert(name, maps);
+                    continue;
+                }
+                _ => {}
+            }
+            let children = self.established_of(&connection.name).flat_map(|sa| &sa.children);
+            let children: Vec<(Spi, Selectors)> =
+                children.map(|(spi, child)| (*spi, child.parameters.selectors.clone())).collect();
+            for (spi, selectors) in children {
+                self.add_claims(spi, connection, &selectors);
+            }
+        }
     }
 
     /// Records the inner addresses that the Child SAs of an IKE SA hold exclusively for their peer.
@@ -153,15 +190,15 @@ impl SaTable {
         known: &[TrafficSelector],
     ) -> Vec<TrafficSelector> {
         let claims = claims(connection, &remote);
+        let is_free = |range: &AddressRange| {
+            settings.narrower_connection(sa, connection, range).is_none()
+                && self.holders(settings, sa, connection, range).iter().all(|it| it.is_outranked)
+        };
         remote.retain(|wanted| {
             let range = &wanted.addresses;
             !claims.contains(range)
                 || known.iter().any(|known| known.addresses == *range)
-                || settings.narrower_connection(sa, connection, range).is_none()
-                    && self
-                        .holders(settings, sa, connection, range)
-                        .iter()
-                        .all(|holder| holder.is_outranked)
+                || connection.mapped_ranges(vec![*range]).iter().all(is_free)
         });
         remote
     }
@@ -193,7 +230,7 @@ impl SaTable {
         connection: &Connection,
         remote: &[TrafficSelector],
     ) -> Option<String> {
-        claims(connection, remote).iter().find_map(|range| {
+        mapped_claims(connection, remote).iter().find_map(|range| {
             if let Some(other) = settings.narrower_connection(sa, connection, range) {
                 return Some(format!("{range} is reserved for connection {}", other.name));
             }
@@ -316,7 +353,7 @@ impl IkeSa {
         if connection.pool.is_some() && self.lease.is_empty() {
             return false;
         }
-        let ranges = claims(connection, wanted).into_iter();
+        let ranges = mapped_claims(connection, wanted).into_iter();
         let mine = ranges
             .filter(|range| cx.settings.narrower_connection(self, connection, range).is_none());
         let holders: BTreeSet<Holder> =
@@ -343,8 +380,9 @@ impl IkeSa {
 }
 
 /// Returns the size (span) of the connection's narrowest remote selector that contains all of
-/// `range`.
+/// `range`, which is given in mapped addresses.
 fn width(connection: &Connection, range: &AddressRange) -> Option<u128> {
+    let range = &connection.peer_range(range)?;
     let around = connection.remote_ts.iter().filter(|own| own.addresses.covers(range));
     around.map(|own| own.addresses.span()).min()
 }
@@ -357,6 +395,11 @@ fn claims(connection: &Connection, remote: &[TrafficSelector]) -> Vec<AddressRan
     let whole: Vec<AddressRange> =
         networks.filter(|network| network.span() > 0 && is_covered(network, &asked)).collect();
     asked.into_iter().filter(|range| !whole.iter().any(|network| network.covers(range))).collect()
+}
+
+/// Returns the ranges that a peer claims exclusively, with the connection's prefix maps applied.
+fn mapped_claims(connection: &Connection, remote: &[TrafficSelector]) -> Vec<AddressRange> {
+    connection.mapped_ranges(claims(connection, remote))
 }
 
 /// Returns whether `ranges` together cover every address of `network`.

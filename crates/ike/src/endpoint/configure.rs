@@ -29,6 +29,7 @@ impl Ike {
             present.iter().any(|old| old.name == *name && has_same(old))
         });
         self.settings.config.connections = connections;
+        self.sas.follow_prefix_maps(&self.settings);
     }
 
     /// Sets the newest IKE SA record format that every cluster member can read. The default is the

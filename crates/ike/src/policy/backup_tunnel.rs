@@ -1,4 +1,4 @@
-//! Backup tunnels: connections with the same `remote_ts` and different metrics.
+//! Backup tunnels: connections with the same `remote_ts` and prefix maps, and different metrics.
 //!
 //! Traffic to the remote network uses the established tunnel with the lowest metric. This module
 //! detects a failed tunnel early, and keeps all tunnels to one network on one worker so that flows
@@ -17,7 +17,7 @@ impl Connection {
     /// Returns whether both connections are tunnels to the same remote network with different route
     /// metrics.
     pub(crate) fn is_alternative_to(&self, other: &Self) -> bool {
-        self.metric != other.metric && self.remote_ts == other.remote_ts
+        self.metric != other.metric && self.remote_ts == other.remote_ts && self.prefix_maps == other.prefix_maps
     }
 }
 

@@ -278,3 +278,68 @@ fn a_peer_may_have_one_child_sa_per_subnet_up_to_the_limit() {
     assert_eq!(crowd.gateway.counters().refused(Refusal::SaLimit), 3);
     assert_eq!(crowd.gateway.sas().count(), 1);
 }
+
+/// Returns a connection for the peer `n` that maps 10.77.0.0/`length` to 10.`to`.0.0/`length`.
+fn partner(n: u8, length: u8, to: Option<u8>) -> Connection {
+    let map = |to| holdfast_ipsec::PrefixMap {
+        peer: network(length).addresses,
+        mapped: TrafficSelector::prefix(Ipv4Addr::new(10, to, 0, 0), length).addresses,
+    };
+    Connection {
+        name: format!("partner{n}"),
+        remote_ts: vec![network(length)],
+        prefix_maps: to.map(map).into_iter().collect(),
+        remote_identity: Some(format!("peer{n}@example.org").parse().unwrap()),
+        psk: SecretBytes::from(&[n; 16][..]),
+        ..config().connections[0].clone()
+    }
+}
+
+fn connect_partner(crowd: &mut Crowd, n: u8, wanted: TrafficSelector) -> Vec<TrafficSelector> {
+    crowd.connect(ClientConfig { psk: SecretBytes::from(&[n; 16][..]), ..peer(n, wanted) })
+}
+
+#[test]
+fn partners_with_different_prefix_maps_hold_the_same_inner_address() {
+    for takes_over in [false, true] {
+        let mut all = config();
+        // Without the maps, the narrower network of partner 2 would reserve the address.
+        all.connections =
+            vec![partner(1, 16, Some(201)), partner(2, 24, Some(202)), partner(3, 16, None)];
+        let mut crowd = Crowd::new(all);
+        for n in 1..=3 {
+            assert_eq!(connect_partner(&mut crowd, n, inner(5)), [inner(5)], "partner {n}");
+            if takes_over {
+                crowd.take_over();
+            }
+        }
+        for n in 1..=3 {
+            assert_eq!(crowd.committed_for(outer(n)), [inner(5)], "partner {n}");
+        }
+        assert_eq!(crowd.refused(), 0);
+    }
+}
+
+#[test]
+fn claimed_inner_address_follows_changes_of_the_prefix_map_and_ends_with_the_sa() {
+    let mut crowd = Crowd::new(crate::IkeConfig { connections: vec![partner(1, 16, None)], ..config() });
+    connect_partner(&mut crowd, 1, inner(5));
+    let held = |crowd: &Crowd| {
+        let is_held = |it: &u8| crowd.gateway.sas.claimant_of([10, *it, 0, 5].into()).is_some();
+        [77, 201, 202].into_iter().filter(is_held).collect::<Vec<u8>>()
+    };
+    for to in [Some(201), Some(201), None, Some(201), Some(202)] {
+        crowd.gateway.set_connections(vec![partner(1, 16, to)]);
+        assert_eq!(held(&crowd), [to.unwrap_or(77)]);
+    }
+    crowd.log_out(1);
+    assert_eq!(crowd.gateway.sas.held_up_to([10, 202, 0, 5].into()), None);
+}
+
+#[test]
+fn tunnels_to_one_network_are_backups_only_if_their_prefix_maps_are_equal() {
+    let backup = |to| Connection { metric: 10, ..partner(2, 16, to) };
+    let primary = partner(1, 16, Some(201));
+    let alternatives = [Some(201), Some(202), None].map(|to| primary.is_alternative_to(&backup(to)));
+    assert_eq!(alternatives, [true, false, false]);
+}

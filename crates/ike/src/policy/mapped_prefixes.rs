@@ -1,0 +1,43 @@
+//! The addresses of a connection's peers as the inside network sees them.
+//!
+//! Peers negotiate selectors with their own addresses. Whatever compares the addresses of different
+//! connections uses the mapped addresses, so that two peers can use the same network.
+
+use std::borrow::Cow;
+
+use holdfast_ipsec::{AddressRange, PrefixMap, TrafficSelector, mapped_selectors};
+
+use crate::policy::config::Connection;
+
+impl Connection {
+    /// Returns `remote_ts` with the connection's prefix maps applied.
+    #[must_use]
+    pub fn mapped_remote_ts(&self) -> Cow<'_, [TrafficSelector]> {
+        if self.prefix_maps.is_empty() {
+            return Cow::Borrowed(&self.remote_ts);
+        }
+        Cow::Owned(mapped_selectors(&self.prefix_maps, &self.remote_ts))
+    }
+
+    /// Applies the prefix maps to ranges of the peer's addresses. A partly mapped range is split.
+    pub(crate) fn mapped_ranges(&self, ranges: Vec<AddressRange>) -> Vec<AddressRange> {
+        if self.prefix_maps.is_empty() { ranges } else { translated(&self.prefix_maps, &ranges) }
+    }
+
+    /// Returns the range of the peer's addresses that the inside network sees as `mapped`, or
+    /// `None` if no single range appears there.
+    pub(crate) fn peer_range(&self, mapped: &AddressRange) -> Option<AddressRange> {
+        let maps = &self.prefix_maps;
+        match maps.iter().find(|map| map.mapped.covers(mapped)) {
+            Some(map) => {
+                translated(&[PrefixMap { peer: map.mapped, mapped: map.peer }], &[*mapped]).pop()
+            }
+            None => maps.iter().all(|map| map.peer.intersect(mapped).is_none()).then_some(*mapped),
+        }
+    }
+}
+
+fn translated(maps: &[PrefixMap], ranges: &[AddressRange]) -> Vec<AddressRange> {
+    let selectors: Vec<_> = ranges.iter().copied().map(TrafficSelector::any_of).collect();
+    mapped_selectors(maps, &selectors).iter().map(|selector| selector.addresses).collect()
+}
