@@ -56,6 +56,7 @@ pub(super) fn across_sections(config: &Config, places: &Offsets, problems: &Prob
     super::certificates::acceptance::check(traffic, places, problems);
     super::collisions::check(config, traffic, places, problems);
     targets(traffic, places, problems);
+    super::services::check(traffic, places, problems);
     check_targets_listen(config, traffic, places, problems);
     member_targets(config, traffic, places, problems);
 }
@@ -184,7 +185,7 @@ fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
             }
         }
     }
-    let served = config.addresses.service.contains(&config.addresses.common);
+    let served = config.service_addresses().contains(&config.addresses.common.into());
     for (connection, offset) in config.connections.iter().zip(at) {
         if connection.transport && !served {
             let what = format!(
@@ -217,6 +218,8 @@ fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     metrics(config, places, problems);
     algorithms(config, places, problems);
     weak_algorithms(config, places, problems);
+    super::access_rules::check(config, at, problems);
+    super::prefix_maps::check(&config.connections, at, problems);
     super::peers::check(config, at, problems);
     super::groups::check(config, at, problems);
     super::additional_vips::check(config, places.addresses, at, problems);
@@ -231,17 +234,30 @@ fn pools(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let inside = [Some(own.inside), own.inside_gateway].into_iter().flatten().map(IpAddr::from);
     let inside_v6 = own.ipv6.map(|own| IpAddr::from(own.inside));
     let addresses = own.services().chain(inside).chain(inside_v6).chain(own.common_addresses());
-    let addresses: Vec<IpAddr> = addresses.collect();
+    let mut used: BTreeMap<IpAddr, String> =
+        addresses.map(|address| (address, "[addresses]".to_owned())).collect();
+    for service in &config.services {
+        for address in &service.addresses {
+            used.entry(*address).or_insert_with(|| format!("service {:?}", service.name));
+        }
+    }
+    let mut named = config.services.iter().flat_map(|it| &it.addresses);
+    let has_separate_address =
+        own.has_separate_service_address() || named.any(|it| !own.is_first_common(*it));
+    let mut checked = BTreeSet::new();
     for (connection, offset) in config.connections.iter().zip(&places.connections) {
         let Some(pool) = &connection.pool else { continue };
         let name = &connection.name;
-        let is_leased = |own: &&IpAddr| pool.ranges.iter().any(|range| range.contains(**own));
-        if let Some(taken) = addresses.iter().find(is_leased) {
-            let what =
-                format!("pool {:?} contains {taken}, which is used in [addresses]", pool.name);
+        let used_in = |range: &AddressRange| {
+            used.range(range.first()..).next().filter(|(address, _)| range.contains(**address))
+        };
+        if checked.insert(&pool.name)
+            && let Some((taken, user)) = pool.ranges.iter().find_map(used_in)
+        {
+            let what = format!("pool {:?} contains {taken}, which is used in {user}", pool.name);
             problems.add(*offset, what, "remove that address from the pool");
         }
-        if !own.has_separate_service_address() {
+        if !has_separate_address {
             let what = format!(
                 "connection {name:?}: phones and Windows clients cannot reach any service, because they send packets for the common address outside the tunnel"
             );
@@ -340,18 +356,18 @@ fn check_usable(connection: &Connection, offset: usize, problems: &Problems<'_>)
 /// Warns of a connection's routing metric that has no other metric for the same network to be
 /// compared with.
 fn metrics(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
-    let mut metrics: BTreeMap<&[TrafficSelector], BTreeSet<u8>> = BTreeMap::new();
+    let mut metrics: BTreeMap<_, BTreeSet<u8>> = BTreeMap::new();
     for connection in &config.connections {
-        metrics.entry(&connection.remote_ts).or_default().insert(connection.metric);
+        metrics.entry((&connection.remote_ts, &connection.prefix_maps)).or_default().insert(connection.metric);
     }
     for (connection, offset) in config.connections.iter().zip(&places.connections) {
-        let Connection { name, metric, remote_ts, .. } = connection;
-        if *metric > 0 && metrics.get(remote_ts.as_slice()).is_some_and(|all| all.len() == 1) {
+        let Connection { name, metric, remote_ts, prefix_maps, .. } = connection;
+        if *metric > 0 && metrics.get(&(remote_ts, prefix_maps)).is_some_and(|all| all.len() == 1) {
             let what = format!(
                 "connection {name:?} has a metric (its priority among redundant tunnels), which has no effect \
                  because no connection with the same remote_ts has a different metric"
             );
-            let remedy = "give the primary and the backup connection the same remote_ts and different metrics";
+            let remedy = "give the primary and the backup connection the same remote_ts and different metrics, and the same map_remote if they have one";
             problems.warn(*offset, what, remedy);
         }
     }
@@ -536,7 +552,7 @@ fn member_targets(config: &Config, traffic: &Traffic, places: &Offsets, problems
 }
 
 /// Reports a configuration error at each value that duplicates an earlier value.
-fn unique<T: Ord + Display>(
+pub(super) fn unique<T: Ord + Display>(
     values: impl Iterator<Item = T>,
     places: &[usize],
     name: &str,

@@ -1,5 +1,8 @@
 //! Tests that `config check` finds what keeps a member from starting or a connection from working.
 
+mod access;
+mod services;
+
 use super::*;
 use holdfast_ike::testing::certificates::{CA, GATEWAY_RSA};
 
@@ -43,6 +46,22 @@ fn findings(more: &str) -> Vec<String> {
 fn assert_found(found: &[String], kind: &str, words: &str) {
     let fits = |it: &String| it.starts_with(kind) && it.contains(words);
     assert!(found.iter().any(fits), "no {kind} with {words:?} in {found:#?}");
+}
+
+/// Returns the errors in the member's file with `more` at its end, each with its fix.
+fn errors(more: &str) -> Vec<String> {
+    let problems = Config::parse(&format!("{MEMBER}{more}"), Path::new("/")).err();
+    problems.iter().flatten().map(|it| format!("{}; {}", it.what, it.remedy)).collect()
+}
+
+#[track_caller]
+fn assert_only_error(more: &str, words: &str) {
+    let errors = errors(more);
+    assert!(matches!(&errors[..], [only] if only.contains(words)), "{words:?}: {errors:#?}");
+}
+
+fn traffic(more: &str) -> Traffic {
+    Config::parse(&format!("{MEMBER}{more}"), Path::new("/")).unwrap().traffic.unwrap()
 }
 
 #[test]

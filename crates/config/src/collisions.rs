@@ -7,7 +7,8 @@ use super::sections::Offsets;
 use super::{Config, Prefix, Traffic};
 use holdfast_ike::{AddressPool, Connection};
 use holdfast_ipsec::AddressRange;
-use std::collections::BTreeMap;
+use holdfast_member::ServiceConfig;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// Prefixes up to this length mean "any peer": `0.0.0.0/0`, its two halves, and `2000::/3`.
@@ -16,6 +17,10 @@ const CATCH_ALL_LENGTH_MAX: u8 = 3;
 /// The descriptions of hosts that are not ours, and that may therefore be peers themselves.
 const OUTSIDE_GATEWAY: &str = "the outside gateway";
 const RADIUS_SERVER: &str = "a RADIUS server";
+
+/// The descriptions of the addresses at which a named service may be reached.
+const COMMON_ADDRESS: &str = "a common address";
+const SERVICE_ADDRESS: &str = "a service address";
 
 /// The hosts and networks that the configuration names, each with its description.
 struct LocalAddresses {
@@ -36,11 +41,16 @@ pub(super) fn check(config: &Config, traffic: &Traffic, places: &Offsets, proble
         own.check_pool(pool, *offset, problems);
     }
     check_pool_overlaps(&pools, problems);
+    for (service, offset) in traffic.services.iter().zip(&places.services) {
+        own.check_service(service, *offset, problems);
+    }
+    let services = traffic.service_addresses();
     for (connection, offset) in traffic.connections.iter().zip(&places.connections) {
         if connection.pool.is_none() {
             own.check_remote_ts(connection, *offset, problems);
+            own.check_mapped_prefixes(connection, *offset, problems);
         }
-        check_local_ts(traffic, connection, *offset, problems);
+        check_local_ts(traffic, &services, connection, *offset, problems);
     }
 }
 
@@ -53,8 +63,8 @@ impl LocalAddresses {
                 hosts.entry(address).or_insert_with(|| what.to_owned());
             }
         };
-        addresses.common_addresses().for_each(|it| add(Some(it), "a common address"));
-        addresses.services().for_each(|it| add(Some(it), "a service address"));
+        addresses.common_addresses().for_each(|it| add(Some(it), COMMON_ADDRESS));
+        addresses.services().for_each(|it| add(Some(it), SERVICE_ADDRESS));
         add(Some(addresses.inside.into()), "the inside address");
         add(addresses.ipv6.map(|it| it.inside.into()), "the inside address");
         add(addresses.inside_gateway.map(IpAddr::from), "the inside gateway");
@@ -79,6 +89,9 @@ impl LocalAddresses {
         }
         add(traffic.agent_listen_address.map(|it| it.ip()), "the address in targets.listen");
         traffic.radius.iter().for_each(|it| add(Some(it.access.ip()), RADIUS_SERVER));
+        // These come last, so that an address that is also another host's keeps that description.
+        let named = traffic.services.iter().flat_map(|it| &it.addresses);
+        named.for_each(|it| add(Some(*it), SERVICE_ADDRESS));
         let mut inside = vec![range_of(addresses.inside_prefix)];
         inside.extend(addresses.inside_prefix_v6.map(range_of_network));
         Self { hosts, inside, outside }
@@ -128,6 +141,29 @@ impl LocalAddresses {
         }
     }
 
+    fn check_service(&self, service: &ServiceConfig, offset: usize, problems: &Problems<'_>) {
+        let mut hosts = service.addresses.iter().filter_map(|it| self.hosts.get_key_value(it));
+        if let Some((host, whose)) =
+            hosts.find(|(_, whose)| ![COMMON_ADDRESS, SERVICE_ADDRESS].contains(&whose.as_str()))
+        {
+            let what = format!("service {:?} has the address {host}, which is {whose}", service.name);
+            problems.add(offset, what, "give the service an address that no host uses as its own");
+        }
+    }
+
+    fn check_mapped_prefixes(&self, connection: &Connection, offset: usize, to: &Problems<'_>) {
+        for range in connection.prefix_maps.iter().map(|map| map.mapped) {
+            let collision = match (self.overlapping_network(&range), self.host_in(&range)) {
+                (Some((side, network)), _) => format!("overlaps the {side} network {network}"),
+                (None, Some((host, whose))) => format!("contains {host}, which is {whose}"),
+                (None, None) => continue,
+            };
+            let name = &connection.name;
+            let what = format!("connection {name:?}: the mapped prefix {range} {collision}");
+            to.add(offset, what, "map to a prefix that this site does not use");
+        }
+    }
+
     fn check_remote_ts(&self, connection: &Connection, offset: usize, problems: &Problems<'_>) {
         let name = &connection.name;
         // In transport mode the selectors are the outer addresses of peers, which may be our
@@ -136,7 +172,8 @@ impl LocalAddresses {
             is_catch_all(range)
                 || connection.transport && self.outside.iter().any(|it| it.covers(range))
         };
-        let ranges = connection.remote_ts.iter().map(|selector| selector.addresses);
+        let remote_ts = connection.mapped_remote_ts();
+        let ranges = remote_ts.iter().map(|selector| selector.addresses);
         let mut ranges = ranges.filter(|range| !is_expected(range));
         let with_hosts = ranges.clone().filter_map(|range| Some((range, self.host_in(&range)?)));
         // A wide range only permits such addresses. A narrow one says that the peer has them.
@@ -215,13 +252,13 @@ fn check_pool_overlaps(pools: &[(&AddressPool, usize)], problems: &Problems<'_>)
 }
 
 /// Checks that `local_ts` shares an IP version with the peers and contains a reachable destination.
-fn check_local_ts(traffic: &Traffic, connection: &Connection, offset: usize, to: &Problems<'_>) {
+fn check_local_ts(traffic: &Traffic, services: &BTreeSet<IpAddr>, connection: &Connection, offset: usize, to: &Problems<'_>) {
     let Connection { name, local_ts, remote_ts, .. } = connection;
     let has_version =
         |is_v6| [local_ts, remote_ts].map(|it| it.iter().any(|it| it.is_v6() == is_v6));
     let addresses = &traffic.addresses;
     let is_delivered = |range: AddressRange| {
-        addresses.services().any(|service| range.contains(service))
+        services.range(range.first()..).next().is_some_and(|service| range.contains(*service))
             || addresses.inside_hosts
                 && (range.first().is_ipv6()
                     || range.intersect(&range_of(addresses.inside_prefix)).is_some())
@@ -249,7 +286,7 @@ fn addresses_of(pool: &AddressPool) -> impl Iterator<Item = AddressRange> {
     pool.ranges.iter().copied().chain(fixed)
 }
 
-fn is_catch_all(range: &AddressRange) -> bool {
+pub(super) fn is_catch_all(range: &AddressRange) -> bool {
     range.prefix_length().is_some_and(|length| length <= CATCH_ALL_LENGTH_MAX)
 }
 

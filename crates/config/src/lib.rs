@@ -21,6 +21,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod access_rules;
 mod additional_vips;
 mod agent;
 mod aliases;
@@ -40,11 +41,14 @@ mod peers;
 mod pool;
 mod ports;
 mod prefix;
+mod prefix_maps;
 mod problem;
+mod protocols;
 mod psk;
 pub mod psk_formats;
 mod read;
 mod sections;
+mod services;
 pub mod shared;
 pub mod text;
 pub mod topology;
@@ -63,6 +67,7 @@ pub use prefix::{Prefix, length_v4};
 pub use problem::{ConfigError, Problem, Warning};
 use sections::Origin;
 pub use sections::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN, SOCKET_DEFAULT};
+pub use services::{DEFAULT_SERVICE, service_id};
 pub use users::only_line;
 
 use holdfast_datapath::{AddressesV6, MappedPort, OutsideV6, TunnelRules};
@@ -70,11 +75,10 @@ use holdfast_dpdk_types::Device;
 use holdfast_eap::PasswordHash;
 use holdfast_eap::radius::Server;
 use holdfast_ike::{Connection, Identity};
-use holdfast_ipsec::{AddressRange, TrafficSelector};
 use holdfast_member::{Takeback, TargetConfig};
 use holdfast_packet::VlanId;
 use holdfast_pki::Credential;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -161,6 +165,16 @@ pub struct Traffic {
     /// The address on which this member listens for `holdfast-target` agents, or `None` if no
     /// target runs the agent.
     pub agent_listen_address: Option<SocketAddr>,
+}
+
+impl Traffic {
+    /// Returns the addresses of the default service and of all named services.
+    #[must_use]
+    pub fn service_addresses(&self) -> BTreeSet<IpAddr> {
+        let mut all = services::addresses_of(&self.services);
+        all.extend(self.addresses.services());
+        all
+    }
 }
 
 /// The `[member]` configuration section: this node's ID, data directory and control socket.
@@ -341,12 +355,7 @@ impl Addresses {
         }
     }
 
-    /// Returns one traffic selector for each service address.
-    fn service_selectors(&self) -> Vec<TrafficSelector> {
-        self.services().map(|it| TrafficSelector::any_of(AddressRange::only(it))).collect()
-    }
-
-    /// Returns all load-balanced service addresses, which the backend servers serve.
+    /// Returns the addresses of the default service; see also [`Traffic::service_addresses`].
     pub fn services(&self) -> impl Iterator<Item = IpAddr> {
         let v4 = self.service.iter().copied().map(IpAddr::from);
         let first_v6 = self.ipv6.iter().map(|own| own.service);
@@ -363,8 +372,11 @@ impl Addresses {
     /// Returns whether any service address differs from the first common address of its IP version.
     /// Phones and Windows send packets for the address that they connected to outside the tunnel.
     fn has_separate_service_address(&self) -> bool {
-        let common_v6 = self.outside_ipv6.map(|own| IpAddr::from(own.common));
-        self.services().any(|it| it != IpAddr::from(self.common) && Some(it) != common_v6)
+        self.services().any(|it| !self.is_first_common(it))
+    }
+
+    fn is_first_common(&self, address: IpAddr) -> bool {
+        address == self.common || self.outside_ipv6.is_some_and(|own| address == own.common)
     }
 }
 

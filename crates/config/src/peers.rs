@@ -242,7 +242,8 @@ fn shared_keys(connections: &[Connection], places: &[usize], problems: &Problems
 /// Warns of a connection's remote network that lies within the wider network of another connection.
 fn nested_networks(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
     let ranges = connections.iter().enumerate().flat_map(|(index, connection)| {
-        connection.remote_ts.iter().map(move |selector| (selector.addresses, index))
+        let remote_ts = connection.mapped_remote_ts().into_owned();
+        remote_ts.into_iter().map(move |selector| (selector.addresses, index))
     });
     for (index, (part, (whole, other))) in nested(ranges.collect()) {
         let found = (connections.get(index), connections.get(other), places.get(index));

@@ -7,6 +7,7 @@ use super::pool::{POOLS_MAX, pool};
 use super::ports::{self, dpdk, dpdk_defaults, is_kernel_interface, local};
 use super::psk_formats::Interpretations;
 use super::read::{At, Problems, Section, flag, list, number, parsed, text, word};
+use super::{access_rules, prefix_maps, services};
 use super::{
     Addresses, CONNECTIONS_MAX, Cluster, ClusterMember, Config, Finalize, Ike, Log, LogFormat,
     MEMBERS_MAX, Member, Prefix, Problem, Role, Takeover, Timing, Traffic, check, lints, psk,
@@ -19,11 +20,11 @@ use holdfast_ike::{
     AddressPool, Connection, EsnPolicy, EspProposal, Identity, IkeProposal, LocalAuth, RemoteAuth,
     Start, TakeoverPolicy, Unique,
 };
-use holdfast_ipsec::{Limits, TrafficSelector, WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN};
+use holdfast_ipsec::{Limits, NARROWED_MAX, TrafficSelector, WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN};
 use holdfast_member::limits::TARGETS_MAX;
 use holdfast_member::{Check, Delivery, Takeback, TargetConfig};
 use holdfast_packet::udp::{PORT_IKE, PORT_NAT_TRAVERSAL};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::fs::Metadata;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -64,6 +65,14 @@ const SELECTORS_TOTAL_MAX: usize = 1 << 20;
 /// An address pool with the traffic selectors that cover all its addresses.
 type KnownPool = (Arc<AddressPool>, Vec<TrafficSelector>);
 
+/// The facts about the services that connections depend on.
+struct KnownServices<'a> {
+    /// The default `local_ts`.
+    selectors: Vec<TrafficSelector>,
+    /// The names that `allow` may list, or `None` if an error in a service has been reported.
+    names: Option<BTreeSet<&'a str>>,
+}
+
 /// The byte offsets of the values that checks across sections refer to in their messages.
 #[derive(Debug, Default)]
 pub(super) struct Offsets {
@@ -81,6 +90,7 @@ pub(super) struct Offsets {
     pub(super) pools: BTreeMap<String, usize>,
     pub(super) connections: Vec<usize>,
     pub(super) targets: Vec<usize>,
+    pub(super) services: Vec<usize>,
     pub(super) agent_listen: usize,
     pub(super) local: usize,
 }
@@ -157,6 +167,7 @@ fn count_entries(table: &DeTable<'_>, problems: &Problems<'_>) {
         ("group", super::groups::CERTIFICATE_NAMES_MAX),
         ("radius", super::RADIUS_MAX),
         ("target", TARGETS_MAX),
+        ("service", holdfast_member::limits::SERVICES_MAX),
     ] {
         file.check_count(list, most);
     }
@@ -204,7 +215,21 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
     let tunnel = file.table("tunnel").map_or(rules, |s| tunnel(s, rules));
     let (local_ids, nat_traversal_port) =
         file.table("ike").map_or((Vec::new(), PORT_NAT_TRAVERSAL), ike);
-    let service = addresses.as_ref().map(Addresses::service_selectors).unwrap_or_default();
+    let targets = file.tables("target", TARGETS_MAX);
+    places.targets = targets.iter().map(Section::offset).collect();
+    let sets_default: Vec<bool> = targets.iter().map(|s| s.has("default_service")).collect();
+    let targets: Option<Vec<_>> = targets.into_iter().map(target).collect();
+    let defaults = services::Defaults {
+        addresses: addresses.as_ref(),
+        affinity: tunnel.spread,
+        targets: targets.as_deref(),
+    };
+    let services = services::read(file, &defaults, places);
+    let named = services.as_deref().unwrap_or_default();
+    let service = KnownServices {
+        selectors: addresses.as_ref().map(|it| services::default_selectors(it, named)).unwrap_or_default(),
+        names: services.as_deref().map(access_rules::service_names),
+    };
     let pools = file.tables("pool", POOLS_MAX).into_iter().map(|section| {
         let offset = section.offset();
         let pool = pool(section)?;
@@ -242,15 +267,13 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
         .collect::<Option<Vec<_>>>();
     let (users, user_groups) = users::users(file, origin).unzip();
     let groups = super::groups::groups(file, user_groups.unwrap_or_default());
-    let targets = file.tables("target", TARGETS_MAX);
-    places.targets = targets.iter().map(Section::offset).collect();
-    let targets: Option<Vec<_>> = targets.into_iter().map(target).collect();
     let agent_listen_address = file.table("targets").and_then(|s| {
         places.agent_listen = s.offset();
         agent_listen_address(s)
     });
     let addresses = addresses?;
     let mut targets = targets?;
+    services::leave_default(&mut targets, &sets_default, named);
     for target in &mut targets {
         target.behind = addresses.inside_gateway.filter(|_| !addresses.is_inside(target.address));
     }
@@ -279,13 +302,13 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
         groups,
         radius: radius?,
         targets,
-        services: Vec::new(),
+        services: services?,
         agent_listen_address,
     })
 }
 
 /// The names of the configuration sections for carrying traffic, which a witness must not have.
-const TRAFFIC: [&str; 17] = [
+const TRAFFIC: &[&str] = &[
     "takeover",
     "addresses",
     "outside",
@@ -302,13 +325,14 @@ const TRAFFIC: [&str; 17] = [
     "group",
     "radius",
     "target",
+    "service",
     "targets",
 ];
 
 /// Reports every configuration section for carrying traffic as an error, because a witness carries
 /// no traffic.
 fn refuse_traffic(file: &Section<'_, '_>) {
-    for key in TRAFFIC {
+    for &key in TRAFFIC {
         if let Some(offset) = file.place_of(key) {
             let what = format!("a witness must not have the section [{}]", file.spelling(key));
             let remedy = "remove the section: a witness only votes and carries no traffic";
@@ -542,14 +566,15 @@ fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
     Some(OutsideV6 { common: common.value, prefix: prefix.value, gateway })
 }
 
-fn tunnel(s: Section<'_, '_>, default: TunnelRules) -> TunnelRules {
-    const LABELS: &[(&str, FlowLabel)] =
-        &[("sa", FlowLabel::Sa), ("copy", FlowLabel::Copy), ("zero", FlowLabel::Zero)];
-    const AFFINITIES: &[(&str, Affinity)] = &[
+pub(super) const AFFINITIES: &[(&str, Affinity)] = &[
         ("flow", Affinity::Connection),
         ("peer", Affinity::Peer),
         ("identity", Affinity::Identity),
     ];
+
+fn tunnel(s: Section<'_, '_>, default: TunnelRules) -> TunnelRules {
+    const LABELS: &[(&str, FlowLabel)] =
+        &[("sa", FlowLabel::Sa), ("copy", FlowLabel::Copy), ("zero", FlowLabel::Zero)];
     const DF_MODES: &[(&str, DontFragment)] =
         &[("copy", DontFragment::Copy), ("set", DontFragment::Set), ("clear", DontFragment::Clear)];
     let rules = TunnelRules {
@@ -598,7 +623,7 @@ fn esp_port(value: &DeValue<'_>) -> Result<u16, String> {
 fn connection(
     s: Section<'_, '_>,
     origin: Origin<'_>,
-    service: &[TrafficSelector],
+    service: &KnownServices<'_>,
     pools: Option<&[KnownPool]>,
     certificates: &mut Certificates,
     has_radius: bool,
@@ -635,6 +660,8 @@ fn connection(
     let (pool, pool_selectors) = pool_of(&s, pools).unzip();
     let remote_ts = pool_selectors
         .or_else(|| s.required("remote_ts", list(traffic_selector)).map(|at| at.value));
+    let allow = access_rules::read(&s, service.names.as_ref());
+    let prefix_maps = prefix_maps::read(&s);
     let transport = s.or("mode", false, word(MODES)).value;
     let per_worker = s.or("per_worker", false, flag).value;
     let ike_proposals = s.or("ike_proposals", IkeProposal::defaults(), list(from_str)).value;
@@ -655,8 +682,16 @@ fn connection(
     let metric = s.or("metric", 0, number(0, u8::MAX.into())).value;
     let per_subnet_pair = s.or("per_subnet_pair", false, flag).value;
     let limits = limits(&s);
+    if !s.has("local_ts") && service.selectors.len() > NARROWED_MAX {
+        let what = format!(
+            "this connection has no local_ts, and its default, the service addresses, needs {} \
+             prefixes, but a Child SA can have at most {NARROWED_MAX}",
+            service.selectors.len()
+        );
+        s.problems().add(s.offset(), what, "set local_ts to a prefix that covers the service addresses");
+    }
     s.finish();
-    let local_ts = local_ts.map_or_else(|| service.to_vec(), |at| at.value);
+    let local_ts = local_ts.map_or_else(|| service.selectors.clone(), |at| at.value);
     let Interpretations { psk, others: other_keys, .. } = keys?;
     let (local_auth, remote_auth) = auth?;
     Some(Connection {
@@ -687,8 +722,8 @@ fn connection(
         unique,
         common,
         remote_addresses: remote_addresses.value,
-        allow: None,
-        prefix_maps: Vec::new(),
+        allow,
+        prefix_maps,
         start,
         metric,
         per_subnet_pair,
@@ -744,11 +779,12 @@ fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
         s.or("grace_period_s", GRACE_PERIOD_S, number(0, GRACE_PERIOD_S_MAX)).value;
     let member = s.optional("member", number(1, u64::from(u32::MAX))).map(|at| at.value);
     let check = s.optional("check", health_check).map(|at| at.value);
+    let in_default_service = s.or("default_service", true, flag).value;
     let slow_start_s: u32 = s.or("slow_start_s", 0, number(0, 3_600)).value;
     s.finish();
     let name = name?.value;
     Some(TargetConfig {
-        in_default_service: true,
+        in_default_service,
         id: TargetId(target_id(&name)),
         name,
         address: address?.value,
@@ -765,7 +801,7 @@ fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
 
 /// Parses a health check: `tcp:80`, `http:80/health`, `tls:443/www.example.org`,
 /// `dns:53/www.example.org` or `udp:514`.
-fn health_check(value: &DeValue<'_>) -> Result<Check, String> {
+pub(super) fn health_check(value: &DeValue<'_>) -> Result<Check, String> {
     let text = text(value)?;
     let wrong = || {
         format!(

@@ -41,8 +41,8 @@ use zeroize::{Zeroize, Zeroizing};
 const SECTIONS: [&str; 4] = ["takeover", "addresses", "ike", "tunnel"];
 /// The configuration lists in which each entry is replicated as a separate setting, identified by
 /// the entry's name.
-const LISTS: [&str; 8] =
-    ["pool", "credential", "authority", "connection", "user", "group", "radius", "target"];
+const LISTS: [&str; 9] =
+    ["pool", "credential", "authority", "connection", "user", "group", "radius", "target", "service"];
 /// The gap between the sort keys (ranks) of consecutive entries in a configuration list, which
 /// leaves room to insert others.
 const RANK_STEP: u64 = 1 << 20;
@@ -360,6 +360,9 @@ fn line(key: String, value: Value) -> Zeroizing<String> {
         table @ Value::Table(_) => {
             Zeroizing::new(written(Value::from("")).replace("\"\"", &table.to_string()))
         }
+        Value::Array(items) if items.iter().any(Value::is_table) => Zeroizing::new(
+            written(Value::from("")).replace("\"\"", &Value::Array(items).to_string()),
+        ),
         value => written(value),
     }
 }

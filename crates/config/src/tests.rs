@@ -1,4 +1,5 @@
 use super::*;
+use holdfast_ipsec::{AddressRange, TrafficSelector};
 use holdfast_cluster::MemberId;
 use holdfast_datapath::{Affinity, DontFragment, FlowLabel};
 use holdfast_ike::EspProposal;

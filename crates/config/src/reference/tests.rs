@@ -28,6 +28,7 @@ user = [{ name = "a", password = "hush" }]
 group = [{ name = "a", certificate_names = ["*.example.org"] }]
 radius = [{ name = "a", address = "10.99.0.20", secret = "hush" }]
 target = [{ name = "a", address = "192.0.2.11" }]
+service = [{ name = "a", targets = ["a"] }]
 targets = { listen = "10.99.0.1:7001" }
 log = {}
 [addresses]
@@ -184,7 +185,7 @@ fn types_and_keywords_in_the_option_reference_match_the_config_parser() {
             "boolean" => "must be true or false",
             "integer" | "integer or string" => "must be an integer",
             "string" | "path" | "PEM text" | "string or list of strings" => "must be a string",
-            "list of strings" | "list of integers" => "must be a list",
+            "list" | "list of strings" | "list of integers" => "must be a list",
             "table" => "must be a table",
             other => panic!("{other} is not a type"),
         };

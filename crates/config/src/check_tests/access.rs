@@ -1,0 +1,116 @@
+//! Tests the parsing and the checks of `allow` and `map_remote`.
+
+use super::*;
+use holdfast_ipsec::{AccessRule, ServiceId, TrafficSelector};
+
+const WEB: &str = "[[service]]\nname = 'web'\naddresses = ['10.8.0.9']\ntargets = ['web1']\n";
+
+fn allowing(rules: &str, local_ts: &str) -> String {
+    connection("a", &format!("remote_ts = ['10.77.0.0/16']\nallow = [{rules}]\n{local_ts}")) + WEB
+}
+
+fn partner(name: &str, to: &str, options: &str) -> String {
+    let map = format!("map_remote = ['192.168.1.0/24 -> {to}']");
+    connection(name, &format!("remote_ts = ['192.168.1.0/24']\n{map}\n{options}"))
+}
+
+#[test]
+fn access_rules_name_services_and_networks_with_protocols_and_ports() {
+    let rules = "'web', 'default', '192.0.2.50 tcp:22,5000-5010', '10.0.0.0/8 47', 'fd00::/64 icmp', '0.0.0.0/0'";
+    let network = |text, protocol, ports| {
+        let addresses = prefix::addresses(text).unwrap();
+        AccessRule::Network(TrafficSelector { protocol, ports, addresses })
+    };
+    let expected = [
+        AccessRule::Service(service_id("web")),
+        AccessRule::Service(ServiceId::DEFAULT),
+        network("192.0.2.50", 6, (22, 22)),
+        network("192.0.2.50", 6, (5000, 5010)),
+        network("10.0.0.0/8", 47, TrafficSelector::ANY_PORT),
+        network("fd00::/64", 58, TrafficSelector::ANY_PORT),
+        network("0.0.0.0/0", 0, TrafficSelector::ANY_PORT),
+    ];
+    let parsed = |text: &str| traffic(text).connections[0].allow.as_deref().map(<[_]>::to_vec);
+    assert_eq!(parsed(&allowing(rules, "")), Some(expected.to_vec()));
+    assert_eq!(parsed(&allowing("", "")), Some(Vec::new()));
+    assert_eq!(parsed(&site("a", "10.77.0.0/16")), None);
+}
+
+#[test]
+fn mistakes_in_access_rules_get_one_error_that_names_them() {
+    for (rules, words) in [
+        ("'wbe'", "allow lists \"wbe\", but there is no [[service]]"),
+        ("'web tcp:80'", "is not a service name or a network"),
+        ("'10.0.0.0/8 tcp 22'", "is not a service name or a network"),
+        ("'10.0.0.1/8'", "did you mean 10.0.0.0/8?"),
+        ("'10.0.0.1:22'", "is not a prefix"),
+        ("'10.0.0.1 ssh'", "\"ssh\" is not a protocol"),
+        ("'10.0.0.1 0'", "\"0\" is not a protocol"),
+        ("'10.0.0.1 tcp:'", "is not a port"),
+        ("'10.0.0.1 icmp:8'", "supported only for tcp and udp"),
+        ("'web',".repeat(1_025).as_str(), "allow has 1025 rules, but at most 1024"),
+    ] {
+        assert_only_error(&allowing(rules, ""), words);
+    }
+}
+
+#[test]
+fn access_rule_outside_local_ts_gets_a_warning() {
+    assert_eq!(findings(&allowing("'web', 'default', '10.0.0.0/8 udp'", "")), [""; 0]);
+    let host = findings(&allowing("'web', '192.0.2.50 tcp:22'", ""));
+    assert_found(&host, "warning", "allows tcp to 192.0.2.50, which its peers cannot reach");
+    let service = findings(&allowing("'default', 'web'", "local_ts = ['10.8.0.1']"));
+    assert_found(&service, "warning", "allows service \"web\", which");
+}
+
+#[test]
+fn partners_with_one_network_and_different_maps_get_no_warning() {
+    let partners = partner("a", "10.201.1.0/24", "") + &partner("b", "10.201.2.0/24", "");
+    assert_eq!(findings(&(partners.clone() + &site("c", "192.168.0.0/16"))), [""; 0]);
+    let maps = &traffic(&partners).connections[1].prefix_maps;
+    assert_eq!(maps[0].to_mapped([192, 168, 1, 7].into()), Some([10, 201, 2, 7].into()));
+    let like_inside = "remote_ts = ['192.0.2.0/24']\nmap_remote = ['192.0.2.0/24 -> 10.201.1.0/24']";
+    assert_eq!(findings(&connection("a", like_inside)), [""; 0]);
+}
+
+#[test]
+fn backup_tunnel_shares_the_mapped_prefix_of_its_primary() {
+    let with_backup = |to| partner("a", "10.201.1.0/24", "") + &partner("b", to, "metric = 10");
+    assert_eq!(findings(&with_backup("10.201.1.0/24")), [""; 0]);
+    assert_found(&findings(&with_backup("10.201.2.0/24")), "warning", "which has no effect");
+}
+
+#[test]
+fn ambiguous_prefix_maps_get_one_error_that_names_them() {
+    let maps = |list| connection("a", &format!("remote_ts = ['192.168.0.0/16']\nmap_remote = [{list}]"));
+    let first = partner("a", "10.201.1.0/24", "");
+    for (more, words) in [
+        (maps("'192.168.1.0/24'"), "is not a mapping such as"),
+        (partner("a", "10.201.0.0/23", ""), "has two prefix lengths"),
+        (partner("a", "fd00::/120", ""), "mixes IPv4 and IPv6"),
+        (partner("a", "224.0.1.0/24", ""), "addresses that hosts cannot have"),
+        (maps("'172.16.1.0/24 -> 10.201.1.0/24'"), "172.16.1.0/24 in map_remote is not within"),
+        (partner("a", "10.201.1.0/24", "mode = 'transport'"), "with transport mode"),
+        (pool("p", "10.9.0.0/24", "") + "map_remote = ['10.9.0.1 -> 10.7.0.1']", "with pool"),
+        (
+            maps("'192.168.1.0/24 -> 10.201.1.0/24', '192.168.1.9 -> 10.202.0.1'"),
+            "192.168.1.0/24 and 192.168.1.9 overlap",
+        ),
+        (
+            maps("'192.168.1.0/24 -> 10.201.1.0/24', '192.168.2.9 -> 10.201.1.1'"),
+            "10.201.1.0/24 and 10.201.1.1 overlap",
+        ),
+        (maps("'192.168.1.0/24 -> 192.168.2.0/24'"), "which the peer may also use itself"),
+        (partner("a", "192.0.2.0/24", ""), "overlaps the inside network 192.0.2.0/24"),
+        (partner("a", "10.8.0.0/24", ""), "contains 10.8.0.1, which is a service address"),
+        (first.clone() + &site("b", "10.201.0.0/16"), "which connection \"b\" also uses"),
+        (first.clone() + &pool("p", "10.201.1.64/26", ""), "which pool \"p\" also uses"),
+    ] {
+        assert_only_error(&more, words);
+    }
+    let copied = errors(&(first.clone() + &partner("b", "10.201.1.0/24", "")));
+    assert_found(&copied, "connection \"b\"", "10.201.1.0/24, which connection \"a\" also uses");
+    assert_eq!(errors(&(first + &site("b", "0.0.0.0/0"))), [""; 0]);
+    let swapped = "'192.168.1.0/24 -> 192.168.2.0/24', '192.168.2.0/24 -> 192.168.1.0/24'";
+    assert_eq!(errors(&maps(swapped)), [""; 0]);
+}

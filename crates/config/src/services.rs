@@ -1,0 +1,319 @@
+//! Parses the `[[service]]` entries, which balance some addresses and ports over their own targets.
+
+mod conflicts;
+
+pub(super) use conflicts::check;
+
+use super::protocols::{WITH_PORTS, port_range, protocol};
+use super::read::{At, Section, flag, list, number, parsed, text, word};
+use super::sections::{AFFINITIES, ANY_ADDRESS, Offsets, health_check};
+use super::{Addresses, target_id};
+use holdfast_datapath::Affinity;
+use holdfast_ipsec::{AddressRange, ServiceId, TrafficSelector};
+use holdfast_member::limits::{BACKENDS_MAX, SERVICES_MAX};
+use holdfast_member::{Backend, ServiceConfig, TargetConfig};
+use holdfast_packet::ipv4::PROTOCOL_ICMP;
+use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use toml::de::DeValue;
+
+/// The name under which access rules and commands refer to the default service.
+pub const DEFAULT_SERVICE: &str = "default";
+/// The maximum length of a service's name, which is a label of its metrics.
+const NAME_BYTES_MAX: usize = 63;
+/// The maximum number of addresses, of protocols and of port ranges in one service.
+const LIST_MAX: usize = 64;
+/// The maximum number of different addresses in all named services. Each target must have them all.
+const ADDRESSES_MAX: usize = 1_024;
+/// The maximum number of combinations of an address, a protocol and a port range in all named
+/// services. Each takes an entry in the workers' tables.
+const COMBINATIONS_MAX: usize = 65_536;
+
+/// Returns the cluster-wide ID of the service `name`. Flows and drains are stored under IDs that
+/// are derived from it, so the function must never change.
+#[must_use]
+pub fn service_id(name: &str) -> ServiceId {
+    if name == DEFAULT_SERVICE { ServiceId::DEFAULT } else { ServiceId(target_id(name).max(1)) }
+}
+
+/// The values that a service inherits from other sections.
+pub(super) struct Defaults<'a> {
+    pub(super) addresses: Option<&'a Addresses>,
+    pub(super) affinity: Affinity,
+    /// The targets, or `None` if an error in one of them has been reported.
+    pub(super) targets: Option<&'a [TargetConfig]>,
+}
+
+/// One entry of a service's `targets`.
+struct Listed {
+    name: String,
+    weight: Option<u32>,
+    is_backup: bool,
+}
+
+/// Parses all services, and checks the limits on their total size.
+pub(super) fn read(
+    file: &Section<'_, '_>,
+    defaults: &Defaults<'_>,
+    places: &mut Offsets,
+) -> Option<Vec<ServiceConfig>> {
+    let targets = defaults.targets.unwrap_or_default().iter();
+    let targets: BTreeMap<&str, &TargetConfig> = targets.map(|it| (it.name.as_str(), it)).collect();
+    let sections = file.tables("service", SERVICES_MAX);
+    places.services = sections.iter().map(Section::offset).collect();
+    let services: Vec<_> = sections.into_iter().map(|s| service(s, defaults, &targets)).collect();
+    let services: Vec<ServiceConfig> = services.into_iter().collect::<Option<_>>()?;
+    let combinations = |it: &ServiceConfig| {
+        it.addresses.len() * it.protocols.len().max(1) * it.ports.len().max(1)
+    };
+    for (count, most, what, remedy) in [
+        (
+            services.iter().map(|it| it.backends.len()).sum(),
+            BACKENDS_MAX,
+            "entries in their lists of targets",
+            "combine services that have the same targets",
+        ),
+        (
+            addresses_of(&services).len(),
+            ADDRESSES_MAX,
+            "different addresses",
+            "run several services on different ports of one address",
+        ),
+        (
+            services.iter().map(combinations).sum(),
+            COMBINATIONS_MAX,
+            "combinations of an address, a protocol and a port range",
+            "combine ports into ranges, or list fewer addresses",
+        ),
+    ] {
+        if count > most {
+            let what =
+                format!("the services have {count} {what} together, but at most {most} are allowed");
+            file.problems().exceed(places.services.last().copied().unwrap_or(0), what, remedy);
+        }
+    }
+    Some(services)
+}
+
+fn service(
+    s: Section<'_, '_>,
+    defaults: &Defaults<'_>,
+    targets: &BTreeMap<&str, &TargetConfig>,
+) -> Option<ServiceConfig> {
+    let name = s.required("name", name);
+    let addresses = s.optional("addresses", short_list(parsed::<IpAddr>(ANY_ADDRESS)));
+    let protocols = s.optional("protocols", short_list(|it| protocol(&number_or_text(it)?)));
+    let ports = s.optional("ports", short_list(|it| port_range(&number_or_text(it)?)));
+    let target_port = s.optional("target_port", number::<u16>(1, u16::MAX.into()));
+    let listed = s.required("targets", list(listed_target));
+    let check = s.optional("check", health_check).map(|at| at.value);
+    let affinity = s.or("affinity", defaults.affinity, word(AFFINITIES)).value;
+    // A default in place of an invalid list would cause errors about overlaps that do not exist.
+    let is_invalid = s.has("addresses") && addresses.is_none()
+        || s.has("protocols") && protocols.is_none()
+        || s.has("ports") && ports.is_none();
+    let problems = s.problems();
+    s.finish();
+    let name = name.filter(|_| !is_invalid)?.value;
+    let id = service_id(&name);
+    let problem = |offset, what: &str, remedy: &str| {
+        problems.add(offset, format!("service {name:?} {what}"), remedy);
+    };
+
+    let mut addresses = match addresses {
+        Some(at) => at.value,
+        None => defaults.addresses?.services().collect(),
+    };
+    let mut seen = BTreeSet::new();
+    addresses.retain(|address| seen.insert(*address));
+    let ports = merged(ports.map(|at| at.value).unwrap_or_default());
+    let mut protocols: BTreeSet<u8> = match protocols {
+        Some(At { value, offset }) => {
+            if !ports.is_empty() && value.iter().any(|it| !WITH_PORTS.contains(it)) {
+                let remedy = "move the other protocols to a service without ports";
+                problem(offset, "has ports, which are supported only for tcp and udp", remedy);
+            }
+            value.into_iter().collect()
+        }
+        None if ports.is_empty() => BTreeSet::new(),
+        None => WITH_PORTS.into(),
+    };
+    if protocols.contains(&PROTOCOL_ICMP) && addresses.iter().any(IpAddr::is_ipv6) {
+        protocols.insert(PROTOCOL_ICMPV6);
+    }
+    let target_port = target_port.and_then(|At { value, offset }| match ports[..] {
+        [(first, last)] if first == last => (value != first).then_some(value),
+        _ => {
+            let remedy = "list exactly one port in ports, and add a service for each other port";
+            problem(offset, "has target_port, but not a single port", remedy);
+            None
+        }
+    });
+
+    let At { value: listed, offset } = listed.filter(|_| defaults.targets.is_some())?;
+    if listed.is_empty() {
+        problem(offset, "has no targets", "list at least one target, or remove the service");
+    }
+    let mut seen = BTreeSet::new();
+    let mut backends = Vec::new();
+    for Listed { name, weight, is_backup } in &listed {
+        match targets.get(name.as_str()) {
+            None => {
+                let what = format!("lists {name:?}, but there is no [[target]] with that name");
+                problem(offset, &what, "add the target, or remove its name from the service");
+            }
+            Some(_) if !seen.insert(name) => {
+                problem(offset, &format!("lists target {name:?} twice"), "remove one entry");
+            }
+            Some(target) => backends.push(Backend {
+                id: Backend::id_of(id, target.id),
+                target: target.id,
+                weight: weight.unwrap_or(target.weight),
+                is_backup: *is_backup,
+            }),
+        }
+    }
+    let protocols = protocols.into_iter().collect();
+    Some(ServiceConfig {
+        id,
+        name,
+        addresses,
+        protocols,
+        ports,
+        target_port,
+        backends,
+        check,
+        affinity,
+    })
+}
+
+/// Returns whether a text has the form of a service's name, which an address never has.
+pub(super) fn is_name(text: &str) -> bool {
+    text.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it))
+        && text.bytes().any(|it| it.is_ascii_alphabetic())
+}
+
+fn name(value: &DeValue<'_>) -> Result<String, String> {
+    let name = text(value)?;
+    if name == DEFAULT_SERVICE {
+        return Err(format!("{name:?} is reserved for the default service; choose another name"));
+    }
+    if !is_name(&name) || name.len() > NAME_BYTES_MAX {
+        return Err(format!(
+            "{name:?} is not a service name; use at most {NAME_BYTES_MAX} letters, digits, \
+             hyphens, underscores and dots, with at least one letter"
+        ));
+    }
+    Ok(name)
+}
+
+/// Returns a parser for a list with 1 to [`LIST_MAX`] entries.
+fn short_list<'i, T>(
+    item: impl Fn(&DeValue<'i>) -> Result<T, String>,
+) -> impl Fn(&DeValue<'i>) -> Result<Vec<T>, String> {
+    let items = list(item);
+    move |value| match value.as_array().map(|array| array.len()) {
+        Some(0) => Err("must not be an empty list; remove the option to use the default".into()),
+        Some(count) if count > LIST_MAX => {
+            Err(format!("has {count} entries, but at most {LIST_MAX} are allowed"))
+        }
+        _ => items(value),
+    }
+}
+
+fn number_or_text(value: &DeValue<'_>) -> Result<String, String> {
+    match value.as_integer() {
+        Some(integer) => i64::from_str_radix(integer.as_str(), integer.radix())
+            .map(|number| number.to_string())
+            .map_err(|_| "contains a number that is too large".into()),
+        None => text(value).map_err(|_| "must contain only numbers and strings".into()),
+    }
+}
+
+fn listed_target(value: &DeValue<'_>) -> Result<Listed, String> {
+    const FORM: &str = "each entry must be a target's name, or a table such as \
+                        { name = \"web1\", weight = 3, backup = true }";
+    let Some(table) = value.as_table() else {
+        let name = text(value).map_err(|_| FORM)?;
+        return Ok(Listed { name, weight: None, is_backup: false });
+    };
+    let (mut name, mut weight, mut is_backup) = (None, None, false);
+    for (key, value) in table {
+        let (key, value): (&str, _) = (key.get_ref(), value.get_ref());
+        let wrong = |what| format!("{key} {what}");
+        match key {
+            "name" => name = Some(text(value).map_err(wrong)?),
+            "weight" => weight = Some(number(1, 100)(value).map_err(wrong)?),
+            "backup" => is_backup = flag(value).map_err(wrong)?,
+            _ => return Err(format!("unknown option {key:?}; {FORM}")),
+        }
+    }
+    Ok(Listed { name: name.ok_or(FORM)?, weight, is_backup })
+}
+
+/// Sorts port ranges and joins those that overlap.
+fn merged(mut ranges: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
+    ranges.sort_unstable();
+    ranges.dedup_by(|next, kept| {
+        let overlaps = next.0 <= kept.1;
+        if overlaps {
+            kept.1 = kept.1.max(next.1);
+        }
+        overlaps
+    });
+    ranges
+}
+
+/// Takes the targets that a service lists out of the default service, unless they set
+/// `default_service` themselves.
+pub(super) fn leave_default(
+    targets: &mut [TargetConfig],
+    is_explicit: &[bool],
+    services: &[ServiceConfig],
+) {
+    let listed: BTreeSet<_> =
+        services.iter().flat_map(|it| &it.backends).map(|it| it.target).collect();
+    for (target, is_explicit) in targets.iter_mut().zip(is_explicit) {
+        target.in_default_service &= *is_explicit || !listed.contains(&target.id);
+    }
+}
+
+/// Returns the addresses of all named services.
+pub(super) fn addresses_of(services: &[ServiceConfig]) -> BTreeSet<IpAddr> {
+    services.iter().flat_map(|it| &it.addresses).copied().collect()
+}
+
+/// Returns the default `local_ts`: each address of the default service, then the other addresses of
+/// named services. Those are joined into prefixes, because clients install the selectors as routes.
+pub(super) fn default_selectors(
+    addresses: &Addresses,
+    services: &[ServiceConfig],
+) -> Vec<TrafficSelector> {
+    let mut named = addresses_of(services);
+    for address in addresses.services() {
+        named.remove(&address);
+    }
+    let mut prefixes: Vec<AddressRange> = Vec::new();
+    for address in named {
+        let mut prefix = AddressRange::only(address);
+        while let Some(both) = prefixes.last().and_then(|before| joined(*before, prefix)) {
+            prefixes.pop();
+            prefix = both;
+        }
+        prefixes.push(prefix);
+    }
+    let ranges = addresses.services().map(AddressRange::only).chain(prefixes);
+    ranges.map(TrafficSelector::any_of).collect()
+}
+
+/// Returns the prefix whose two halves are `lower` and `upper`, if there is one.
+fn joined(lower: AddressRange, upper: AddressRange) -> Option<AddressRange> {
+    let both = match (lower, upper) {
+        (AddressRange::V4(first, _), AddressRange::V4(_, last)) => AddressRange::V4(first, last),
+        (AddressRange::V6(first, _), AddressRange::V6(_, last)) => AddressRange::V6(first, last),
+        _ => return None,
+    };
+    let is_adjacent = lower.ends().1.checked_add(1) == Some(upper.ends().0);
+    (is_adjacent && both.prefix_length().is_some()).then_some(both)
+}
