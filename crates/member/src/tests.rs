@@ -1,6 +1,7 @@
 //! Tests that drive a single member by hand, and their shared helpers. The tests on a simulated
 //! cluster are in `crates/sim/tests/cluster`.
 
+mod digests;
 mod held_back;
 mod listing;
 mod sa_changes;

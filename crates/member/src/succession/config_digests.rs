@@ -81,6 +81,9 @@ impl Section {
     }
 }
 
+/// The prefix of a service's name among the entries of [`Section::Targets`], which covers both.
+const SERVICE_KEY: &str = "[[service]] ";
+
 /// The digest of each configuration section, by section number.
 pub(crate) type Digests = BTreeMap<u32, u64>;
 
@@ -217,6 +220,7 @@ pub fn connection_digests(
         // the same digest.
         let text = format!("{it:?}").replace(", previous_remote_id: None", "");
         let text = text.replace(&no_conditions, "");
+        let text = text.replace(", allow: None", "").replace(", prefix_maps: []", "");
         (it.name.clone(), digest(Section::Connections, &format_args!("{text}"), &secrets))
     };
     connections.iter().map(connection).collect()
@@ -236,12 +240,13 @@ impl ConfigDigests {
             return Self { sections, lists: BTreeMap::new() };
         };
         let target = |it: &crate::TargetConfig| {
-            // The default is left out, so that members of an earlier release compute the same digest.
+            // The default is left out, so that members of an earlier release compute the same
+            // digest.
             let text = format!("{it:?}").replace(", in_default_service: true", "");
             (it.name.clone(), digest(Section::Targets, &format_args!("{text}"), &[]))
         };
         let service = |it: &crate::ServiceConfig| {
-            (format!("configuration of service {}", it.name), digest(Section::Targets, it, &[]))
+            (format!("{SERVICE_KEY}{}", it.name), digest(Section::Targets, it, &[]))
         };
         let connections =
             connections.unwrap_or_else(|| connection_digests(seeds, &ike.connections));
@@ -298,17 +303,21 @@ impl ConfigDigests {
         let Some(((_, here), (_, there))) = self.list(number).zip(other.list(number)) else {
             return vec![format!("{} differs between member {id} and this member", section.name())];
         };
+        let named = |name: &str| match name.strip_prefix(SERVICE_KEY) {
+            Some(service) => format!("service {service}"),
+            None => format!("{entry} {name}"),
+        };
         let lacks = here.keys().filter(|name| !there.contains_key(*name));
         let lacks = lacks
-            .map(|name| format!("{entry} {name} is missing from the configuration of member {id}"));
+            .map(|name| format!("{} is missing from the configuration of member {id}", named(name)));
         let more = there.keys().filter(|name| !here.contains_key(*name));
         let more = more.map(|name| {
-            format!("{entry} {name} is configured on member {id} but not on this member")
+            format!("{} is configured on member {id} but not on this member", named(name))
         });
         let other =
             here.iter().filter(|(name, it)| there.get(*name).is_some_and(|there| there != *it));
         let other = other
-            .map(|(name, _)| format!("{entry} {name} differs between member {id} and this member"));
+            .map(|(name, _)| format!("{} differs between member {id} and this member", named(name)));
         let mut all: Vec<String> = lacks.chain(more).chain(other).collect();
         let further = all.len().saturating_sub(limits::DIFFERENCES_SHOWN);
         if further > 0 {
