@@ -1,8 +1,9 @@
 //! `holdfast connection`: lists, configures and initiates connections.
 
+mod access;
 mod key;
 
-use crate::cli::answer::{Answer, Outcome};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{Column, Table, Width, duration, escape};
 use crate::cli::request::{DaemonClient, call, unexpected_response};
@@ -10,6 +11,7 @@ use crate::cli::settings::{ChangeOptions, entry_or_new, fetch, put, read_key, re
 use crate::common::clock::unix_ms;
 use crate::common::plural::counted;
 use crate::common::programs::examples;
+use access::{Access, AccessArguments};
 use clap::{Args, Subcommand};
 use holdfast_api::{
     Dial, Dials, DialsRequest, RefusalsRequest, RequestKind, ResponseKind, SaListRequest,
@@ -27,12 +29,15 @@ pub(super) enum ConnectionCommand {
     /// Only the owner knows the failures and the time of the next attempt to initiate a tunnel.
     #[command(after_help = examples!["holdfast connection list", "holdfast connection list --where up=no"])]
     List(ListOptions),
-    /// Add or update a connection that uses a pre-shared key. Omitted options keep their values.
+    /// Add a connection that uses a pre-shared key, or update any connection. Omitted options keep
+    /// their values.
     #[command(after_help = examples![
         "holdfast connection add branch --remote-ts 10.78.0.0/16 --psk-file branch.psk \\",
         "  --remote-id branch.example.org --set dpd_interval_s=10",
+        "holdfast connection add branch --allow default --allow '192.0.2.50 tcp:22'",
+        "holdfast connection add branch --clear allow",
     ])]
-    Add(ConnectionArguments),
+    Add(Box<ConnectionArguments>),
     /// Rotate a connection's pre-shared key without an outage.
     ///
     /// The previous key stays valid until you run the command with --forget-previous. Established
@@ -67,15 +72,18 @@ pub(super) struct ConnectionArguments {
     /// The connection's name.
     name: String,
     /// The remote traffic selector: the peer's network inside the tunnel, such as 10.78.0.0/16. May
-    /// be repeated.
-    #[arg(long, value_name = "NETWORK", required = true)]
+    /// be repeated. A new connection requires it.
+    #[arg(long, value_name = "NETWORK")]
     remote_ts: Vec<String>,
     /// Accept only peers with this IKE identity.
     #[arg(long, value_name = "ID")]
     remote_id: Option<String>,
-    /// The file that contains the pre-shared key. Use `-` for standard input.
+    /// The file that contains the pre-shared key. Use `-` for standard input. A new connection
+    /// requires it.
     #[arg(long, value_name = "FILE")]
-    psk_file: PathBuf,
+    psk_file: Option<PathBuf>,
+    #[command(flatten)]
+    access: AccessArguments,
     /// Set any other `[[connection]]` option, such as `esn=never` or `dpd_interval_s=0`. May be
     /// repeated.
     #[arg(long = "set", value_name = "OPTION=VALUE")]
@@ -98,10 +106,22 @@ pub(super) fn run(socket: &Path, command: ConnectionCommand, screen: &mut Screen
         }
         ConnectionCommand::Remove { name, trial } => remove(socket, "connection", &name, &trial),
         ConnectionCommand::Add(arguments) => {
-            let key = read_key(&arguments.psk_file)?;
-            let current = entry_or_new(socket, "connection", &arguments.name)?;
-            let mut entry = key::with_key(current, &hex::encode(&key));
-            entry.insert("remote_ts".to_owned(), arguments.remote_ts.clone().into());
+            let key = arguments.psk_file.as_deref().map(read_key).transpose()?;
+            let mut entry = entry_or_new(socket, "connection", &arguments.name)?;
+            let is_new = entry.keys().all(|option| option == "name");
+            if is_new && (key.is_none() || arguments.remote_ts.is_empty()) {
+                return Err(Fault::usage(
+                    format!("there is no connection {:?} to update", arguments.name),
+                    "correct the name, or give --remote-ts and --psk-file to add the connection",
+                ));
+            }
+            if let Some(key) = &key {
+                entry = key::with_key(entry, &hex::encode(key));
+            }
+            if !arguments.remote_ts.is_empty() {
+                entry.insert("remote_ts".to_owned(), arguments.remote_ts.clone().into());
+            }
+            arguments.access.apply(&mut entry);
             if let Some(id) = &arguments.remote_id {
                 entry.insert("remote_id".to_owned(), id.clone().into());
             }
@@ -131,22 +151,26 @@ pub(in crate::cli) struct ConnectionRow {
     /// The latest reason why a peer was refused or refused us. Only the owner (active node) knows
     /// it.
     pub(in crate::cli) last_refusal: String,
+    #[serde(flatten)]
+    pub(in crate::cli) access: Access,
 }
 
 fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     let settings = fetch(socket, false)?;
-    let mut rows: BTreeMap<(u64, String), ConnectionRow> = BTreeMap::new();
+    let mut rows: BTreeMap<&str, (u64, ConnectionRow)> = BTreeMap::new();
     for setting in &settings.settings {
         if let Some(name) = setting.name.strip_prefix("connection.") {
             let mut lines = setting.text.iter().flat_map(|text| text.lines());
             let former_key = lines.any(|line| line.starts_with("former_psk"));
-            let name = name.to_owned();
-            let row = ConnectionRow { name, former_key, ..ConnectionRow::default() };
-            rows.insert((setting.rank, row.name.clone()), row);
+            let access = Access::of(setting.text.as_deref().unwrap_or_default());
+            let row = ConnectionRow { name: name.to_owned(), former_key, access, ..ConnectionRow::default() };
+            rows.insert(name, (setting.rank, row));
         }
     }
     let mut row_of = |name: &str, change: &dyn Fn(&mut ConnectionRow)| {
-        rows.values_mut().filter(|row| row.name == name).for_each(change);
+        if let Some((_, row)) = rows.get_mut(name) {
+            change(row);
+        }
     };
     let sas = call(socket, RequestKind::SaList(SaListRequest::default()))?;
     let ResponseKind::SaList(sas) = sas else { return Err(unexpected_response()) };
@@ -183,7 +207,9 @@ fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
             });
         }
     }
-    let mut rows: Vec<ConnectionRow> = rows.into_values().collect();
+    let mut rows: Vec<(u64, ConnectionRow)> = rows.into_values().collect();
+    rows.sort_by_key(|(rank, _)| *rank);
+    let mut rows: Vec<ConnectionRow> = rows.into_iter().map(|(_, row)| row).collect();
     let picked = view.pick_rows(&mut rows, "connection");
     let answer = Answer::new(connections(&rows, width), &json!({ "connections": rows }))?;
     Ok(picked.complete(answer))
@@ -210,12 +236,17 @@ pub(in crate::cli) fn connections(rows: &[ConnectionRow], width: Width) -> Strin
     if rows.is_empty() {
         return "No connection is configured.".to_owned();
     }
-    let table = Table::new(width, rows)
+    let mut table = Table::new(width, rows)
         .column(Column::Text("CONNECTION"), |row| &row.name)
         .column(Column::Key("STATE"), state)
         .column(Column::Number("PEERS"), |row| row.peers)
-        .column(Column::Number("CHILD SAS"), |row| row.child_sas)
-        .column(Column::Text("LAST REFUSAL"), |row| &row.last_refusal);
+        .column(Column::Number("CHILD SAS"), |row| row.child_sas);
+    for (column, cell) in access::COLUMNS {
+        if rows.iter().any(|row| !cell(&row.access).is_empty()) {
+            table = table.column(column, move |row| cell(&row.access));
+        }
+    }
+    let table = table.column(Column::Text("LAST REFUSAL"), |row| &row.last_refusal);
     let up = rows.iter().filter(|row| row.up).count();
     let mut text = format!("{}\n{}, {up} up.", table.render(), counted(rows.len(), "connection"));
     let previous = rows.iter().filter(|row| row.former_key).map(|row| escape(&row.name));

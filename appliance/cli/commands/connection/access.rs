@@ -1,0 +1,120 @@
+//! The options of a connection that decide who may connect and what its peers may reach, as flags
+//! of `holdfast connection add` and as columns of `holdfast connection list`.
+
+use crate::cli::render::Column;
+use clap::{Args, ValueEnum};
+use toml::Table;
+
+#[derive(Debug, Args)]
+pub(super) struct AccessArguments {
+    /// Let peers reach only this service or network, such as `web` or `192.0.2.50 tcp:22`. May be
+    /// repeated. The given rules replace the present ones.
+    #[arg(long, value_name = "RULE")]
+    allow: Vec<String>,
+    /// Translate the peer's network one-to-one, as in `192.168.1.0/24 -> 10.201.1.0/24`. May be
+    /// repeated. The given mappings replace the present ones.
+    #[arg(long, value_name = "MAPPING")]
+    map_remote: Vec<String>,
+    /// Accept only peers in this group. May be repeated. The given groups replace the present ones.
+    #[arg(long, value_name = "GROUP")]
+    group: Vec<String>,
+    /// Accept only peers that connect from this address or prefix. May be repeated. The given
+    /// sources replace the present ones.
+    #[arg(long, value_name = "NETWORK")]
+    allowed_source: Vec<String>,
+    /// Remove this list from the connection, which lifts its restriction. May be repeated.
+    #[arg(long, value_name = "LIST")]
+    clear: Vec<List>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum List {
+    Allow,
+    MapRemote,
+    #[value(alias = "groups")]
+    Group,
+    #[value(alias = "allowed-sources")]
+    AllowedSource,
+}
+
+impl AccessArguments {
+    /// Sets the given lists in a connection's entry, and removes the cleared ones.
+    pub(super) fn apply(&self, entry: &mut Table) {
+        for (list, option, values) in [
+            (List::Allow, "allow", &self.allow),
+            (List::MapRemote, "map_remote", &self.map_remote),
+            (List::Group, "groups", &self.group),
+            (List::AllowedSource, "allowed_sources", &self.allowed_source),
+        ] {
+            if !values.is_empty() {
+                entry.insert(option.to_owned(), values.clone().into());
+            } else if self.clear.contains(&list) {
+                entry.remove(option);
+            }
+        }
+    }
+}
+
+/// The configured lists of one connection.
+#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub(in crate::cli) struct Access {
+    /// The access rules, or `None` if peers may reach everything within their selectors.
+    allow: Option<Vec<String>>,
+    map_remote: Vec<String>,
+    groups: Vec<String>,
+    allowed_sources: Vec<String>,
+}
+
+impl Access {
+    /// Reads the lists from the text of a connection's setting.
+    pub(super) fn of(setting: &str) -> Self {
+        toml::from_str(setting).unwrap_or_default()
+    }
+}
+
+type Cell = fn(&Access) -> String;
+
+/// The columns that the list of connections has if any connection uses their option.
+pub(super) const COLUMNS: [(Column, Cell); 4] = [
+    (Column::Text("GROUPS"), |it| it.groups.join(", ")),
+    (Column::Text("ALLOW"), |it| match it.allow.as_deref() {
+        Some([]) => "(nothing)".to_owned(),
+        rules => rules.unwrap_or_default().join(", "),
+    }),
+    (Column::WideText("MAP REMOTE"), |it| it.map_remote.join(", ")),
+    (Column::WideText("ALLOWED SOURCES"), |it| it.allowed_sources.join(", ")),
+];
+
+#[cfg(test)]
+mod tests {
+    use super::super::{ConnectionRow, connections};
+    use super::*;
+    use crate::cli::render::Width;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Flags {
+        #[command(flatten)]
+        access: AccessArguments,
+    }
+
+    #[test]
+    fn connection_flags_replace_or_clear_their_lists_and_keep_the_others() {
+        let present = "allow = ['a']\ngroups = ['staff']\nallowed_sources = ['203.0.113.9']";
+        let mut entry: Table = toml::from_str(present).unwrap();
+        let words = ["add", "--allow", "web", "--allow", "10.0.0.0/8 tcp:22,80", "--clear", "group"];
+        Flags::parse_from(words).access.apply(&mut entry);
+        let expected = "allow = ['web', '10.0.0.0/8 tcp:22,80']\nallowed_sources = ['203.0.113.9']";
+        assert_eq!(entry, toml::from_str::<Table>(expected).unwrap());
+    }
+
+    #[test]
+    fn connection_list_has_columns_only_for_the_lists_in_use() {
+        let row = |text| ConnectionRow { access: Access::of(text), ..ConnectionRow::default() };
+        let rows = [row("name = 'a'\nallow = ['web', 'dns']"), row("allow = []"), row("")];
+        let table = connections(&rows, Width::Any);
+        assert!(table.contains("web, dns") && table.contains("(nothing)"), "{table}");
+        assert!(table.contains("ALLOW") && !table.contains("GROUPS"), "{table}");
+    }
+}
