@@ -163,7 +163,12 @@ fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
             let mut lines = setting.text.iter().flat_map(|text| text.lines());
             let former_key = lines.any(|line| line.starts_with("former_psk"));
             let access = Access::of(setting.text.as_deref().unwrap_or_default());
-            let row = ConnectionRow { name: name.to_owned(), former_key, access, ..ConnectionRow::default() };
+            let row = ConnectionRow {
+                name: name.to_owned(),
+                former_key,
+                access,
+                ..ConnectionRow::default()
+            };
             rows.insert(name, (setting.rank, row));
         }
     }

@@ -39,12 +39,15 @@ pub(super) fn read(
     let mut rules = Vec::new();
     for entry in entries {
         match entry {
-            Entry::Network(selectors) => rules.extend(selectors.into_iter().map(AccessRule::Network)),
+            Entry::Network(selectors) => {
+                rules.extend(selectors.into_iter().map(AccessRule::Network))
+            }
             Entry::Service(name) if services.is_none_or(|all| all.contains(name.as_str())) => {
                 rules.push(AccessRule::Service(service_id(&name)));
             }
             Entry::Service(name) => {
-                let what = format!("allow lists {name:?}, but there is no [[service]] with that name");
+                let what =
+                    format!("allow lists {name:?}, but there is no [[service]] with that name");
                 s.problems().add(offset, what, "add the service, or remove its name from allow");
             }
         }
@@ -110,7 +113,9 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         let unreachable = rules.iter().find_map(|rule| match rule {
             AccessRule::Network(it) if is_reachable(it.addresses) => None,
             AccessRule::Network(it) if it.protocol == 0 => Some(it.addresses.to_string()),
-            AccessRule::Network(it) => Some(format!("{} to {}", name_of(it.protocol), it.addresses)),
+            AccessRule::Network(it) => {
+                Some(format!("{} to {}", name_of(it.protocol), it.addresses))
+            }
             AccessRule::Service(id) => {
                 let (name, addresses) = services.get(id)?;
                 let is_reachable = addresses.iter().any(|it| is_reachable(AddressRange::only(*it)));

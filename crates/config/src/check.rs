@@ -358,7 +358,10 @@ fn check_usable(connection: &Connection, offset: usize, problems: &Problems<'_>)
 fn metrics(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let mut metrics: BTreeMap<_, BTreeSet<u8>> = BTreeMap::new();
     for connection in &config.connections {
-        metrics.entry((&connection.remote_ts, &connection.prefix_maps)).or_default().insert(connection.metric);
+        metrics
+            .entry((&connection.remote_ts, &connection.prefix_maps))
+            .or_default()
+            .insert(connection.metric);
     }
     for (connection, offset) in config.connections.iter().zip(&places.connections) {
         let Connection { name, metric, remote_ts, prefix_maps, .. } = connection;

@@ -146,7 +146,8 @@ impl LocalAddresses {
         if let Some((host, whose)) =
             hosts.find(|(_, whose)| ![COMMON_ADDRESS, SERVICE_ADDRESS].contains(&whose.as_str()))
         {
-            let what = format!("service {:?} has the address {host}, which is {whose}", service.name);
+            let what =
+                format!("service {:?} has the address {host}, which is {whose}", service.name);
             problems.add(offset, what, "give the service an address that no host uses as its own");
         }
     }
@@ -252,7 +253,13 @@ fn check_pool_overlaps(pools: &[(&AddressPool, usize)], problems: &Problems<'_>)
 }
 
 /// Checks that `local_ts` shares an IP version with the peers and contains a reachable destination.
-fn check_local_ts(traffic: &Traffic, services: &BTreeSet<IpAddr>, connection: &Connection, offset: usize, to: &Problems<'_>) {
+fn check_local_ts(
+    traffic: &Traffic,
+    services: &BTreeSet<IpAddr>,
+    connection: &Connection,
+    offset: usize,
+    to: &Problems<'_>,
+) {
     let Connection { name, local_ts, remote_ts, .. } = connection;
     let has_version =
         |is_v6| [local_ts, remote_ts].map(|it| it.iter().any(|it| it.is_v6() == is_v6));

@@ -44,7 +44,9 @@ fn prefix_map(text: &str) -> Result<PrefixMap, String> {
         }
     };
     if !is_unicast {
-        return Err(format!("{text:?} maps to addresses that hosts cannot have; use a private prefix"));
+        return Err(format!(
+            "{text:?} maps to addresses that hosts cannot have; use a private prefix"
+        ));
     }
     Ok(PrefixMap { peer, mapped })
 }
@@ -73,7 +75,9 @@ fn contradiction(connection: &Connection) -> Option<(String, &'static str)> {
         let remedy = "remove map_remote, or use mode = \"tunnel\"";
         return Some(("map_remote cannot be combined with transport mode".into(), remedy));
     }
-    if let Some(map) = maps.iter().find(|map| !remote_ts.iter().any(|it| it.addresses.covers(&map.peer))) {
+    if let Some(map) =
+        maps.iter().find(|map| !remote_ts.iter().any(|it| it.addresses.covers(&map.peer)))
+    {
         let what = format!("{} in map_remote is not within a network of remote_ts", map.peer);
         return Some((what, "write the peer's own network in remote_ts and on the left of ->"));
     }
@@ -81,7 +85,9 @@ fn contradiction(connection: &Connection) -> Option<(String, &'static str)> {
         let overlaps = overlapping(maps.iter().map(side).zip(0..).collect());
         overlaps.into_values().next().map(|(one, (other, _))| (other, one))
     };
-    if let Some((one, other)) = first_overlap(|it| it.peer).or_else(|| first_overlap(|it| it.mapped)) {
+    if let Some((one, other)) =
+        first_overlap(|it| it.peer).or_else(|| first_overlap(|it| it.mapped))
+    {
         let what = format!("{one} and {other} overlap in map_remote");
         return Some((what, "use each address at most once on each side of ->"));
     }
@@ -90,7 +96,8 @@ fn contradiction(connection: &Connection) -> Option<(String, &'static str)> {
         let mut own = remote_ts.iter().filter_map(|it| it.addresses.intersect(&map.mapped));
         own.find(|shared| {
             let translated = maps.iter().filter_map(|it| it.peer.intersect(shared));
-            translated.fold(0_u128, |sum, it| sum.saturating_add(it.span()).saturating_add(1)) <= shared.span()
+            translated.fold(0_u128, |sum, it| sum.saturating_add(it.span()).saturating_add(1))
+                <= shared.span()
         })
     };
     let shared = maps.iter().find_map(unmapped)?;
@@ -100,7 +107,11 @@ fn contradiction(connection: &Connection) -> Option<(String, &'static str)> {
 
 /// Reports mapped prefixes that overlap the pool, the networks or the mapped prefixes of another
 /// connection.
-fn check_between_connections(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
+fn check_between_connections(
+    connections: &[Connection],
+    places: &[usize],
+    problems: &Problems<'_>,
+) {
     // A primary tunnel and its backups share their prefixes, so the first one stands for all.
     let mut tunnels: BTreeMap<_, BTreeSet<u8>> = BTreeMap::new();
     let distinct = connections.iter().enumerate().filter(|(_, it)| {
@@ -116,7 +127,9 @@ fn check_between_connections(connections: &[Connection], places: &[usize], probl
     if tunnels.is_empty() {
         return;
     }
-    let mapped = distinct.iter().flat_map(|(index, it)| it.prefix_maps.iter().map(|map| (map.mapped, *index)));
+    let mapped = distinct
+        .iter()
+        .flat_map(|(index, it)| it.prefix_maps.iter().map(|map| (map.mapped, *index)));
     let mapped = Index::new(mapped.collect());
     let (mut pools, mut reported) = (BTreeSet::new(), BTreeSet::new());
     for (index, other) in distinct {

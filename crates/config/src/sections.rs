@@ -7,12 +7,12 @@ use super::pool::{POOLS_MAX, pool};
 use super::ports::{self, dpdk, dpdk_defaults, is_kernel_interface, local};
 use super::psk_formats::Interpretations;
 use super::read::{At, Problems, Section, flag, list, number, parsed, text, word};
-use super::{access_rules, prefix_maps, services};
 use super::{
     Addresses, CONNECTIONS_MAX, Cluster, ClusterMember, Config, Finalize, Ike, Log, LogFormat,
     MEMBERS_MAX, Member, Prefix, Problem, Role, Takeover, Timing, Traffic, check, lints, psk,
     target_id, users,
 };
+use super::{access_rules, prefix_maps, services};
 use holdfast_cluster::{MemberId, TargetId};
 use holdfast_crypto::Group;
 use holdfast_datapath::{AddressesV6, Affinity, DontFragment, FlowLabel, OutsideV6, TunnelRules};
@@ -20,7 +20,9 @@ use holdfast_ike::{
     AddressPool, Connection, EsnPolicy, EspProposal, Identity, IkeProposal, LocalAuth, RemoteAuth,
     Start, TakeoverPolicy, Unique,
 };
-use holdfast_ipsec::{Limits, NARROWED_MAX, TrafficSelector, WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN};
+use holdfast_ipsec::{
+    Limits, NARROWED_MAX, TrafficSelector, WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN,
+};
 use holdfast_member::limits::TARGETS_MAX;
 use holdfast_member::{Check, Delivery, Takeback, TargetConfig};
 use holdfast_packet::udp::{PORT_IKE, PORT_NAT_TRAVERSAL};
@@ -227,7 +229,10 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
     let services = services::read(file, &defaults, places);
     let named = services.as_deref().unwrap_or_default();
     let service = KnownServices {
-        selectors: addresses.as_ref().map(|it| services::default_selectors(it, named)).unwrap_or_default(),
+        selectors: addresses
+            .as_ref()
+            .map(|it| services::default_selectors(it, named))
+            .unwrap_or_default(),
         names: services.as_deref().map(access_rules::service_names),
     };
     let pools = file.tables("pool", POOLS_MAX).into_iter().map(|section| {
@@ -566,11 +571,8 @@ fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
     Some(OutsideV6 { common: common.value, prefix: prefix.value, gateway })
 }
 
-pub(super) const AFFINITIES: &[(&str, Affinity)] = &[
-        ("flow", Affinity::Connection),
-        ("peer", Affinity::Peer),
-        ("identity", Affinity::Identity),
-    ];
+pub(super) const AFFINITIES: &[(&str, Affinity)] =
+    &[("flow", Affinity::Connection), ("peer", Affinity::Peer), ("identity", Affinity::Identity)];
 
 fn tunnel(s: Section<'_, '_>, default: TunnelRules) -> TunnelRules {
     const LABELS: &[(&str, FlowLabel)] =
@@ -688,7 +690,11 @@ fn connection(
              prefixes, but a Child SA can have at most {NARROWED_MAX}",
             service.selectors.len()
         );
-        s.problems().add(s.offset(), what, "set local_ts to a prefix that covers the service addresses");
+        s.problems().add(
+            s.offset(),
+            what,
+            "set local_ts to a prefix that covers the service addresses",
+        );
     }
     s.finish();
     let local_ts = local_ts.map_or_else(|| service.selectors.clone(), |at| at.value);

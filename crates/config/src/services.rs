@@ -64,9 +64,8 @@ pub(super) fn read(
     places.services = sections.iter().map(Section::offset).collect();
     let services: Vec<_> = sections.into_iter().map(|s| service(s, defaults, &targets)).collect();
     let services: Vec<ServiceConfig> = services.into_iter().collect::<Option<_>>()?;
-    let combinations = |it: &ServiceConfig| {
-        it.addresses.len() * it.protocols.len().max(1) * it.ports.len().max(1)
-    };
+    let combinations =
+        |it: &ServiceConfig| it.addresses.len() * it.protocols.len().max(1) * it.ports.len().max(1);
     for (count, most, what, remedy) in [
         (
             services.iter().map(|it| it.backends.len()).sum(),
@@ -88,8 +87,9 @@ pub(super) fn read(
         ),
     ] {
         if count > most {
-            let what =
-                format!("the services have {count} {what} together, but at most {most} are allowed");
+            let what = format!(
+                "the services have {count} {what} together, but at most {most} are allowed"
+            );
             file.problems().exceed(places.services.last().copied().unwrap_or(0), what, remedy);
         }
     }

@@ -41,8 +41,17 @@ use zeroize::{Zeroize, Zeroizing};
 const SECTIONS: [&str; 4] = ["takeover", "addresses", "ike", "tunnel"];
 /// The configuration lists in which each entry is replicated as a separate setting, identified by
 /// the entry's name.
-const LISTS: [&str; 9] =
-    ["pool", "credential", "authority", "connection", "user", "group", "radius", "target", "service"];
+const LISTS: [&str; 9] = [
+    "pool",
+    "credential",
+    "authority",
+    "connection",
+    "user",
+    "group",
+    "radius",
+    "target",
+    "service",
+];
 /// The gap between the sort keys (ranks) of consecutive entries in a configuration list, which
 /// leaves room to insert others.
 const RANK_STEP: u64 = 1 << 20;

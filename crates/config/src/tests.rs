@@ -1,8 +1,8 @@
 use super::*;
-use holdfast_ipsec::{AddressRange, TrafficSelector};
 use holdfast_cluster::MemberId;
 use holdfast_datapath::{Affinity, DontFragment, FlowLabel};
 use holdfast_ike::EspProposal;
+use holdfast_ipsec::{AddressRange, TrafficSelector};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 

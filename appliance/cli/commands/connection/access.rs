@@ -103,7 +103,8 @@ mod tests {
     fn connection_flags_replace_or_clear_their_lists_and_keep_the_others() {
         let present = "allow = ['a']\ngroups = ['staff']\nallowed_sources = ['203.0.113.9']";
         let mut entry: Table = toml::from_str(present).unwrap();
-        let words = ["add", "--allow", "web", "--allow", "10.0.0.0/8 tcp:22,80", "--clear", "group"];
+        let words =
+            ["add", "--allow", "web", "--allow", "10.0.0.0/8 tcp:22,80", "--clear", "group"];
         Flags::parse_from(words).access.apply(&mut entry);
         let expected = "allow = ['web', '10.0.0.0/8 tcp:22,80']\nallowed_sources = ['203.0.113.9']";
         assert_eq!(entry, toml::from_str::<Table>(expected).unwrap());

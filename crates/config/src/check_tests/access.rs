@@ -69,7 +69,8 @@ fn partners_with_one_network_and_different_maps_get_no_warning() {
     assert_eq!(findings(&(partners.clone() + &site("c", "192.168.0.0/16"))), [""; 0]);
     let maps = &traffic(&partners).connections[1].prefix_maps;
     assert_eq!(maps[0].to_mapped([192, 168, 1, 7].into()), Some([10, 201, 2, 7].into()));
-    let like_inside = "remote_ts = ['192.0.2.0/24']\nmap_remote = ['192.0.2.0/24 -> 10.201.1.0/24']";
+    let like_inside =
+        "remote_ts = ['192.0.2.0/24']\nmap_remote = ['192.0.2.0/24 -> 10.201.1.0/24']";
     assert_eq!(findings(&connection("a", like_inside)), [""; 0]);
 }
 
@@ -82,7 +83,8 @@ fn backup_tunnel_shares_the_mapped_prefix_of_its_primary() {
 
 #[test]
 fn ambiguous_prefix_maps_get_one_error_that_names_them() {
-    let maps = |list| connection("a", &format!("remote_ts = ['192.168.0.0/16']\nmap_remote = [{list}]"));
+    let maps =
+        |list| connection("a", &format!("remote_ts = ['192.168.0.0/16']\nmap_remote = [{list}]"));
     let first = partner("a", "10.201.1.0/24", "");
     for (more, words) in [
         (maps("'192.168.1.0/24'"), "is not a mapping such as"),

@@ -73,7 +73,10 @@ fn mistakes_in_a_service_get_one_error_that_names_them() {
     for (more, words) in [
         (service("default", ""), "reserved for the default service"),
         (service("10.0.0.1", ""), "is not a service name"),
-        (service("s", "ports = [1]") + &service("s", "ports = [2]"), "service name s is used twice"),
+        (
+            service("s", "ports = [1]") + &service("s", "ports = [2]"),
+            "service name s is used twice",
+        ),
         (targets("['web9']"), "lists \"web9\", but there is no [[target]]"),
         (targets("['web1', { name = 'web1' }]"), "lists target \"web1\" twice"),
         (targets("[]"), "has no targets"),
@@ -126,7 +129,9 @@ fn services_may_overlap_only_if_one_takes_precedence() {
 #[test]
 fn service_must_not_use_a_port_of_mapped_ports_at_the_same_address() {
     let member = MEMBER.replace("[outside]", "mapped_ports = ['10.8.0.1:80 -> 8080']\n[outside]");
-    let parse = |options| Config::parse(&(member.clone() + &with_site(&service("s", options))), Path::new("/"));
+    let parse = |options| {
+        Config::parse(&(member.clone() + &with_site(&service("s", options))), Path::new("/"))
+    };
     for options in ["ports = [80]", "ports = ['8000-9000']", "ports = [81]\ntarget_port = 8080"] {
         assert!(parse(options).unwrap_err()[0].what.contains("the mapping 80 -> 8080"));
     }
@@ -137,7 +142,9 @@ fn service_must_not_use_a_port_of_mapped_ports_at_the_same_address() {
 fn default_local_ts_covers_named_services_with_few_prefixes() {
     let at = |numbers: &mut dyn Iterator<Item = u32>| -> String {
         let address = |it| Ipv4Addr::from_bits(0x0a08_0000 + it);
-        numbers.map(|it| service(&format!("s{it}"), &format!("addresses = ['{}']", address(it)))).collect()
+        numbers
+            .map(|it| service(&format!("s{it}"), &format!("addresses = ['{}']", address(it))))
+            .collect()
     };
     let config = traffic(&with_site(&at(&mut [1, 3, 4, 6].into_iter().chain(256..768))));
     let local_ts = config.connections[0].local_ts.iter().map(|it| it.addresses.to_string());
@@ -154,7 +161,8 @@ fn default_local_ts_covers_named_services_with_few_prefixes() {
 #[test]
 fn named_service_gives_phones_an_address_other_than_the_common_address() {
     let member = MEMBER.replace("\"10.8.0.1\", ", "") + &pool("p", "10.9.0.0/24", "");
-    let warnings = |more: &str| Config::parse(&(member.clone() + more), Path::new("/")).unwrap().warnings;
+    let warnings =
+        |more: &str| Config::parse(&(member.clone() + more), Path::new("/")).unwrap().warnings;
     assert_found(&described(&warnings("")), "fault", "cannot reach any service");
     assert_eq!(warnings(&service("s", "addresses = ['10.8.0.1']")), []);
 }
@@ -162,7 +170,8 @@ fn named_service_gives_phones_an_address_other_than_the_common_address() {
 #[test]
 fn limits_on_services_and_their_targets_are_enforced() {
     let many = |count: usize, targets: &str| -> String {
-        let entry = |it| format!("[[service]]\nname = 's{it}'\nports = [{it}]\ntargets = [{targets}]\n");
+        let entry =
+            |it| format!("[[service]]\nname = 's{it}'\nports = [{it}]\ntargets = [{targets}]\n");
         (1..=count).map(entry).collect()
     };
     assert_eq!(traffic(&with_site(&many(1_024, "'web1'"))).services.len(), 1_024);

@@ -28,10 +28,15 @@ pub(crate) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>)
         }
         let mut own = service.backends.iter().filter_map(|it| targets.get(&it.target));
         if let Some(target) = own.find(|it| it.address.is_ipv6()) {
-            let what = format!("has a health check, but its target {:?} is an IPv6 host", target.name);
-            problem(what, "members check only IPv4 targets: use the target's IPv4 address, or remove check");
+            let what =
+                format!("has a health check, but its target {:?} is an IPv6 host", target.name);
+            problem(
+                what,
+                "members check only IPv4 targets: use the target's IPv4 address, or remove check",
+            );
         } else if lacks_source {
-            let remedy = "health checks need a source address: set inside.address and inside.kernel";
+            let remedy =
+                "health checks need a source address: set inside.address and inside.kernel";
             problem("has a health check that this member cannot run".into(), remedy);
         }
     }
@@ -50,7 +55,10 @@ pub(crate) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>)
 fn check_addresses(config: &Traffic, service: &ServiceConfig, problem: &impl Fn(String, &str)) {
     for address in &service.addresses {
         let is_broadcast = matches!(address, IpAddr::V4(it) if it.is_broadcast());
-        if address.is_unspecified() || address.is_multicast() || address.is_loopback() || is_broadcast
+        if address.is_unspecified()
+            || address.is_multicast()
+            || address.is_loopback()
+            || is_broadcast
         {
             let what = format!("has the address {address}, which peers cannot connect to");
             problem(what, "use a unicast address, or remove addresses to use addresses.service");
@@ -133,8 +141,11 @@ fn check_overlaps(services: &[ServiceConfig], places: &[usize], problems: &Probl
             if let Some(before) = furthest.filter(|before| first <= last(before))
                 && let later = before.service.max(next.service)
                 && reported.insert(later)
-                && let (Some(one), Some(other), Some(offset)) =
-                    (services.get(later), services.get(before.service.min(next.service)), places.get(later))
+                && let (Some(one), Some(other), Some(offset)) = (
+                    services.get(later),
+                    services.get(before.service.min(next.service)),
+                    places.get(later),
+                )
             {
                 let traffic = match (next.protocol.map(name_of), first) {
                     (Some(protocol), Some(port)) => format!("{protocol} port {port}"),
@@ -151,7 +162,11 @@ fn check_overlaps(services: &[ServiceConfig], places: &[usize], problems: &Probl
                     problems.add(*offset, what, "use another target_port or another address");
                 } else {
                     let what = format!("{both} both match {traffic} at {}", next.address);
-                    problems.add(*offset, what, "give them different addresses, protocols or ports");
+                    problems.add(
+                        *offset,
+                        what,
+                        "give them different addresses, protocols or ports",
+                    );
                 }
             }
             furthest = furthest.filter(|before| last(before) >= last(next)).or(Some(next));

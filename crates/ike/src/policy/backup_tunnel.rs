@@ -17,7 +17,9 @@ impl Connection {
     /// Returns whether both connections are tunnels to the same remote network with different route
     /// metrics.
     pub(crate) fn is_alternative_to(&self, other: &Self) -> bool {
-        self.metric != other.metric && self.remote_ts == other.remote_ts && self.prefix_maps == other.prefix_maps
+        self.metric != other.metric
+            && self.remote_ts == other.remote_ts
+            && self.prefix_maps == other.prefix_maps
     }
 }
 

@@ -322,7 +322,8 @@ fn partners_with_different_prefix_maps_hold_the_same_inner_address() {
 
 #[test]
 fn claimed_inner_address_follows_changes_of_the_prefix_map_and_ends_with_the_sa() {
-    let mut crowd = Crowd::new(crate::IkeConfig { connections: vec![partner(1, 16, None)], ..config() });
+    let mut crowd =
+        Crowd::new(crate::IkeConfig { connections: vec![partner(1, 16, None)], ..config() });
     connect_partner(&mut crowd, 1, inner(5));
     let held = |crowd: &Crowd| {
         let is_held = |it: &u8| crowd.gateway.sas.claimant_of([10, *it, 0, 5].into()).is_some();
@@ -340,6 +341,7 @@ fn claimed_inner_address_follows_changes_of_the_prefix_map_and_ends_with_the_sa(
 fn tunnels_to_one_network_are_backups_only_if_their_prefix_maps_are_equal() {
     let backup = |to| Connection { metric: 10, ..partner(2, 16, to) };
     let primary = partner(1, 16, Some(201));
-    let alternatives = [Some(201), Some(202), None].map(|to| primary.is_alternative_to(&backup(to)));
+    let alternatives =
+        [Some(201), Some(202), None].map(|to| primary.is_alternative_to(&backup(to)));
     assert_eq!(alternatives, [true, false, false]);
 }

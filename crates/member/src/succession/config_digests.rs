@@ -308,16 +308,18 @@ impl ConfigDigests {
             None => format!("{entry} {name}"),
         };
         let lacks = here.keys().filter(|name| !there.contains_key(*name));
-        let lacks = lacks
-            .map(|name| format!("{} is missing from the configuration of member {id}", named(name)));
+        let lacks = lacks.map(|name| {
+            format!("{} is missing from the configuration of member {id}", named(name))
+        });
         let more = there.keys().filter(|name| !here.contains_key(*name));
         let more = more.map(|name| {
             format!("{} is configured on member {id} but not on this member", named(name))
         });
         let other =
             here.iter().filter(|(name, it)| there.get(*name).is_some_and(|there| there != *it));
-        let other = other
-            .map(|(name, _)| format!("{} differs between member {id} and this member", named(name)));
+        let other = other.map(|(name, _)| {
+            format!("{} differs between member {id} and this member", named(name))
+        });
         let mut all: Vec<String> = lacks.chain(more).chain(other).collect();
         let further = all.len().saturating_sub(limits::DIFFERENCES_SHOWN);
         if further > 0 {

@@ -2,8 +2,8 @@
 //! rules and prefix maps.
 
 use super::config;
-use crate::succession::config_digests::{ConfigComparison, connection_digests};
 use crate::ServiceConfig;
+use crate::succession::config_digests::{ConfigComparison, connection_digests};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::Affinity;
 use holdfast_ike::Connection;
