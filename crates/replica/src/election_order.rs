@@ -122,17 +122,26 @@ impl Replica {
         stranded
     }
 
-    /// Starts a leadership transfer if this leader is a witness. Returns whether it started one.
+    /// Gives up the leadership if this leader is a witness. Returns whether it took a step.
     ///
     /// A witness is elected only if its log is longer than that of every live full member. It
-    /// replicates the missing entries and then transfers leadership.
-    pub(crate) fn transfer_if_witness(&mut self) -> bool {
+    /// replicates the missing entries and then transfers leadership. A successor that started after
+    /// the election refuses every transfer in this term (see [`crate::terms`]), so the witness
+    /// steps down after a failed transfer, as soon as the successor's log can win an election.
+    pub(crate) fn transfer_if_witness(&mut self, now: Nanos) -> bool {
         let raft = &self.node.raft;
         if !self.is_leader() || !self.is_witness(self.config.id) || raft.lead_transferee.is_some() {
             return false;
         }
         let Some(successor) = self.best_successor() else { return false };
-        self.node.transfer_leader(successor.0);
+        let last = raft.raft_log.last_index();
+        let has_log = raft.prs().get(successor.0).is_some_and(|it| it.matched == last);
+        if has_log && self.witness_transfer_term == raft.term {
+            self.become_abstaining_follower(now);
+        } else {
+            self.witness_transfer_term = raft.term;
+            self.node.transfer_leader(successor.0);
+        }
         true
     }
 }

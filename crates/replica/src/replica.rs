@@ -122,6 +122,8 @@ pub struct Replica {
     /// The highest term in which a respondent to the pre-vote cannot vote, because it may have
     /// voted in that term before.
     pub(crate) others_forgot_until: u64,
+    /// The last term in which this member, as a witness, began a leadership transfer.
+    pub(crate) witness_transfer_term: u64,
     /// The highest commit index received from a leader.
     pub(crate) commit_heard: u64,
     /// The time of the last message from each member. raft-rs resets its own activity flags at
@@ -179,6 +181,7 @@ impl Replica {
             displaced: 0,
             vote_responses: VoteResponses::default(),
             others_forgot_until: 0,
+            witness_transfer_term: 0,
             commit_heard: 0,
             heard: BTreeMap::new(),
             now,
@@ -484,6 +487,12 @@ impl Replica {
         if self.halted || !self.is_leader() {
             return;
         }
+        self.become_abstaining_follower(now);
+        self.drive(now);
+    }
+
+    /// Ends this member's leadership, and keeps the member from campaigning for a while.
+    pub(crate) fn become_abstaining_follower(&mut self, now: Nanos) {
         // The lease ends before this member can vote for another.
         self.lease.suspend(self.term());
         self.announce_lease();
@@ -493,7 +502,6 @@ impl Replica {
         let timing = self.config.timing;
         let ticks = timing.election_ticks.saturating_mul(ABSTENTION_TIMEOUTS);
         self.next_tick = now.plus_ns(timing.tick_ns().saturating_mul(ticks));
-        self.drive(now);
     }
 
     /// Reports that the connection to a member broke and that the messages in flight to it are
@@ -582,7 +590,7 @@ impl Replica {
             }
             let again = !self.halted
                 && (self.reclaim_leadership()
-                    || self.transfer_if_witness()
+                    || self.transfer_if_witness(now)
                     || self.advance_membership());
             if !again {
                 break;

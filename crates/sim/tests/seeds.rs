@@ -135,3 +135,11 @@ fn simulation_can_be_replayed_with_a_subset_of_its_faults() {
     assert_eq!(plan.keep(&kept).numbers(), kept);
     assert_ne!(run(&plan.keep(&[])).trace_hash, run(&plan).trace_hash);
 }
+
+/// Regression: the witness was elected, and the only running full member restarted afterwards and
+/// refused every leadership transfer.
+#[test]
+fn witness_does_not_stay_leader_when_its_successor_has_restarted() {
+    let outcome = run(&Plan::new(4_500_457).keep(&[0, 4, 10, 14, 15, 18]));
+    assert_eq!(outcome.failures, Vec::<String>::new());
+}

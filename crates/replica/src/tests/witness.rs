@@ -2,7 +2,7 @@
 
 use super::{ONE, THREE, TWO, drain, others};
 use crate::testing::{Conditions, Network, Prng};
-use crate::{Timing, TransferError};
+use crate::{Replica, Timing, TransferError};
 use holdfast_cluster::MemberId;
 
 /// Returns a cluster of `members` members, the last `witnesses` of which are witnesses, and its
@@ -67,6 +67,29 @@ fn witness_elected_for_its_longer_log_transfers_leadership() {
         });
         let took_ms = (network.now_ns() - crashed_ns) / 1_000_000;
         assert!(took_ms <= 130, "seed {seed}: {took_ms} ms");
+        assert!(network.applied(other).contains(&(proposal.index, proposal.term)), "seed {seed}");
+    }
+}
+
+#[test]
+fn witness_steps_down_if_the_only_full_member_restarted_after_its_election() {
+    for seed in 0..50 {
+        let (mut network, owner) = cluster(3, 1, seed);
+        let other = if owner == ONE { TWO } else { ONE };
+        network.cut_one_way(owner, other);
+        let proposal = network.propose(owner, &drain(7)).unwrap();
+        network.run_for_ms(5);
+        network.crash(owner);
+        network.heal();
+        network.run_until("the witness leads", 500, |network| {
+            network.replica(THREE).is_some_and(Replica::is_leader)
+        });
+        // The new process refuses a transfer, because it may have voted in the next term before.
+        network.crash(other);
+        network.start(other);
+        network.run_until("the other full member owns", 500, |network| {
+            network.owner() == Some(other)
+        });
         assert!(network.applied(other).contains(&(proposal.index, proposal.term)), "seed {seed}");
     }
 }
