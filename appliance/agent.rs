@@ -263,6 +263,8 @@ impl<'a> Agent<'a> {
             return;
         };
         let epoch = notice.owner.epoch.0;
+        let was_following = self.announcement_error.is_none()
+            && self.owner_tracker.latest().is_some_and(|latest| latest.owner == notice.owner);
         match self.owner_tracker.evaluate(notice.clone(), clock::unix_ms()) {
             Verdict::Stale { known } => {
                 log::warn!(
@@ -277,7 +279,7 @@ impl<'a> Agent<'a> {
             verdict @ (Verdict::New | Verdict::Known) => {
                 // A repeated announcement is a chance to retry what failed the first time.
                 if verdict == Verdict::New || self.announcement_error.is_some() {
-                    self.follow(&notice);
+                    self.follow(&notice, was_following);
                 }
                 if self.announcement_error.is_none() {
                     self.owner_tracker.acknowledged();
@@ -288,7 +290,9 @@ impl<'a> Agent<'a> {
         self.write_state();
     }
 
-    fn follow(&mut self, notice: &Notice) {
+    /// Applies an announcement. An owner that the agent `was_following` announces itself again when
+    /// the service addresses change.
+    fn follow(&mut self, notice: &Notice, was_following: bool) {
         // Switch the key first, because packets from the new owner are already in flight.
         if let Some(gue) = &mut self.gue {
             let own = self.config.local.as_ref().map(|local| MemberId(local.member));
@@ -309,6 +313,7 @@ impl<'a> Agent<'a> {
         self.announcement_error = outcome.err().map(|error| error.to_string());
         let owner = notice.owner;
         match &self.announcement_error {
+            None if was_following => {}
             None => log::info!(
                 member = owner.member.0,
                 epoch = owner.epoch.0,

@@ -172,10 +172,11 @@ impl<'a> Host<'a> {
         if announced == self.announced_services {
             return Ok(());
         }
-        log::warn!(services = ?announced, "the cluster has service addresses that are missing from `network.service` in the \
-            agent's configuration");
-        self.announced_services = announced;
-        self.install_filter()
+        log::info!(services = ?announced, "the owner announced service addresses in addition to `network.service`; \
+            this host must have them on its loopback interface");
+        let before = std::mem::replace(&mut self.announced_services, announced);
+        // After a failure, the next announcement must not find the addresses already protected.
+        self.install_filter().inspect_err(|_| self.announced_services = before)
     }
 
     /// Returns the cluster's IPv4 and IPv6 addresses on the inside network, which are the backend

@@ -21,6 +21,7 @@ mod manual;
 mod refusals;
 mod report;
 mod sa;
+mod service;
 pub(super) mod status;
 mod store;
 mod switchover;
@@ -59,11 +60,11 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
         "Troubleshooting",
         &["doctor", "refusals", "explain", "drop-reasons", "capture", "log", "store", "report"],
     ),
-    ("Configuration", &["config", "connection", "target", "user", "client"]),
+    ("Configuration", &["config", "connection", "service", "target", "user", "client"]),
     ("Certificates", &["credential", "crl"]),
     ("Cluster", &["cluster", "switchover"]),
     ("Host and appliance", &["host", "system", "console"]),
-    ("Services", &["exporter", "guardian", "hooks"]),
+    ("Background processes", &["exporter", "guardian", "hooks"]),
 ];
 
 /// Monitor and configure Holdfast, a high-availability IPsec/IKEv2 gateway and load balancer.
@@ -136,6 +137,9 @@ enum Command {
     /// Generate VPN profiles for users' devices.
     #[command(subcommand)]
     Client(client::ClientCommand),
+    /// Manage services, which balance ports over their own targets.
+    #[command(subcommand)]
+    Service(service::Command),
     /// Manage targets, the backend servers that receive the traffic.
     #[command(subcommand)]
     Target(target::TargetCommand),
@@ -271,6 +275,7 @@ impl Arguments {
             Command::Credential(command) => credential::run(socket, &command),
             Command::Crl(command) => crl::run(socket, &command, width),
             Command::Client(command) => client::run(socket, command),
+            Command::Service(command) => service::run(socket, command, screen),
             Command::Target(command) => target::run(socket, command, screen),
             Command::Cluster(command) => cluster::run(socket, command, screen),
             Command::Handover(arguments) => switchover::run(socket, arguments),

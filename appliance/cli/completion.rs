@@ -1,4 +1,4 @@
-//! Shell completion for commands, options, and the names of targets, connections and users.
+//! Shell completion for commands, options, and the names of configured entries.
 //!
 //! The shell calls the program itself (`COMPLETE=bash holdfast`), so completions always match the
 //! installed release.
@@ -21,6 +21,14 @@ const NAMES: &[(&[&str], &str, &str)] = &[
     (&["target", "remove"], "name", "target."),
     (&["target", "weight"], "name", "target."),
     (&["target", "certificate"], "name", "target."),
+    (&["service", "add"], "name", "service."),
+    (&["service", "add"], "backups", "target."),
+    (&["service", "add"], "targets", "target."),
+    (&["service", "remove"], "name", "service."),
+    (&["service", "drain"], "service", "service."),
+    (&["service", "drain"], "target", "target."),
+    (&["service", "undrain"], "service", "service."),
+    (&["service", "undrain"], "target", "target."),
     (&["connection", "remove"], "name", "connection."),
     (&["connection", "start"], "name", "connection."),
     (&["client", "profile"], "name", "connection."),

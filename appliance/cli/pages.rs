@@ -13,6 +13,7 @@ pub(super) fn next(answer: &mut ResponseKind) -> Option<RequestKind> {
         ResponseKind::SaList(list) => list.next.take().map(RequestKind::SaList),
         ResponseKind::FlowList(list) => list.next.take().map(RequestKind::FlowList),
         ResponseKind::StoreList(list) => list.next.take().map(RequestKind::StoreList),
+        ResponseKind::ServiceList(list) => list.next.take().map(RequestKind::ServiceList),
         ResponseKind::Events(page) if page.more => {
             let after = page.events.last()?.number;
             // Later pages contain only later events, so they need no time filter.
@@ -43,6 +44,11 @@ pub(super) fn append(list: ResponseKind, page: ResponseKind) -> Option<ResponseK
             list.records.append(&mut page.records);
             page.records = list.records;
             Some(ResponseKind::StoreList(page))
+        }
+        (ResponseKind::ServiceList(mut list), ResponseKind::ServiceList(mut page)) => {
+            list.services.append(&mut page.services);
+            page.services = list.services;
+            Some(ResponseKind::ServiceList(page))
         }
         (ResponseKind::Events(mut list), ResponseKind::Events(mut page)) => {
             list.events.append(&mut page.events);

@@ -12,6 +12,7 @@ mod reference;
 mod revocations;
 pub(super) mod samples;
 mod sas;
+mod service_commands;
 
 use super::*;
 use crate::cli::commands::status::LINES_MAX;

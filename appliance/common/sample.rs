@@ -2,9 +2,9 @@
 
 use crate::common::stats::{Counter, Segment, path_beside};
 use holdfast_api::{
-    Client, ClientError, ClusterStatus, DropReason, DropReasonsRequest, Event, EventCursor,
-    RequestKind, ResponseKind, Role, SaListRequest, SettingsRequest, Status, StatusRequest,
-    Traffic,
+    BalancedService, Client, ClientError, ClusterStatus, DropReason, DropReasonsRequest, Event,
+    EventCursor, RequestKind, ResponseKind, Role, SaListRequest, ServiceListRequest,
+    SettingsRequest, Status, StatusRequest, Traffic,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -40,6 +40,8 @@ pub(crate) struct Sample {
     pub(crate) connections: BTreeMap<String, Connection>,
     /// The recent events about changes of the owner (active node), such as failovers.
     pub(crate) events: Vec<Event>,
+    /// The load-balanced services that have targets.
+    pub(crate) services: Vec<BalancedService>,
 }
 
 /// The number of peers and the traffic counters of one IKE connection.
@@ -142,8 +144,8 @@ impl Sampler {
             Ok(segment) => (segment.counters, None),
             Err(error) => (Vec::new(), Some(error.to_string())),
         };
-        let events = self.events.clone();
-        Ok(Sample { status, drops, counters, counters_problem, connections, events })
+        let (events, services) = (self.events.clone(), services(&mut client)?);
+        Ok(Sample { status, drops, counters, counters_problem, connections, events, services })
     }
 
     fn connections(
@@ -193,6 +195,23 @@ fn status(client: &mut Client) -> Result<Status, ClientError> {
         ResponseKind::Status(status) => Ok(*status),
         _ => Err(ClientError::NotUnderstood),
     }
+}
+
+/// Fetches the load-balanced services that have targets.
+fn services(client: &mut Client) -> Result<Vec<BalancedService>, ClientError> {
+    let (mut services, mut next) = (Vec::new(), Some(ServiceListRequest::default()));
+    for _ in 0..PAGES_MAX {
+        let Some(request) = next else { break };
+        let page = match client.call(RequestKind::ServiceList(request)) {
+            Ok(ResponseKind::ServiceList(page)) => page,
+            // A daemon of an earlier release has no services.
+            Ok(_) | Err(ClientError::NotUnderstood) => break,
+            Err(error) => return Err(error),
+        };
+        services.extend(page.services.into_iter().filter(|it| !it.targets.is_empty()));
+        next = page.next;
+    }
+    Ok(services)
 }
 
 /// Returns the names of the configured IKE connections.

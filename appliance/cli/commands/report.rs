@@ -10,7 +10,8 @@ use crate::common::plural::counted;
 use clap::Args;
 use holdfast_api::{
     ClusterStatus, ClusterStatusRequest, DialsRequest, DropReasonsRequest, EventsRequest,
-    RefusalsRequest, RequestKind, ResponseKind, SettingsRequest, TargetListRequest,
+    RefusalsRequest, RequestKind, ResponseKind, ServiceListRequest, SettingsRequest,
+    TargetListRequest,
 };
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -84,6 +85,7 @@ fn ask_all(socket: &Path) -> (Option<ClusterStatus>, Value) {
         ("refusals", RequestKind::Refusals(RefusalsRequest {})),
         ("dials", RequestKind::Dials(DialsRequest {})),
         ("targets", RequestKind::TargetList(TargetListRequest {})),
+        ("services", RequestKind::ServiceList(ServiceListRequest::default())),
         ("drops", RequestKind::DropReasons(DropReasonsRequest {})),
     ];
     let mut cluster = None;

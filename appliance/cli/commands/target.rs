@@ -1,5 +1,6 @@
 //! `holdfast target`: lists, drains and configures the targets (backend servers).
 
+use super::service::references;
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{Column, Table, Width, dash, duration, files_written, shown_value};
@@ -50,6 +51,8 @@ pub(super) enum TargetCommand {
     ])]
     Add(NewTarget),
     /// Remove a target from all members. Its flows move to other targets.
+    ///
+    /// The command refuses while a service lists the target.
     #[command(after_help = examples!["holdfast target remove web3"])]
     Remove {
         /// The target's name.
@@ -91,6 +94,10 @@ pub(super) struct NewTarget {
     /// The target's share of new flows, from 1 to 100. A new target has weight 1 by default.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
     weight: Option<u32>,
+    /// Whether the target gets flows of the default service. By default, it does unless a named
+    /// service lists it.
+    #[arg(long, value_name = "BOOL")]
+    default_service: Option<bool>,
     /// Set any other `[[target]]` option, such as `delivery=gue`. May be repeated.
     #[arg(long = "set", value_name = "OPTION=VALUE")]
     others: Vec<String>,
@@ -110,6 +117,7 @@ pub(super) fn run(socket: &Path, command: TargetCommand, screen: &mut Screen<'_>
         TargetCommand::Undrain { name } => set(name, false),
         TargetCommand::Add(target) => add_target(socket, &target),
         TargetCommand::Remove { name } => {
+            references::require_unlisted_target(&fetch(socket, false)?, &name)?;
             remove(socket, "target", &name, &ChangeOptions::default())
         }
         TargetCommand::Weight { name, weight } => set_weight(socket, &name, weight),
@@ -133,6 +141,9 @@ fn add_target(socket: &Path, target: &NewTarget) -> Outcome {
     entry.insert("address".to_owned(), target.address.to_string().into());
     if let Some(weight) = target.weight {
         entry.insert("weight".to_owned(), i64::from(weight).into());
+    }
+    if let Some(is_member) = target.default_service {
+        entry.insert("default_service".to_owned(), is_member.into());
     }
     set_others("target", &mut entry, &target.others)?;
     put(socket, "target", &target.name, entry, &ChangeOptions::default())

@@ -69,7 +69,10 @@ fn write<M: EncodeMetric>(
 mod tests {
     use super::*;
     use crate::common::sample::Connection;
-    use holdfast_api::{ClusterStatus, DropReason, MemberInfo, Ownership, Role, Status, Target};
+    use holdfast_api::{
+        BalancedService, ClusterStatus, DropReason, MemberInfo, Ownership, Role, ServiceTarget,
+        Status, Target,
+    };
 
     #[test]
     fn prometheus_scrape_includes_ike_connections_that_are_down_and_escapes_names() {
@@ -102,6 +105,39 @@ mod tests {
             assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
         }
         assert!(text.ends_with("# EOF\n"));
+    }
+
+    #[test]
+    fn service_metrics_have_a_series_for_each_target_of_each_service() {
+        let mut sample = Sample::default();
+        for (name, healthy) in [("web", false), ("dns", true)] {
+            let target = ServiceTarget {
+                name: "host1".into(),
+                healthy,
+                draining: !healthy,
+                backup: healthy,
+                connections: 7,
+                ..ServiceTarget::default()
+            };
+            sample.services.push(BalancedService {
+                name: name.into(),
+                healthy_targets: healthy.into(),
+                targets: vec![target],
+                ..BalancedService::default()
+            });
+        }
+        let text = text(Ok(&sample));
+        for line in [
+            r#"healthy_targets{service="web"} 0.0"#,
+            r#"healthy_targets{service="dns"} 1.0"#,
+            r#"target_healthy{service="web",target="host1"} 0.0"#,
+            r#"target_healthy{service="dns",target="host1"} 1.0"#,
+            r#"target_draining{service="web",target="host1"} 1.0"#,
+            r#"target_backup{service="dns",target="host1"} 1.0"#,
+            r#"target_flows_total{service="dns",target="host1"} 7.0"#,
+        ] {
+            assert!(text.contains(&format!("\nholdfast_service_{line}\n")), "{line}:\n{text}");
+        }
     }
 
     #[test]

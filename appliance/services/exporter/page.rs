@@ -2,7 +2,7 @@
 
 use super::history::History;
 use crate::common::sample::Sample;
-use holdfast_api::{DropReason, Event, Health, Named, Role, Target};
+use holdfast_api::{BalancedService, DropReason, Event, Health, Named, Role, Target};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -62,6 +62,7 @@ pub(super) fn data(sample: &Result<Arc<Sample>, String>, history: &History) -> V
         "down_total": down.count(),
         "takeovers": takeovers(&sample.events),
         "targets": status.targets.iter().map(target).collect::<Vec<_>>(),
+        "services": services(&sample.services),
         "drops": drops(&sample.drops, history),
         "curves": history.curves(),
     })
@@ -75,6 +76,21 @@ fn drops(drops: &[DropReason], history: &History) -> Vec<Value> {
     drops.sort_by_key(|it| std::cmp::Reverse((lately(it), it.packets)));
     let drop = |it: &DropReason| json!({ "name": it.name, "packets": it.packets, "lately": lately(it), "description": it.description });
     drops.into_iter().map(drop).collect()
+}
+
+/// Returns the rows of the services, those with the fewest healthy targets first. The default
+/// service alone has no row, because it would repeat the table of targets.
+fn services(services: &[BalancedService]) -> Vec<Value> {
+    if services.iter().all(|it| it.name == crate::config::DEFAULT_SERVICE) {
+        return Vec::new();
+    }
+    let mut services: Vec<_> = services.iter().collect();
+    services.sort_by_key(|it| it.healthy_targets);
+    let row = |it: &BalancedService| {
+        let connections: u64 = it.targets.iter().map(|target| target.connections).sum();
+        json!({ "name": it.name, "healthy": it.healthy_targets, "targets": it.targets.len(), "connections": connections })
+    };
+    services.into_iter().map(row).collect()
 }
 
 /// Returns a backend server's row for the exporter's status page.

@@ -43,6 +43,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod balancing;
 mod capture;
 mod client;
 mod cluster;
@@ -62,6 +63,7 @@ mod status;
 mod store;
 mod targets;
 
+pub use balancing::*;
 pub use capture::*;
 pub use client::*;
 pub use cluster::*;

@@ -3,6 +3,7 @@
 //! Protobuf tags are never reused. Times are Unix milliseconds, and each duration has its unit in
 //! its name.
 
+use crate::balancing::{ServiceDrain, ServiceList, ServiceListRequest};
 use crate::capture::{CaptureNextRequest, CapturePage, CaptureRequest};
 use crate::cluster::{ClusterStatus, ClusterStatusRequest};
 use crate::dials::{Dials, DialsRequest, StartConnection};
@@ -28,7 +29,7 @@ pub struct Request {
     /// know.
     #[prost(
         oneof = "RequestKind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 50, 51, 70, 71, 72, 90, 100, 101, 102, 110, 120, 130, 131, 132, 140, 150, 160, 170, 171, 210"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 50, 51, 70, 71, 72, 90, 100, 101, 102, 110, 120, 130, 131, 132, 140, 150, 160, 170, 171, 190, 191, 210"
     )]
     pub kind: Option<RequestKind>,
 }
@@ -123,6 +124,12 @@ pub enum RequestKind {
     /// Changes the log level temporarily.
     #[prost(message, tag = "171")]
     SetLogLevel(SetLogLevel),
+    /// Lists the load-balanced services.
+    #[prost(message, tag = "190")]
+    ServiceList(ServiceListRequest),
+    /// Drains a target in one service, or returns it to that service.
+    #[prost(message, tag = "191")]
+    ServiceDrain(ServiceDrain),
 }
 
 /// The access level of a management API request, which also determines how long its response may
@@ -150,6 +157,7 @@ impl RequestKind {
             | Self::SaList(_)
             | Self::FlowList(_)
             | Self::TargetList(_)
+            | Self::ServiceList(_)
             | Self::ClusterStatus(_)
             | Self::DropReasons(_)
             | Self::StoreList(_)
@@ -170,6 +178,7 @@ impl RequestKind {
             | Self::Finalize(_)
             | Self::TargetSet(_)
             | Self::TargetDrain(_)
+            | Self::ServiceDrain(_)
             | Self::Handover(_)
             | Self::ChangeSettings(_)
             | Self::ConfirmSettings(_)
@@ -265,7 +274,7 @@ pub struct Response {
     /// The response; `None` if a newer member sent a kind of response that this CLI does not know.
     #[prost(
         oneof = "ResponseKind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 70, 71, 90, 100, 101, 110, 130, 170"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 70, 71, 90, 100, 101, 110, 130, 170, 190"
     )]
     pub kind: Option<ResponseKind>,
 }
@@ -326,6 +335,9 @@ pub enum ResponseKind {
     /// The response with a page of the daemon's event log.
     #[prost(message, tag = "170")]
     Events(Events),
+    /// The response with a page of the load-balanced services.
+    #[prost(message, tag = "190")]
+    ServiceList(ServiceList),
 }
 
 /// The response to an operator's command that succeeded.

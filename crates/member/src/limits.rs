@@ -403,6 +403,21 @@ pub const FLOW_SCAN_MS: u64 = 60_000;
 /// requested again.
 pub const PLACEMENT_PART_TIMEOUT_MS: u64 = 200;
 
+/// The number of targets, addresses and port ranges after which a page of the service list ends. A
+/// page takes the controller less than 1 ms.
+pub const SERVICE_LIST_ROWS: usize = 1_024;
+
+/// The maximum number of services without a healthy target, and of failed health checks in
+/// services, that `holdfast status` lists.
+pub const SERVICE_PROBLEMS_SHOWN: usize = 16;
+
+/// The number of drains of removed backends that the owner ends at a time, which leaves room in the
+/// log for sequence number grants.
+pub const STALE_DRAINS_PER_ROUND: usize = 32;
+
+/// The pause after which the owner ends further drains of removed backends, or tries again.
+pub const STALE_DRAINS_PAUSE_MS: u64 = 250;
+
 /// The maximum number of Child SAs in a status response.
 pub const STATUS_CHILDREN_MAX: usize = 256;
 

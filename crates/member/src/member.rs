@@ -401,6 +401,7 @@ impl Member {
             return;
         }
         self.targets.propose_mark_secret(&mut self.cx, now, owner);
+        self.targets.end_stale_drains(&mut self.cx, now, self.settings.used());
         if self.sas.propose_grants(&mut self.cx, now, owner) {
             self.sas.adopt_records(&mut self.cx, now, owner);
         }
@@ -434,6 +435,7 @@ impl Member {
             retry(self.exchanges.want_proposal() || self.succession.has_unproposed_settlement()),
             self.ike.poll_timeout().filter(|_| self.ike_serves()),
             self.targets.mark_secret_due(&self.cx).filter(|_| !settling),
+            self.targets.stale_drains_due(&self.cx).filter(|_| !settling),
             self.sas_due(self.now),
             self.initiator.due(),
             Some(self.targets.scan_due()),

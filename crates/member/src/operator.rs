@@ -10,6 +10,7 @@ mod explain;
 mod flow_list;
 mod sa_change;
 mod sa_list;
+mod services;
 pub(crate) mod status;
 mod store_list;
 pub(crate) mod targets;
@@ -116,6 +117,9 @@ impl Member {
             }
             RequestKind::TargetList(_) => OperatorReply::TargetList(self.target_replies(now)),
             RequestKind::RefreshCrls(_) => OperatorReply::Done(self.crls.refresh(cx, now)?),
+            RequestKind::ServiceList(request) => OperatorReply::Response(
+                ResponseKind::ServiceList(self.list_services(now, &request)),
+            ),
             RequestKind::Refusals(_) => OperatorReply::RefusedPeers(self.exchanges.refused_peers()),
             RequestKind::Dials(_) => OperatorReply::Dials(self.initiator.replies(cx)),
             RequestKind::StoreList(request) => operations.list_records(cx, &request)?,
@@ -140,6 +144,9 @@ impl Member {
             RequestKind::TargetSet(request) => return operations.set_target(cx, now, id, &request),
             RequestKind::TargetDrain(request) => {
                 return operations.drain_target(cx, now, self.ike.unix_s(now), id, &request);
+            }
+            RequestKind::ServiceDrain(request) => {
+                return operations.drain_backend(cx, now, self.ike.unix_s(now), id, &request);
             }
             RequestKind::Handover(request) => {
                 return self.operator_handover(now, id, request.to.map(MemberId));

@@ -4,6 +4,7 @@ pub(crate) mod announcements;
 mod overflow;
 pub(crate) mod placement;
 pub(crate) mod retention;
+mod stale_drains;
 
 use crate::config::{MemberConfig, TargetConfig};
 use crate::targets::announcements::{Announcements, Eligibility, MarkSecret, TargetStatus};
@@ -23,6 +24,7 @@ pub(crate) struct Targets {
     overflows: Overflows,
     /// A digest of the service addresses that the targets were told.
     addresses_digest: u64,
+    stale_drains: stale_drains::StaleDrains,
 }
 
 impl Targets {
@@ -35,6 +37,7 @@ impl Targets {
             placements: Placements::default(),
             overflows: Overflows::default(),
             addresses_digest: announcements::addresses_digest(config),
+            stale_drains: stale_drains::StaleDrains::default(),
         }
     }
 

@@ -6,6 +6,7 @@ mod held_back;
 mod listing;
 mod sa_changes;
 mod scale;
+mod service_commands;
 mod settings;
 mod targets;
 

@@ -167,6 +167,19 @@ tests:
           - { labels: '{alertname="HoldfastNoSuccessor", cluster="west"}', value: 1 }
           - { labels: '{alertname="HoldfastTargetDown", cluster="west", target="web1"}', value: 1 }
 
+  - name: a service is reported only if no member sees a healthy target
+    interval: 15s
+    input_series:
+      - { series: 'holdfast_service_healthy_targets{job="holdfast", instance="m1", service="web"}', values: 0x12 }
+      - { series: 'holdfast_service_healthy_targets{job="holdfast", instance="m2", service="web"}', values: 0x12 }
+      - { series: 'holdfast_service_healthy_targets{job="holdfast", instance="m1", service="dns"}', values: 0x12 }
+      - { series: 'holdfast_service_healthy_targets{job="holdfast", instance="m2", service="dns"}', values: 1x12 }
+    promql_expr_test:
+      - expr: group by (service) (ALERTS{alertstate="firing", alertname="HoldfastServiceDown"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{service="web"}', value: 1 }
+
   - name: a stalled disk is reported after a minute, and a short restart is not
     interval: 15s
     input_series:

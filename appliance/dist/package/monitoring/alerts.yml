@@ -68,6 +68,13 @@ groups:
         annotations:
           summary: "Connection {{ $labels.connection }} is configured, but no peer is connected"
           action: "Run `holdfast connection list` and `holdfast refusals` on the owner"
+      - alert: HoldfastServiceDown
+        expr: max by (cluster, service) (holdfast_service_healthy_targets{job="holdfast"}) == 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "Service {{ $labels.service }} has no healthy target"
+          action: "Run `holdfast service list`, and start or undrain a target of that service"
       - alert: HoldfastTargetDown
         expr: max by (cluster, target) (holdfast_target_up{job="holdfast"}) == 0
         for: 1m

@@ -2,7 +2,7 @@
 
 use crate::common::sample::{CHILD_SAS_MAX, Connection, Sample};
 use crate::common::stats::Kind;
-use holdfast_api::{ClusterStatus, Health, MemberInfo, Target};
+use holdfast_api::{ClusterStatus, Health, MemberInfo, ServiceTarget, Target};
 use prometheus_client::registry::Unit;
 
 /// The series of one metric family: the values of the family's labels, in their order, and the
@@ -316,6 +316,40 @@ pub(super) const FAMILIES: &[Family] = &[
         |it| by_target(it, |target| target.connections as f64),
     )
     .labels(&["target"]),
+    gauge(
+        "service_healthy_targets",
+        "Number of targets of a service that are healthy and not draining, including backups.",
+        |it| {
+            let services = it.services.iter();
+            services.map(|it| (vec![it.name.clone()], f64::from(it.healthy_targets))).collect()
+        },
+    )
+    .labels(&["service"]),
+    gauge(
+        "service_target_healthy",
+        "1 if a target is reachable, and passes its own health checks and that of the service, \
+         otherwise 0.",
+        |it| by_service_target(it, |target| truth(target.healthy)),
+    )
+    .labels(&["service", "target"]),
+    gauge(
+        "service_target_draining",
+        "1 if a target is draining, in this service or as a whole, otherwise 0.",
+        |it| by_service_target(it, |target| truth(target.draining)),
+    )
+    .labels(&["service", "target"]),
+    gauge(
+        "service_target_backup",
+        "1 if a target is a backup in this service, otherwise 0.",
+        |it| by_service_target(it, |target| truth(target.backup)),
+    )
+    .labels(&["service", "target"]),
+    counter(
+        "service_target_flows",
+        "Number of flows of a service that this member has assigned to a target as the owner.",
+        |it| by_service_target(it, |target| target.connections as f64),
+    )
+    .labels(&["service", "target"]),
     counter(
         "dropped_packets",
         "Packets that this member dropped or that were lost at one of its ports, by drop \
@@ -398,6 +432,14 @@ fn by_direction(sample: &Sample, counts: fn(&Connection) -> [u64; 2]) -> Series 
 
 fn by_target(sample: &Sample, value: fn(&Target) -> f64) -> Series {
     sample.status.targets.iter().map(|it| (vec![it.name.clone()], value(it))).collect()
+}
+
+fn by_service_target(sample: &Sample, value: fn(&ServiceTarget) -> f64) -> Series {
+    let series = sample.services.iter().flat_map(|service| {
+        let targets = service.targets.iter();
+        targets.map(move |it| (vec![service.name.clone(), it.name.clone()], value(it)))
+    });
+    series.collect()
 }
 
 fn by_port(sample: &Sample, what: &str) -> Series {

@@ -4,7 +4,9 @@ use super::families::{FAMILIES, Family, Type, is_of_port};
 use crate::common::reference_pages::{cell, check};
 use crate::common::sample::{CHILD_SAS_MAX, Connection, Sample};
 use crate::common::stats::{Counter, Kind};
-use holdfast_api::{ClusterStatus, DropReason, MemberInfo, Refusal, Role, Target};
+use holdfast_api::{
+    BalancedService, ClusterStatus, DropReason, MemberInfo, Refusal, Role, ServiceTarget, Target,
+};
 use holdfast_datapath::Metric;
 
 /// Returns the full Prometheus name of a metric family, with prefix and suffixes, as it is written
@@ -60,6 +62,7 @@ statistics file next to the daemon's socket, it omits the byte and packet counte
 | `direction` | For a connection, `in` (from the peer) or `out` (to the peer). For a port, `rx` or `tx`. |
 | `member` | The ID of a member. |
 | `reason` | For dropped packets, a [drop reason](drop-reasons.md). For rejected management connections and messages, a reason that `holdfast cluster status` shows. |
+| `service` | The name of a service, or `default`. The default service is absent while it has no targets. |
 | `side` | `outside` (towards the peers) or `inside` (towards the targets). |
 | `target` | The name of a target in the configuration. |
 | `url` | A `crl_url` in the configuration. |
@@ -96,6 +99,8 @@ fn prometheus_scrape_has_the_documented_metric_names_and_labels() {
         ..ClusterStatus::default()
     });
     sample.status.targets.push(Target::default());
+    let targets = vec![ServiceTarget::default()];
+    sample.services.push(BalancedService { targets, ..BalancedService::default() });
     sample.connections.insert("road".into(), Connection::default());
     sample.status.crls.push(holdfast_api::Crl { next_update_unix_ms: 1, ..Default::default() });
     sample.drops.push(DropReason::default());

@@ -313,15 +313,7 @@ impl Member {
             return;
         }
         let targets = self.target_replies(now);
-        let serves = |target: &TargetReply| {
-            target.up && !target.draining && target.weight > 0 && target.open
-        };
-        if !targets.iter().any(serves) {
-            add(
-                "no target accepts new flows".to_owned(),
-                "start a target, or return a drained target to service with `holdfast target undrain NAME`",
-            );
-        }
+        self.service_problems(now, &targets, add);
         if self.tables.retention().fails_open() {
             add(FAILING_OPEN.to_owned(), "fix the services, or the health check if it is wrong");
         }

@@ -7,6 +7,7 @@ use crate::networks::balancing::BackendStatus;
 use crate::operator::Operations;
 use crate::{Delivery, NoticeState, TargetReport};
 use holdfast_api::{Failure, FailureKind, TargetDrain, TargetSet};
+use holdfast_cluster::limits::DRAINING_TARGETS_MAX;
 use holdfast_cluster::{Command, MemberId, TargetId, level};
 use holdfast_packet::{MacAddr, Nanos};
 use std::net::IpAddr;
@@ -146,7 +147,7 @@ impl Operations {
         self.propose_target_change(cx, now, operator, &command, text)
     }
 
-    fn propose_target_change(
+    pub(super) fn propose_target_change(
         &mut self,
         cx: &mut Context,
         now: Nanos,
@@ -154,6 +155,14 @@ impl Operations {
         command: &Command,
         text: String,
     ) -> Result<(), Failure> {
+        let is_undrain = matches!(command, Command::SetTarget { draining: false, .. });
+        if !is_undrain && cx.replica.state().draining().len() >= DRAINING_TARGETS_MAX {
+            return Err(Failure::new(
+                FailureKind::Failed,
+                &format!("at most {DRAINING_TARGETS_MAX} drains can exist at the same time"),
+                "end other drains, or drain whole targets instead of draining them in each service",
+            ));
+        }
         let has_room = self.changes.len() < limits::OPERATOR_PENDING_MAX;
         let Some(Ok(id)) = has_room.then(|| cx.replica.propose(now, command)) else {
             return Err(Failure::temporary("the cluster cannot accept a change right now"));

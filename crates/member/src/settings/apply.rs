@@ -188,7 +188,7 @@ impl Keeper {
 impl Member {
     /// Applies a new configuration revision. IKE's own settings and the addresses other than
     /// those of services change only at the next start.
-    pub(super) fn use_settings(&mut self, now: Nanos, generation: u64, shared: SharedConfig) {
+    pub(crate) fn use_settings(&mut self, now: Nanos, generation: u64, shared: SharedConfig) {
         let untracked = self.settings.untracked_changes(&self.cx, generation);
         let counts = |name: &str| untracked.contains(&format!("user.{name}"));
         let level = self.cx.level();
@@ -204,7 +204,7 @@ impl Member {
         self.ike.set_groups(shared.groups.clone());
         traffic.ike.groups = shared.groups;
         traffic.targets = shared.targets;
-        traffic.services = shared.services;
+        let previous_services = std::mem::replace(&mut traffic.services, shared.services);
         if let Some(addresses) = shared.addresses {
             traffic.addresses.use_services_of(addresses);
         }
@@ -213,6 +213,7 @@ impl Member {
         self.networks.set_targets(now, self.cx.config.targets());
         self.targets.set_targets(now, self.cx.config.targets());
         self.targets.announce_addresses(now, &self.cx.config);
+        self.targets.find_stale_drains(&self.cx, &previous_services);
         self.tables.follow(&self.cx.config, self.cx.replica.state());
         self.succession.update_digests(&self.cx.config, shared.connection_digests);
         self.crls.follow(&mut self.cx, generation, Some(shared.cas));

@@ -87,9 +87,8 @@ fn witness_steps_down_if_the_only_full_member_restarted_after_its_election() {
         // The new process refuses a transfer, because it may have voted in the next term before.
         network.crash(other);
         network.start(other);
-        network.run_until("the other full member owns", 500, |network| {
-            network.owner() == Some(other)
-        });
+        network
+            .run_until("the other full member owns", 500, |network| network.owner() == Some(other));
         assert!(network.applied(other).contains(&(proposal.index, proposal.term)), "seed {seed}");
     }
 }

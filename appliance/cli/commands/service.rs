@@ -1,0 +1,167 @@
+//! `holdfast service`: lists, configures and drains the load-balanced services.
+
+mod edit;
+pub(super) mod references;
+#[cfg(test)]
+mod tests;
+
+use crate::cli::answer::{Answer, Outcome};
+use crate::cli::lists::{ListOptions, Screen};
+use crate::cli::render::{Column, Table, Width, dash, duration};
+use crate::cli::request::{self, call, unexpected_response};
+use crate::cli::settings::{ChangeOptions, change, fetch, seconds};
+use crate::common::programs::examples;
+use clap::Subcommand;
+use edit::{Edit, NewService};
+use holdfast_api::{
+    BalancedService, RequestKind, ResponseKind, ServiceDrain, ServiceListRequest, ServiceTarget,
+};
+use std::path::Path;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// List the services, and the state of each of their targets.
+    ///
+    /// The default service gets the traffic that no named service matches. HEALTHY counts the
+    /// targets that are healthy and not draining. CHECK in the second table is the result of the
+    /// service's health check. Only the owner counts flows.
+    #[command(after_help = examples!["holdfast service list", "holdfast service list --where name=web --watch"])]
+    List(ListOptions),
+    /// Add or update a service on all members. Omitted options keep their values.
+    ///
+    /// A target that a service lists leaves the default service, unless the target has the option
+    /// `default_service`. If that would empty the default service, the command needs
+    /// --keep-in-default or --leave-default.
+    #[command(after_help = examples![
+        "holdfast service add web --protocol tcp --port 443 --target web1 --target web2=3 --check tcp:443",
+        "holdfast service add dns --port 53 --target ns1 --backup web1 --keep-in-default",
+    ])]
+    Add(Box<NewService>),
+    /// Remove a service from all members.
+    ///
+    /// The command refuses while the `allow` list of a connection names the service.
+    #[command(after_help = examples!["holdfast service remove web"])]
+    Remove {
+        /// The service's name.
+        name: String,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Stop sending new flows of one service to a target. Existing flows continue.
+    #[command(after_help = examples!["holdfast service drain web web1", "holdfast service drain dns ns1 --deadline 5m"])]
+    Drain {
+        /// The service's name.
+        service: String,
+        /// The target's name.
+        target: String,
+        /// Move the remaining flows to other targets after this time, such as 90s, 5m or 1h. This
+        /// resets TCP connections.
+        #[arg(long, value_name = "TIME", value_parser = seconds)]
+        deadline: Option<u32>,
+    },
+    /// Resume sending new flows of one service to a drained target.
+    #[command(after_help = examples!["holdfast service undrain web web1"])]
+    Undrain {
+        /// The service's name.
+        service: String,
+        /// The target's name.
+        target: String,
+    },
+}
+
+/// Runs a `holdfast service` subcommand.
+pub(super) fn run(socket: &Path, command: Command, screen: &mut Screen<'_>) -> Outcome {
+    let drain = |service, target, draining, deadline_s| {
+        let drain = ServiceDrain { service, target, draining, deadline_s };
+        request::command(socket, RequestKind::ServiceDrain(drain))
+    };
+    match command {
+        Command::List(view) => view.show(screen, |width| list(socket, &view, width)),
+        Command::Add(service) => {
+            apply(socket, edit::add(&fetch(socket, false)?, &service)?, &service.options)
+        }
+        Command::Remove { name, options } => {
+            apply(socket, edit::remove(&fetch(socket, false)?, &name)?, &options)
+        }
+        Command::Drain { service, target, deadline } => drain(service, target, true, deadline),
+        Command::Undrain { service, target } => drain(service, target, false, None),
+    }
+}
+
+fn apply(socket: &Path, edit: Edit, options: &ChangeOptions) -> Outcome {
+    let mut answer = change(socket, edit.request, options, &edit.summary)?;
+    answer.notes.extend(edit.notes);
+    Ok(answer)
+}
+
+fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
+    let ResponseKind::ServiceList(mut list) =
+        call(socket, RequestKind::ServiceList(ServiceListRequest::default()))?
+    else {
+        return Err(unexpected_response());
+    };
+    let picked = view.pick_rows(&mut list.services, "service");
+    Ok(picked.complete(Answer::new(tables(&list.services, width), &list)?))
+}
+
+/// Renders a table of the services and a table of their targets.
+fn tables(services: &[BalancedService], width: Width) -> String {
+    if services.is_empty() {
+        return "A witness knows no services. Run the command on another member.".to_owned();
+    }
+    let overview = Table::new(width, services)
+        .column(Column::Text("NAME"), |it| &it.name)
+        .column(Column::Text("ADDRESSES"), |it| it.addresses.join(","))
+        .column(Column::Text("PORTS"), ports)
+        .column(Column::Text("CHECK"), |it| dash(&it.check))
+        .column(Column::WideText("AFFINITY"), |it| &it.affinity)
+        .column(Column::Number("HEALTHY"), |it| {
+            format!("{} of {}", it.healthy_targets, it.targets.len())
+        })
+        .render();
+    let rows: Vec<(&String, &ServiceTarget)> = services
+        .iter()
+        .flat_map(|service| service.targets.iter().map(|target| (&service.name, target)))
+        .collect();
+    if rows.is_empty() {
+        return overview;
+    }
+    let targets = Table::new(width, &rows)
+        .column(Column::Text("SERVICE"), |row| row.0)
+        .column(Column::Text("TARGET"), |row| &row.1.name)
+        .column(Column::Key("ROLE"), |row| if row.1.backup { "backup" } else { "regular" })
+        .column(Column::Number("WEIGHT"), |row| row.1.weight)
+        .column(Column::Key("STATE"), |row| state(row.1))
+        .column(Column::Key("CHECK"), |row| match row.1.passes_check {
+            Some(true) => "ok",
+            Some(false) => "failing",
+            None => "-",
+        })
+        .column(Column::Number("FLOWS"), |row| row.1.connections)
+        .render();
+    format!("{}\n\n{targets}", overview.trim_end())
+}
+
+/// Returns the PORTS cell, such as `tcp:443->8443`.
+fn ports(service: &BalancedService) -> String {
+    let mut text = service.protocols.join(",");
+    if text.is_empty() {
+        text.push_str("all");
+    }
+    if !service.ports.is_empty() {
+        text = format!("{text}:{}", service.ports.join(","));
+    }
+    match service.target_port {
+        Some(port) => format!("{text}->{port}"),
+        None => text,
+    }
+}
+
+fn state(target: &ServiceTarget) -> String {
+    match target.drain_deadline_s {
+        None | Some(0) => target.state.clone(),
+        Some(left_s) => {
+            format!("{}, {} left", target.state, duration(left_s.saturating_mul(1_000)))
+        }
+    }
+}

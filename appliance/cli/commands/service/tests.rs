@@ -1,0 +1,113 @@
+//! Tests of the configuration changes that `holdfast service add` and `remove` make.
+
+use super::edit::{self, Edit, NewService};
+use super::references::require_unlisted_target;
+use crate::cli::answer::Fault;
+use clap::Parser;
+use holdfast_api::{Setting, Settings};
+use toml::Table;
+
+#[derive(Debug, Parser)]
+struct Add {
+    #[command(flatten)]
+    service: NewService,
+}
+
+/// Returns a configuration with the targets web1 and web2, and these further settings.
+fn settings(more: &[(&str, &str)]) -> Settings {
+    let targets = [("target.web1", "name = 'web1'"), ("target.web2", "name = 'web2'")];
+    let settings = targets.iter().chain(more).map(|(name, text)| Setting {
+        name: (*name).to_owned(),
+        rank: 0,
+        text: Some((*text).to_owned()),
+    });
+    Settings { settings: settings.collect(), ..Settings::default() }
+}
+
+fn add(settings: &Settings, line: &str) -> Result<Edit, Fault> {
+    let words = std::iter::once("add").chain(line.split(' '));
+    edit::add(settings, &Add::parse_from(words).service)
+}
+
+fn assert_writes(edit: &Edit, expected: &[(&str, &str)]) {
+    let table = |text: &str| toml::from_str::<Table>(text).unwrap();
+    let settings = edit.request.settings.iter();
+    let written: Vec<_> =
+        settings.map(|it| (it.name.as_str(), table(it.text.as_ref().unwrap()))).collect();
+    let expected: Vec<_> = expected.iter().map(|(name, text)| (*name, table(text))).collect();
+    assert_eq!(written, expected);
+}
+
+#[test]
+fn service_add_writes_its_options_and_names_the_targets_that_leave_the_default_service() {
+    let line = "web --address 198.51.100.7 --protocol tcp --port 443,8000-8010 --target web1=3 --check tcp:443";
+    let edit = add(&settings(&[]), line).unwrap();
+    let text = "name = 'web'\naddresses = ['198.51.100.7']\nprotocols = ['tcp']\n\
+        ports = [443, '8000-8010']\ncheck = 'tcp:443'\ntargets = [{ name = 'web1', weight = 3 }]";
+    assert_writes(&edit, &[("service.web", text)]);
+    assert!(edit.notes[0].contains("have left the default service: web1;"), "{:?}", edit.notes);
+    assert!(add(&settings(&[]), "web --port 80").unwrap_err().message.contains("at least one"));
+    assert!(add(&settings(&[]), "default --target web1").is_err());
+}
+
+#[test]
+fn service_add_updates_only_the_given_options_and_roles() {
+    let old = "name = 'web'\nports = [80]\ncheck = 'tcp:80'\n\
+        targets = ['web1', 'web2', { name = 'spare', backup = true }]";
+    let settings = settings(&[("service.web", old)]);
+    for (line, expected) in [
+        (
+            "web --unset check --target web2",
+            "targets = [{ name = 'spare', backup = true }, 'web2']",
+        ),
+        (
+            "web --check udp:9 --backup web2",
+            "check = 'udp:9'\ntargets = ['web1', { name = 'web2', backup = true }]",
+        ),
+    ] {
+        let expected = format!("name = 'web'\nports = [80]\n{expected}");
+        assert_writes(&add(&settings, line).unwrap(), &[("service.web", &expected)]);
+    }
+}
+
+#[test]
+fn service_add_does_not_empty_the_default_service_until_the_operator_chooses() {
+    let (settings, line) = (settings(&[]), "web --target web1 --target web2");
+    let refusal = add(&settings, line).unwrap_err().message;
+    assert!(refusal.contains("last targets out of the default service (web1, web2)"), "{refusal}");
+
+    let service = ("service.web", "name = 'web'\ntargets = ['web1', 'web2']");
+    let left = add(&settings, &format!("{line} --leave-default")).unwrap();
+    assert_writes(&left, &[service]);
+    assert!(left.notes[0].contains("web1, web2"), "{:?}", left.notes);
+
+    let kept = add(&settings, &format!("{line} --keep-in-default")).unwrap();
+    let web1 = ("target.web1", "name = 'web1'\ndefault_service = true");
+    let web2 = ("target.web2", "name = 'web2'\ndefault_service = true");
+    assert_writes(&kept, &[service, web1, web2]);
+    assert!(kept.notes.is_empty());
+}
+
+#[test]
+fn service_and_target_cannot_be_removed_while_something_refers_to_them() {
+    let settings = settings(&[
+        ("service.web", "name = 'web'\ntargets = [{ name = 'web1', weight = 2 }]"),
+        ("service.dns", "name = 'dns'\ntargets = ['web1']"),
+        ("service.mail", "name = 'mail'\ntargets = ['web3']"),
+        ("target.web3", "name = 'web3'"),
+        ("connection.staff", "name = 'staff'\nallow = ['web', '10.0.0.0/8']"),
+    ]);
+    let refusal = require_unlisted_target(&settings, "web1").unwrap_err().message;
+    assert!(refusal.ends_with("these services list it: dns, web"), "{refusal}");
+    assert!(require_unlisted_target(&settings, "web2").is_ok());
+    let refusal = edit::remove(&settings, "web").unwrap_err().message;
+    assert!(refusal.ends_with("these connections allow it: staff"), "{refusal}");
+
+    assert!(edit::remove(&settings, "dns").unwrap().notes.is_empty());
+    let removal = edit::remove(&settings, "mail").unwrap();
+    assert_eq!(
+        removal.request.settings,
+        [Setting { name: "service.mail".into(), rank: 0, text: None }]
+    );
+    assert!(removal.notes[0].contains("in the default service: web3;"), "{:?}", removal.notes);
+}

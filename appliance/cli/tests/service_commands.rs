@@ -1,0 +1,74 @@
+//! Tests of `holdfast service list`, `drain` and `undrain`.
+
+use super::*;
+use holdfast_api::{BalancedService, ServiceDrain, ServiceList, ServiceListRequest, ServiceTarget};
+
+fn pages() -> [ResponseKind; 2] {
+    let default = BalancedService {
+        name: "default".into(),
+        addresses: vec!["198.51.100.100".into()],
+        ..BalancedService::default()
+    };
+    let target = |name: &str, state: &str| ServiceTarget {
+        name: name.into(),
+        state: state.into(),
+        weight: 1,
+        ..ServiceTarget::default()
+    };
+    let web = BalancedService {
+        name: "web".into(),
+        protocols: vec!["tcp".into()],
+        ports: vec!["443".into()],
+        target_port: Some(8_443),
+        check: "tcp:8443".into(),
+        healthy_targets: 1,
+        targets: vec![
+            ServiceTarget {
+                passes_check: Some(false),
+                connections: 7,
+                ..target("web1", "failing")
+            },
+            ServiceTarget { passes_check: Some(true), backup: true, ..target("spare", "up") },
+        ],
+        ..default.clone()
+    };
+    let next = Some(ServiceListRequest { after: Some("default".into()) });
+    [(default, next), (web, None)]
+        .map(|(it, next)| ResponseKind::ServiceList(ServiceList { services: vec![it], next }))
+}
+
+#[test]
+fn service_list_joins_its_pages_and_shows_each_service_and_its_targets() {
+    let (ran, asked) = against_all(pages(), &["service", "list"]);
+    let second = ServiceListRequest { after: Some("default".into()) };
+    assert_eq!(asked[1], RequestKind::ServiceList(second));
+    let lines = [
+        "NAME     ADDRESSES       PORTS          CHECK     HEALTHY",
+        "default  198.51.100.100  all            -          0 of 0",
+        "web      198.51.100.100  tcp:443->8443  tcp:8443   1 of 2",
+        "",
+        "SERVICE  TARGET  ROLE     WEIGHT  STATE    CHECK    FLOWS",
+        "web      web1    regular       1  failing  failing      7",
+        "web      spare   backup        1  up       ok           0",
+    ];
+    assert_eq!(ran.out.lines().collect::<Vec<_>>(), lines);
+
+    let json = against_all(pages(), &["service", "list", "--json", "--where", "name=web"]).0.json();
+    assert_eq!(keys(&json), ["services"]);
+    assert_eq!(json["services"][0]["target_port"], 8_443);
+    assert_eq!(json["services"][0]["targets"][1]["backup"], true);
+}
+
+#[test]
+fn service_drain_and_undrain_send_the_service_the_target_and_the_deadline() {
+    for (words, draining, deadline_s) in [
+        (&["service", "drain", "web", "web1", "--deadline", "5m"][..], true, Some(300)),
+        (&["service", "drain", "web", "web1"], true, None),
+        (&["service", "undrain", "web", "web1"], false, None),
+    ] {
+        let (ran, asked) = against(ResponseKind::Done(Done::default()), words);
+        let (service, target) = ("web".into(), "web1".into());
+        let drain = ServiceDrain { service, target, draining, deadline_s };
+        assert_eq!((ran.exit, asked), (Exit::Ok, Some(RequestKind::ServiceDrain(drain))));
+    }
+}

@@ -1,0 +1,309 @@
+//! Implements `holdfast service list`, `drain` and `undrain`, and finds the problems of services.
+
+use crate::context::Context;
+use crate::limits;
+use crate::member::Member;
+use crate::operator::Operations;
+use crate::operator::sa_list::protocol;
+use crate::operator::targets::TargetReply;
+use crate::plural::counted;
+use crate::{Backend, Check, ServiceConfig};
+use holdfast_api::{
+    BalancedService, Failure, FailureKind, ServiceDrain, ServiceList, ServiceListRequest,
+    ServiceTarget,
+};
+use holdfast_cluster::{Command, TargetId};
+use holdfast_datapath::Affinity;
+use holdfast_packet::Nanos;
+use std::collections::BTreeMap;
+
+/// The name under which commands refer to the default service.
+const DEFAULT: &str = "default";
+
+/// The status of all targets' hosts, by ID.
+type Hosts<'a> = BTreeMap<TargetId, &'a TargetReply>;
+
+/// The state of one target in one service.
+#[derive(Debug, Clone, Copy)]
+struct BackendState<'a> {
+    host: &'a TargetReply,
+    weight: u32,
+    is_backup: bool,
+    passes_check: Option<bool>,
+    is_draining: bool,
+    drain_deadline_s: Option<u64>,
+    gets_new_flows: bool,
+    flows: u64,
+}
+
+impl BackendState<'_> {
+    fn is_healthy(&self) -> bool {
+        self.host.up
+            && self.host.serves != Some(false)
+            && self.host.report.is_none_or(|report| report.healthy)
+            && self.passes_check != Some(false)
+    }
+
+    fn is_available(&self) -> bool {
+        self.is_healthy() && !self.is_draining
+    }
+
+    fn describe(&self) -> ServiceTarget {
+        let state = match () {
+            () if self.drain_deadline_s == Some(0) => "drained",
+            () if self.is_draining => "draining",
+            () if !self.host.up => "down",
+            () if !self.is_healthy() => "failing",
+            () if self.gets_new_flows => "up",
+            () if self.is_backup && self.host.open => "standby",
+            () => "closed",
+        };
+        ServiceTarget {
+            name: self.host.name.clone(),
+            weight: self.weight,
+            backup: self.is_backup,
+            state: state.to_owned(),
+            healthy: self.is_healthy(),
+            passes_check: self.passes_check,
+            draining: self.is_draining,
+            drain_deadline_s: self.drain_deadline_s,
+            open: self.gets_new_flows,
+            connections: self.flows,
+        }
+    }
+}
+
+impl Member {
+    /// Returns one page of the services.
+    pub(super) fn list_services(&self, now: Nanos, request: &ServiceListRequest) -> ServiceList {
+        let replies = self.target_replies(now);
+        let hosts: Hosts<'_> = replies.iter().map(|it| (it.id, it)).collect();
+        let mut list = ServiceList::default();
+        if request.after.is_none() {
+            list.services.extend(self.describe_default(&hosts));
+        }
+        let after = request.after.as_ref().filter(|name| *name != DEFAULT);
+        let mut named: Vec<_> = self.cx.config.services().iter().collect();
+        named.retain(|service| Some(&service.name) > after);
+        named.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        let mut rows: usize = list.services.iter().map(|it| it.targets.len()).sum();
+        for service in named {
+            if rows >= limits::SERVICE_LIST_ROWS {
+                let after = list.services.last().map(|last| last.name.clone());
+                list.next = Some(ServiceListRequest { after });
+                break;
+            }
+            rows += service.backends.len() + service.addresses.len() + service.ports.len();
+            list.services.push(describe(service, &self.backend_states(now, service, &hosts)));
+        }
+        list
+    }
+
+    /// Reports the services without a healthy target, then the targets that fail a service's check.
+    pub(super) fn service_problems(
+        &self,
+        now: Nanos,
+        targets: &[TargetReply],
+        add: &mut impl FnMut(String, &str),
+    ) {
+        let hosts: Hosts<'_> = targets.iter().map(|it| (it.id, it)).collect();
+        let services = self.cx.config.services();
+        let default = self.default_states(&hosts);
+        if !default.iter().any(|it| it.gets_new_flows) {
+            let fix = "start a target, or return a drained target to service with `holdfast target undrain NAME`";
+            if services.is_empty() {
+                add("no target accepts new flows".to_owned(), fix);
+            } else if !default.is_empty() {
+                add("no target of the default service accepts new flows".to_owned(), fix);
+            }
+        }
+        let (mut dead, mut failing) = (Vec::new(), Vec::new());
+        for service in services {
+            let states = self.backend_states(now, service, &hosts);
+            if !states.iter().any(|it| it.is_available() && it.host.open) {
+                dead.push(&service.name);
+            }
+            let failed = states.iter().filter(|it| it.host.up && it.passes_check == Some(false));
+            failing.extend(failed.map(|it| (&it.host.name, &service.name)));
+        }
+        let look = "run `holdfast service list`, then start or undrain a target of the service";
+        for service in dead.iter().take(limits::SERVICE_PROBLEMS_SHOWN) {
+            add(format!("service {service} has no healthy target"), look);
+        }
+        for (target, service) in failing.iter().take(limits::SERVICE_PROBLEMS_SHOWN) {
+            add(
+                format!("target {target} fails the health check of service {service}"),
+                "look for event=\"check\" in this member's log to see why the check fails",
+            );
+        }
+        let hidden = |all: usize| all.saturating_sub(limits::SERVICE_PROBLEMS_SHOWN);
+        if let more @ 1.. = hidden(dead.len()) + hidden(failing.len()) {
+            let what = format!("the services have {}", counted(more, "further problem"));
+            add(what, "run `holdfast service list`");
+        }
+    }
+
+    fn describe_default(&self, hosts: &Hosts<'_>) -> Option<BalancedService> {
+        let traffic = self.cx.config.traffic.as_ref()?;
+        Some(BalancedService {
+            name: DEFAULT.to_owned(),
+            addresses: traffic.addresses.services().map(|it| it.to_string()).collect(),
+            ..with_targets(traffic.tunnel.spread, &self.default_states(hosts))
+        })
+    }
+
+    fn default_states<'a>(&self, hosts: &Hosts<'a>) -> Vec<BackendState<'a>> {
+        // A host's count covers all services.
+        let mut named_flows: BTreeMap<TargetId, u64> = BTreeMap::new();
+        for backend in self.cx.config.services().iter().flat_map(|it| &it.backends) {
+            let flows = self.backend_status(backend.id).map_or(0, |it| it.flows);
+            let sum = named_flows.entry(backend.target).or_default();
+            *sum = sum.saturating_add(flows);
+        }
+        let members = self.cx.config.targets().iter().filter(|it| it.in_default_service);
+        let state = |host: &'a TargetReply| BackendState {
+            host,
+            weight: host.weight,
+            is_backup: false,
+            passes_check: None,
+            is_draining: host.draining,
+            drain_deadline_s: host.drain_deadline_s,
+            gets_new_flows: host.up && !host.draining && host.weight > 0 && host.open,
+            flows: host.connections.saturating_sub(named_flows.get(&host.id).copied().unwrap_or(0)),
+        };
+        members.filter_map(|target| hosts.get(&target.id).copied()).map(state).collect()
+    }
+
+    fn backend_states<'a>(
+        &self,
+        now: Nanos,
+        service: &ServiceConfig,
+        hosts: &Hosts<'a>,
+    ) -> Vec<BackendState<'a>> {
+        let records = self.cx.replica.state();
+        let state = |backend: &Backend| {
+            let host = *hosts.get(&backend.target)?;
+            let status = self.backend_status(backend.id);
+            let deadline = records.drain_deadline(backend.id);
+            let left_s = deadline.map(|at| at.saturating_sub(self.ike.unix_s(now)));
+            Some(BackendState {
+                host,
+                weight: backend.weight,
+                is_backup: backend.is_backup,
+                passes_check: status.and_then(|it| it.passes_check),
+                is_draining: host.draining || records.is_draining(backend.id),
+                drain_deadline_s: left_s.into_iter().chain(host.drain_deadline_s).min(),
+                gets_new_flows: status.is_some_and(|it| it.gets_new_flows),
+                flows: status.map_or(0, |it| it.flows),
+            })
+        };
+        service.backends.iter().filter_map(state).collect()
+    }
+}
+
+fn describe(service: &ServiceConfig, states: &[BackendState<'_>]) -> BalancedService {
+    let ports = |(first, last): &(u16, u16)| {
+        if first == last { first.to_string() } else { format!("{first}-{last}") }
+    };
+    BalancedService {
+        name: service.name.clone(),
+        addresses: service.addresses.iter().map(ToString::to_string).collect(),
+        protocols: service.protocols.iter().copied().map(protocol).collect(),
+        ports: service.ports.iter().map(ports).collect(),
+        target_port: service.target_port.map(u32::from),
+        check: service.check.as_ref().map(check_text).unwrap_or_default(),
+        ..with_targets(service.affinity, states)
+    }
+}
+
+/// Returns the part of a description that the default service and named services share.
+fn with_targets(affinity: Affinity, states: &[BackendState<'_>]) -> BalancedService {
+    let affinity = match affinity {
+        Affinity::Connection => "flow",
+        Affinity::Peer => "peer",
+        Affinity::Identity => "identity",
+    };
+    BalancedService {
+        affinity: affinity.to_owned(),
+        healthy_targets: states.iter().map(|it| u32::from(it.is_available())).sum(),
+        targets: states.iter().map(BackendState::describe).collect(),
+        ..BalancedService::default()
+    }
+}
+
+/// Formats a health check as the configuration spells it.
+fn check_text(check: &Check) -> String {
+    let digits = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    match check {
+        Check::Tcp { port } => format!("tcp:{port}"),
+        Check::Http { port, path } => format!("http:{port}{path}"),
+        Check::Tls { port, name } => format!("tls:{port}/{name}"),
+        Check::Dns { port, name } => format!("dns:{port}/{name}"),
+        Check::Udp { port, payload, answer: None } if payload.is_empty() => format!("udp:{port}"),
+        Check::Udp { port, payload, answer: None } => format!("udp:{port}/{}", digits(payload)),
+        Check::Udp { port, payload, answer: Some(answer) } => {
+            format!("udp:{port}/{}/{}", digits(payload), digits(answer))
+        }
+    }
+}
+
+impl Operations {
+    /// Starts or ends the drain of a target in one service. `unix_s` is the current Unix time.
+    pub(super) fn drain_backend(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        unix_s: u64,
+        operator: u64,
+        request: &ServiceDrain,
+    ) -> Result<(), Failure> {
+        let backend = find_backend(cx, request)?;
+        if !cx.replica.is_leader() {
+            return Err(cx.not_owner());
+        }
+        let (records, target, draining) = (cx.replica.state(), backend.id, request.draining);
+        let deadline_s = request.deadline_s.filter(|_| draining);
+        let state = match deadline_s {
+            Some(in_s) => {
+                format!("is draining; its remaining flows move to other targets in {in_s} s")
+            }
+            None if draining && records.drain_deadline(target).is_some() => {
+                "is draining; its drain deadline is cancelled".to_owned()
+            }
+            None if draining => "is draining".to_owned(),
+            None if records.is_draining(backend.target) => {
+                "is undrained, but the whole target drains until `holdfast target undrain`"
+                    .to_owned()
+            }
+            None => "accepts new flows".to_owned(),
+        };
+        let command = match deadline_s {
+            Some(in_s) => {
+                Command::DrainUntil { target, unix_s: unix_s.saturating_add(in_s.into()) }
+            }
+            None => Command::SetTarget { target, draining },
+        };
+        let text = format!("target {} in service {} {state}", request.target, request.service);
+        self.propose_target_change(cx, now, operator, &command, text)
+    }
+}
+
+/// Returns the backend that a drain command names.
+fn find_backend(cx: &Context, request: &ServiceDrain) -> Result<Backend, Failure> {
+    let ServiceDrain { service, target, .. } = request;
+    let services = cx.config.services();
+    let usage = |message: String, fix: &str| Failure::new(FailureKind::Usage, &message, fix);
+    if service == DEFAULT {
+        return Err(usage(
+            "a target cannot be drained in the default service alone".to_owned(),
+            "drain the whole target with `holdfast target drain`, or set its option default_service to false",
+        ));
+    }
+    let look = "run `holdfast service list` to see the services and their targets";
+    let Some(found) = services.iter().find(|it| it.name == *service) else {
+        return Err(usage(format!("there is no service {service:?}"), look));
+    };
+    let id = cx.config.targets().iter().find(|it| it.name == *target).map(|it| it.id);
+    let backend = found.backends.iter().find(|it| Some(it.target) == id).copied();
+    backend.ok_or_else(|| usage(format!("service {service:?} has no target {target:?}"), look))
+}

@@ -1,0 +1,60 @@
+//! Ends the drains of backends that were removed from their services, so that they neither pile up
+//! nor apply to a target that is added again.
+
+use crate::config::ServiceConfig;
+use crate::context::Context;
+use crate::limits;
+use crate::targets::Targets;
+use holdfast_cluster::{Command, TargetId};
+use holdfast_packet::Nanos;
+use std::collections::BTreeSet;
+
+/// The drains of backends that the configuration no longer has. Every member keeps this list, so
+/// that a successor finishes the work.
+#[derive(Debug, Default)]
+pub(super) struct StaleDrains {
+    backends: BTreeSet<TargetId>,
+    next: Nanos,
+}
+
+impl Targets {
+    /// Notes the drained backends of the services `before` that the configuration no longer has.
+    pub(crate) fn find_stale_drains(&mut self, cx: &Context, before: &[ServiceConfig]) {
+        let stale = &mut self.stale_drains.backends;
+        let state = cx.replica.state();
+        stale.retain(|id| state.is_draining(*id));
+        stale.extend(backend_ids(before).filter(|id| state.is_draining(*id)));
+        for id in backend_ids(cx.config.services()) {
+            stale.remove(&id);
+        }
+    }
+
+    /// Returns the time at which the owner next ends drains of removed backends.
+    pub(crate) fn stale_drains_due(&self, cx: &Context) -> Option<Nanos> {
+        let StaleDrains { backends, next } = &self.stale_drains;
+        (!backends.is_empty()).then(|| cx.propose_retry.max(*next))
+    }
+
+    /// Proposes to end drains of removed backends. `used` is this member's revision of the
+    /// configuration: a later revision may have those backends again.
+    pub(crate) fn end_stale_drains(&mut self, cx: &mut Context, now: Nanos, used: u64) {
+        if self.stale_drains_due(cx).is_none_or(|due| now < due) {
+            return;
+        }
+        let StaleDrains { backends, next } = &mut self.stale_drains;
+        *next = now.plus_ms(limits::STALE_DRAINS_PAUSE_MS);
+        backends.retain(|id| cx.replica.state().is_draining(*id));
+        if used < cx.replica.state().settings().generation() {
+            return;
+        }
+        for target in backends.iter().copied().take(limits::STALE_DRAINS_PER_ROUND) {
+            // A proposal that is refused or lost is repeated after the pause.
+            let _proposed =
+                cx.replica.propose(now, &Command::SetTarget { target, draining: false });
+        }
+    }
+}
+
+fn backend_ids(services: &[ServiceConfig]) -> impl Iterator<Item = TargetId> {
+    services.iter().flat_map(|service| &service.backends).map(|backend| backend.id)
+}

@@ -1,0 +1,254 @@
+//! Operator commands that list and drain services, and the effects of changed services on drains
+//! and on the targets' agents.
+
+use super::*;
+use crate::{
+    Backend, Check, Delivery, OperatorReply, OperatorRequest, ServiceConfig, TargetConfig,
+    TargetEvent,
+};
+use holdfast_api::{
+    BalancedService, RequestKind, ResponseKind, ServiceDrain, ServiceList, ServiceListRequest,
+};
+use holdfast_cluster::TargetId;
+use holdfast_datapath::{WorkerCommand, WorkerEvent};
+use holdfast_ipsec::ServiceId;
+use holdfast_packet::{arp, ethernet};
+use std::net::IpAddr;
+
+/// An owner with the targets t1 to t4, none of which is in the default service.
+struct Owner {
+    member: Member,
+    now: Nanos,
+    /// The target and the service addresses of each announcement.
+    announced: Vec<(u64, Vec<IpAddr>)>,
+}
+
+/// Returns the service `s<id>` on the address 203.0.113.7, with these targets. The target t4 is a
+/// backup.
+fn service(id: u16, targets: &[u64]) -> ServiceConfig {
+    let service = ServiceId(id.into());
+    let backend = |target: &u64| Backend {
+        id: Backend::id_of(service, TargetId(*target)),
+        target: TargetId(*target),
+        weight: 2,
+        is_backup: *target == 4,
+    };
+    ServiceConfig {
+        id: service,
+        name: format!("s{id}"),
+        addresses: vec![[203, 0, 113, 7].into()],
+        protocols: vec![6],
+        ports: vec![(id, id)],
+        target_port: None,
+        backends: targets.iter().map(backend).collect(),
+        check: Some(Check::Http { port: 80, path: "/health".into() }),
+        affinity: holdfast_datapath::Affinity::Peer,
+    }
+}
+
+impl Owner {
+    fn new(services: Vec<ServiceConfig>) -> Self {
+        let mut config = MemberConfig { level_max: level::LEVEL, ..config() };
+        let traffic = config.traffic.as_mut().unwrap();
+        traffic.services = services;
+        traffic.targets.extend((1..=4).map(|id| TargetConfig {
+            in_default_service: false,
+            id: TargetId(id.into()),
+            name: format!("t{id}"),
+            address: Ipv4Addr::new(192, 0, 2, id).into(),
+            behind: None,
+            weight: 1,
+            delivery: Delivery::Clear,
+            follows_load: false,
+            patience_ms: 0,
+            member: None,
+            check: None,
+            slow_start_ms: 0,
+        }));
+        let now = Nanos::from_secs(1);
+        let member = Member::new(config, Default::default(), [3; 32], now).unwrap();
+        let mut owner = Self { member, now, announced: Vec::new() };
+        while !owner.member.is_active_owner(owner.now) {
+            owner.run_for_ms(10);
+        }
+        owner.run_for_ms(100);
+        owner
+    }
+
+    /// Plays the disk and the targets until the member has no more outputs, and returns its reply
+    /// to an operator.
+    fn settle(&mut self) -> Option<OperatorReply> {
+        let mut answer = None;
+        while let Some(output) = self.member.poll_output() {
+            let input = match output {
+                Output::Persist(batch) => Input::Persisted(batch.number),
+                Output::NotifyTarget { target, notice } => {
+                    self.announced.push((target.0, notice.services.clone()));
+                    let event = TargetEvent::Acknowledged { epoch: notice.owner.epoch };
+                    Input::Target { target, event }
+                }
+                Output::Operator { reply, .. } => {
+                    answer = Some(reply);
+                    continue;
+                }
+                Output::Worker { command: WorkerCommand::Transmit { side, frame }, .. } => {
+                    let request = frame.get(ethernet::HEADER_LEN..).map(arp::Repr::parse);
+                    let Some(Ok(request)) = request else { continue };
+                    let [192, 0, 2, host @ 1..=4] = request.target.octets() else { continue };
+                    let reply = request.reply(MacAddr([2, 0, 0, 9, 0, host]));
+                    let frame = Box::from(reply.frame(request.source_mac));
+                    Input::Worker { worker: 0, event: WorkerEvent::Punt { side, frame } }
+                }
+                _ => continue,
+            };
+            self.member.handle(self.now, input);
+        }
+        answer
+    }
+
+    fn run_for_ms(&mut self, ms: u64) {
+        let end = self.now.plus_ms(ms);
+        while self.now < end {
+            self.now = next_moment(&self.member, self.now).max(self.now.plus_ms(1)).min(end);
+            self.member.handle_timeout(self.now);
+            self.settle();
+        }
+    }
+
+    fn tell(&mut self, target: TargetId, event: TargetEvent) {
+        self.member.handle(self.now, Input::Target { target, event });
+        self.run_for_ms(100);
+    }
+
+    fn ask(&mut self, request: RequestKind) -> OperatorReply {
+        let request = OperatorRequest::Api(request);
+        self.member.handle(self.now, Input::Operator { id: 1, request });
+        self.settle().unwrap()
+    }
+
+    fn page(&mut self, request: ServiceListRequest) -> ServiceList {
+        match self.ask(RequestKind::ServiceList(request)) {
+            OperatorReply::Response(ResponseKind::ServiceList(list)) => list,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Returns the number of healthy targets and the targets' states, for each named service.
+    fn states(&mut self) -> Vec<String> {
+        let line = |service: &BalancedService| {
+            let states: Vec<_> = service.targets.iter().map(|it| it.state.as_str()).collect();
+            format!("{}: {}", service.healthy_targets, states.join(" "))
+        };
+        self.page(ServiceListRequest::default()).services[1..].iter().map(line).collect()
+    }
+
+    /// Returns the message with which the member accepts or refuses a drain command.
+    fn drain(&mut self, names: [&str; 2], draining: bool, deadline_s: Option<u32>) -> String {
+        let [service, target] = names.map(str::to_owned);
+        let drain = ServiceDrain { service, target, draining, deadline_s };
+        let reply = self.ask(RequestKind::ServiceDrain(drain));
+        self.run_for_ms(100);
+        match reply {
+            OperatorReply::Done(done) => done.text,
+            OperatorReply::Refused(failure) => failure.message,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn set_services(&mut self, services: Vec<ServiceConfig>) {
+        let traffic = self.member.cx.config.traffic.as_ref().unwrap();
+        let shared = crate::SharedConfig {
+            credentials: Vec::new(),
+            connections: Vec::new(),
+            connection_digests: None,
+            users: Default::default(),
+            radius: Vec::new(),
+            targets: traffic.targets.clone(),
+            services,
+            addresses: None,
+            groups: Default::default(),
+            tunnel: Default::default(),
+            succession: Default::default(),
+            at_next_start: Vec::new(),
+        };
+        self.member.use_settings(self.now, 0, shared);
+        self.run_for_ms(1_000);
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let problems = self.member.status(self.now).problems.into_iter().map(|it| it.what);
+        problems.filter(|what| what.contains("target") || what.contains("service")).collect()
+    }
+}
+
+fn backend(service: u64, target: u64) -> TargetId {
+    Backend::id_of(ServiceId(service), TargetId(target))
+}
+
+#[test]
+fn service_list_and_status_show_a_failed_check_only_in_its_service() {
+    let mut owner = Owner::new(vec![service(1, &[1, 4]), service(2, &[1])]);
+    assert_eq!(owner.states(), ["2: up standby", "1: up"]);
+    assert_eq!(owner.problems(), [""; 0], "an empty default service is no problem");
+    let list = owner.page(ServiceListRequest::default()).services;
+    assert_eq!((list[0].name.as_str(), list[0].targets.len()), ("default", 0));
+    let BalancedService { addresses, protocols, ports, check, affinity, .. } = &list[1];
+    let shown = [&addresses[0], &protocols[0], &ports[0], check, affinity];
+    assert_eq!(shown, ["203.0.113.7", "tcp", "1", "http:80/health", "peer"]);
+
+    owner.tell(backend(1, 1), TargetEvent::Checked { serves: false });
+    assert_eq!(owner.states(), ["1: failing up", "1: up"]);
+    assert_eq!(owner.problems(), ["target t1 fails the health check of service s1"]);
+    owner.tell(backend(1, 4), TargetEvent::Checked { serves: false });
+    assert_eq!(owner.problems()[0], "service s1 has no healthy target");
+}
+
+#[test]
+fn service_drain_affects_one_service_and_ends_when_the_target_is_removed_from_it() {
+    let mut owner = Owner::new(vec![service(1, &[1, 2]), service(2, &[1, 2])]);
+    assert_eq!(owner.drain(["s1", "t1"], true, None), "target t1 in service s1 is draining");
+    assert!(owner.drain(["s2", "t2"], true, Some(2)).ends_with("in 2 s"));
+    assert_eq!(owner.states(), ["1: draining up", "1: up draining"]);
+    owner.run_for_ms(3_000);
+    assert_eq!(owner.states(), ["1: draining up", "1: up drained"]);
+
+    owner.set_services(vec![service(1, &[2]), service(2, &[1, 2])]);
+    assert_eq!(owner.member.state().draining().collect::<Vec<_>>(), [backend(2, 2)]);
+    assert!(owner.drain(["s2", "t2"], false, None).ends_with("accepts new flows"));
+    assert_eq!(owner.states(), ["1: up", "2: up up"]);
+    for (names, refusal) in [
+        (["s1", "t1"], "service \"s1\" has no target \"t1\""),
+        (["s9", "t1"], "there is no service \"s9\""),
+        (["default", "t1"], "a target cannot be drained in the default service alone"),
+    ] {
+        assert_eq!(owner.drain(names, true, None), refusal);
+    }
+}
+
+#[test]
+fn service_list_of_4096_backends_has_each_service_once_in_bounded_pages() {
+    let mut owner = Owner::new((1..=1_024).map(|id| service(id, &[1, 2, 3, 4])).collect());
+    let (mut names, mut next) = (Vec::new(), Some(ServiceListRequest::default()));
+    while let Some(request) = next {
+        let page = owner.page(request);
+        assert!(page.services.len() <= limits::SERVICE_LIST_ROWS / 4);
+        names.extend(page.services.into_iter().map(|service| service.name));
+        next = page.next;
+    }
+    assert_eq!((names.len(), names.iter().collect::<BTreeSet<_>>().len()), (1_025, 1_025));
+}
+
+#[test]
+fn new_service_address_is_announced_only_to_the_agents_of_that_service() {
+    let mut owner = Owner::new(vec![service(1, &[1])]);
+    owner.tell(TargetId(1), TargetEvent::Joined);
+    owner.tell(TargetId(2), TargetEvent::Joined);
+    let (common, first) = (IpAddr::from(COMMON), IpAddr::from([203, 0, 113, 7]));
+    assert_eq!(owner.announced, [(1, vec![common, first]), (2, vec![common])]);
+
+    owner.announced.clear();
+    let second = IpAddr::from([203, 0, 113, 8]);
+    let added = ServiceConfig { addresses: vec![second, common], ..service(2, &[2]) };
+    owner.set_services(vec![service(1, &[1]), added]);
+    assert_eq!(owner.announced, [(1, vec![common, first]), (2, vec![common, second])]);
+}
