@@ -9,7 +9,7 @@ use crate::config::files::{self, SECRET_BYTES_MAX};
 use crate::config::shared;
 use clap::Args;
 use holdfast_api::{
-    ChangeSettings, Done, RequestKind, ResponseKind, Setting, SettingChangeKind, Settings,
+    ChangeSettings, Done, FindSettings, RequestKind, ResponseKind, Setting, SettingChangeKind, Settings,
     SettingsPlan, SettingsRequest,
 };
 use holdfast_cluster::SettingMap;
@@ -23,6 +23,9 @@ use zeroize::Zeroizing;
 /// The maximum value of `--confirm-within` and other durations. An operator who has not confirmed a
 /// change within a day never will.
 const DURATION_S_MAX: u64 = 24 * 3_600;
+
+/// The number of configured names that the error about an unknown name lists.
+const NAMES_SHOWN: usize = 20;
 
 /// The options of every command that changes the cluster-wide configuration.
 #[derive(Debug, Clone, Default, Args)]
@@ -54,7 +57,7 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
 /// table with only the name if the entry does not exist.
 pub(super) fn entry_or_new(socket: &Path, list: &str, name: &str) -> Result<Table, Fault> {
     let named = Table::from_iter([("name".to_owned(), Value::from(name))]);
-    Ok(entry_of(&fetch(socket, false)?, list, name).unwrap_or(named))
+    Ok(entry_of(&find(socket, &[format!("{list}.{name}")])?, list, name).unwrap_or(named))
 }
 
 pub(super) fn set_others(list: &str, entry: &mut Table, others: &[String]) -> Result<(), Fault> {
@@ -121,7 +124,7 @@ pub(super) fn to_toml(entry: &Table) -> Result<String, Fault> {
 }
 
 pub(super) fn remove(socket: &Path, list: &str, name: &str, trial: &ChangeOptions) -> Outcome {
-    text_of(&fetch(socket, false)?, list, name)?;
+    text_of(&fetch_entry(socket, list, name)?, list, name)?;
     let name = format!("{list}.{name}");
     change(socket, single_setting(name.clone(), None), trial, &format!("remove {name}"))
 }
@@ -149,7 +152,10 @@ pub(super) fn text_of<'s>(
         || settings.settings.iter().filter_map(|it| Some((it.name.strip_prefix(&prefix)?, it)));
     let found = entries().find(|(found, _)| *found == name);
     found.and_then(|(_, setting)| setting.text.as_deref()).ok_or_else(|| {
-        let names: Vec<&str> = entries().map(|(name, _)| name).collect();
+        let mut names: Vec<&str> = entries().map(|(name, _)| name).take(NAMES_SHOWN + 1).collect();
+        if let Some(further) = names.get_mut(NAMES_SHOWN) {
+            *further = "...";
+        }
         let next_action = if names.is_empty() {
             format!("no {list} is configured; add one with `holdfast {list} add`")
         } else {
@@ -199,6 +205,23 @@ pub(super) fn fetch(socket: &Path, with_keys: bool) -> Result<Settings, Fault> {
     }
 }
 
+/// Fetches at least the settings with these names (see [`FindSettings`]). A daemon of an earlier
+/// release sends all settings.
+pub(super) fn find(socket: &Path, names: &[String]) -> Result<Settings, Fault> {
+    let request = RequestKind::FindSettings(FindSettings { names: names.to_vec() });
+    match DaemonClient::connect(socket)?.ask(request) {
+        Ok(ResponseKind::Settings(settings)) => Ok(*settings),
+        _ => fetch(socket, false),
+    }
+}
+
+/// Fetches one entry of a list. If there is no such entry, it fetches the whole list, so that the
+/// error can suggest other names.
+pub(super) fn fetch_entry(socket: &Path, list: &str, name: &str) -> Result<Settings, Fault> {
+    let found = find(socket, &[format!("{list}.{name}")])?;
+    if found.settings.is_empty() { find(socket, &[format!("{list}.")]) } else { Ok(found) }
+}
+
 pub(super) fn send_change(socket: &Path, kind: RequestKind) -> Result<Done, Fault> {
     match DaemonClient::connect_for_change(socket)?.ask(kind)? {
         ResponseKind::Done(done) => Ok(done),
@@ -240,7 +263,7 @@ pub(super) fn change(
                 "\nThe change will be rolled back in {within} unless you run `holdfast config confirm` or make a change without --confirm-within."
             );
         }
-    } else if fetch(socket, false)?.revisions.iter().any(|it| it.confirm_within_s > 0) {
+    } else if find(socket, &[])?.revisions.iter().any(|it| it.confirm_within_s > 0) {
         // Otherwise an operator who repeats a change would believe that it stays.
         let _infallible = write!(
             text,

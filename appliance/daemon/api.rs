@@ -74,6 +74,10 @@ const ACCEPT_RETRY_MS: u64 = 100;
 /// The time after which a control socket client that neither sends nor reads is disconnected.
 const IDLE_TIMEOUT_MS: u64 = 60_000;
 
+/// The size from which a request is decoded on another thread, because decoding a whole
+/// configuration takes milliseconds. Only a change of the configuration is this large.
+const LARGE_REQUEST_BYTES: usize = 256 * 1024;
+
 /// The server of the daemon's Unix control sockets, with its connected clients.
 #[derive(Debug)]
 pub struct Server {
@@ -100,6 +104,8 @@ pub struct Server {
     evictions: u64,
     next_request: u64,
     next_client: u64,
+    /// The large requests that are not decoded yet, by ID. Each client has at most one.
+    large: Vec<(u64, Vec<u8>)>,
     /// The clock that measures the time spent on clients. Tests replace the clock with virtual
     /// time.
     clock: fn() -> Nanos,
@@ -136,6 +142,7 @@ impl Server {
             evictions: 0,
             next_request: 0,
             next_client: 0,
+            large: Vec::new(),
             clock: clock::now,
         })
     }
@@ -209,6 +216,12 @@ impl Server {
         }
     }
 
+    /// Returns a request of a client with full access that is too large to decode on the
+    /// controller's thread, with its id.
+    pub fn poll_large_request(&mut self) -> Option<(u64, Vec<u8>)> {
+        self.large.pop()
+    }
+
     /// Returns the ID of the control socket client that waits for the response to `request`.
     #[must_use]
     pub fn client_of_request(&self, request: u64) -> Option<u64> {
@@ -233,9 +246,14 @@ impl Server {
     /// Answers a control socket request, unless its client has gone. `now` is the time at which the
     /// controller began to build the answer.
     pub fn answer(&mut self, now: Nanos, request: u64, kind: ResponseKind) {
+        self.answer_with_frame(now, request, frame(kind));
+    }
+
+    /// Answers a request like [`Self::answer`], with a response that [`frame`] has encoded.
+    pub fn answer_with_frame(&mut self, now: Nanos, request: u64, frame: Vec<u8>) {
         let client = self.clients.iter().find(|(_, it)| it.open_request() == Some(request));
         let Some((&token, &Connection { access, .. })) = client else { return };
-        self.send(now, token, kind);
+        self.send(now, token, frame);
         // An answer that had to wait for workers or other members is not part of a step.
         if self.step.is_none() {
             let ended = (self.clock)();
@@ -362,6 +380,14 @@ impl Server {
     fn serve(&mut self, now: Nanos, token: Token) -> Option<(u64, RequestKind)> {
         let client = self.clients.get_mut(&token)?;
         let refusal = match client.step(now) {
+            Ok(Progress::Request(bytes))
+                if bytes.len() >= LARGE_REQUEST_BYTES && client.access == Access::Full =>
+            {
+                self.next_request = self.next_request.wrapping_add(1);
+                client.state = State::Asking(self.next_request);
+                self.large.push((self.next_request, bytes));
+                return None;
+            }
             Ok(Progress::Request(bytes)) => {
                 match Request::decode(bytes.as_slice()).ok().and_then(|request| request.kind) {
                     Some(kind) if client.access == Access::Full || kind.only_reads() => {
@@ -379,15 +405,15 @@ impl Server {
                 return None;
             }
         };
-        self.send(now, token, refusal);
+        self.send(now, token, frame(refusal));
         None
     }
 
     /// Starts writing a response to a control socket client. The rest of a long response is written
     /// later.
-    fn send(&mut self, now: Nanos, token: Token, kind: ResponseKind) {
+    fn send(&mut self, now: Nanos, token: Token, frame: Vec<u8>) {
         let Some(client) = self.clients.get_mut(&token) else { return };
-        client.state = State::Sending { frame: frame(kind), sent: 0 };
+        client.state = State::Sending { frame, sent: 0 };
         client.last_active = now;
         let progress = client.step(now);
         self.proceed(token, progress);
@@ -440,7 +466,9 @@ fn remove_stale(path: &Path) -> io::Result<()> {
     }
 }
 
-fn frame(kind: ResponseKind) -> Vec<u8> {
+/// Encodes a response, or a failure if the response is too long.
+#[must_use]
+pub fn frame(kind: ResponseKind) -> Vec<u8> {
     encode_frame(&Response { kind: Some(kind) }).unwrap_or_else(|error| {
         let message = error.to_string();
         let failure = Failure { message, ..Failure::default() };

@@ -570,6 +570,9 @@ impl Controller {
                 }
             }
         }
+        while let Some((id, bytes)) = self.parts.server.poll_large_request() {
+            self.decode_large_request(id, bytes);
+        }
         Ok(())
     }
 
@@ -737,8 +740,8 @@ impl Controller {
                 Output::Operator { id: FILE_EDITS_REQUEST, reply } => {
                     self.handle_file_reply(&reply)
                 }
-                Output::ReadSettings { purpose, settings } => {
-                    self.parts.settings.submit(Task::Read(purpose, settings));
+                Output::ReadSettings { purpose, settings, basis } => {
+                    self.parts.settings.submit(Task::Read(purpose, settings, basis));
                 }
                 Output::Operator { id, reply: OperatorReply::Settings { reply, with_keys } } => {
                     self.show_settings(id, reply, with_keys);

@@ -1,5 +1,6 @@
-//! The settings thread, which parses the cluster-wide configuration without blocking the
-//! controller, and detects edits in this member's own file.
+//! The settings thread, which parses and prepares the cluster-wide configuration without blocking
+//! the controller. A second thread detects edits in this member's own file, because reading a large
+//! file must not delay a change.
 //!
 //! ```text
 //!   controller --Task--> thread: the file's own sections + the log's settings --> Config
@@ -21,24 +22,31 @@ mod translator;
 
 use crate::common::log;
 use crate::common::pki::Credentials;
-use crate::config::shared::{Document, needs_restart, shown_name};
+use crate::config::shared::{Document, Reader, changed_peers, needs_restart, shown_name};
 use crate::config::{Config, ConfigError, Problem, Warning};
+use crate::daemon::auth::eap_tls::TlsServer;
 use crate::daemon::start::{open_store, shared_config};
 use applied_file::AppliedFile;
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded, unbounded};
 use holdfast_cluster::SettingMap;
 use holdfast_crypto::SecretBytes;
-use holdfast_member::{ReadingPurpose, SharedConfig, connection_digests};
-use std::collections::{BTreeSet, VecDeque};
+use holdfast_ike::Connection;
+use holdfast_pki::Credential;
+use holdfast_member::{Basis, PreparedConfig, ReadingPurpose, SharedConfig, connection_digests};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Builder;
 pub use translator::{Job, SecretRedactor, Translated};
 
 /// The number of tasks that may wait for the settings thread: one for each possible dry run (plan)
 /// of a configuration change, and as many again for real changes and file reads.
 const TASKS_MAX: usize = 2 * holdfast_member::limits::PLANS_MAX;
+
+/// The number of waiting tasks from which the member's file is not compared with every revision.
+/// Revisions then follow each other faster than the file can be read.
+const FILE_BACKLOG: usize = 4;
 
 /// The maximum number of configuration problems listed in one error message.
 const PROBLEMS_SHOWN: usize = 5;
@@ -53,7 +61,7 @@ pub type Names = BTreeSet<String>;
 #[derive(Debug)]
 pub enum Task {
     /// Parse and validate a set of cluster-wide configuration settings.
-    Read(ReadingPurpose, SettingMap),
+    Read(ReadingPurpose, SettingMap, Box<Basis>),
     /// Find the edits in the member's configuration file since it was last applied.
     FindFileEdits(Removals),
     /// The edits that were found in this version of the configuration file have been applied by the
@@ -77,12 +85,14 @@ pub enum Removals {
 #[derive(Debug)]
 pub enum TaskResult {
     /// The parsed cluster-wide configuration, or the reason why this member cannot use it.
-    Read(ReadingPurpose, Result<Box<SharedConfig>, String>),
+    Read(ReadingPurpose, Result<Box<PreparedConfig>, String>),
     /// The edits found in the member's configuration file, or the reason why the file cannot be
     /// used.
     File(Result<Findings, String>),
     /// The problems found in the active configuration, for `status`.
     Faults(Vec<Problem>),
+    /// The EAP-TLS connections and the certificates of the active configuration.
+    Tls(Vec<Connection>, Vec<Arc<Credential>>),
 }
 
 /// The edits that were found in a member's valid configuration file.
@@ -175,10 +185,20 @@ impl SettingsReader {
         let wake = Arc::new(wake);
         let translator = SecretRedactor::start(startup.seed, wake.clone())?;
         let (tasks, received) = bounded(TASKS_MAX);
-        // The channel holds at most two results per task.
+        // The channel holds at most three results per task.
         let (report, results) = unbounded();
+        // The send fails only if the daemon is shutting down.
+        let send = move |result| {
+            let _ended = report.send(result);
+            wake();
+        };
+        let (parser, file) = startup.split();
+        let (file_tasks, file_received) = bounded(TASKS_MAX);
+        let send_findings = send.clone();
+        let thread = Builder::new().name("holdfast-file".into());
+        thread.spawn(move || file.work(&file_received, &send_findings))?;
         let thread = Builder::new().name("holdfast-settings".into());
-        thread.spawn(move || work(startup, &received, &report, &*wake))?;
+        thread.spawn(move || parser.work(&received, &file_tasks, &send))?;
         Ok(Self { tasks, results, overruns: VecDeque::new(), translator })
     }
 
@@ -187,7 +207,7 @@ impl SettingsReader {
         let Err(TrySendError::Full(task)) = self.tasks.try_send(task) else { return };
         let why = "too many configuration changes are waiting; try again in a moment".to_owned();
         self.overruns.extend(match task {
-            Task::Read(purpose, _) => Some(TaskResult::Read(purpose, Err(why))),
+            Task::Read(purpose, ..) => Some(TaskResult::Read(purpose, Err(why))),
             Task::FindFileEdits(_) => Some(TaskResult::File(Err(why))),
             // The next read of the file finds that its edits are in force, and records that then.
             Task::FileApplied(_) => None,
@@ -201,49 +221,135 @@ impl SettingsReader {
     }
 }
 
-fn work(
-    mut startup: StartupState,
-    tasks: &Receiver<Task>,
-    report: &Sender<TaskResult>,
-    wake: &impl Fn(),
-) {
-    let mut applied = AppliedFile::load(&startup.started.member.data_dir, startup.seed);
-    let Config { cluster, traffic, .. } = &startup.started;
-    let mut used = traffic.as_ref().map(|traffic| shared_config(cluster, traffic, Vec::new()));
-    // The send fails only if the daemon is shutting down.
-    let send = |result| {
-        let _ended = report.send(result);
-        wake();
-    };
-    let unshared = startup.document.excess().filter(|_| startup.in_force.is_none());
-    send(TaskResult::Faults(
-        unshared.into_iter().chain(faults(&startup.started.warnings)).collect(),
-    ));
-    while let Ok(task) = tasks.recv() {
-        match task {
-            Task::Read(purpose, settings) => {
-                let config = startup.document.config(&settings);
-                let found = config.as_ref().map(|it| faults(&it.warnings)).unwrap_or_default();
-                // The problems' positions are left out, because they refer to a generated text.
-                let config = config.map_err(|all| in_one_line(all.iter().map(|it| &*it.what)));
-                let mut outcome = read(&startup, used.as_ref(), &settings, config);
-                if let ReadingPurpose::InForce(_) = purpose {
-                    send(TaskResult::Faults(found));
-                    if let Ok(shared) = &mut outcome {
-                        let digests =
-                            connection_digests(startup.connection_seeds, &shared.connections);
-                        shared.connection_digests = Some(digests);
-                        used = Some(shared.clone());
-                    }
-                    follow(&mut startup, &mut applied, settings);
+/// The state of the thread that parses the cluster-wide configuration.
+struct Parser {
+    reader: Arc<Mutex<Reader>>,
+    started: Arc<Config>,
+    started_settings: SettingMap,
+    connection_seeds: [u64; 2],
+    /// The problem that keeps the member's file from becoming the cluster-wide configuration.
+    unshared: Option<Problem>,
+    /// The revision with which the member started, if it came from the log.
+    in_force: Option<SettingMap>,
+}
+
+/// The state of the thread that reads the member's own file.
+struct FileWatcher {
+    reader: Arc<Mutex<Reader>>,
+    started: Arc<Config>,
+    path: PathBuf,
+    seed: u64,
+    in_force: Option<SettingMap>,
+}
+
+/// A task for the thread that reads the member's own file. The parser passes these on, which keeps
+/// them in order with the revisions.
+enum FileTask {
+    Follow(SettingMap),
+    FindEdits(Removals),
+    Applied(Version),
+}
+
+impl StartupState {
+    fn split(self) -> (Parser, FileWatcher) {
+        let Self { path, document, started, started_settings, in_force, seed, connection_seeds } = self;
+        let unshared = document.excess().filter(|_| in_force.is_none());
+        let started = Arc::new(started);
+        let known = in_force.clone().map(|settings| (settings, Arc::clone(&started)));
+        let reader = Arc::new(Mutex::new(Reader::new(document, known)));
+        let file = FileWatcher { reader: Arc::clone(&reader), started: Arc::clone(&started), path, seed, in_force: in_force.clone() };
+        (Parser { reader, started, started_settings, connection_seeds, unshared, in_force }, file)
+    }
+}
+
+fn lock(reader: &Mutex<Reader>) -> MutexGuard<'_, Reader> {
+    reader.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Parser {
+    fn work(mut self, tasks: &Receiver<Task>, file: &Sender<FileTask>, send: &impl Fn(TaskResult)) {
+        let Config { cluster, traffic, warnings, .. } = &*self.started;
+        let mut used = traffic.as_ref().map(|traffic| shared_config(cluster, traffic, Vec::new()));
+        send(TaskResult::Faults(self.unshared.take().into_iter().chain(faults(warnings)).collect()));
+        // The digests of the revision at the start spare the first change from computing them all.
+        let mut used_settings = self.in_force.take().unwrap_or_default();
+        if let Some(used) = used.as_mut().filter(|_| !used_settings.is_empty()) {
+            used.connection_digests = Some(self.digests(used, None));
+        }
+        let pass_on = |task| drop(file.send(task));
+        for task in tasks {
+            let (purpose, settings, basis) = match task {
+                Task::Read(purpose, settings, basis) => (purpose, settings, basis),
+                Task::FindFileEdits(allowed) => {
+                    pass_on(FileTask::FindEdits(allowed));
+                    continue;
                 }
-                send(TaskResult::Read(purpose, outcome.map(Box::new)));
+                Task::FileApplied(version) => {
+                    pass_on(FileTask::Applied(version));
+                    continue;
+                }
+            };
+            let config = lock(&self.reader).config(&settings);
+            let found = config.as_ref().map(|it| faults(&it.warnings)).unwrap_or_default();
+            // The problems' positions are left out, because they refer to a generated text.
+            let config = config.map_err(|all| in_one_line(all.iter().map(|it| &*it.what)));
+            let mut outcome = read(&self, used.as_ref(), &settings, config);
+            if let ReadingPurpose::InForce(_) = purpose {
+                send(TaskResult::Faults(found));
+                if let Ok(shared) = &mut outcome {
+                    let before = used.as_ref().zip(changed_peers(&used_settings, &settings));
+                    shared.connection_digests = Some(self.digests(shared, before));
+                    (used, used_settings) = (Some(shared.clone()), settings.clone());
+                    let for_tls = shared.connections.iter().filter(|it| TlsServer::serves(it));
+                    send(TaskResult::Tls(for_tls.cloned().collect(), shared.credentials.clone()));
+                }
+                pass_on(FileTask::Follow(settings));
             }
-            Task::FindFileEdits(allowed) => {
-                send(TaskResult::File(find_file_edits(&mut startup, &mut applied, &allowed)));
+            send(TaskResult::Read(purpose, outcome.map(|shared| basis.prepare(purpose, shared))));
+        }
+    }
+
+    /// Returns the digests of the connections. `before` is the configuration in use, with the names
+    /// of the settings that have changed since, if the other connections are the same.
+    fn digests(
+        &self,
+        shared: &SharedConfig,
+        before: Option<(&SharedConfig, BTreeSet<&String>)>,
+    ) -> BTreeMap<String, u64> {
+        // While a restart is pending, the connections in use may be those of an earlier revision.
+        let before = before.filter(|(used, _)| used.at_next_start.is_empty());
+        let known = |name: &String| {
+            let (used, changed) = before.as_ref()?;
+            let is_same = !changed.contains(&format!("connection.{name}"));
+            used.connection_digests.as_ref().filter(|_| is_same)?.get(name).copied()
+        };
+        let (mut digests, mut new) = (BTreeMap::new(), Vec::new());
+        for connection in &shared.connections {
+            match known(&connection.name) {
+                Some(digest) => digests.extend([(connection.name.clone(), digest)]),
+                None => new.push(connection.clone()),
             }
-            Task::FileApplied(Version { settings, held }) => {
-                note(applied.mark_applied(&settings, startup.in_force.as_ref(), &held));
+        }
+        digests.extend(connection_digests(self.connection_seeds, &new));
+        digests
+    }
+}
+
+impl FileWatcher {
+    fn work(mut self, tasks: &Receiver<FileTask>, send: &impl Fn(TaskResult)) {
+        let mut applied = AppliedFile::load(&self.started.member.data_dir, self.seed);
+        for task in tasks {
+            match task {
+                FileTask::Follow(settings) if tasks.len() >= FILE_BACKLOG => {
+                    self.in_force = Some(settings);
+                }
+                FileTask::Follow(settings) => follow(&mut self, &mut applied, settings),
+                FileTask::FindEdits(allowed) => {
+                    send(TaskResult::File(find_file_edits(&self, &mut applied, &allowed)));
+                }
+                FileTask::Applied(Version { settings, held }) => {
+                    note(applied.mark_applied(&settings, self.in_force.as_ref(), &held));
+                }
             }
         }
     }
@@ -255,7 +361,7 @@ fn faults(findings: &[Warning]) -> Vec<Problem> {
 }
 
 /// Records that `settings` are now the active cluster-wide configuration.
-fn follow(startup: &mut StartupState, applied: &mut AppliedFile, settings: SettingMap) {
+fn follow(startup: &mut FileWatcher, applied: &mut AppliedFile, settings: SettingMap) {
     // Reread the file, so that changes that `config apply` took from it do not count as new edits.
     if let Ok(file) = Document::load(&startup.path) {
         note(applied.follow(file.settings(), &settings));
@@ -264,7 +370,7 @@ fn follow(startup: &mut StartupState, applied: &mut AppliedFile, settings: Setti
 }
 
 fn find_file_edits(
-    startup: &mut StartupState,
+    startup: &FileWatcher,
     applied: &mut AppliedFile,
     allowed: &Removals,
 ) -> Result<Findings, String> {
@@ -272,7 +378,7 @@ fn find_file_edits(
         Config::load(&startup.path).and_then(|config| Ok((config, Document::load(&startup.path)?)));
     let (config, document) = load.map_err(|error| in_one_line(error.to_string().lines()))?;
     note(Document::save_own_sections(&startup.path, &startup.started.member.data_dir));
-    let at_next_start = startup.document.follow(&document);
+    let at_next_start = lock(&startup.reader).follow(&document);
     // The file of a witness has no shared sections, which is not a request to remove them.
     if startup.started.is_witness() || config.is_witness() {
         return Ok(Findings { at_next_start, ..Findings::default() });
@@ -308,16 +414,16 @@ fn note(outcome: io::Result<()>) {
 /// Returns the parts of `config` that a running member applies. `config` was parsed from
 /// `settings`, and `used` is the configuration that the member has applied so far.
 fn read(
-    startup: &StartupState,
+    startup: &Parser,
     used: Option<&SharedConfig>,
     settings: &SettingMap,
-    config: Result<Config, String>,
+    config: Result<Arc<Config>, String>,
 ) -> Result<SharedConfig, String> {
     const WITNESS: &str =
         "this member is a witness, which does not use the cluster-wide configuration";
     let (started, used) = startup.started.traffic.as_ref().zip(used).ok_or(WITNESS)?;
-    let Config { cluster, traffic, .. } = config?;
-    let config = traffic.ok_or(WITNESS)?;
+    let Config { cluster, traffic, .. } = &*config?;
+    let config = traffic.as_ref().ok_or(WITNESS)?;
     let sections = [
         ("[addresses]", config.addresses.need_restart_after(&started.addresses)),
         ("[ike]", config.ike != started.ike),
@@ -325,7 +431,7 @@ fn read(
     let mut later: Vec<String> =
         sections.iter().filter(|(_, is_new)| *is_new).map(|(name, _)| (*name).to_owned()).collect();
     if later.is_empty() {
-        return Ok(shared_config(&cluster, &config, later));
+        return Ok(shared_config(cluster, config, later));
     }
     // Until the next start, the other settings must fit the addresses and identities that this
     // process uses.
@@ -333,13 +439,13 @@ fn read(
     present.retain(|name, _| !needs_restart(name));
     let before = startup.started_settings.iter().filter(|(name, _)| needs_restart(name));
     present.extend(before.map(|(name, setting)| (name.clone(), setting.clone())));
-    let now = startup.document.config(&present).ok().and_then(|config| config.traffic);
+    let now = lock(&startup.reader).document().config(&present).ok().and_then(|config| config.traffic);
     let Some(now) = now else {
         // The other settings fit only the new addresses, so they also wait for the restart.
         later.extend(["[connection]", "[target]", "[tunnel]", "[takeover]"].map(str::to_owned));
         return Ok(SharedConfig { at_next_start: later, ..used.clone() });
     };
-    Ok(shared_config(&cluster, &now, later))
+    Ok(shared_config(cluster, &now, later))
 }
 
 /// Returns the first few items of a list in one line, with the number of the others.

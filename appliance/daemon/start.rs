@@ -378,6 +378,7 @@ fn member_config(
         traffic: config.traffic.as_ref().map(|traffic| Traffic {
             addresses: addresses_of(traffic),
             port_macs: workers.macs(),
+            lookups: Arc::default(),
             virtual_router: traffic.addresses.virtual_router,
             own: MemberAddresses {
                 v4: [traffic.outside.address, traffic.inside.address],

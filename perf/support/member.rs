@@ -46,6 +46,7 @@ pub(crate) fn config() -> MemberConfig {
                 inside: MacAddr([2, 0, 0, 1, 0, 1]),
             },
             own: holdfast_datapath::MemberAddresses::default(),
+            lookups: std::sync::Arc::default(),
             virtual_router: None,
             ike: IkeConfig::new(COMMON, Identity::Ipv4(COMMON)),
             targets: Vec::new(),

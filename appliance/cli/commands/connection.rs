@@ -7,7 +7,7 @@ use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{Column, Table, Width, duration, escape};
 use crate::cli::request::{DaemonClient, call, unexpected_response};
-use crate::cli::settings::{ChangeOptions, entry_or_new, fetch, put, read_key, remove, set_others};
+use crate::cli::settings::{ChangeOptions, entry_or_new, find, put, read_key, remove, set_others};
 use crate::common::clock::unix_ms;
 use crate::common::plural::counted;
 use crate::common::programs::examples;
@@ -156,7 +156,7 @@ pub(in crate::cli) struct ConnectionRow {
 }
 
 fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
-    let settings = fetch(socket, false)?;
+    let settings = find(socket, &["connection.".to_owned()])?;
     let mut rows: BTreeMap<&str, (u64, ConnectionRow)> = BTreeMap::new();
     for setting in &settings.settings {
         if let Some(name) = setting.name.strip_prefix("connection.") {

@@ -6,7 +6,7 @@ use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{Column, Table, Width, dash, duration, files_written, shown_value};
 use crate::cli::request::{self, call, unexpected_response};
 use crate::cli::settings::{
-    ChangeOptions, entry_of, entry_or_new, fetch, put, remove, seconds, set_others,
+    ChangeOptions, entry_of, entry_or_new, fetch, fetch_entry, put, remove, seconds, set_others,
 };
 use crate::common::pki::{self, PkiError};
 use crate::common::programs::examples;
@@ -151,7 +151,7 @@ fn add_target(socket: &Path, target: &NewTarget) -> Outcome {
 
 /// Sets a backend server's load-balancing weight.
 fn set_weight(socket: &Path, name: &str, weight: u32) -> Outcome {
-    let mut entry = entry_of(&fetch(socket, false)?, "target", name)?;
+    let mut entry = entry_of(&fetch_entry(socket, "target", name)?, "target", name)?;
     entry.insert("weight".to_owned(), i64::from(weight).into());
     put(socket, "target", name, entry, &ChangeOptions::default())
 }

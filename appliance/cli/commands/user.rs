@@ -7,7 +7,7 @@ use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{self, Column, Width};
 use crate::cli::settings::{
-    ChangeOptions, change, entry_of, fetch, put, read_secret, single_setting, text_of, to_toml,
+    ChangeOptions, change, entry_of, fetch, fetch_entry, find, put, read_secret, single_setting, text_of, to_toml,
 };
 use crate::common::plural::counted;
 use crate::common::programs::examples;
@@ -122,19 +122,19 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
     match command {
         UserCommand::List(view) => view.show(screen, |width| list(socket, &view, width)),
         UserCommand::Remove { name, devices, trial } => {
-            let settings = fetch(socket, false)?;
+            let settings = fetch_entry(socket, LIST, &name)?;
             let name = spelling(names(&settings), &name).unwrap_or(name);
             text_of(&settings, LIST, &name)?;
             devices.change(socket, &name, None, &trial)
         }
         UserCommand::Groups { name, groups, trial, .. } => {
-            let settings = fetch(socket, false)?;
+            let settings = fetch_entry(socket, LIST, &name)?;
             let name = spelling(names(&settings), &name).unwrap_or(name);
             let entry = with_groups(entry_of(&settings, LIST, &name)?, groups);
             put(socket, LIST, &name, entry, &trial)
         }
         UserCommand::Add { user: UserArguments { name, password_file, trial }, groups } => {
-            if let Some(name) = spelling(names(&fetch(socket, false)?), &name) {
+            if let Some(name) = spelling(names(&find(socket, &[format!("{LIST}.{name}")])?), &name) {
                 return Err(Fault::usage(
                     format!("user {name:?} already exists"),
                     "use `holdfast user passwd` to change the password",
@@ -150,7 +150,7 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
             )
         }
         UserCommand::Passwd { user: UserArguments { name, password_file, trial }, devices } => {
-            let settings = fetch(socket, false)?;
+            let settings = fetch_entry(socket, LIST, &name)?;
             let name = spelling(names(&settings), &name).unwrap_or(name);
             let entry = entry_of(&settings, LIST, &name)?;
             let entry = with_password(entry, &password_file)?;

@@ -8,8 +8,9 @@ use crate::config::shared::text_of;
 use holdfast_api as api;
 use holdfast_cluster::{Setting, SettingMap, Settings};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
+use holdfast_eap::normal_name;
 use holdfast_member::{RequestedSettings, SettingsReply, SettingsRequest};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The line prefixes of secret options, each with the prefix of the line that shows its digest
 /// instead.
@@ -48,7 +49,7 @@ impl DigestKeys {
 
     /// Returns a map from every digest line that may have been shown to an operator to the
     /// configuration line with the real secret in `settings`.
-    fn lines<'a>(&self, settings: &'a SettingMap) -> BTreeMap<String, &'a str> {
+    fn lines<'a>(&self, settings: impl IntoIterator<Item = (&'a String, &'a Setting)>) -> BTreeMap<String, &'a str> {
         let mut lines = BTreeMap::new();
         for (name, setting) in settings {
             for (_, line) in text_of(setting).lines().filter_map(key_line) {
@@ -71,14 +72,16 @@ pub fn settings_request(
     settings: &Settings,
     digests: &DigestKeys,
 ) -> Result<SettingsRequest, String> {
-    let mut texts = change.settings.iter().filter_map(|setting| setting.text.as_ref());
-    let mut keys = BTreeMap::new();
-    if texts.any(|text| text.lines().any(is_hidden)) {
-        keys = digests.lines(settings.active());
-    }
+    // A digest nearly always stands for a key of its own setting, so the others are searched last.
+    let all_keys = std::cell::LazyCell::new(|| digests.lines(settings.active()));
+    let restore = |name: &String, text: &str| {
+        let own = settings.active().get(name).filter(|_| text.lines().any(is_hidden));
+        let own_keys = digests.lines(own.map(|setting| (name, setting)));
+        with_keys(text, &own_keys).or_else(|| with_keys(text, &all_keys))
+    };
     let mut texts = Vec::with_capacity(change.settings.len());
     for api::Setting { name, rank, text } in change.settings {
-        let text = text.map(|text| with_keys(&text, &keys).ok_or(&name)).transpose();
+        let text = text.map(|text| restore(&name, &text).ok_or(&name)).transpose();
         let text = text.map_err(|name| {
             format!("{name}: a digest, which `holdfast config show` prints in place of a secret, does not match any key or password in the current configuration; give the secret itself, or the file that contains it")
         })?;
@@ -168,6 +171,19 @@ fn without_keys(name: &str, text: &str, digests: &DigestKeys) -> String {
     shown
 }
 
+/// Returns the settings that an [`api::FindSettings`] request with these names asks for.
+fn selected(all: &SettingMap, names: &[String]) -> SettingMap {
+    let names: BTreeSet<&String> = names.iter().collect();
+    let user = |name: &str| name.strip_prefix("user.").map(normal_name);
+    let users: BTreeSet<String> = names.iter().filter_map(|name| user(name)).collect();
+    let similar = all.with_prefix("user.").take_while(|_| !users.is_empty());
+    let similar = similar.filter(|(name, _)| user(name).is_some_and(|it| users.contains(&it)));
+    let lists = names.iter().filter(|name| name.split_once('.').is_some_and(|it| it.1.is_empty()));
+    let listed = lists.flat_map(|list| all.with_prefix(list));
+    let named = names.iter().filter_map(|name| Some((*name, all.get(*name)?)));
+    similar.chain(listed).chain(named).map(|(name, it)| (name.clone(), it.clone())).collect()
+}
+
 /// Converts the cluster-wide configuration to its API form, with digests in place of keys unless
 /// `with_keys` is set.
 #[must_use]
@@ -176,9 +192,10 @@ pub fn shown_settings(
     with_keys: bool,
     digests: &DigestKeys,
 ) -> api::Settings {
-    let SettingsReply { settings, used, problem, at_next_start, of_file } = reply;
+    let SettingsReply { settings, used, problem, at_next_start, of_file, only } = reply;
     let is_own = settings.generation() == 0;
     let shown = if is_own { &of_file } else { settings.active() };
+    let shown = only.as_ref().map_or_else(|| shown.clone(), |names| selected(shown, names));
     let shown = shown.iter().map(|(name, setting)| {
         let text = text_of(setting);
         let text = if with_keys { text.to_owned() } else { without_keys(name, text, digests) };
@@ -189,7 +206,7 @@ pub fn shown_settings(
         revision: revision.generation,
         unix_s: revision.metadata.unix_s,
         note: revision.metadata.note.clone(),
-        changed: revision.undo.iter().map(|edit| edit.name.clone()).collect(),
+        changed: revision.undo.keys().take_while(|_| only.is_none()).cloned().collect(),
         confirm_within_s: match on_trial {
             Some((first, within_s)) if revision.generation >= first => within_s,
             _ => 0,
@@ -217,6 +234,7 @@ mod tests {
         SettingsReply {
             settings: std::sync::Arc::default(),
             used: 0,
+            only: None,
             problem: None,
             at_next_start: Vec::new(),
             of_file: [("connection.road".to_owned(), road)].into(),
@@ -257,6 +275,18 @@ mod tests {
             assert_eq!(with_keys(&shown, &present.lines(&alice)), Some(text.as_bytes().into()));
         }
         assert_eq!(with_keys(&guess, &present.lines(&alice)), Some(text.as_bytes().into()));
+    }
+
+    #[test]
+    fn request_for_some_settings_gets_entries_lists_and_other_spellings_of_a_user() {
+        let all = ["connection.a", "connection.ab", "target.a", "target.b", "user.Ann", "user.bob"];
+        let entry = |name: &str| (name.to_owned(), Setting::new(1, b"psk = 'hush'"[..].into()));
+        let only = ["connection.a", "target.", "user.ann", "user.nobody"].map(str::to_owned);
+        let reply = SettingsReply { of_file: all.map(entry).into(), only: Some(only.into()), ..reply() };
+        let shown = shown_settings(reply, false, &digests(1)).settings;
+        let names: Vec<&str> = shown.iter().map(|it| it.name.as_str()).collect();
+        assert_eq!(names, ["connection.a", "target.a", "target.b", "user.Ann"]);
+        assert!(shown.iter().all(|it| it.text.as_ref().unwrap().starts_with("psk_digest")));
     }
 
     #[test]

@@ -91,9 +91,8 @@ impl PublicKeyThreads {
 
     /// Makes EAP-TLS use the CAs of these connections, and these certificates, for all later
     /// requests.
-    pub fn configure_tls(&self, connections: &[Connection], credentials: &[Arc<Credential>]) {
-        let for_tls = connections.iter().filter(|it| TlsServer::serves(it)).cloned().collect();
-        let _sent = self.tls.send(TlsMessage::Configure(for_tls, credentials.to_vec()));
+    pub fn configure_tls(&self, connections: Vec<Connection>, credentials: Vec<Arc<Credential>>) {
+        let _sent = self.tls.send(TlsMessage::Configure(connections, credentials));
     }
 
     /// Returns the next result of a public-key job or an EAP-TLS step, if there is one.

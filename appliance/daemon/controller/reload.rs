@@ -7,14 +7,14 @@
 //!                        +--- no edits -----+--in force--> operators who wait are answered
 //! ```
 
-use super::{Controller, ControllerError};
+use super::Controller;
 use crate::common::clock;
 use crate::common::log;
 use crate::common::plural::counted;
 use crate::daemon::api::refusal;
 use crate::daemon::settings::{Findings, Names, Removals, Task, Version, in_one_line};
 use holdfast_api::{Done, Failure, FailureKind, Problem, ResponseKind};
-use holdfast_member::{Input, OperatorReply, OperatorRequest, RequestedSettings, SettingsRequest};
+use holdfast_member::{OperatorReply, RequestedSettings, SettingsRequest};
 use holdfast_packet::Nanos;
 
 /// The request ID with which the daemon submits edits of its configuration file to the cluster. The
@@ -179,11 +179,11 @@ impl Controller {
     pub(super) fn handle_findings(
         &mut self,
         findings: Result<Findings, String>,
-    ) -> Result<(), ControllerError> {
-        let Stage::Reading(purpose) = self.file_edits.stage else { return Ok(()) };
+    ) {
+        let Stage::Reading(purpose) = self.file_edits.stage else { return };
         self.file_edits.stage = Stage::Idle;
         match findings {
-            Ok(findings) => self.submit_edits(purpose, findings)?,
+            Ok(findings) => self.submit_edits(purpose, findings),
             Err(problem) => {
                 let what = format!(
                     "this member's configuration file was rejected, and nothing was changed: {problem}"
@@ -197,14 +197,13 @@ impl Controller {
             }
         }
         self.read_file(None);
-        Ok(())
     }
 
     fn submit_edits(
         &mut self,
         purpose: Purpose,
         findings: Findings,
-    ) -> Result<(), ControllerError> {
+    ) {
         let Findings { edits, removals, version, at_next_start } = findings;
         let file = &mut self.file_edits;
         if !version.held.is_empty() && version.held != file.held {
@@ -219,10 +218,10 @@ impl Controller {
             let text = "the configuration file has no changes to the cluster-wide configuration"
                 .to_owned();
             self.finish_reload(Ok(Done { operation, text }));
-            return Ok(());
+            return;
         }
         if purpose == Purpose::Review {
-            return Ok(());
+            return;
         }
         file.stage = Stage::Submitted(version);
         log::info!(
@@ -237,8 +236,7 @@ impl Controller {
             spares_users: false,
             is_plan: false,
         };
-        let request = OperatorRequest::ChangeSettings(Box::new(params));
-        self.handle(Input::Operator { id: FILE_EDITS_REQUEST, request })
+        self.change_settings_by_file(params);
     }
 
     /// Handles the cluster's response to the submitted edits of the member's configuration file.

@@ -1,11 +1,12 @@
 //! Passes the shared configuration between the member, operators and the threads that parse it.
 
+use super::reload::FILE_EDITS_REQUEST;
 use super::{Controller, ControllerError};
 use crate::common::clock;
-use crate::daemon::api::refusal;
+use crate::daemon::api::{Access, refusal};
 use crate::daemon::settings::{Job, TaskResult, Translated};
-use holdfast_api::{ChangeSettings, FailureKind, ResponseKind};
-use holdfast_member::{Input, OperatorRequest, ReadingPurpose, SettingsReply};
+use holdfast_api::{ChangeSettings, FailureKind};
+use holdfast_member::{Input, OperatorRequest, ReadingPurpose, SettingsReply, SettingsRequest};
 use std::sync::Arc;
 
 impl Controller {
@@ -28,7 +29,10 @@ impl Controller {
                 &why,
                 "correct the configuration and try again; nothing was changed",
             ),
-            Translated::Shown(settings) => ResponseKind::Settings(settings),
+            Translated::Shown(frame) => {
+                self.parts.server.answer_with_frame(clock::now(), id, frame);
+                return Ok(());
+            }
         };
         self.parts.server.answer(clock::now(), id, answer);
         Ok(())
@@ -37,7 +41,14 @@ impl Controller {
     fn handle_parsed_settings(&mut self, result: TaskResult) -> Result<(), ControllerError> {
         let (purpose, outcome) = match result {
             TaskResult::Read(purpose, outcome) => (purpose, outcome),
-            TaskResult::File(findings) => return self.handle_findings(findings),
+            TaskResult::File(findings) => {
+                self.handle_findings(findings);
+                return Ok(());
+            }
+            TaskResult::Tls(connections, credentials) => {
+                self.parts.public_key.configure_tls(connections, credentials);
+                return Ok(());
+            }
             TaskResult::Faults(faults) => {
                 self.file_edits.set_faults(faults);
                 return Ok(());
@@ -46,7 +57,8 @@ impl Controller {
         if let ReadingPurpose::InForce(_) = purpose {
             self.review_file();
         }
-        if let (ReadingPurpose::InForce(_), Ok(shared)) = (purpose, &outcome) {
+        if let (ReadingPurpose::InForce(_), Ok(prepared)) = (purpose, &outcome) {
+            let shared = &prepared.shared;
             if let Some(agents) = &mut self.parts.agents {
                 let targets = shared.targets.iter().map(|it| (it.name.clone(), it.id.0));
                 agents.set_targets(targets.collect());
@@ -54,7 +66,6 @@ impl Controller {
             self.parts.radius.set_servers(shared.radius.clone());
             self.parts.disconnects.set_servers(shared.radius.clone());
             self.parts.checker.set_targets(&shared.targets, &shared.services);
-            self.parts.public_key.configure_tls(&shared.connections, &shared.credentials);
         }
         self.handle(Input::SettingsRead { purpose, outcome })
     }
@@ -63,6 +74,18 @@ impl Controller {
     pub(super) fn change_settings(&mut self, id: u64, change: ChangeSettings) {
         let settings = Arc::clone(self.parts.member.state().settings());
         self.translate(id, Job::Change(change, settings));
+    }
+
+    /// Starts a change of the configuration whose request is too large to decode on this thread.
+    pub(super) fn decode_large_request(&mut self, id: u64, bytes: Vec<u8>) {
+        let settings = Arc::clone(self.parts.member.state().settings());
+        self.translate(id, Job::Decode(bytes, settings));
+    }
+
+    /// Starts the change that the edits of this member's configuration file ask for.
+    pub(super) fn change_settings_by_file(&mut self, request: SettingsRequest) {
+        let settings = Arc::clone(self.parts.member.state().settings());
+        self.translate(FILE_EDITS_REQUEST, Job::Prepare(request, settings));
     }
 
     /// Passes the cluster-wide configuration that the member's state machine has returned on to the
@@ -79,7 +102,11 @@ impl Controller {
 
     fn translate(&mut self, id: u64, job: Job) {
         let secret = self.parts.member.state().mark_secret();
-        let access_of = |request| self.parts.server.access_of_request(request);
+        // The queue has room for the file's edits, because it is longer than the number of clients.
+        let access_of = |request| match request {
+            FILE_EDITS_REQUEST => Some(Access::Full),
+            request => self.parts.server.access_of_request(request),
+        };
         if !self.parts.settings.translator.submit(id, job, secret, access_of) {
             let why = "too many requests to show or change the configuration are waiting";
             let answer = refusal(FailureKind::Degraded, why, "try again in a moment");

@@ -7,6 +7,10 @@ use crate::common::clock::{self, thread_cpu_time};
 use crate::common::log;
 use holdfast_packet::Nanos;
 
+/// The duration from which an iteration's CPU time is logged at the debug level. The benchmark of
+/// configuration changes reads these messages.
+const BUSY_NS: u64 = 200_000;
+
 /// The elapsed time and the CPU time at the start of an iteration of the controller's event loop.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stopwatch {
@@ -22,8 +26,12 @@ impl Stopwatch {
     /// Logs an event if the event loop iteration took longer than `most_ns`.
     pub(super) fn stop(self, most_ns: u64) {
         let took_ns = clock::now().since(self.started_at);
+        if took_ns <= most_ns.min(BUSY_NS) {
+            return;
+        }
+        let worked_us = thread_cpu_time().since(self.cpu_time_at_start) / 1_000;
+        log::debug!("the controller was busy for {worked_us} us");
         if took_ns > most_ns {
-            let worked_us = thread_cpu_time().since(self.cpu_time_at_start) / 1_000;
             let took_us = took_ns / 1_000;
             log::info!(
                 event = "long_turn",

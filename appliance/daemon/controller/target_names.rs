@@ -36,7 +36,8 @@ impl TargetNames {
     /// changed. A witness has no other source.
     pub(super) fn follow(&mut self, settings: &Settings) {
         if std::mem::replace(&mut self.revision, settings.generation()) != settings.generation() {
-            self.set(settings.active().keys().filter_map(|name| name.strip_prefix("target.")));
+            let targets = settings.active().with_prefix("target.");
+            self.set(targets.filter_map(|(name, _)| name.strip_prefix("target.")));
         }
     }
 

@@ -9,12 +9,13 @@
 //! therefore cannot fill the queue that changes use, and delay a change by one job at most.
 
 use crate::config::shared::to_released_spelling;
-use crate::daemon::api::{Access, DigestKeys, settings_request, shown_settings};
+use crate::daemon::api::{Access, DigestKeys, frame, settings_request, shown_settings};
 use crossbeam::channel::{Receiver, Sender, bounded};
 use holdfast_api as api;
 use holdfast_cluster::Settings;
 use holdfast_crypto::SecretBytes;
 use holdfast_member::{SettingsReply, SettingsRequest};
+use prost::Message;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -41,14 +42,19 @@ pub enum Job {
     /// Parse a configuration change, and replace its digests by the matching secrets from these
     /// settings.
     Change(api::ChangeSettings, Arc<Settings>),
+    /// Decode a large request, and continue as for [`Job::Change`].
+    Decode(Vec<u8>, Arc<Settings>),
+    /// Compute the edits of a change that has all its secrets.
+    Prepare(SettingsRequest, Arc<Settings>),
 }
 
 /// The result of hiding secrets in, or restoring secrets to, an operator's view of the
 /// configuration.
 #[derive(Debug)]
 pub enum Translated {
-    /// The cluster-wide configuration as it is shown to the operator.
-    Shown(Box<api::Settings>),
+    /// The cluster-wide configuration as it is shown to the operator, as an encoded response.
+    Shown(Vec<u8>),
+
     /// The operator's configuration change with its secrets restored, or the reason why the request
     /// is invalid.
     Change(Result<SettingsRequest, String>),
@@ -147,14 +153,26 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
         Job::Show { reply, with_keys } => {
             let shown = shown_settings(*reply, with_keys, keys);
             let size = shown.settings.len();
-            (Translated::Shown(Box::new(shown)), size)
+            (Translated::Shown(frame(api::ResponseKind::Settings(Box::new(shown)))), size)
         }
         Job::Change(mut change, settings) => {
-            let size = change.settings.len().max(settings.active().len());
+            let size = change.settings.len();
             let released = to_released_spelling(&mut change.settings);
             let params = released.and_then(|()| settings_request(change, &settings, keys));
-            (Translated::Change(params), size)
+            (Translated::Change(params.map(|request| request.prepared(&settings))), size)
         }
+        Job::Decode(bytes, settings) => {
+            match api::Request::decode(bytes.as_slice()).ok().and_then(|request| request.kind) {
+                Some(api::RequestKind::ChangeSettings(change)) => {
+                    translate(Job::Change(change, settings), keys)
+                }
+                _ => {
+                    let why = "only a change of the configuration may be this large";
+                    (Translated::Change(Err(why.to_owned())), 0)
+                }
+            }
+        }
+        Job::Prepare(request, settings) => (Translated::Change(Ok(request.prepared(&settings))), 0),
     }
 }
 

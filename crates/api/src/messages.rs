@@ -29,7 +29,7 @@ pub struct Request {
     /// know.
     #[prost(
         oneof = "RequestKind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 50, 51, 70, 71, 72, 90, 100, 101, 102, 110, 120, 130, 131, 132, 140, 150, 160, 170, 171, 190, 191, 210"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 50, 51, 70, 71, 72, 90, 100, 101, 102, 103, 110, 120, 130, 131, 132, 140, 150, 160, 170, 171, 190, 191, 210"
     )]
     pub kind: Option<RequestKind>,
 }
@@ -88,6 +88,9 @@ pub enum RequestKind {
     /// Requests the cluster-wide configuration.
     #[prost(message, tag = "100")]
     Settings(SettingsRequest),
+    /// Requests some settings of the cluster-wide configuration.
+    #[prost(message, tag = "103")]
+    FindSettings(crate::FindSettings),
     /// Changes the cluster-wide configuration.
     #[prost(message, tag = "101")]
     ChangeSettings(ChangeSettings),
@@ -165,6 +168,7 @@ impl RequestKind {
             | Self::Refusals(_)
             | Self::Dials(_)
             | Self::Events(_)
+            | Self::FindSettings(_)
             | Self::Settings(SettingsRequest { with_keys: false }) => AccessLevel::Read,
             Self::Settings(SettingsRequest { with_keys: true })
             | Self::Capture(_)

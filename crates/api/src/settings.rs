@@ -13,6 +13,16 @@ pub struct SettingsRequest {
     pub with_keys: bool,
 }
 
+/// A request for some settings of the cluster-wide configuration, with digests in place of keys. The
+/// response is [`Settings`], whose revisions do not list the settings that they changed.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct FindSettings {
+    /// The names of the settings, such as `connection.road`. A list's name with a dot, such as
+    /// `connection.`, selects the whole list. A user is found by any spelling that a login accepts.
+    #[prost(string, repeated, tag = "1")]
+    pub names: Vec<String>,
+}
+
 /// One item of the cluster-wide configuration: a list entry, or one option of a section.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Setting {

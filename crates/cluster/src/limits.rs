@@ -59,17 +59,23 @@ pub const MARK_SECRET_BYTES: usize = 32;
 /// which are applied within a millisecond.
 pub const ADOPTED_MAX: usize = 4_096;
 
+/// The maximum number of connections: more than 10000 branches.
+pub const CONNECTIONS_MAX: usize = 16_384;
+
+/// The maximum number of local users: more than 50000 employees.
+pub const USERS_MAX: usize = 65_536;
+
 /// The maximum number of settings in the replicated configuration: enough for the maximum number of
-/// connections and targets, plus every option of the other sections.
-pub const SETTINGS_MAX: usize = 4_096;
+/// connections, users and targets, plus every option of the other sections.
+pub const SETTINGS_MAX: usize = 98_304;
 
 /// The maximum bytes of a configuration setting's name: the longest connection name plus its
 /// section prefix.
 pub const SETTING_NAME_BYTES_MAX: usize = 300;
 
-/// The maximum total bytes of all configuration settings: a thousand connections with long lists of
-/// traffic selectors.
-pub const SETTINGS_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The maximum total bytes of all configuration settings: 500 for each connection and 100 for each
+/// user. Every snapshot contains them.
+pub const SETTINGS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The maximum bytes of one setting with its name. It must fit into one command together with the
 /// note and the owner.
@@ -77,7 +83,7 @@ pub const SETTING_BYTES_MAX: usize = COMMAND_BYTES_MAX - 512;
 
 /// The number of users whose last login revocation is remembered. One change revokes at most half
 /// as many, and the SAs of older revocations were closed within seconds.
-pub const REVOCATIONS_MAX: usize = SETTINGS_MAX;
+pub const REVOCATIONS_MAX: usize = 2 * USERS_MAX;
 
 /// The maximum bytes of the operator's one-line note on a configuration change.
 pub const SETTINGS_NOTE_BYTES_MAX: usize = 255;
@@ -86,7 +92,51 @@ pub const SETTINGS_NOTE_BYTES_MAX: usize = 255;
 pub const REVISIONS_MAX: usize = 50;
 
 /// The maximum total bytes of the revisions' rollback data, which every snapshot contains.
-pub const REVISIONS_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub const REVISIONS_BYTES_MAX: usize = SETTINGS_BYTES_MAX;
+
+/// The limits of the replicated configuration that depend on the cluster's feature level. All
+/// members must refuse and forget the same things, whichever release they run.
+#[derive(Debug, PartialEq, Eq)]
+pub struct SettingsLimits {
+    pub(crate) connections: usize,
+    pub(crate) users: usize,
+    pub(crate) settings: usize,
+    /// The maximum number of edits in one change.
+    pub(crate) edits: usize,
+    pub(crate) bytes: usize,
+    pub(crate) revocations: usize,
+    pub(crate) revisions_bytes: usize,
+}
+
+impl SettingsLimits {
+    /// The limits of the releases before [`crate::level::SERVICES`].
+    pub(crate) const SMALL: Self = Self {
+        connections: 1_024,
+        users: 2_048,
+        settings: 4_096,
+        edits: 4_096,
+        bytes: 4 * 1024 * 1024,
+        revocations: 4_096,
+        revisions_bytes: 4 * 1024 * 1024,
+    };
+
+    const LARGE: Self = Self {
+        connections: CONNECTIONS_MAX,
+        users: USERS_MAX,
+        settings: SETTINGS_MAX,
+        // One change may remove every setting and add as many.
+        edits: 2 * SETTINGS_MAX,
+        bytes: SETTINGS_BYTES_MAX,
+        revocations: REVOCATIONS_MAX,
+        revisions_bytes: REVISIONS_BYTES_MAX,
+    };
+
+    /// Returns the limits of a cluster at this feature level.
+    #[must_use]
+    pub const fn at(level: u32) -> &'static Self {
+        if level >= crate::level::SERVICES { &Self::LARGE } else { &Self::SMALL }
+    }
+}
 
 /// The maximum bytes of the one-line reason why an SA is inactive.
 pub const HOLD_REASON_BYTES_MAX: usize = 255;

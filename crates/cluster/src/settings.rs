@@ -12,17 +12,25 @@
 //! either the old or the new configuration, and possibly a proposal to complete or withdraw. Every
 //! revision stores the edits that roll it back.
 //!
+//! The result of a proposal is built as its parts arrive, so no step takes a time that grows with
+//! the size of the configuration, and activation only exchanges pointers.
+//!
 //! A revision is *on trial* while it awaits confirmation (a confirmed commit). A revision on trial
 //! that follows another revision on trial extends that trial: without a confirmation, the
 //! configuration from before the first revision is restored (RFC 6241, section 8.4).
 
 mod codec;
 mod edits;
+mod map;
+mod revocations;
 
 use crate::digest::{Mixer, sha256_words};
 use crate::effect::{Effect, Refusal};
-use crate::{State, limits};
+use crate::State;
+use crate::limits::{self, SettingsLimits};
 use holdfast_crypto::SecretBytes;
+use map::{SharedMap, Weighed, Weight};
+use revocations::Revocations;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -70,7 +78,28 @@ impl Setting {
 }
 
 /// The settings of the cluster-wide configuration, by name.
-pub type SettingMap = BTreeMap<String, Setting>;
+pub type SettingMap = SharedMap<String, Setting>;
+
+/// The earlier values of settings, by name. `None` stands for a setting that did not exist.
+type Undo = SharedMap<String, Option<Setting>>;
+
+impl Weighed<String> for Setting {
+    fn weight(&self, name: &String) -> Weight {
+        weight_of(name, Some(self))
+    }
+}
+
+impl Weighed<String> for Option<Setting> {
+    fn weight(&self, name: &String) -> Weight {
+        weight_of(name, self.as_ref())
+    }
+}
+
+impl Weighed<usize> for SettingEdit {
+    fn weight(&self, _: &usize) -> Weight {
+        weight_of(&self.name, self.to.as_ref())
+    }
+}
 
 /// An edit that sets or removes one setting of the cluster-wide configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,17 +108,6 @@ pub struct SettingEdit {
     pub name: String,
     /// The configuration setting's new value, or `None` to remove the setting.
     pub to: Option<Setting>,
-}
-
-impl SettingEdit {
-    fn bytes(&self) -> usize {
-        let text = self.to.as_ref().map_or(0, |setting| setting.text().len());
-        self.name.len().saturating_add(text)
-    }
-
-    fn digest(&self) -> u64 {
-        digest_of(&self.name, self.to.as_ref())
-    }
 }
 
 /// The metadata of a configuration change: its note, its time and its confirmation rules.
@@ -123,13 +141,53 @@ impl ChangeMetadata {
 pub struct Proposal {
     /// The revision number that the proposed configuration change would get.
     pub generation: u64,
-    /// The proposed edits to the cluster-wide configuration.
-    pub edits: Vec<SettingEdit>,
+    /// The proposed edits to the cluster-wide configuration, by their position.
+    edits: SharedMap<usize, SettingEdit>,
+    outcome: Outcome,
     /// The index of the proposal's last log entry, which distinguishes it from other proposals for
     /// the same revision. It is `None` until that entry is applied.
     pub number: Option<u64>,
     /// The note, time and confirmation rules of the configuration change.
     pub metadata: ChangeMetadata,
+}
+
+impl Proposal {
+    /// Returns the number of edits in the parts that have arrived.
+    #[must_use]
+    pub const fn edit_count(&self) -> usize {
+        self.edits.len()
+    }
+}
+
+/// The state that a series of edits leads to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Outcome {
+    active: SettingMap,
+    undo: Undo,
+    /// The revocations that apply if the change disconnects the users that it changes.
+    revocations: Revocations,
+}
+
+impl Outcome {
+    /// Returns the outcome of no edits.
+    fn of(before: &Settings) -> Self {
+        let (active, revocations) = (before.active.clone(), before.revocations.clone());
+        Self { active, undo: Undo::new(), revocations }
+    }
+
+    /// Adds one edit, which replaces any earlier edit of the same setting.
+    fn add(&mut self, before: &Settings, name: &String, to: Option<&Setting>) {
+        let original = before.active.get(name);
+        self.active.set(name, to.cloned());
+        self.undo.set(name, (original != to).then(|| original.cloned()));
+        if let Some((user, original)) = name.strip_prefix(USER).zip(original) {
+            let revision = match to.is_some_and(|it| it.login_lines().eq(original.login_lines())) {
+                true => before.revocations.by_user.get(user).copied(),
+                false => Some(before.generation.saturating_add(1)),
+            };
+            self.revocations.set(user.to_owned(), revision);
+        }
+    }
 }
 
 /// A configuration change that was activated.
@@ -139,8 +197,8 @@ pub struct Revision {
     pub generation: u64,
     /// The note, time and confirmation rules of the configuration change.
     pub metadata: ChangeMetadata,
-    /// The edits that roll the configuration revision back.
-    pub undo: Vec<SettingEdit>,
+    /// The values that roll the configuration revision back, by the name of their setting.
+    pub undo: Undo,
 }
 
 /// The active configuration, the proposed change and the revision history.
@@ -154,9 +212,7 @@ pub struct Settings {
     revisions: VecDeque<Revision>,
     /// The unconfirmed revisions before the latest one, which are rolled back together with it.
     earlier_trial: Option<EarlierTrial>,
-    /// For each user, the last revision that removed the user or changed the password without
-    /// `--keep-connected`.
-    revocations: BTreeMap<String, u64>,
+    revocations: Revocations,
 }
 
 /// The unconfirmed configuration revisions that are rolled back together with the latest one. They
@@ -166,7 +222,7 @@ struct EarlierTrial {
     /// The number of the first unconfirmed configuration revision.
     first: u64,
     /// The edits that roll back all earlier unconfirmed configuration revisions.
-    undo: Vec<SettingEdit>,
+    undo: Undo,
 }
 
 /// One step of a configuration change. Each step names the revision to which it applies.
@@ -223,7 +279,7 @@ impl Settings {
     #[must_use]
     pub fn proposed(&self) -> Option<SettingMap> {
         let proposal = self.proposal.as_ref().filter(|proposal| proposal.number.is_some())?;
-        Some(self.after(&proposal.edits))
+        Some(proposal.outcome.active.clone())
     }
 
     /// Returns the configuration settings that would result from applying `edits`.
@@ -251,18 +307,18 @@ impl Settings {
     /// Returns whether a login that `user` made under revision `login` has since been revoked.
     #[must_use]
     pub fn is_login_revoked(&self, user: &str, login: u64) -> bool {
-        self.revocations.get(user).is_some_and(|revoked| login < *revoked)
+        self.revocations.by_user.get(user).is_some_and(|revoked| login < *revoked)
     }
 
     /// Returns whether any user's logins were ever revoked.
     #[must_use]
     pub fn has_revocations(&self) -> bool {
-        !self.revocations.is_empty()
+        !self.revocations.by_user.is_empty()
     }
 
-    /// Checks a whole change against the size limits, and orders its edits so that no prefix of
-    /// them exceeds a limit either. This matters because the state machine checks each part
-    /// separately, and would continue with the next part after rejecting one.
+    /// Checks the size of each edit of a whole change, and orders the edits so that no prefix of
+    /// them exceeds a limit that the result keeps. This matters because the state machine checks
+    /// each part separately. [`SettingsLimits::excess`] checks the result.
     ///
     /// # Errors
     /// Returns [`Refusal::TooLarge`], which names the item that exceeds its limit.
@@ -270,10 +326,10 @@ impl Settings {
         check_note(note)?;
         // Keep only the last edit of each setting, so that reordering cannot change the result.
         let mut edits: Vec<_> = merged(edits.iter()).cloned().collect();
-        if edits.iter().any(|edit| edit.bytes() > limits::SETTING_BYTES_MAX) {
+        if edits.iter().any(|edit| edit.weight(&0).bytes > limits::SETTING_BYTES_MAX) {
             return Err(Refusal::TooLarge("an entry of the configuration"));
         }
-        check(&self.active, &edits)?;
+        check_names(&edits)?;
         edits.sort_by_cached_key(|edit| match (self.active.get(&edit.name), &edit.to) {
             (_, None) => 0,
             (Some(before), Some(after)) if after.text().len() <= before.text().len() => 1,
@@ -297,7 +353,9 @@ impl Settings {
         }
         let undone = self.revisions.iter().rev().take_while(|it| it.generation > generation);
         // If a setting changed several times, the earliest change holds its original value.
-        Some(merged(undone.flat_map(|revision| &revision.undo)).cloned().collect())
+        let all: BTreeMap<_, _> = undone.flat_map(|revision| &revision.undo).collect();
+        let edit = |(name, to): (&String, &Option<Setting>)| SettingEdit { name: name.clone(), to: to.clone() };
+        Some(all.into_iter().map(edit).collect())
     }
 
     /// Returns a digest for comparing the configuration state between members. It is 0 while the
@@ -307,34 +365,27 @@ impl Settings {
         if *self == Self::default() {
             return 0;
         }
-        let entries = self.active.iter().map(|(name, setting)| digest_of(name, Some(setting)));
         let proposed = self.proposal.iter().map(|proposal| {
-            let number = proposal.number.unwrap_or(0);
-            sum(proposal.edits.iter().map(SettingEdit::digest)).wrapping_add(number)
+            proposal.edits.totals().digest.wrapping_add(proposal.number.unwrap_or(0))
         });
-        let revisions = self.revisions.iter().map(|revision| {
-            let undo = sum(revision.undo.iter().map(SettingEdit::digest));
-            Mixer::new(revision.generation).word(undo).end()
-        });
-        let parts = [sum(entries), sum(proposed), sum(revisions), u64::from(self.is_on_trial)];
+        let revisions = self.revisions.iter();
+        let revisions =
+            revisions.map(|it| Mixer::new(it.generation).word(it.undo.totals().digest).end());
+        let entries = self.active.totals().digest;
+        let parts = [entries, sum(proposed), sum(revisions), u64::from(self.is_on_trial)];
         // These add nothing while they are empty, so that earlier releases compute the same digest.
-        let trial = self.earlier_trial.iter().map(|earlier| {
-            let undo = sum(earlier.undo.iter().map(SettingEdit::digest));
-            Mixer::new(earlier.first).word(undo).end()
-        });
-        let revocations = self.revocations.iter();
-        let revocations =
-            revocations.map(|(user, at)| Mixer::new(*at).bytes(user.as_bytes()).end());
-        let words = parts.into_iter().chain(trial).chain(revocations);
-        words.fold(Mixer::new(self.generation), Mixer::word).end()
+        let trial = self.earlier_trial.iter();
+        let trial = trial.map(|it| Mixer::new(it.first).word(it.undo.totals().digest).end());
+        let mixer = parts.into_iter().chain(trial).fold(Mixer::new(self.generation), Mixer::word);
+        self.revocations.mix_into(mixer).end()
     }
 
-    fn apply(&mut self, index: u64, command: &SettingsCommand) -> Result<Vec<Effect>, Refusal> {
+    fn apply(&mut self, index: u64, command: &SettingsCommand, most: &SettingsLimits) -> Result<Vec<Effect>, Refusal> {
         match command {
             SettingsCommand::Propose { generation, edits, is_last, metadata } => {
-                self.propose(*generation, edits, is_last.then_some(index), metadata)
+                self.propose(*generation, edits, is_last.then_some(index), metadata, most)
             }
-            SettingsCommand::Activate(generation) => self.activate(*generation),
+            SettingsCommand::Activate(generation) => self.activate(*generation, most),
             SettingsCommand::Withdraw(generation) => {
                 let meant = self.proposal.take_if(|proposal| proposal.generation == *generation);
                 meant.map(|_| vec![Effect::SettingsWithdrawn]).ok_or(Refusal::NoSettingsChange)
@@ -344,7 +395,7 @@ impl Settings {
                 (self.is_on_trial, self.earlier_trial) = (false, None);
                 Ok(vec![Effect::SettingsConfirmed])
             }
-            SettingsCommand::Revert { generation, unix_s } => self.revert(*generation, *unix_s),
+            SettingsCommand::Revert { generation, unix_s } => self.revert(*generation, *unix_s, most),
         }
     }
 
@@ -354,31 +405,53 @@ impl Settings {
         edits: &[SettingEdit],
         number: Option<u64>,
         metadata: &ChangeMetadata,
+        most: &SettingsLimits,
     ) -> Result<Vec<Effect>, Refusal> {
         if generation != self.generation.saturating_add(1) {
             return Err(Refusal::SettingsChanged { meant: generation, current: self.generation });
         }
         check_note(&metadata.note)?;
-        let mut all = match &self.proposal {
-            Some(proposal) if proposal.number.is_some() => {
-                return Err(Refusal::SettingsChangeUnderWay);
-            }
-            Some(proposal) => proposal.edits.clone(),
-            None => Vec::new(),
-        };
-        all.extend(edits.iter().cloned());
-        check(&self.active, &all)?;
-        self.proposal =
-            Some(Proposal { generation, edits: all, number, metadata: metadata.clone() });
+        if self.proposal.as_ref().is_some_and(|proposal| proposal.number.is_some()) {
+            return Err(Refusal::SettingsChangeUnderWay);
+        }
+        check_names(edits)?;
+        let proposal = self.extended_proposal(generation, edits, number, metadata.clone());
+        if proposal.edits.len() > most.edits {
+            return Err(Refusal::TooLarge("the configuration change"));
+        }
+        let result = &proposal.outcome.active;
+        if result.len() > most.settings || result.totals().bytes > most.bytes {
+            return Err(Refusal::TooLarge("the configuration"));
+        }
+        self.proposal = Some(proposal);
         Ok(if number.is_some() { vec![Effect::SettingsProposed] } else { Vec::new() })
     }
 
-    fn activate(&mut self, generation: u64) -> Result<Vec<Effect>, Refusal> {
+    /// Returns the proposal, or a new proposal, with another part.
+    fn extended_proposal(
+        &self,
+        generation: u64,
+        part: &[SettingEdit],
+        number: Option<u64>,
+        metadata: ChangeMetadata,
+    ) -> Proposal {
+        let (mut edits, mut outcome) = match &self.proposal {
+            Some(proposal) => (proposal.edits.clone(), proposal.outcome.clone()),
+            None => (SharedMap::new(), Outcome::of(self)),
+        };
+        for edit in part {
+            edits.insert(edits.len(), edit.clone());
+            outcome.add(self, &edit.name, edit.to.as_ref());
+        }
+        Proposal { generation, edits, outcome, number, metadata }
+    }
+
+    fn activate(&mut self, generation: u64, most: &SettingsLimits) -> Result<Vec<Effect>, Refusal> {
         let is_meant = |proposal: &mut Proposal| {
             proposal.number.is_some() && proposal.generation == generation
         };
         let proposal = self.proposal.take_if(is_meant).ok_or(Refusal::NoSettingsChange)?;
-        self.apply_edits(&proposal.edits, proposal.metadata);
+        self.adopt(proposal.outcome, proposal.metadata, most);
         Ok(vec![Effect::SettingsChanged])
     }
 
@@ -387,7 +460,7 @@ impl Settings {
         latest.filter(|_| self.is_on_trial).ok_or(Refusal::NoSettingsChange)
     }
 
-    fn revert(&mut self, generation: u64, unix_s: u64) -> Result<Vec<Effect>, Refusal> {
+    fn revert(&mut self, generation: u64, unix_s: u64, most: &SettingsLimits) -> Result<Vec<Effect>, Refusal> {
         let latest = self.latest_on_trial(generation)?;
         let (undo, is_tracked) = (self.trial_rollback_edits(latest), latest.metadata.is_tracked);
         // The note is part of the replicated state, so every release must write the same text.
@@ -400,15 +473,28 @@ impl Settings {
         // A pending proposal was based on the revision that is rolled back, so discard it.
         self.proposal = None;
         let metadata = ChangeMetadata { note, unix_s, is_tracked, ..ChangeMetadata::default() };
-        self.apply_edits(&undo, metadata);
+        let mut outcome = Outcome::of(self);
+        undo.iter().for_each(|(name, to)| outcome.add(self, name, to.as_ref()));
+        self.adopt(outcome, metadata, most);
         Ok(vec![Effect::SettingsChanged])
     }
 
     /// Returns the edits that roll back all unconfirmed configuration revisions up to `latest`.
-    fn trial_rollback_edits(&self, latest: &Revision) -> Vec<SettingEdit> {
-        let earlier = self.earlier_trial.iter().flat_map(|earlier| &earlier.undo);
-        let edits = merged(latest.undo.iter().chain(earlier));
-        edits.filter(|edit| self.active.get(&edit.name) != edit.to.as_ref()).cloned().collect()
+    fn trial_rollback_edits(&self, latest: &Revision) -> Undo {
+        let Some(EarlierTrial { undo: earlier, .. }) = &self.earlier_trial else {
+            return latest.undo.clone();
+        };
+        // Only the smaller of the two lists is visited.
+        let (larger, smaller) = match earlier.len() > latest.undo.len() {
+            true => (earlier, &latest.undo),
+            false => (&latest.undo, earlier),
+        };
+        let mut all = larger.clone();
+        for (name, own) in smaller {
+            let to = earlier.get(name).unwrap_or(own);
+            all.set(name, (self.active.get(name) != to.as_ref()).then(|| to.clone()));
+        }
+        all
     }
 
     /// Returns the unconfirmed revisions that are rolled back together with a configuration change
@@ -422,52 +508,28 @@ impl Settings {
         extends.then(|| EarlierTrial { first, undo: self.trial_rollback_edits(latest) })
     }
 
-    /// Records the users whom the active revision has removed or given another password.
-    fn revoke_logins(&mut self, undo: &[SettingEdit]) {
-        for SettingEdit { name, to: before } in undo {
-            if let Some((user, before)) = name.strip_prefix(USER).zip(before.as_ref())
-                && self
-                    .active
-                    .get(name)
-                    .is_none_or(|now| !now.login_lines().eq(before.login_lines()))
-            {
-                self.revocations.insert(user.to_owned(), self.generation);
-            }
-        }
-        if self.revocations.len() > limits::REVOCATIONS_MAX {
-            let mut all: Vec<_> = std::mem::take(&mut self.revocations).into_iter().collect();
-            all.sort_by_key(|(_, revoked)| std::cmp::Reverse(*revoked));
-            self.revocations = all.into_iter().take(limits::REVOCATIONS_MAX).collect();
-        }
-    }
-
-    fn apply_edits(&mut self, edits: &[SettingEdit], metadata: ChangeMetadata) {
-        let now = edited(&self.active, edits);
-        let names: BTreeMap<&str, ()> = edits.iter().map(|edit| (edit.name.as_str(), ())).collect();
-        let before = |name: &&str| self.active.get(*name) != now.get(*name);
-        let undo = names
-            .into_keys()
-            .filter(before)
-            .map(|name| SettingEdit { name: name.to_owned(), to: self.active.get(name).cloned() });
-        let undo: Vec<_> = undo.collect();
+    /// Makes `outcome` the next revision.
+    fn adopt(&mut self, outcome: Outcome, metadata: ChangeMetadata, most: &SettingsLimits) {
+        let Outcome { active, undo, revocations } = outcome;
         self.earlier_trial = self.trial_extended_by(&metadata);
-        self.active = now;
+        self.active = active;
         self.generation = self.generation.saturating_add(1);
         self.is_on_trial = metadata.confirm_within_s > 0;
         if metadata.is_tracked && !metadata.keep_connected {
-            self.revoke_logins(&undo);
+            self.revocations = revocations;
+            self.revocations.trim(most.revocations);
         }
         self.revisions.push_back(Revision { generation: self.generation, metadata, undo });
-        self.trim_history();
+        self.trim_history(most.revisions_bytes);
     }
 
     /// Trims the revision history to its limits. The latest revision always stays, because it may
     /// have to be rolled back.
-    fn trim_history(&mut self) {
-        let bytes = |revision: &Revision| revision.undo.iter().map(SettingEdit::bytes).sum();
+    fn trim_history(&mut self, bytes_max: usize) {
+        let bytes = |revision: &Revision| revision.undo.totals().bytes;
         let mut total: usize = self.revisions.iter().map(bytes).sum();
         while self.revisions.len() > 1
-            && (self.revisions.len() > limits::REVISIONS_MAX || total > limits::REVISIONS_BYTES_MAX)
+            && (self.revisions.len() > limits::REVISIONS_MAX || total > bytes_max)
         {
             let oldest = self.revisions.pop_front();
             total = total.saturating_sub(oldest.as_ref().map_or(0, bytes));
@@ -479,10 +541,7 @@ impl Settings {
 fn edited(settings: &SettingMap, edits: &[SettingEdit]) -> SettingMap {
     let mut settings = settings.clone();
     for SettingEdit { name, to } in edits {
-        match to {
-            Some(setting) => drop(settings.insert(name.clone(), setting.clone())),
-            None => drop(settings.remove(name)),
-        }
+        settings.set(name, to.clone());
     }
     settings
 }
@@ -502,26 +561,34 @@ fn check_note(note: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check(active: &SettingMap, edits: &[SettingEdit]) -> Result<(), Refusal> {
+fn check_names(edits: &[SettingEdit]) -> Result<(), Refusal> {
     if edits.iter().any(|edit| edit.name.len() > limits::SETTING_NAME_BYTES_MAX) {
         return Err(Refusal::TooLarge("the name of a configuration entry"));
-    }
-    if edits.len() > limits::SETTINGS_MAX {
-        return Err(Refusal::TooLarge("the configuration change"));
-    }
-    let result = edited(active, edits);
-    let text =
-        |(name, setting): (&String, &Setting)| name.len().saturating_add(setting.text().len());
-    let bytes: usize = result.iter().map(text).sum();
-    if result.len() > limits::SETTINGS_MAX || bytes > limits::SETTINGS_BYTES_MAX {
-        return Err(Refusal::TooLarge("the configuration"));
     }
     Ok(())
 }
 
-fn digest_of(name: &str, setting: Option<&Setting>) -> u64 {
-    let content = setting.map_or(0, |setting| setting.0.digest);
-    Mixer::new(content).bytes(name.as_bytes()).end()
+impl SettingsLimits {
+    /// Describes the limit that a change with this number of edits and this result exceeds, if any.
+    #[must_use]
+    pub fn excess(&self, edits: usize, result: &SettingMap) -> Option<String> {
+        let counts = [
+            ("connections", result.count_prefix("connection."), self.connections),
+            ("users", result.count_prefix(USER), self.users),
+            ("settings", result.len(), self.settings),
+            ("bytes", result.totals().bytes, self.bytes),
+            ("changed settings", edits, self.edits),
+        ];
+        let (what, count, most) = counts.into_iter().find(|(_, count, most)| count > most)?;
+        Some(format!("the configuration would have {count} {what}, and the limit is {most}"))
+    }
+}
+
+fn weight_of(name: &str, setting: Option<&Setting>) -> Weight {
+    let (bytes, content, rank) =
+        setting.map_or((0, 0, 0), |it| (it.text().len(), it.0.digest, it.rank()));
+    let digest = Mixer::new(content).bytes(name.as_bytes()).end();
+    Weight { bytes: name.len().saturating_add(bytes), digest, rank }
 }
 
 fn sum(digests: impl Iterator<Item = u64>) -> u64 {
@@ -540,8 +607,9 @@ impl State {
         index: u64,
         command: &SettingsCommand,
     ) -> Result<Vec<Effect>, Refusal> {
+        let most = SettingsLimits::at(self.membership.level());
         // Copy on write, so that existing readers keep the previous settings.
-        Arc::make_mut(&mut self.settings).apply(index, command)
+        Arc::make_mut(&mut self.settings).apply(index, command, most)
     }
 }
 

@@ -621,6 +621,8 @@ pub(crate) struct SettingsOfSnapshot {
     pub(crate) applied: u64,
     #[prost(message, optional, tag = "3")]
     pub(crate) owner: Option<Owner>,
+    #[prost(message, optional, tag = "50")]
+    pub(crate) membership: Option<Membership>,
     #[prost(message, optional, tag = "90")]
     pub(crate) settings: Option<Settings>,
 }

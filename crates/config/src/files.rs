@@ -11,7 +11,7 @@ const MIB: u64 = 1 << 20;
 
 /// The size limit of a configuration file: four times the settings that a cluster can share, which
 /// leaves room for comments.
-pub const CONFIG_BYTES_MAX: u64 = 16 * MIB;
+pub const CONFIG_BYTES_MAX: u64 = 64 * MIB;
 /// The size limit of a file with a pre-shared key, a password, a token, a private key or a PKCS#12
 /// bundle. A cluster cannot share a larger setting.
 pub const SECRET_BYTES_MAX: u64 = MIB;

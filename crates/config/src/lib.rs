@@ -87,7 +87,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// The maximum number of members in a cluster. A larger Raft quorum would only be slower.
 pub const MEMBERS_MAX: usize = 7;
 /// The maximum number of IKE connections (`[[connection]]` entries) in the configuration.
-pub const CONNECTIONS_MAX: usize = 1_024;
+pub const CONNECTIONS_MAX: usize = holdfast_cluster::limits::CONNECTIONS_MAX;
 /// The maximum number of gateway certificates (`[[credential]]` entries).
 pub const CREDENTIALS_MAX: usize = 16;
 /// The maximum number of `[[ca]]` entries, each of which may have several certificates.
@@ -96,7 +96,7 @@ pub const AUTHORITIES_MAX: usize = 64;
 pub const SERVICES_MAX: usize = 32;
 /// The maximum number of local users, chosen so that all settings fit into the replicated
 /// configuration. Larger user bases need RADIUS.
-pub const USERS_MAX: usize = 2_048;
+pub const USERS_MAX: usize = holdfast_cluster::limits::USERS_MAX;
 /// The maximum number of RADIUS servers. The second is a fallback, and peers would not wait for a
 /// third.
 pub const RADIUS_MAX: usize = 2;

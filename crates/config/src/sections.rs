@@ -60,9 +60,9 @@ const GRACE_PERIOD_S_MAX: u64 = 3_600;
 /// The maximum length of a Unix socket path.
 const SOCKET_BYTES_MAX: usize = 107;
 
-/// The largest number of selectors in all connections together: three times as many as the shared
+/// The largest number of selectors in all connections together: about as many as the shared
 /// settings can spell out.
-const SELECTORS_TOTAL_MAX: usize = 1 << 20;
+pub(super) const SELECTORS_TOTAL_MAX: usize = 1 << 20;
 
 /// An address pool with the traffic selectors that cover all its addresses.
 type KnownPool = (Arc<AddressPool>, Vec<TrafficSelector>);
@@ -119,7 +119,7 @@ impl<'a> Origin<'a> {
 
 /// Parses and validates the whole text of a member's configuration file.
 pub(super) fn parse(text: &str, origin: Origin<'_>) -> Result<Config, Vec<Problem>> {
-    parse_with(text, origin, check::across_sections)
+    parse_with(text, origin, |config, places, problems| check::across_sections(config, places, problems))
 }
 
 /// Parses the whole configuration file, and calls `across_sections` to check that the sections are
@@ -127,7 +127,7 @@ pub(super) fn parse(text: &str, origin: Origin<'_>) -> Result<Config, Vec<Proble
 pub(super) fn parse_with(
     text: &str,
     origin: Origin<'_>,
-    across_sections: fn(&Config, &Offsets, &Problems<'_>),
+    across_sections: impl FnOnce(&mut Config, &mut Offsets, &Problems<'_>),
 ) -> Result<Config, Vec<Problem>> {
     let problems = Problems::of(text);
     let Some(table) = super::text::tables(text, &problems) else {
@@ -140,9 +140,9 @@ pub(super) fn parse_with(
     problems.outside_status(|| lints::check(table.get_ref(), &problems));
     lints::check_names(table.get_ref(), &problems);
     let mut places = Offsets { is_proposed: origin.is_proposed, ..Offsets::default() };
-    let config = whole(Section::whole(table.get_ref(), &problems), origin, &mut places);
-    if let Some(config) = config.as_ref().filter(|_| !problems.is_over_limit()) {
-        across_sections(config, &places, &problems);
+    let mut config = whole(Section::whole(table.get_ref(), &problems), origin, &mut places);
+    if let Some(config) = config.as_mut().filter(|_| !problems.is_over_limit()) {
+        across_sections(config, &mut places, &problems);
     }
     let warnings = problems.into_sorted()?;
     config.map(|config| Config { warnings, ..config }).ok_or_else(Vec::new)

@@ -16,8 +16,10 @@
 //! released spelling of every option, regardless of the spelling in the file.
 
 mod own_sections;
+mod reader;
 mod spelling;
 
+pub use reader::{Reader, changed_peers};
 pub use spelling::{set_options, shown_name, to_released_spelling};
 
 use super::files::{SECRET_BYTES_MAX, read_bounded};

@@ -11,11 +11,11 @@ use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
 
 /// The largest number of TOML tokens in a configuration file. The largest configuration that a
-/// cluster can share has half as many.
-const TOKENS_MAX: usize = 3_000_000;
+/// cluster can share has about half as many.
+const TOKENS_MAX: usize = 6_000_000;
 /// The largest number of brackets, braces and dots that can open a table or a list. Each costs the
 /// parser up to a KiB.
-const OPENINGS_MAX: usize = 200_000;
+const OPENINGS_MAX: usize = 400_000;
 
 /// Reads a file that must be UTF-8.
 ///

@@ -61,7 +61,7 @@ use strongswan_conf::Daemon;
 use zeroize::Zeroizing;
 
 /// The maximum number of connections in the imported files, including those that are not loaded.
-const SOURCES_MAX: usize = 4 * holdfast_config::CONNECTIONS_MAX;
+const SOURCES_MAX: usize = 2 * holdfast_config::CONNECTIONS_MAX;
 /// The maximum size of the sections after expanding `also`, `%default` and references. Each such
 /// line can double the size.
 const EXPANDED_BYTES_MAX: usize = 32 << 20;

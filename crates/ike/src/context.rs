@@ -3,6 +3,7 @@
 //! A handler that needs only a few of these parts may take them as arguments instead.
 
 mod settings;
+mod shortlists;
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -19,6 +20,7 @@ use crate::sa::{Path, SaTable};
 use crate::{IkeCounters, IkeSpi, Outcome};
 
 pub(crate) use settings::Settings;
+pub(crate) use shortlists::Shortlists;
 
 /// The time, settings, random generator and output buffer for one step of an IKE handshake. It does
 /// not include other IKE SAs; a handler that needs them takes the SA table as a further argument.

@@ -16,7 +16,7 @@ macro_rules! context {
 }
 
 mod commands;
-mod configure;
+pub(crate) mod configure;
 mod initiate;
 mod jobs;
 mod queries;

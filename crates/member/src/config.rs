@@ -5,6 +5,7 @@ mod service;
 pub use service::{Backend, ServiceConfig};
 
 use crate::sas::volume::VolumeLifetime;
+use crate::settings::prepare::Lookups;
 use holdfast_cluster::{Incarnation, MemberId, SettingMap, TargetId};
 use holdfast_datapath::{
     AddressesV6, Affinity, FurtherCommon, MappedPort, MarkEnds, MemberAddresses, OutsideV6,
@@ -82,6 +83,9 @@ pub struct Traffic {
     pub virtual_router: Option<u8>,
     /// The IKE configuration, including the connections.
     pub ike: IkeConfig,
+    /// The tables that are derived from the connections and users. [`crate::Member::new`] replaces
+    /// this value.
+    pub lookups: Arc<Lookups>,
     /// The targets (backends), at most [`crate::limits::TARGETS_MAX`].
     pub targets: Vec<TargetConfig>,
     /// The named services, at most [`crate::limits::SERVICES_MAX`].
@@ -110,8 +114,8 @@ pub struct SharedConfig {
     pub cas: Arc<holdfast_pki::CaStore>,
     /// The IKE connections.
     pub connections: Vec<Connection>,
-    /// The result of [`crate::connection_digests`], if the I/O shell has computed it. Otherwise the
-    /// member does, which takes too long for its thread when there are many connections.
+    /// The result of [`crate::connection_digests`], if the I/O shell has computed it. Otherwise
+    /// [`crate::Basis::prepare`] computes the digest of every connection.
     pub connection_digests: Option<BTreeMap<String, u64>>,
     /// The local users and their password hashes.
     pub users: BTreeMap<String, PasswordHash>,
@@ -307,7 +311,12 @@ impl MemberConfig {
 
     /// Returns a connection's configuration, if it is still configured.
     pub(crate) fn connection(&self, name: &str) -> Option<&Connection> {
-        self.connections().iter().find(|known| known.name == name)
+        self.lookups()?.connection(name)
+    }
+
+    /// Returns the tables that are derived from the connections and users. A witness has none.
+    pub(crate) fn lookups(&self) -> Option<&Lookups> {
+        self.traffic.as_ref().map(|traffic| &*traffic.lookups)
     }
 }
 

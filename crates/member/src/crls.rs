@@ -19,7 +19,6 @@ use crate::event::MemberEvent;
 use crate::io::{Discarded, Output};
 use crate::member::Member;
 use holdfast_cluster::{Command, CrlCommand, StoredCrl, level};
-use holdfast_ike::RemoteAuth;
 use holdfast_packet::Nanos;
 use holdfast_pki::{CaStore, DownloadedCrl};
 use job::{Download, DownloadFailure, Outcome, ParsedLists};
@@ -75,12 +74,9 @@ impl CrlKeeper {
     /// is needed only if no connection trusts a CA.
     pub(crate) fn follow(&mut self, cx: &mut Context, revision: u64, cas: Option<Arc<CaStore>>) {
         let mut stores = Vec::from_iter(cas);
-        for connection in cx.config.connections() {
-            if let RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust) =
-                &connection.remote_auth
-                && !stores.iter().any(|known| Arc::ptr_eq(known, trust.shared_store()))
-            {
-                stores.push(Arc::clone(trust.shared_store()));
+        for store in cx.config.lookups().into_iter().flat_map(|it| &it.ca_stores) {
+            if !stores.iter().any(|known| Arc::ptr_eq(known, store)) {
+                stores.push(Arc::clone(store));
             }
         }
         let mut before = std::mem::take(&mut self.urls);

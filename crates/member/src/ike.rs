@@ -18,7 +18,7 @@ use crate::networks::{Networks, frames};
 use crate::sas::adoption::records_of;
 use holdfast_cluster::{Command, Owner, level};
 use holdfast_eap::radius::Answer;
-use holdfast_ike::{Datagram, Ike, JobResult, Source};
+use holdfast_ike::{Datagram, Ike, JobResult, PreparedConnections, Source};
 use holdfast_ipsec::Spi;
 use holdfast_packet::{MacAddr, Nanos, Side};
 use holdfast_replica::{ProposalId, ProposeError};
@@ -31,13 +31,41 @@ pub(crate) struct Exchanges {
     outbox: Outbox,
     /// The cluster feature level that IKE is configured for.
     level: u32,
+    /// The connections with which the member started, while IKE uses a restricted copy. A new
+    /// cluster reaches the highest level at once, and must not stall to index them again.
+    unrestricted: Option<PreparedConnections>,
     refused_peers: RefusedPeers,
 }
 
 impl Exchanges {
     pub(crate) fn new() -> Self {
         let (outbox, refused_peers) = (Outbox::default(), RefusedPeers::default());
-        Self { outbox, level: level::LEVEL, refused_peers }
+        Self { outbox, level: level::LEVEL, unrestricted: None, refused_peers }
+    }
+
+    /// Notes that IKE has new connections, which are restricted to `level`.
+    pub(crate) fn note_connections(&mut self, cx: &mut Context, level: u32) {
+        if let Some(outdated) = self.unrestricted.take() {
+            cx.out.push(Output::Discard(Discarded::new("connections", outdated)));
+        }
+        if level != cx.level() {
+            self.level = level;
+        }
+    }
+
+    /// Gives IKE the connections that the cluster's present feature level allows.
+    fn follow_level(&mut self, cx: &mut Context, ike: &mut Ike) {
+        let (before, level) = (std::mem::replace(&mut self.level, cx.level()), cx.level());
+        let kept = self.unrestricted.take_if(|_| level == level::LEVEL);
+        let mut connections = kept.unwrap_or_else(|| {
+            PreparedConnections::new(restrict_to_level(cx.config.connections(), level))
+        });
+        ike.swap_connections(&mut connections);
+        if before == level::LEVEL {
+            self.unrestricted = Some(connections);
+        } else {
+            cx.out.push(Output::Discard(Discarded::new("connections", connections)));
+        }
     }
 
     /// Notes that this owner's log entry with IKE state changes was applied, or refused by every
@@ -193,11 +221,7 @@ impl Member {
     /// disagrees with the replicated records.
     pub(crate) fn run_ike(&mut self) {
         if self.exchanges.level != self.cx.level() {
-            self.exchanges.level = self.cx.level();
-            self.ike.set_connections(restrict_to_level(
-                self.cx.config.connections(),
-                self.exchanges.level,
-            ));
+            self.exchanges.follow_level(&mut self.cx, &mut self.ike);
             self.ike.set_record_format(record_format(self.exchanges.level));
             // The rules of a higher level may end SAs, and that must not wait for the next
             // takeover.

@@ -9,9 +9,10 @@ mod connection;
 mod duplicates;
 mod names;
 
+use crate::config::MemberConfig;
 use crate::context::{Context, Outputs};
 use crate::event::MemberEvent;
-use crate::io::Output;
+use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::operator::OperatorReply;
 use crate::plural::counted;
@@ -26,6 +27,7 @@ use holdfast_packet::Nanos;
 pub use names::LOOKUP_TIMEOUT_MS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::ops::Bound;
 
 /// The status of a connection that the gateway can initiate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,42 +65,67 @@ pub(crate) struct Initiator {
     due: Nanos,
     reviewed: Nanos,
     seed: u64,
+    /// The position of the next configured connection whose entry is outdated, if there is one.
+    outdated_from: Option<usize>,
+    /// The last connection that an unfinished review has reached, and when the next review is due.
+    review: Option<(String, Nanos)>,
 }
 
 impl Initiator {
-    /// Creates the IKE initiator's state for `connections`. The seed adds jitter to the retries.
-    pub(crate) fn new(now: Nanos, connections: &[Connection], seed: u64) -> Self {
+    /// Creates the IKE initiator's state for the configured connections. The seed adds jitter to
+    /// the retries.
+    pub(crate) fn new(now: Nanos, config: &MemberConfig, seed: u64) -> Self {
         let mut initiator = Self { seed, ..Self::default() };
-        initiator.follow(now, connections);
+        initiator.follow(now, config);
         initiator
     }
 
     /// Applies a new configuration and forgets earlier failures to initiate connections, because
-    /// the change may have fixed them.
-    pub(crate) fn follow(&mut self, now: Nanos, connections: &[Connection]) {
-        let updated = connections.iter().filter_map(|connection| {
-            let name = connection.name.clone();
-            // FNV-1a.
-            let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-                (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-            });
-            let entry = ConnectionInitiator::of(now, connection, mix(self.seed, hash))?;
-            let entry = entry.with_state_of(self.connections.get(&name));
-            Some((name, entry))
-        });
-        self.connections = updated.collect();
+    /// the change may have fixed them. A large configuration is applied over several rounds.
+    pub(crate) fn follow(&mut self, now: Nanos, config: &MemberConfig) {
+        if self.connections.len() <= limits::INITIATORS_PER_ROUND {
+            self.connections.retain(|name, _| config.connection(name).is_some());
+        }
+        self.outdated_from = Some(0);
+        self.update_some(now, config);
         self.due = now;
+    }
+
+    /// Updates the entries of the next batch of configured connections.
+    fn update_some(&mut self, now: Nanos, config: &MemberConfig) {
+        let Some(from) = self.outdated_from else { return };
+        let all = config.connections();
+        for connection in all.iter().skip(from).take(limits::INITIATORS_PER_ROUND) {
+            self.update(now, connection);
+        }
+        let next = from.saturating_add(limits::INITIATORS_PER_ROUND);
+        self.outdated_from = (next < all.len()).then_some(next);
+    }
+
+    fn update(&mut self, now: Nanos, connection: &Connection) {
+        let name = &connection.name;
+        // FNV-1a.
+        let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
+        });
+        let before = self.connections.remove(name);
+        if let Some(entry) = ConnectionInitiator::of(now, connection, mix(self.seed, hash)) {
+            self.connections.insert(name.clone(), entry.with_state_of(before.as_ref()));
+        }
     }
 
     /// Returns the time at which the IKE initiator next has work to do, or `None` if it has none.
     pub(crate) fn due(&self) -> Option<Nanos> {
-        (!self.connections.is_empty()).then_some(self.due)
+        (!self.connections.is_empty() || self.outdated_from.is_some()).then_some(self.due)
     }
 
     /// Schedules a check for connections to initiate after an IKE SA was added or removed. These
     /// checks are rate-limited, because thousands of SAs may change at once.
     pub(crate) fn review_soon(&mut self, now: Nanos) {
         self.due = self.due.min(self.reviewed.plus_ms(limits::INITIATE_PAUSE_MS).max(now));
+        if let Some((_, next)) = &mut self.review {
+            *next = self.due;
+        }
     }
 
     /// Returns the status of the connections that can be initiated. The list is empty except on the
@@ -109,9 +136,9 @@ impl Initiator {
     }
 
     /// Resets the initiator state when this member becomes the owner.
-    pub(crate) fn begin_ownership(&mut self, now: Nanos, connections: &[Connection]) {
-        self.connections.clear();
-        self.follow(now, connections);
+    pub(crate) fn begin_ownership(&mut self, cx: &mut Context, now: Nanos) {
+        let previous = std::mem::replace(self, Self::new(now, &cx.config, self.seed));
+        cx.out.push(Output::Discard(Discarded::new("initiator state", previous)));
     }
 
     /// Fails the pending operator requests to initiate connections when this member loses
@@ -142,11 +169,22 @@ impl Initiator {
     ) {
         self.reviewed = now;
         self.due = now.plus_ms(limits::INITIATE_PAUSE_MS);
+        self.update_some(now, &cx.config);
         if !is_ike_ready || cx.level_may_rise(now) {
             return;
         }
-        let (mut begun, mut due) = (0, now.plus_ms(limits::INITIATE_CHECK_MS));
-        for (name, entry) in &mut self.connections {
+        let (from, mut due) = match self.review.take() {
+            Some((last, due)) => (Bound::Excluded(last), due),
+            None => (Bound::Unbounded, now.plus_ms(limits::INITIATE_CHECK_MS)),
+        };
+        let (mut begun, mut last, mut removed) = (0, None, Vec::new());
+        let mut rest = self.connections.range_mut((from, Bound::Unbounded));
+        for (name, entry) in rest.by_ref().take(limits::INITIATORS_PER_ROUND) {
+            last = Some(name);
+            if cx.config.connection(name).is_none() {
+                removed.push(name.clone());
+                continue;
+            }
             let seen = ike.connection_state(name);
             if entry.names.pending.as_ref().is_some_and(|(_, until)| *until <= now) {
                 let silence = Err("the resolver did not answer in time".to_owned());
@@ -183,7 +221,11 @@ impl Initiator {
             let next = entry.due().map(|due| due.max(now.plus_ms(limits::INITIATE_PAUSE_MS)));
             due = due.min(next.unwrap_or(due));
         }
-        self.due = due;
+        self.review = rest.next().and(last).map(|last| (last.clone(), due));
+        removed.iter().for_each(|name| drop(self.connections.remove(name)));
+        if self.review.is_none() && self.outdated_from.is_none() {
+            self.due = due;
+        }
         self.answer_starts(&mut cx.out, now);
     }
 
@@ -250,7 +292,7 @@ impl Initiator {
         let names = |side: &[TrafficSelector], address: IpAddr| {
             side.iter().any(|one| one.addresses.covers(&AddressRange::only(address)))
         };
-        for connection in cx.config.connections() {
+        for connection in cx.config.lookups().into_iter().flat_map(|it| it.on_demand()) {
             let mapped = connection.prefix_maps.iter().find_map(|map| map.to_peer(destination));
             // An address in the peer's own numbering is not the peer's as seen from inside.
             let is_hidden =
@@ -325,6 +367,9 @@ impl Initiator {
         name: String,
     ) -> Result<(), Failure> {
         cx.require_owner()?;
+        if let Some(connection) = cx.config.connection(&name).filter(|_| self.outdated_from.is_some()) {
+            self.update(now, connection);
+        }
         let is_busy = self.waiting.len() >= limits::OPERATOR_PENDING_MAX;
         let known = self.connections.get_mut(&name).filter(|_| !is_busy);
         let Some(entry) = known else {

@@ -1,8 +1,8 @@
 //! The inputs and outputs of a member.
 
 use crate::{
-    MemberEvent, OperatorReply, OperatorRequest, OwnerAnnouncement, ReadingPurpose, Resources,
-    SharedConfig, TargetEvent,
+    Basis, PreparedConfig, MemberEvent, OperatorReply, OperatorRequest, OwnerAnnouncement, ReadingPurpose, Resources,
+    TargetEvent,
 };
 use holdfast_cluster::{MemberId, SettingMap, TargetId};
 use holdfast_datapath::{Tables, WorkerCommand, WorkerEvent};
@@ -95,7 +95,7 @@ pub enum Input {
         /// The reason why the member asked the daemon to parse this configuration.
         purpose: ReadingPurpose,
         /// The parsed configuration, or the reason why this member cannot use it.
-        outcome: Result<Box<SharedConfig>, String>,
+        outcome: Result<Box<PreparedConfig>, String>,
     },
     /// A RADIUS server answered the request in [`Output::AskServer`], or timed out.
     ServerAnswered {
@@ -189,6 +189,8 @@ pub enum Output {
         purpose: ReadingPurpose,
         /// The configuration texts, which contain secret keys.
         settings: SettingMap,
+        /// The facts from which the shell [prepares](Basis::prepare) the parsed configuration.
+        basis: Box<Basis>,
     },
     /// Ask a RADIUS server about a peer that logs in, then answer with [`Input::ServerAnswered`].
     AskServer {

@@ -156,6 +156,8 @@ pub use operator::targets::TargetReply;
 pub use operator::{OperatorReply, OperatorRequest};
 pub use ownership::watch::{ThreadState, WorkerWatchdog};
 pub use sas::renewals::Continuity;
+pub use settings::change::PreparedChange;
+pub use settings::prepare::{Basis, Lookups, PreparedConfig};
 pub use settings::request::{RequestedSettings, SettingsRequest};
 pub use settings::{ReadingPurpose, SettingsReply};
 pub use succession::config_digests::connection_digests;

@@ -352,6 +352,13 @@ pub const STATUS_MESSAGE_STALE_MS: u64 = 1_100;
 /// targets to a member whose lists differ.
 pub const ENTRIES_PAUSE_MS: u64 = 5_000;
 
+/// The longest list of digests that is sent once the log has a configuration. Lists then differ for
+/// a moment at every change, and a longer list would take milliseconds to encode.
+pub const ENTRIES_SENT_MAX: usize = 1_024;
+
+/// The maximum size of a list of digests that is sent: half of what the heartbeat lane queues.
+pub const ENTRIES_BYTES_MAX: usize = 512 * 1024;
+
 /// The number of connection and target digest lists kept for comparing another member's
 /// configuration: its current lists and those that it may have next.
 pub const LISTS_KEPT: usize = 4;
@@ -441,11 +448,22 @@ pub const COUNTED_SAS_MAX: usize = 128;
 /// The bytes of shared configuration text per log entry: half of an entry's limit.
 pub const SETTINGS_PART_BYTES: usize = holdfast_cluster::limits::COMMAND_BYTES_MAX / 2;
 
+/// The maximum number of edits in one part of a configuration change, which a member applies in
+/// about a millisecond.
+pub const SETTINGS_PART_EDITS: usize = 512;
+
+/// The pause between the parts of a configuration change that a member forwards to the owner.
+pub const SETTINGS_PART_PAUSE_MS: u64 = 5;
+
+/// The maximum number of named settings in a request whose edits the member computes on its own
+/// thread. Each costs a few microseconds.
+pub const SETTINGS_INLINE_MAX: usize = 64;
+
 /// The maximum encoding overhead of one setting, in addition to its name and text.
 pub const SETTING_FRAME_BYTES: usize = 32;
 
-/// The timeout for a running member to report whether it can use a configuration. It parses 1000
-/// connections in milliseconds, but may be starved of CPU.
+/// The timeout for a running member to report whether it can use a configuration. It parses the
+/// largest one in about a second, but may be starved of CPU.
 pub const SETTINGS_TIMEOUT_MS: u64 = 10_000;
 
 /// The interval at which the owner checks the progress of a configuration change, in addition to
@@ -460,10 +478,11 @@ pub const DECODING_STEPS: usize = 1;
 /// configuration.
 pub const PLANS_MAX: usize = 32;
 
-/// The maximum number of parts in a request that another member forwards: enough for the largest
-/// configuration and a partly filled part.
+/// The maximum number of parts in a request that another member forwards: enough to replace the
+/// largest configuration with parts that are half full.
 pub const SETTINGS_PARTS_MAX: usize =
-    2 * holdfast_cluster::limits::SETTINGS_BYTES_MAX / SETTINGS_PART_BYTES;
+    6 * holdfast_cluster::limits::SETTINGS_BYTES_MAX / SETTINGS_PART_BYTES
+        + 2 * holdfast_cluster::limits::SETTINGS_MAX / SETTINGS_PART_EDITS;
 
 /// The timeout for the owner's response to a forwarded configuration request. It is longer than
 /// [`SETTINGS_TIMEOUT_MS`].
@@ -578,6 +597,10 @@ pub const INITIATIONS_PER_ROUND: usize = 4;
 /// The pause between batches of IKE connections that the gateway initiates; see
 /// [`INITIATIONS_PER_ROUND`].
 pub const INITIATE_PAUSE_MS: u64 = 10;
+
+/// The number of connections that the initiator reviews, or updates after a configuration change,
+/// in one round. That takes a fraction of a millisecond.
+pub const INITIATORS_PER_ROUND: usize = 512;
 
 /// The longest delay before initiating again after the first failure. It doubles with each further
 /// failure.

@@ -77,6 +77,7 @@ impl Member {
         now: Nanos,
     ) -> Result<Self, MemberError> {
         check(&config)?;
+        let config = config.with_lookups();
         let members = config.members.clone();
         let mut replica_config = Config::new(config.id, members, config.timing, config.incarnation);
         replica_config.witnesses.clone_from(&config.witnesses);
@@ -95,7 +96,7 @@ impl Member {
         let mut member = Self {
             ike,
             exchanges: Exchanges::new(),
-            initiator: Initiator::new(now, config.connections(), jitter_seed),
+            initiator: Initiator::new(now, &config, jitter_seed),
             disconnects: Disconnects::default(),
             sas: Sas::default(),
             networks: Networks::new(now, &config),
@@ -104,7 +105,7 @@ impl Member {
             succession: Succession::new(now, &config, Self::process_of(&seed)),
             operations: Operations::default(),
             crls: CrlKeeper::default(),
-            settings: SettingsKeeper::new(now, config.settings_generation),
+            settings: SettingsKeeper::new(now, &config),
             now,
             cx: Context {
                 replica,

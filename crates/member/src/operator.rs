@@ -127,6 +127,10 @@ impl Member {
                 let reply = Box::new(self.settings.reply(cx));
                 OperatorReply::Settings { reply, with_keys: request.with_keys }
             }
+            RequestKind::FindSettings(request) => {
+                let reply = SettingsReply { only: Some(request.names), ..self.settings.reply(cx) };
+                OperatorReply::Settings { reply: Box::new(reply), with_keys: false }
+            }
             RequestKind::SaList(request) => {
                 let page = sa_list::page(cx, &self.ike, &self.exchanges, &self.sas, &request);
                 operations.count_traffic(cx, now, id, page);

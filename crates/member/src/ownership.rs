@@ -196,7 +196,7 @@ impl Member {
         // buffered.
         self.sas.serve_when_filled(&mut self.cx.out);
         self.networks.begin_announcing(&mut self.cx, now);
-        self.initiator.begin_ownership(now, self.cx.config.connections());
+        self.initiator.begin_ownership(&mut self.cx, now);
         self.targets.begin_ownership(now, owner.epoch);
         let state = self.cx.replica.state();
         let child_sas = state.children().len();

@@ -19,27 +19,35 @@
 //! and IKE SAs of removed connections. Other SAs stay up.
 
 mod apply;
+pub(crate) mod change;
 mod plan;
+pub(crate) mod prepare;
 pub(crate) mod request;
 mod rules;
 
-use crate::config::SharedConfig;
+use crate::config::MemberConfig;
 use crate::context::{Context, Outputs};
 use crate::event::MemberEvent;
-use crate::io::Output;
+use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::member::Member;
 use crate::operator::OperatorReply;
 use crate::succession::Succession;
 use crate::succession::messages::MemberMessage;
 use apply::Sweep;
+use change::{Edited, Parts};
 use holdfast_api::{Done, Failure, FailureKind};
 use holdfast_cluster::{
-    ChangeMetadata, Command, MemberId, Mutation, Refusal, SettingEdit, SettingMap, Settings,
+    ChangeMetadata, Command, MemberId, Mutation, SettingMap, Settings,
     SettingsCommand, level, mutated,
 };
 use holdfast_packet::Nanos;
+use prepare::{Basis, PreparedConfig};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The reason for refusing a change that is based on an earlier revision.
+const OVERTAKEN: &str = "someone else changed the configuration while this change was being prepared";
 
 /// The reason for parsing a configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,6 +122,8 @@ struct Change {
     generation: u64,
     /// The reason why the proposed configuration change is being withdrawn.
     reason: Option<String>,
+    /// The change's edits, until all of them are proposed.
+    parts: Option<Parts>,
 }
 
 /// This member's non-replicated state about the shared configuration.
@@ -146,14 +156,21 @@ pub(crate) struct Keeper {
     /// The earliest time at which the members' local files may again be proposed as the
     /// cluster-wide configuration.
     files_due: Nanos,
+    /// The edits that import this member's local file. They are computed before the member has a
+    /// lease to keep.
+    import: Option<Result<Edited, Failure>>,
+    /// The replicated settings as last seen. Holding them keeps the state machine from freeing the
+    /// settings that it replaces on the time-critical thread.
+    held: Arc<Settings>,
     due: Nanos,
 }
 
 impl Keeper {
-    /// Creates the state of a member started with configuration revision `used`; 0 means its local
-    /// file.
-    pub(crate) fn new(now: Nanos, used: u64) -> Self {
-        Self { started: now, asked: (used, 0), used, ..Self::default() }
+    /// Creates the state of a member that starts with `config`.
+    pub(crate) fn new(now: Nanos, config: &MemberConfig) -> Self {
+        let used = config.settings_generation;
+        let import = (used == 0).then(|| Edited::of_file(&config.file_settings));
+        Self { started: now, asked: (used, 0), used, import, ..Self::default() }
     }
 
     /// Returns this member's verdict on the proposed configuration, for its status messages.
@@ -208,9 +225,12 @@ impl Member {
     /// progress.
     pub(crate) fn advance_settings(&mut self, now: Nanos) {
         self.settings.expire_forwarded(&mut self.cx, now);
+        self.settings.forwarded.send_part(&mut self.cx, now);
+        self.settings.discard_superseded(&mut self.cx);
         if self.cx.config.is_witness() {
             return;
         }
+        self.settings.propose_part(&mut self.cx, now);
         self.settings.read_settings(&mut self.cx);
         self.settings.plans.advance(&mut self.cx, now);
         self.sweep(now);
@@ -245,8 +265,9 @@ impl Member {
         &mut self,
         now: Nanos,
         purpose: ReadingPurpose,
-        outcome: Result<Box<SharedConfig>, String>,
+        mut parsed: Result<Box<PreparedConfig>, String>,
     ) {
+        let outcome = parsed.as_deref_mut().map_err(|problem| std::mem::take(problem));
         match purpose {
             ReadingPurpose::Plan { operator } => {
                 self.settings.plans.on_read(&mut self.cx, operator, outcome)
@@ -259,7 +280,7 @@ impl Member {
             }
             ReadingPurpose::InForce(generation) if generation == self.settings.asked.0 => {
                 match outcome {
-                    Ok(shared) => self.use_settings(now, generation, *shared),
+                    Ok(prepared) => self.use_settings(now, generation, prepared),
                     Err(problem) => {
                         self.cx.out.event(MemberEvent::SettingsUnusable {
                             generation,
@@ -272,19 +293,36 @@ impl Member {
             // Something newer is being read.
             ReadingPurpose::Proposal(_) | ReadingPurpose::InForce(_) => {}
         }
+        self.cx.out.push(Output::Discard(Discarded::new("a parsed configuration", parsed)));
+    }
+}
+
+/// Asks the I/O shell to parse and prepare a configuration.
+fn ask_to_read(cx: &mut Context, purpose: ReadingPurpose, settings: SettingMap) {
+    if let Some(basis) = Basis::of(cx) {
+        cx.out.push(Output::ReadSettings { purpose, settings, basis });
     }
 }
 
 impl Keeper {
+    /// Frees the settings that the state machine has replaced, outside the time-critical thread.
+    fn discard_superseded(&mut self, cx: &mut Context) {
+        let settings = cx.replica.state().settings();
+        if !Arc::ptr_eq(settings, &self.held) {
+            let import = self.import.take_if(|_| settings.generation() > 0);
+            let superseded = (std::mem::replace(&mut self.held, Arc::clone(settings)), import);
+            cx.out.push(Output::Discard(Discarded::new("superseded settings", superseded)));
+        }
+    }
+
     /// Asks the I/O shell to parse the active revision and the proposal, if they are new.
     fn read_settings(&mut self, cx: &mut Context) {
-        let settings = std::sync::Arc::clone(cx.replica.state().settings());
+        let settings = Arc::clone(cx.replica.state().settings());
         let generation = settings.generation();
         if generation != self.asked.0 {
             self.asked.0 = generation;
             let purpose = ReadingPurpose::InForce(generation);
-            let settings = settings.active().clone();
-            cx.out.push(Output::ReadSettings { purpose, settings });
+            ask_to_read(cx, purpose, settings.active().clone());
         }
         if settings.proposal().is_some() || settings.on_trial_s().is_some() {
             self.watched.insert(generation.saturating_add(1));
@@ -298,7 +336,7 @@ impl Keeper {
         {
             self.asked.1 = number;
             let purpose = ReadingPurpose::Proposal(number);
-            cx.out.push(Output::ReadSettings { purpose, settings });
+            ask_to_read(cx, purpose, settings);
         }
     }
 
@@ -310,7 +348,7 @@ impl Keeper {
         succession: &Succession,
         now: Nanos,
     ) -> Option<SettingsCommand> {
-        let settings = std::sync::Arc::clone(cx.replica.state().settings());
+        let settings = Arc::clone(cx.replica.state().settings());
         let Some(proposal) = settings.proposal() else {
             self.proposal = None;
             return None;
@@ -425,8 +463,15 @@ impl Keeper {
     /// files lack are imported too, because their peers would otherwise lose service at the next
     /// failover. An operator must then confirm the revision.
     fn import_local_files(&mut self, cx: &mut Context, now: Nanos, lacking: &[String]) {
-        let edits = cx.replica.state().settings().diff_to(&cx.config.file_settings);
         self.files_due = now.plus_ms(limits::FILE_IMPORT_RETRY_MS);
+        let import = self.import.get_or_insert_with(|| Edited::of_file(&cx.config.file_settings));
+        let edits = import.as_ref().map_err(Failure::clone).and_then(|edited| {
+            edited.check_size(cx.level()).map(|()| Arc::clone(&edited.edits))
+        });
+        let edits = match edits {
+            Ok(edits) => edits,
+            Err(failure) => return Requester::Nobody.answer(&mut cx.out, Err(failure)),
+        };
         let (note, confirm_within_s) = if lacking.is_empty() {
             ("imported from the members' local files".to_owned(), 0)
         } else {
@@ -443,7 +488,7 @@ impl Keeper {
             confirm_within_s,
             ..ChangeMetadata::default()
         };
-        self.begin_change(cx, now, Requester::Nobody, 1, &edits, occasion);
+        self.begin_change(cx, now, Requester::Nobody, Parts::new(1, edits, occasion));
     }
 
     /// Proposes a configuration change to the members. Runs on the owner.
@@ -452,14 +497,13 @@ impl Keeper {
         cx: &mut Context,
         now: Nanos,
         requester: Requester,
-        generation: u64,
-        edits: &[SettingEdit],
-        occasion: ChangeMetadata,
+        mut parts: Parts,
     ) {
-        let Some(owner) = cx.ownership.owner() else {
+        if cx.ownership.owner().is_none() {
             return requester
                 .answer(&mut cx.out, Err(Failure::temporary("this member is not the owner")));
-        };
+        }
+        let generation = parts.generation;
         let settings = cx.replica.state().settings();
         if settings.proposal().is_some() || self.change.is_some() {
             return requester.answer(
@@ -468,13 +512,13 @@ impl Keeper {
             );
         }
         if settings.generation().saturating_add(1) != generation {
-            let why = "someone else changed the configuration while this change was being prepared";
-            return requester.answer(&mut cx.out, Err(Failure::temporary(why)));
+            return requester.answer(&mut cx.out, Err(Failure::temporary(OVERTAKEN)));
         }
         // A member that is away gives no verdict, and could not parse the option when it comes
         // back.
         let level = cx.level();
-        let mut written = edits.iter().filter_map(|edit| {
+        let edits = parts.edits.iter().take_while(|_| level < level::LEVEL);
+        let mut written = edits.filter_map(|edit| {
             level::option_above(level, &edit.name, edit.to.as_ref()?.text().as_bytes())
         });
         if let Some((name, needed)) = written.next() {
@@ -487,29 +531,31 @@ impl Keeper {
             };
             return requester.answer(&mut cx.out, Err(refused));
         }
-        let edits = match settings.prepare(edits, &occasion.note) {
-            Ok(edits) => edits,
-            Err(refusal) => return requester.answer(&mut cx.out, Err(too_large(&refusal))),
-        };
-        let occasion =
-            ChangeMetadata { is_tracked: cx.level() >= level::SAFE_OPERATIONS, ..occasion };
-        let parts = in_parts(edits);
-        let last = parts.len().saturating_sub(1);
-        for (place, edits) in parts.into_iter().enumerate() {
-            let (is_last, occasion) = (place == last, occasion.clone());
-            let command =
-                SettingsCommand::Propose { generation, edits, is_last, metadata: occasion };
-            if let Err(error) = cx.replica.propose(now, &Command::Settings { owner, command }) {
-                let why = format!("the cluster cannot accept a change right now: {error}");
-                // The next change must wait until the parts in the log are withdrawn, or it would
-                // complete them.
-                let reason = Some(why.clone());
-                let abandoned = Change { requester: Requester::Nobody, generation, reason };
-                self.change = (place > 0).then_some(abandoned);
-                return requester.answer(&mut cx.out, Err(Failure::temporary(&why)));
-            }
+        parts.metadata.is_tracked = level >= level::SAFE_OPERATIONS;
+        self.change = Some(Change { requester, generation, reason: None, parts: Some(parts) });
+        self.propose_part(cx, now);
+    }
+
+    /// Proposes the next part of the change in progress once the previous part is applied, so that a
+    /// large change neither fills the log's queue nor delays a grant by more than one part.
+    fn propose_part(&mut self, cx: &mut Context, now: Nanos) {
+        let Some((change, owner)) = self.change.as_mut().zip(cx.ownership.owner()) else { return };
+        let applied = cx.replica.state().settings().proposal().map_or(0, |it| it.edit_count());
+        let Some(mut parts) = change.parts.take_if(|parts| parts.taken <= applied) else { return };
+        let command = parts.take(cx.level());
+        let proposed = cx.replica.propose(now, &Command::Settings { owner, command });
+        if proposed.is_ok() && !parts.is_done() {
+            change.parts = Some(parts);
+            return;
         }
-        self.change = Some(Change { requester, generation, reason: None });
+        parts.discard(&mut cx.out);
+        // The next review withdraws the parts that are already in the log.
+        if let Err(error) = proposed
+            && let Some(change) = self.change.take()
+        {
+            let why = format!("the cluster cannot accept a change right now: {error}");
+            change.requester.answer(&mut cx.out, Err(Failure::temporary(&why)));
+        }
     }
 
     /// Proposes the confirmation of a configuration revision on behalf of `requester`. Runs on the
@@ -531,7 +577,7 @@ impl Keeper {
         };
         let generation = *generation;
         match cx.replica.propose(now, &Command::Settings { owner, command }) {
-            Ok(_) => self.change = Some(Change { requester, generation, reason: None }),
+            Ok(_) => self.change = Some(Change { requester, generation, reason: None, parts: None }),
             Err(error) => {
                 let refused = Failure::temporary(&format!(
                     "the cluster cannot accept a change right now: {error}"
@@ -605,15 +651,6 @@ impl Keeper {
     }
 }
 
-fn too_large(refusal: &Refusal) -> Failure {
-    Failure {
-        kind: FailureKind::Usage.into(),
-        message: format!("nothing has changed: {refusal}"),
-        next_action: "make the configuration smaller; docs/requirements.md lists the limits"
-            .to_owned(),
-    }
-}
-
 /// Truncates the operator's note on a configuration change to the maximum length.
 fn shortened(mut note: String) -> String {
     let end = note.floor_char_boundary(holdfast_cluster::limits::SETTINGS_NOTE_BYTES_MAX);
@@ -621,31 +658,11 @@ fn shortened(mut note: String) -> String {
     note
 }
 
-/// Splits configuration edits into groups that each fit into one log entry. Returns at least one
-/// group.
-fn in_parts(edits: Vec<SettingEdit>) -> Vec<Vec<SettingEdit>> {
-    let mut parts = vec![Vec::new()];
-    let mut bytes = 0_usize;
-    for edit in edits {
-        let text = edit.to.as_ref().map_or(0, |setting| setting.text().len());
-        let size = text.saturating_add(edit.name.len()).saturating_add(limits::SETTING_FRAME_BYTES);
-        if bytes.saturating_add(size) > limits::SETTINGS_PART_BYTES && bytes > 0 {
-            parts.push(Vec::new());
-            bytes = 0;
-        }
-        bytes = bytes.saturating_add(size);
-        if let Some(part) = parts.last_mut() {
-            part.push(edit);
-        }
-    }
-    parts
-}
-
 /// The replicated configuration, and this member's use of it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SettingsReply {
     /// The settings, the change in progress and the earlier revisions.
-    pub settings: std::sync::Arc<Settings>,
+    pub settings: Arc<Settings>,
     /// The configuration revision that this member uses; 0 for its own file.
     pub used: u64,
     /// The reason why this member cannot use the active configuration revision.
@@ -654,4 +671,6 @@ pub struct SettingsReply {
     pub at_next_start: Vec<String>,
     /// The contents of this member's local file, while there is no replicated configuration.
     pub of_file: SettingMap,
+    /// The names that the operator asked for, if not all settings are wanted.
+    pub only: Option<Vec<String>>,
 }

@@ -116,9 +116,9 @@ impl Succession {
     pub(crate) fn update_digests(
         &mut self,
         config: &MemberConfig,
-        connections: Option<config_digests::Entries>,
-    ) {
-        self.configs.update(config, connections);
+        peers: &config_digests::PeerDigests,
+    ) -> config_digests::ConfigDigests {
+        self.configs.update(config, peers)
     }
 
     /// Records that a worker stopped or resumed polling.
@@ -502,7 +502,9 @@ impl Member {
                 if self.cx.replica.is_witness(from) {
                     self.succession.health.losses.note_alive(now, from);
                 }
-                for (digest, entries) in self.succession.configs.record_digests(now, from, digests)
+                let is_shared = self.cx.replica.state().settings().generation() > 0;
+                let most = if is_shared { limits::ENTRIES_SENT_MAX } else { usize::MAX };
+                for (digest, entries) in self.succession.configs.record_digests(now, from, digests, most)
                 {
                     self.cx.out.send(from, &MemberMessage::Entries { digest, entries });
                 }

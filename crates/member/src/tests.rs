@@ -8,6 +8,7 @@ mod sa_changes;
 mod scale;
 mod service_commands;
 mod settings;
+mod sizes;
 mod targets;
 
 use crate::testing::{COMMON, child, disk_of, disk_with_children};
@@ -76,6 +77,7 @@ fn config() -> MemberConfig {
                 inside: MacAddr([2, 0, 0, 1, 0, 1]),
             },
             own: holdfast_datapath::MemberAddresses::default(),
+            lookups: std::sync::Arc::default(),
             virtual_router: None,
             ike: IkeConfig::new(COMMON, Identity::Ipv4(COMMON)),
             targets: Vec::new(),

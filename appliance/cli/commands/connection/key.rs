@@ -10,7 +10,7 @@
 use crate::cli::answer::{Exit, Fault, Outcome};
 use crate::cli::render::shell_word;
 use crate::cli::request::unexpected_response;
-use crate::cli::settings::{ChangeOptions, entry_of, fetch, is_applied, put, read_key};
+use crate::cli::settings::{ChangeOptions, entry_of, fetch_entry, is_applied, put, read_key};
 use clap::Args;
 use std::path::{Path, PathBuf};
 use toml::Table;
@@ -37,7 +37,7 @@ pub(crate) struct KeyArguments {
 pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Outcome {
     let KeyArguments { name, psk_file, forget_former, trial } = arguments;
     let key = psk_file.as_deref().map(read_key).transpose()?;
-    let settings = fetch(socket, false)?;
+    let settings = fetch_entry(socket, "connection", name)?;
     if settings.revision == 0 {
         return Err(Fault {
             exit: Exit::Degraded,

@@ -1,11 +1,11 @@
 //! The encoded form of [`Settings`] and its commands.
 
 use super::{
-    ChangeMetadata, EarlierTrial, Proposal, Revision, Setting, SettingEdit, SettingMap, Settings,
+    ChangeMetadata, EarlierTrial, Revision, Undo, Setting, SettingEdit, SettingMap, Settings,
     SettingsCommand,
 };
 use crate::codec::{CodecError, owner_from_wire};
-use crate::{Command, State, wire};
+use crate::{Command, MemberCommand, Membership, State, wire};
 use holdfast_crypto::SecretBytes;
 use prost::Message;
 use std::sync::Arc;
@@ -66,6 +66,8 @@ impl Settings {
             let part =
                 wire::SettingsOfSnapshot::decode(bytes).map_err(|_| CodecError::Malformed)?;
             state = State::assemble(part.applied, part.owner.as_ref().map(owner_from_wire));
+            // The limits of a configuration depend on the feature level.
+            state.membership = Membership::from_wire(part.membership);
             state.settings = Arc::new(Self::from_wire(part.settings)?);
         }
         for (index, bytes) in entries {
@@ -74,6 +76,7 @@ impl Settings {
                 command,
                 Command::TakeOwnership { .. }
                     | Command::TakeOwnershipAndRetireKeys { .. }
+                    | Command::Members(MemberCommand::RaiseLevel(_))
                     | Command::Settings { .. }
             );
             if matters {
@@ -88,7 +91,7 @@ impl Settings {
     pub(crate) fn to_wire(&self) -> Option<wire::Settings> {
         let proposal = self.proposal.as_ref().map(|proposal| wire::SettingsChange {
             generation: proposal.generation,
-            edits: proposal.edits.iter().map(edit_to_wire).collect(),
+            edits: proposal.edits.values().map(edit_to_wire).collect(),
             is_whole: proposal.number.is_some(),
             metadata: Some(metadata_to_wire(&proposal.metadata)),
             number: proposal.number.unwrap_or(0),
@@ -107,9 +110,9 @@ impl Settings {
             revisions: self.revisions.iter().map(revision_to_wire).collect(),
             earlier_trial: self.earlier_trial.as_ref().map(|earlier| wire::EarlierTrial {
                 first: earlier.first,
-                undo: earlier.undo.iter().map(edit_to_wire).collect(),
+                undo: undo_to_wire(&earlier.undo),
             }),
-            revocations: self.revocations.iter().map(revocation).collect(),
+            revocations: self.revocations.by_user.iter().map(revocation).collect(),
         })
     }
 
@@ -120,28 +123,29 @@ impl Settings {
             Some((name, to?))
         });
         let active: Option<SettingMap> = active.collect();
-        let proposal = settings.proposal.map(|change| {
-            Ok(Proposal {
-                generation: change.generation,
-                edits: change.edits.into_iter().map(edit_from_wire).collect(),
-                number: change.is_whole.then_some(change.number),
-                metadata: metadata_from_wire(change.metadata)?,
-            })
-        });
         let revisions = settings.revisions.into_iter().map(revision_from_wire);
-        let revocations = settings.revocations.into_iter().map(|it| (it.user, it.generation));
-        Ok(Self {
+        let mut restored = Self {
             generation: settings.generation,
             active: active.ok_or(CodecError::Invalid("a configuration entry"))?,
-            proposal: proposal.transpose()?,
             is_on_trial: settings.is_on_trial,
             revisions: revisions.collect::<Result<_, _>>()?,
             earlier_trial: settings.earlier_trial.map(|earlier| EarlierTrial {
                 first: earlier.first,
-                undo: earlier.undo.into_iter().map(edit_from_wire).collect(),
+                undo: undo_from_wire(earlier.undo),
             }),
-            revocations: revocations.collect(),
-        })
+            ..Self::default()
+        };
+        for wire::Revocation { user, generation } in settings.revocations {
+            restored.revocations.set(user, Some(generation));
+        }
+        if let Some(change) = settings.proposal {
+            let edits: Vec<_> = change.edits.into_iter().map(edit_from_wire).collect();
+            let number = change.is_whole.then_some(change.number);
+            let metadata = metadata_from_wire(change.metadata)?;
+            restored.proposal =
+                Some(restored.extended_proposal(change.generation, &edits, number, metadata));
+        }
+        Ok(restored)
     }
 }
 
@@ -162,6 +166,14 @@ fn edit_from_wire(setting: wire::Setting) -> SettingEdit {
     SettingEdit { name, to: text.map(|text| Setting::new(rank, text)) }
 }
 
+fn undo_to_wire(undo: &Undo) -> Vec<wire::Setting> {
+    undo.iter().map(|(name, to)| wire::Setting::from_parts(name, to.as_ref())).collect()
+}
+
+fn undo_from_wire(undo: Vec<wire::Setting>) -> Undo {
+    undo.into_iter().map(edit_from_wire).map(|edit| (edit.name, edit.to)).collect()
+}
+
 fn metadata_to_wire(metadata: &ChangeMetadata) -> wire::ChangeMetadata {
     let ChangeMetadata { note, unix_s, confirm_within_s, keep_connected, is_tracked } =
         metadata.clone();
@@ -179,7 +191,7 @@ fn metadata_from_wire(
 fn revision_to_wire(revision: &Revision) -> wire::SettingsChange {
     wire::SettingsChange {
         generation: revision.generation,
-        edits: revision.undo.iter().map(edit_to_wire).collect(),
+        edits: undo_to_wire(&revision.undo),
         is_whole: true,
         metadata: Some(metadata_to_wire(&revision.metadata)),
         number: 0,
@@ -190,6 +202,6 @@ fn revision_from_wire(change: wire::SettingsChange) -> Result<Revision, CodecErr
     Ok(Revision {
         generation: change.generation,
         metadata: metadata_from_wire(change.metadata)?,
-        undo: change.edits.into_iter().map(edit_from_wire).collect(),
+        undo: undo_from_wire(change.edits),
     })
 }

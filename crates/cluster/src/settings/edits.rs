@@ -45,11 +45,8 @@ impl Settings {
         texts: &[(String, Option<SecretBytes>)],
         is_list: fn(&str) -> bool,
     ) -> Vec<SettingEdit> {
-        let mut last = BTreeMap::new();
-        for (name, setting) in &self.active {
-            let rank: &mut u64 = last.entry(kind_of(name)).or_default();
-            *rank = setting.rank().max(*rank);
-        }
+        // A rank above that of every list is above that of the entry's own list.
+        let mut last = self.active.totals().rank;
         let mut edits = Vec::new();
         for (name, text) in texts {
             let known = self.active.get(name);
@@ -57,9 +54,8 @@ impl Settings {
                 continue;
             }
             let mut rank = || {
-                let last = last.entry(kind_of(name)).or_default();
-                *last = last.saturating_add(RANK_STEP);
-                *last
+                last = last.saturating_add(RANK_STEP);
+                last
             };
             let rank = match known {
                 Some(known) => known.rank(),

@@ -1,7 +1,7 @@
 //! Tests of the replicated configuration: changes, rejections, confirmed commits and snapshots.
 
 use super::*;
-use crate::{Command, Epoch, Incarnation, MemberId, Owner};
+use crate::{Command, Epoch, Incarnation, MemberCommand, MemberId, Owner, level};
 
 const OWNER: Owner = Owner { member: MemberId(1), incarnation: Incarnation(1), epoch: Epoch(1) };
 
@@ -208,7 +208,7 @@ fn cluster_configuration_is_recovered_from_a_stored_log_without_decoding_sas() {
 fn oversized_config_change_is_rejected_entirely() {
     let mut log = Log::new();
     let long = "x".repeat(limits::SETTING_NAME_BYTES_MAX + 1);
-    let many = (0..=limits::SETTINGS_MAX).map(|n| to(&n.to_string(), "1")).collect();
+    let many = (0..=SettingsLimits::SMALL.settings).map(|n| to(&n.to_string(), "1")).collect();
     for edits in [vec![to("a", "1"), to(&long, "1")], many] {
         let effects = log.propose(1, edits, 0);
         assert!(matches!(effects[..], [Effect::Refused(Refusal::TooLarge(_))]), "{effects:?}");
@@ -302,11 +302,53 @@ fn changing_only_the_groups_of_a_user_revokes_no_login() {
 fn oldest_login_revocations_are_forgotten_at_the_limit() {
     let mut log = Log::new();
     for round in 0..3 {
-        let names = (0..limits::REVOCATIONS_MAX / 2).map(|number| format!("user.{round}-{number}"));
+        let names = (0..SettingsLimits::SMALL.revocations / 2).map(|number| format!("user.{round}-{number}"));
         log.change(names.clone().map(|name| to(&name, "1")).collect(), 0);
         log.change(names.map(|name| without(&name)).collect(), 0);
     }
     let remembered =
         ["0-0", "1-0", "2-0"].map(|user| log.state.settings().is_login_revoked(user, 0));
     assert_eq!(remembered, [false, true, true]);
+}
+
+#[test]
+fn large_configuration_needs_its_feature_level_also_when_a_stored_log_is_recovered() {
+    let users = || (0..5_000).map(|n| to(&format!("user.{n}"), "1")).collect::<Vec<_>>();
+    let mut log = Log::new();
+    let raise = |level| Command::Members(MemberCommand::RaiseLevel(level));
+    log.state.apply(2, &raise(level::SERVICES - 1));
+    let refused = log.propose(1, users(), 0);
+    assert!(matches!(refused[..], [Effect::Refused(Refusal::TooLarge(_))]), "{refused:?}");
+
+    let metadata = ChangeMetadata::default();
+    let propose = SettingsCommand::Propose { generation: 1, edits: users(), is_last: true, metadata };
+    let steps = [propose, SettingsCommand::Activate(1)];
+    let steps = steps.map(|command| Command::Settings { owner: OWNER, command });
+    let (mut snapshots, mut entries) = (Vec::new(), Vec::new());
+    for (index, command) in (10..).zip([raise(level::SERVICES)].into_iter().chain(steps)) {
+        snapshots.push(log.state.snapshot());
+        log.state.apply(index, &command);
+        entries.push((index, command.encode().unwrap()));
+    }
+    assert_eq!(log.state.settings().active().len(), 5_000);
+    for (done, snapshot) in snapshots.iter().enumerate() {
+        let behind = entries[done..].iter().map(|(index, bytes)| (*index, bytes.as_slice()));
+        assert!(Settings::recover(Some(snapshot), behind).as_ref() == Ok(log.state.settings()));
+    }
+
+    log.change((0..5_000).map(|n| without(&format!("user.{n}"))).collect(), 0);
+    assert!((0..5_000).all(|n| log.state.settings().is_login_revoked(&n.to_string(), 1)));
+    assert_eq!(State::restore(&log.state.snapshot()).unwrap().hash(), log.state.hash());
+}
+
+#[test]
+fn config_edit_that_a_later_part_undoes_revokes_no_login() {
+    let mut log = Log::new();
+    log.change(vec![to("user.ann", "old"), to("user.bob", "old")], 0);
+    let (edits, metadata) = (vec![without("user.ann"), without("user.bob")], Default::default());
+    log.apply(SettingsCommand::Propose { generation: 2, edits, is_last: false, metadata });
+    log.change(vec![to("user.ann", "old")], 0);
+    let settings = log.state.settings();
+    assert_eq!(["ann", "bob"].map(|user| settings.is_login_revoked(user, 1)), [false, true]);
+    assert_eq!(settings.rollback_edits(1), Some(vec![to("user.bob", "old")]));
 }

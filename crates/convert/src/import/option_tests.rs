@@ -520,7 +520,7 @@ fn import_refuses_oversized_input_and_names_the_limit() {
         |line: &dyn Fn(usize) -> String, count: usize| (0..count).map(line).collect::<String>();
     let value = "x".repeat(60_000);
     for (text, limit) in [
-        (many(&|n| format!("conn c{n}\n"), SOURCES_MAX + 1), "4096 connections"),
+        (many(&|n| format!("conn c{n}\n"), SOURCES_MAX + 1), "32768 connections"),
         (format!("conn a\n\tleft={value}{value}\n"), "64 KiB"),
         (
             format!("conn %default\n\tleft={value}\n{}", many(&|n| format!("conn c{n}\n"), 600)),

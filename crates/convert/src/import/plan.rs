@@ -18,7 +18,7 @@ use std::net::IpAddr;
 
 /// The maximum number of pairs of an imported connection and one of its peers. There may be far
 /// more pairs than connections.
-const PEERS_MAX: usize = 16 * CONNECTIONS_MAX;
+const PEERS_MAX: usize = 2 * CONNECTIONS_MAX;
 /// The maximum size of the subnets and comments of all generated sections, which are repeated for
 /// each pre-shared key of a connection.
 const TEXT_BYTES_MAX: usize = 16 << 20;

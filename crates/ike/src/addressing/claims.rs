@@ -152,7 +152,9 @@ impl SaTable {
     /// Records the inner addresses again for the connections whose prefix maps have changed.
     pub(crate) fn follow_prefix_maps(&mut self, settings: &Settings) {
         let mut previous = std::mem::take(&mut self.claims.maps);
-        for connection in settings.config.connections.iter() {
+        let unmapped = previous.keys().filter_map(|name| settings.connection(name));
+        let unmapped: Vec<&Connection> = unmapped.filter(|it| it.prefix_maps.is_empty()).collect();
+        for connection in unmapped.into_iter().chain(settings.mapped_connections()) {
             match previous.remove_entry(&connection.name) {
                 None if connection.prefix_maps.is_empty() => continue,
                 Some((name, maps)) if maps == connection.prefix_maps => {
@@ -286,7 +288,7 @@ impl Settings {
     ) -> Option<&Connection> {
         let own_width = width(connection, range)?;
         let identity = sa.authenticated.identity();
-        self.config.connections.iter().find(|other| {
+        self.covering(range, own_width).find(|other| {
             width(other, range).is_some_and(|width| width < own_width)
                 && !(other.admits(identity, self.record_format)
                     && other.shares_proof_with(connection))
@@ -313,7 +315,7 @@ impl Settings {
         };
         let remote_id = connection.remote_id(self.record_format);
         let is_for_one = remote_id.is_some_and(|it| !matches!(it, crate::Identity::Pattern(_)));
-        !connection.peer_uses_psk() || is_for_one && !self.config.connections.iter().any(shares)
+        !connection.peer_uses_psk() || is_for_one && !self.with_a_key_of(connection).any(shares)
     }
 }
 

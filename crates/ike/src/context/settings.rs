@@ -6,6 +6,7 @@ use holdfast_crypto::Group;
 use holdfast_eap::UserNames;
 use holdfast_packet::Nanos;
 
+use super::Shortlists;
 use crate::persist::record::RecordFormat;
 use crate::policy::access::ConnectionIndex;
 use crate::policy::config::{Connection, IkeConfig};
@@ -24,6 +25,7 @@ const NON_ESP_MARKER_LEN: usize = 4;
 pub(crate) struct Settings {
     pub(crate) config: IkeConfig,
     pub(crate) connection_index: ConnectionIndex,
+    pub(crate) shortlists: Shortlists,
     /// The trusted CAs and signature hash algorithms to announce in IKE_SA_INIT.
     pub(crate) announcement: Announcement,
     /// The IKE SA algorithm suites that the configured connections allow.
@@ -45,6 +47,7 @@ impl Settings {
     pub(crate) fn new(config: IkeConfig) -> Self {
         Self {
             connection_index: ConnectionIndex::of(&config.connections),
+            shortlists: Shortlists::of(&config.connections),
             announcement: Announcement::of(&config.connections),
             suites: Suites::of(&config.connections),
             user_names: UserNames::new(config.users.keys()),
@@ -63,7 +66,7 @@ impl Settings {
 
     /// Returns the configured IKE connection with this name.
     pub(crate) fn connection(&self, name: &str) -> Option<&Connection> {
-        self.config.connections.iter().find(|connection| connection.name == name)
+        self.shortlists.named(&self.config.connections, name)
     }
 
     /// Returns the time at which an IKE request that is sent now is first retransmitted.

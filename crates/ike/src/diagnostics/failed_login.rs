@@ -184,13 +184,11 @@ impl HalfOpen {
             "" => self.claimed.clone(),
             user => Some(Identity::named(user)),
         };
-        let tried = settings.config.connections.iter().filter(|it| match (stage, &identity) {
-            (Some(_), _) => it.offer().is_some(),
-            (None, identity) => identity
-                .as_ref()
-                .is_some_and(|identity| it.admits(identity, settings.record_format)),
-        });
-        let connection = shortened(tried.map(|it| &*it.name).collect::<Vec<_>>().join(", "));
+        let tried: Vec<_> = match (stage, &identity) {
+            (Some(_), _) => settings.eap_connections().collect(),
+            (None, identity) => identity.iter().flat_map(|it| settings.admitting(it)).collect(),
+        };
+        let connection = shortened(tried.iter().map(|it| &*it.name).collect::<Vec<_>>().join(", "));
         let (reason, offered, accepted) = cause(self, ending);
         let (offered, accepted) = (offered.to_owned(), accepted.to_owned());
         RefusedPeer { peer, identity, connection, reason, offered, accepted }

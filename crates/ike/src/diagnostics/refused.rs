@@ -8,7 +8,7 @@ use crate::codec::{Payloads, Proposal, Transform, TransformType, parse_selectors
 use crate::context::{Outbox, SaContext, Settings};
 use crate::policy::config::{Connection, Identity};
 use crate::sa::IkeSa;
-use crate::{IkeProposal, Refusal};
+use crate::Refusal;
 
 /// The maximum number of queued diagnostic events for the operator. The limit is large because all
 /// half-open IKE SAs can expire at once.
@@ -74,12 +74,7 @@ impl Outbox {
     ) {
         let accepted = match reason {
             Refusal::NoProposal => {
-                let mut proposals: Vec<&IkeProposal> = Vec::new();
-                for proposal in settings.config.connections.iter().flat_map(|c| &c.ike_proposals) {
-                    if !proposals.contains(&proposal) {
-                        proposals.push(proposal);
-                    }
-                }
+                let proposals = &settings.shortlists.ike_proposals;
                 let words = proposals.iter().map(|all| format_proposal(&all.offer(1, vec![])));
                 words.collect::<Vec<_>>().join(", ")
             }
@@ -106,13 +101,8 @@ impl Settings {
         contents: Option<&Payloads<'_>>,
     ) -> RefusedPeer {
         let identity = contents.and_then(Payloads::claimed_identity);
-        let tried = |connection: &&Connection| {
-            !matches!(reason, Refusal::UnknownIdentity | Refusal::InvalidSyntax)
-                && identity
-                    .as_ref()
-                    .is_some_and(|identity| connection.admits(identity, self.record_format))
-        };
-        let tried = self.config.connections.iter().filter(tried);
+        let was_tried = !matches!(reason, Refusal::UnknownIdentity | Refusal::InvalidSyntax);
+        let tried = identity.iter().filter(|_| was_tried).flat_map(|it| self.admitting(it));
         let connection = tried.map(|c| &*c.name).collect::<Vec<_>>().join(", ");
         let method = contents.and_then(|contents| contents.auth().ok().flatten());
         let is_keyed = method.is_some_and(|(method, _)| method == METHOD_SHARED_KEY);
@@ -157,8 +147,8 @@ impl Settings {
 
     /// Describes the authentication methods that the configured connections accept.
     fn authentication_methods(&self) -> &'static str {
-        let mut keyed = self.config.connections.iter().map(Connection::peer_uses_psk);
-        match (keyed.clone().any(|keyed| keyed), keyed.any(|keyed| !keyed)) {
+        let keyed = self.shortlists.keyed;
+        match (keyed > 0, keyed < self.config.connections.len()) {
             (true, true) => {
                 "a pre-shared key or a certificate, as set by the auth option of the peer's connection"
             }

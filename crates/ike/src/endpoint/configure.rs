@@ -1,5 +1,7 @@
 //! Changes to the settings of a running endpoint.
 
+use std::collections::BTreeMap;
+use std::mem::swap;
 use std::sync::Arc;
 
 use holdfast_eap::{PasswordHash, UserNames};
@@ -7,28 +9,75 @@ use holdfast_packet::Nanos;
 use holdfast_pki::Credential;
 
 use crate::Ike;
+use crate::context::Shortlists;
 use crate::persist::record::RecordFormat;
 use crate::policy::access::ConnectionIndex;
 use crate::policy::config::Connection;
 use crate::policy::credentials::Announcement;
 use crate::policy::ike_suites::Suites;
 
+/// A list of connections with its indexes, which take milliseconds to build for thousands of
+/// connections. Any thread can prepare the list for [`Ike::swap_connections`].
+#[derive(Debug)]
+pub struct PreparedConnections {
+    connections: Vec<Connection>,
+    index: ConnectionIndex,
+    shortlists: Shortlists,
+    announcement: Announcement,
+    suites: Suites,
+}
+
+impl PreparedConnections {
+    /// Builds the indexes of `connections`.
+    #[must_use]
+    pub fn new(connections: Vec<Connection>) -> Self {
+        Self {
+            index: ConnectionIndex::of(&connections),
+            shortlists: Shortlists::of(&connections),
+            announcement: Announcement::of(&connections),
+            suites: Suites::of(&connections),
+            connections,
+        }
+    }
+}
+
+/// The local EAP users with the index of their names. Any thread can prepare them for
+/// [`Ike::swap_users`].
+#[derive(Debug)]
+pub struct PreparedUsers {
+    users: BTreeMap<String, PasswordHash>,
+    names: UserNames,
+}
+
+impl PreparedUsers {
+    /// Builds the index of the names of `users`.
+    #[must_use]
+    pub fn new(users: BTreeMap<String, PasswordHash>) -> Self {
+        Self { names: UserNames::new(users.keys()), users }
+    }
+}
+
 impl Ike {
     /// Replaces the configured IKE connections. Existing SAs use the new settings when they are
     /// rekeyed.
     pub fn set_connections(&mut self, connections: Vec<Connection>) {
-        self.settings.suites = Suites::of(&connections);
-        self.settings.connection_index = ConnectionIndex::of(&connections);
-        self.settings.announcement = Announcement::of(&connections);
+        self.swap_connections(&mut PreparedConnections::new(connections));
+    }
+
+    /// Replaces the connections like [`Self::set_connections`], in a time that does not depend on
+    /// their number. Afterwards `other` has the previous connections.
+    pub fn swap_connections(&mut self, other: &mut PreparedConnections) {
+        let settings = &mut self.settings;
+        swap(&mut settings.config.connections, &mut other.connections);
+        swap(&mut settings.connection_index, &mut other.index);
+        swap(&mut settings.shortlists, &mut other.shortlists);
+        swap(&mut settings.announcement, &mut other.announcement);
+        swap(&mut settings.suites, &mut other.suites);
         // If a connection's keys have changed, report again which of them a peer uses.
-        let present = &self.settings.config.connections;
         self.out.reported_readings.retain(|(name, _)| {
-            let has_same = |old: &Connection| {
-                connections.iter().any(|new| new.name == old.name && new.keys().eq(old.keys()))
-            };
-            present.iter().any(|old| old.name == *name && has_same(old))
+            let old = other.shortlists.named(&other.connections, name);
+            old.zip(settings.connection(name)).is_some_and(|(old, new)| new.keys().eq(old.keys()))
         });
-        self.settings.config.connections = connections;
         self.sas.follow_prefix_maps(&self.settings);
     }
 
@@ -41,10 +90,16 @@ impl Ike {
     /// Replaces the local EAP users and their password hashes. Users who are already connected stay
     /// connected.
     pub fn set_users(&mut self, users: impl IntoIterator<Item = (String, PasswordHash)>) {
-        let previous =
-            std::mem::replace(&mut self.settings.config.users, users.into_iter().collect());
-        self.responder.end_logins_with_old_passwords(&self.settings, &mut self.out, &previous);
-        self.settings.user_names = UserNames::new(self.settings.config.users.keys());
+        self.swap_users(&mut PreparedUsers::new(users.into_iter().collect()));
+    }
+
+    /// Replaces the users like [`Self::set_users`], in a time that does not depend on their number.
+    /// Afterwards `other` has the previous users.
+    pub fn swap_users(&mut self, other: &mut PreparedUsers) {
+        swap(&mut self.settings.config.users, &mut other.users);
+        swap(&mut self.settings.user_names, &mut other.names);
+        let previous = (&other.users, &other.names);
+        self.responder.end_logins_with_old_passwords(&self.settings, &mut self.out, previous);
     }
 
     /// Replaces the configured group memberships. The next [review](Self::review) of each IKE SA

@@ -114,8 +114,8 @@ impl HalfOpen {
     }
 
     /// Returns the refusal for a peer to which no connection offers EAP.
-    fn refusal_without_offers(&self, connections: &[Connection]) -> Refused {
-        match connections.iter().any(|it| it.takes_eap_from_any_source(self)) {
+    fn refusal_without_offers(&self, settings: &Settings) -> Refused {
+        match settings.eap_connections().any(|it| it.takes_eap_from_any_source(self)) {
             true => (FAILED, Refusal::SourceForbidden),
             false => (NotifyType::NO_PROPOSAL_CHOSEN, Refusal::SuiteForbidden),
         }
@@ -152,7 +152,7 @@ impl Responder {
         spi: IkeSpi,
         contents: &Payloads<'_>,
     ) -> bool {
-        let has_eap = || settings.config.connections.iter().any(|it| it.offer().is_some());
+        let has_eap = || settings.eap_connections().next().is_some();
         let begun = self.half_open.get(spi).is_some_and(|half_open| half_open.eap.is_some());
         begun || (contents.auth() == Ok(None) && has_eap())
     }
@@ -225,9 +225,9 @@ impl Responder {
         let unix_s = cx.settings.unix_s(cx.now);
         let Some(half_open) = self.half_open.get_mut(spi) else { return Ok(()) };
         let Settings { config, record_format, .. } = cx.settings;
-        let offers = Offers::to(&config.connections, half_open, &identity, *record_format);
+        let offers = Offers::to(cx.settings.eap_connections(), half_open, &identity, *record_format);
         let Offers { connection, offer, other, routing, is_tls_only } =
-            offers.ok_or_else(|| half_open.refusal_without_offers(&config.connections))?;
+            offers.ok_or_else(|| half_open.refusal_without_offers(cx.settings))?;
         // strongSwan and iOS send the notification whatever their method is, and RFC 5998 section 3
         // lets us ignore it.
         let is_eap_only = is_tls_only

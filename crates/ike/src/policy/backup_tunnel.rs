@@ -52,7 +52,7 @@ impl IkeSa {
     /// same network.
     fn backups(&self, settings: &Settings, sas: &SaTable) -> Vec<IkeSpi> {
         let Some(own) = settings.connection_of(self) else { return Vec::new() };
-        let connections = settings.config.connections.iter();
+        let connections = settings.with_remote_ts_of(&own);
         connections
             .filter(|other| other.metric > own.metric && other.is_alternative_to(&own))
             .flat_map(|other| sas.established_of(&other.name))
@@ -66,6 +66,6 @@ impl Settings {
     /// Returns whether another connection is a tunnel to the same remote network with another route
     /// metric.
     pub(crate) fn has_alternative_tunnels(&self, connection: &Connection) -> bool {
-        self.config.connections.iter().any(|other| other.is_alternative_to(connection))
+        self.with_remote_ts_of(connection).any(|other| other.is_alternative_to(connection))
     }
 }

@@ -25,12 +25,12 @@ impl<'a> Offers<'a> {
     /// Returns the EAP methods to offer to a client with the IKE identity `identity`, or `None` if
     /// no EAP connection is at the address that it contacted and allows its algorithms.
     pub(crate) fn to(
-        connections: &'a [Connection],
+        connections: impl Iterator<Item = &'a Connection>,
         half_open: &HalfOpen,
         identity: &Identity,
         format: RecordFormat,
     ) -> Option<Self> {
-        let reachable: Vec<_> = connections.iter().filter(|it| it.takes_eap(half_open)).collect();
+        let reachable: Vec<_> = connections.filter(|it| it.takes_eap(half_open)).collect();
         let offers = || reachable.iter().filter_map(|connection| connection.offer());
         let find = |wanted: &[Offer]| offers().find(|offer| wanted.contains(offer));
         let tls = find(&[Offer::Certificates]);

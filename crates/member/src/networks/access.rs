@@ -186,8 +186,8 @@ fn outdated_connections(used: u64, settings: &Settings) -> BTreeSet<ConnectionId
     };
     let later = || settings.revisions().filter(|revision| revision.generation > used);
     if later().any(|revision| revision.generation - 1 == used) {
-        later().flat_map(|it| &it.undo).filter_map(|edit| restricted(&edit.name)).collect()
+        later().flat_map(|it| it.undo.keys()).filter_map(restricted).collect()
     } else {
-        settings.active().keys().filter_map(restricted).collect()
+        settings.active().with_prefix("connection.").map(|(name, _)| name).filter_map(restricted).collect()
     }
 }

@@ -1,13 +1,16 @@
 //! Maintains the workers' lookup tables and publishes them.
 
 mod access_review;
+mod connections;
+
+pub(crate) use connections::ConnectionTables;
 
 use crate::config::{MemberConfig, Traffic};
 use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
 use crate::networks::Networks;
-use crate::networks::access::{Access, rule_book};
+use crate::networks::access::Access;
 use crate::networks::balancing::Balancer;
 use crate::networks::identities::Identities;
 use crate::succession::Succession;
@@ -15,9 +18,8 @@ use crate::targets::Targets;
 use crate::targets::retention::Retention;
 use holdfast_cluster::{ChildRecord, IkeSpi, State, TargetId};
 use holdfast_datapath::{IkeSpis, Nested, Placement, SaRef, Siblings, Tables, VirtualRouter};
-use holdfast_ike::Start;
 use holdfast_ipsec::{
-    AddressRange, Limits, Selectors, Spd, Spi, TrafficSelector, mapped_selectors,
+    AddressRange, Limits, Selectors, Spd, Spi, TrafficSelector,
 };
 use holdfast_maglev::rendezvous;
 use holdfast_packet::{Flow, Nanos, Side};
@@ -61,17 +63,11 @@ pub(crate) struct TablesKeeper {
     ike_spis: IkeSpis,
     identities: Identities,
     access: Access,
-    /// The routing metric of each IKE connection whose metric is not 0.
-    metrics: BTreeMap<String, u8>,
-    /// The limits of the connections that have any.
-    limits: BTreeMap<String, Limits>,
-    /// The traffic that triggers an on-demand connection.
-    awaited: Arc<Spd<()>>,
+    /// The options of the connections that affect the tables.
+    configured: ConnectionTables,
     /// The SAs whose remote selectors cover whole networks. Without such an SA, no selectors can be
     /// nested.
     wide: BTreeSet<Spi>,
-    /// Connections whose peers may have an SA for each worker.
-    per_worker: BTreeSet<String>,
     /// The SAs of the `per_worker` connections, each with its [age](age_of).
     spread: BTreeMap<Spi, (u64, SaRef)>,
     /// The SAs whose policies may differ from the replicated records.
@@ -103,35 +99,6 @@ fn competing_sa(
         .find(|spi| in_use.get(spi).is_some_and(same))
 }
 
-/// Returns the connections whose peers may have an SA on each worker.
-fn per_worker_connections(config: &MemberConfig) -> BTreeSet<String> {
-    let spread = config.connections().iter().filter(|it| it.per_worker && config.workers() > 1);
-    spread.map(|connection| connection.name.clone()).collect()
-}
-
-/// Returns the non-zero metrics by connection. Such connections are backup tunnels.
-fn metrics(config: &MemberConfig) -> BTreeMap<String, u8> {
-    let lesser = config.connections().iter().filter(|connection| connection.metric > 0);
-    lesser.map(|connection| (connection.name.clone(), connection.metric)).collect()
-}
-
-/// Returns the limits of the connections that have any.
-fn limited(config: &MemberConfig) -> BTreeMap<String, Limits> {
-    let limited =
-        config.connections().iter().filter(|connection| !connection.limits.is_unlimited());
-    limited.map(|connection| (connection.name.clone(), connection.limits)).collect()
-}
-
-/// Returns the selectors of the on-demand connections.
-fn awaited(config: &MemberConfig) -> Arc<Spd<()>> {
-    let mut awaited = Spd::new();
-    for connection in config.connections().iter().filter(|it| it.start == Start::OnTraffic) {
-        let remote = mapped_selectors(&connection.prefix_maps, &connection.remote_ts);
-        awaited.insert(Selectors { local: connection.local_ts.clone(), remote }, ());
-    }
-    Arc::new(awaited)
-}
-
 /// Returns the policies that keep packets for this member's own inside addresses out of all
 /// tunnels.
 fn own_policies(config: &MemberConfig) -> Spd<SaRef> {
@@ -157,8 +124,8 @@ fn own_policies(config: &MemberConfig) -> Spd<SaRef> {
 impl TablesKeeper {
     /// Creates the policy and forwarding tables without SAs or targets.
     pub(crate) fn new(config: &MemberConfig) -> Self {
+        let configured = config.lookups().map(|it| it.tables.clone()).unwrap_or_default();
         Self {
-            per_worker: per_worker_connections(config),
             spread: BTreeMap::new(),
             policies: own_policies(config),
             newest: 0,
@@ -167,10 +134,8 @@ impl TablesKeeper {
             nested: Nested::default(),
             ike_spis: IkeSpis::default(),
             identities: Identities::new(config.flow_seed),
-            access: Access::new(rule_book(config.connections())),
-            metrics: metrics(config),
-            limits: limited(config),
-            awaited: awaited(config),
+            access: Access::new(Arc::clone(&configured.rules)),
+            configured,
             wide: BTreeSet::new(),
             unreviewed: VecDeque::new(),
             reordering: None,
@@ -185,25 +150,21 @@ impl TablesKeeper {
 
     /// Applies a configuration change to the security policies and forwarding tables.
     pub(crate) fn follow(&mut self, config: &MemberConfig, state: &State) {
-        self.per_worker = per_worker_connections(config);
-        let before = std::mem::replace(&mut self.metrics, metrics(config));
-        if before != self.metrics {
-            self.begin_reordering(&before, state);
+        self.configured = config.lookups().map(|it| it.tables.clone()).unwrap_or_default();
+        if !self.configured.new_metrics.is_empty() {
+            self.begin_reordering(state);
         }
-        self.limits = limited(config);
-        self.awaited = awaited(config);
-        self.follow_rules(rule_book(config.connections()), state);
+        self.follow_rules(Arc::clone(&self.configured.rules), state);
         self.balancer.follow(config);
         self.dirty = true;
     }
 
-    /// Starts to move the policies of the connections that had another metric `before`. A sweep
+    /// Starts to move the policies of the connections whose metric has changed. A sweep
     /// that is under way starts again and keeps its connections.
-    fn begin_reordering(&mut self, before: &BTreeMap<String, u8>, state: &State) {
-        let metrics = &self.metrics;
+    fn begin_reordering(&mut self, state: &State) {
+        let metrics = &self.configured.metrics;
         let mut connections = self.reordering.take().map(|it| it.connections).unwrap_or_default();
-        let names = before.keys().chain(metrics.keys());
-        connections.extend(names.filter(|name| before.get(*name) != metrics.get(*name)).cloned());
+        connections.extend(self.configured.new_metrics.iter().cloned());
         for held in &mut self.held_back {
             if let Some(child) = state.child(held.sa.spi) {
                 held.metric =
@@ -224,7 +185,7 @@ impl TablesKeeper {
                 state.child(*spi).filter(|it| connections.contains(&it.parameters.connection));
             let Some(child) = child else { continue };
             let metric =
-                self.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
+                self.configured.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
             let mut sa = None;
             self.policies.remove(selectors, |known| {
                 let is_found = known.spi == *spi;
@@ -256,7 +217,7 @@ impl TablesKeeper {
 
     /// Returns the limits for each SA of a connection, if it has any.
     pub(crate) fn limits(&self, connection: &str) -> Option<Limits> {
-        self.limits.get(connection).copied()
+        self.configured.limits.get(connection).copied()
     }
 
     /// Returns which flows stay with each target, as last published to the workers.
@@ -347,10 +308,10 @@ impl TablesKeeper {
         let age = age_of(child);
         self.note_nested(child, state);
         self.identities.add(child, age, &selectors, state);
-        if self.per_worker.contains(&child.parameters.connection) {
+        if self.configured.per_worker.contains(&child.parameters.connection) {
             self.spread.insert(spi, (age, sa));
         }
-        let metric = self.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
+        let metric = self.configured.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
         match child.replaces.filter(|_| !state.is_known_to_peer(child)) {
             Some(replaces) => self.held_back.push(HeldBack { replaces, sa, metric, selectors }),
             None => self.install_policy(sa, metric, Some(age), selectors),
@@ -605,7 +566,7 @@ impl TablesKeeper {
             further_commons: Arc::clone(&addresses.further_commons),
             nat_traversal_port: ike.nat_traversal_port,
             spd: self.policies.clone(),
-            on_demand: Arc::clone(&self.awaited),
+            on_demand: Arc::clone(&self.configured.awaited),
             identities: self.identities.policies().clone(),
             siblings: self.siblings(state),
             nested: self.nested.clone(),

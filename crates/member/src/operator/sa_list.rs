@@ -221,7 +221,7 @@ fn ike_sas(
 /// Derives a peer's pool addresses from its Child SAs, for members on which IKE does not run.
 fn recorded_lease(cx: &Context, spi: IkeSpi, connection: &str) -> Vec<String> {
     let state = cx.replica.state();
-    let connection = cx.config.connections().iter().find(|known| known.name == connection);
+    let connection = cx.config.connection(connection);
     if connection.is_none_or(|connection| connection.pool.is_none()) {
         return Vec::new();
     }

@@ -1,17 +1,19 @@
 //! Applies the shared configuration to a running member, and closes the SAs that it forbids.
 
 use super::Keeper;
-use super::rules::{Budget, Index, Rules, Withdrawn, is_withdrawn_user, takes_passwords};
-use crate::config::SharedConfig;
+use super::prepare::PreparedConfig;
+use super::rules::{Budget, Rules, Withdrawn, is_withdrawn_user, takes_passwords};
 use crate::context::Context;
 use crate::event::MemberEvent;
-use crate::ike::compat::restrict_to_level;
+use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::member::Member;
 use holdfast_cluster::{IkeSpi, Mutation, StateChange, level, mutated};
 use holdfast_ike::{Ike, Verdict, user_of};
 use holdfast_packet::Nanos;
 use std::collections::BTreeSet;
+use std::mem::swap;
+use std::sync::Arc;
 
 /// The search for SAs that the configuration does not allow any more, a slice at a time.
 #[derive(Debug, Default)]
@@ -34,8 +36,6 @@ pub(super) struct Sweep {
 struct Pass {
     /// The last IKE SA that was checked against the configuration. The next batch starts after it.
     after: Option<IkeSpi>,
-    /// The index of the connections in use, which the first slice builds.
-    index: Option<Index>,
     /// Whether another pass over the IKE SAs follows, because the configuration changed during this
     /// one.
     is_outdated: bool,
@@ -46,11 +46,15 @@ impl Sweep {
         self.due
     }
 
-    fn begin(&mut self, withdrawn: Withdrawn) {
+    fn begin(&mut self, mut withdrawn: Withdrawn) {
         // A running pass is finished first. If every change restarted the pass, a stream of changes
         // would keep it from ever reaching the last SAs.
         let after = self.pass.take().and_then(|pass| pass.after);
-        self.pass = Some(Pass { after, index: None, is_outdated: after.is_some() });
+        self.pass = Some(Pass { after, is_outdated: after.is_some() });
+        // Only the names of the smaller set are inserted.
+        if withdrawn.selectors.len() > self.withdrawn.selectors.len() {
+            swap(&mut withdrawn.selectors, &mut self.withdrawn.selectors);
+        }
         self.withdrawn.selectors.extend(withdrawn.selectors);
         self.withdrawn.users.extend(withdrawn.users);
     }
@@ -67,12 +71,12 @@ impl Sweep {
 
     fn continue_pass(&mut self, cx: &Context, ike: &mut Ike, now: Nanos, mut budget: Budget) {
         let is_owner = cx.is_owner();
-        let (state, connections) = (cx.replica.state(), cx.config.connections());
+        let Some(lookups) = cx.config.lookups() else { return };
+        let (state, connections) = (cx.replica.state(), &lookups.connections);
         let Self { pass: Some(pass), withdrawn, to_close, .. } = self else {
             return;
         };
-        let index = pass.index.get_or_insert_with(|| Index::of(connections));
-        let rules = Rules { state, connections, index, withdrawn };
+        let rules = Rules { state, connections, index: &lookups.index, withdrawn };
         for (spi, record) in state.ike_sas_after(pass.after) {
             if budget.is_spent() {
                 return;
@@ -140,7 +144,7 @@ impl Keeper {
                 && !it.metadata.is_tracked
                 && !it.metadata.keep_connected
         });
-        untracked.flat_map(|it| &it.undo).map(|edit| edit.name.clone()).collect()
+        untracked.flat_map(|it| it.undo.keys()).cloned().collect()
     }
 
     /// Gives each new IKE SA among `changes` the revision under which its peer logs in. An IKE SA
@@ -173,9 +177,8 @@ impl Keeper {
     pub(crate) fn check_login(&mut self, cx: &Context, ike: &Ike, spi: IkeSpi) {
         let state = cx.replica.state();
         let Some(record) = state.ike_sa(spi) else { return };
-        let mut connections = cx.config.connections().iter();
         if is_withdrawn_user(state, record, &BTreeSet::new())
-            && takes_passwords(connections.find(|it| it.name == *record.connection))
+            && takes_passwords(cx.config.connection(&record.connection))
         {
             self.sweep.to_close.insert(spi);
         } else if self.used > 0 && ike.review(holdfast_ike::IkeSpi(spi.0), false) != Verdict::Stays
@@ -188,38 +191,47 @@ impl Keeper {
 impl Member {
     /// Applies a new configuration revision. IKE's own settings and the addresses other than
     /// those of services change only at the next start.
-    pub(crate) fn use_settings(&mut self, now: Nanos, generation: u64, shared: SharedConfig) {
+    ///
+    /// Everything large was [prepared](super::prepare) on another thread. Afterwards `prepared` has
+    /// the previous values, for the caller to discard.
+    pub(crate) fn use_settings(&mut self, now: Nanos, generation: u64, prepared: &mut PreparedConfig) {
         let untracked = self.settings.untracked_changes(&self.cx, generation);
-        let counts = |name: &str| untracked.contains(&format!("user.{name}"));
-        let level = self.cx.level();
+        let PreparedConfig { shared, parts: Some(parts), .. } = prepared else { return };
         let Some(traffic) = &mut self.cx.config.traffic else { return };
-        let withdrawn = Withdrawn::between(&traffic.ike, &shared, counts);
-        self.ike.set_connections(restrict_to_level(&shared.connections, level));
+        // The log records the withdrawal of all other users.
+        let users = untracked.iter().filter_map(|name| name.strip_prefix("user."));
+        let users = users.filter_map(|name| parts.withdrawn.users.take(name)).collect();
+        let withdrawn =
+            Withdrawn { selectors: std::mem::take(&mut parts.withdrawn.selectors), users };
+        self.ike.swap_connections(&mut parts.connections);
         self.ike.set_credentials(shared.credentials.clone());
-        self.ike.set_users(shared.users.clone());
-        traffic.ike.connections = shared.connections;
-        traffic.ike.credentials = shared.credentials;
-        traffic.ike.users = shared.users;
+        self.ike.swap_users(&mut parts.users);
+        swap(&mut traffic.ike.connections, &mut shared.connections);
+        swap(&mut traffic.ike.credentials, &mut shared.credentials);
+        swap(&mut traffic.ike.users, &mut shared.users);
+        swap(&mut traffic.lookups, &mut parts.lookups);
         traffic.tunnel = shared.tunnel;
         self.ike.set_groups(shared.groups.clone());
-        traffic.ike.groups = shared.groups;
-        traffic.targets = shared.targets;
-        let previous_services = std::mem::replace(&mut traffic.services, shared.services);
-        if let Some(addresses) = shared.addresses {
+        swap(&mut traffic.ike.groups, &mut shared.groups);
+        swap(&mut traffic.targets, &mut shared.targets);
+        swap(&mut traffic.services, &mut shared.services);
+        if let Some(addresses) = shared.addresses.take() {
             traffic.addresses.use_services_of(addresses);
         }
-        self.cx.config.succession = shared.succession;
-        self.initiator.follow(now, self.cx.config.connections());
+        swap(&mut self.cx.config.succession, &mut shared.succession);
+        self.exchanges.note_connections(&mut self.cx, parts.level);
+        self.initiator.follow(now, &self.cx.config);
         self.networks.set_targets(now, self.cx.config.targets());
         self.targets.set_targets(now, self.cx.config.targets());
         self.targets.announce_addresses(now, &self.cx.config);
-        self.targets.find_stale_drains(&self.cx, &previous_services);
+        self.targets.find_stale_drains(&self.cx, &shared.services);
         self.tables.follow(&self.cx.config, self.cx.replica.state());
-        self.succession.update_digests(&self.cx.config, shared.connection_digests);
-        self.crls.follow(&mut self.cx, generation, Some(shared.cas));
+        let digests = self.succession.update_digests(&self.cx.config, &parts.digests);
+        self.cx.out.push(Output::Discard(Discarded::new("configuration digests", digests)));
+        self.crls.follow(&mut self.cx, generation, Some(Arc::clone(&shared.cas)));
         self.settings.used = generation;
         self.settings.unusable = None;
-        self.settings.at_next_start = shared.at_next_start;
+        swap(&mut self.settings.at_next_start, &mut shared.at_next_start);
         self.settings.sweep.begin(withdrawn);
         self.cx.out.event(MemberEvent::SettingsUsed { generation });
     }

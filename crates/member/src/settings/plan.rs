@@ -5,18 +5,17 @@
 //! heartbeat.
 
 use super::Keeper;
-use super::rules::{Budget, Index, Rules, Withdrawn};
-use crate::config::SharedConfig;
+use super::prepare::{PreparedConfig, Preview};
+use super::rules::{Budget, Rules};
 use crate::context::Context;
-use crate::ike::compat::record_format;
-use crate::io::Output;
+use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::settings::ReadingPurpose;
 use holdfast_api::{
-    EndingSas, Failure, FailureKind, ResponseKind, SettingChange, SettingChangeKind, SettingsPlan,
+    EndingSas, Failure, FailureKind, ResponseKind, SettingChange, SettingsPlan,
 };
-use holdfast_cluster::{IkeSpi, SettingEdit, State};
-use holdfast_ike::{AccessPolicy, Verdict};
+use holdfast_cluster::{IkeSpi, SettingMap, State};
+use holdfast_ike::Verdict;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -48,9 +47,7 @@ struct Count {
     /// The numbers of SAs that the configuration change would close, by the name of their
     /// connection.
     ends: BTreeMap<String, EndingSas>,
-    policy: AccessPolicy,
-    index: Index,
-    withdrawn: Withdrawn,
+    preview: Preview,
     /// The last IKE SA that was checked against the configuration. The next batch starts after it.
     after: Option<IkeSpi>,
 }
@@ -60,8 +57,8 @@ impl Count {
     /// that was the last.
     fn advance(&mut self, state: &State) -> bool {
         let mut budget = Budget::new();
-        let connections = self.policy.connections();
-        let rules = Rules { state, connections, index: &self.index, withdrawn: &self.withdrawn };
+        let Preview { policy, index, withdrawn } = &self.preview;
+        let rules = Rules { state, connections: policy.connections(), index, withdrawn };
         for (spi, record) in state.ike_sas_after(self.after) {
             if budget.is_spent() {
                 return false;
@@ -70,9 +67,9 @@ impl Count {
             budget.spend(limits::DECODING_STEPS);
             let judge = |has_new_selectors| {
                 let ike = holdfast_ike::IkeSpi(spi.0);
-                let verdict = self.policy.judge(ike, record.state.as_bytes(), has_new_selectors);
+                let verdict = policy.judge(ike, record.state.as_bytes(), has_new_selectors);
                 // A login or an initiation that is under way ends with its connection.
-                let is_gone = !self.index.has(&record.connection);
+                let is_gone = !index.has(&record.connection);
                 verdict.unwrap_or(if is_gone { Verdict::Ends } else { Verdict::Stays })
             };
             let (peers, children) = match rules.verdict(spi, record, &mut budget, judge) {
@@ -91,12 +88,13 @@ impl Count {
 }
 
 impl Keeper {
-    /// Asks the daemon to parse the configuration that `edits` would lead to.
+    /// Asks the daemon to parse the configuration that `changes` would lead to, `result`.
     pub(crate) fn begin_plan(
         &mut self,
         cx: &mut Context,
         operator: u64,
-        edits: &[SettingEdit],
+        changes: Vec<SettingChange>,
+        result: SettingMap,
         spares_users: bool,
     ) -> Result<(), Failure> {
         let plans = &mut self.plans;
@@ -106,22 +104,13 @@ impl Keeper {
             ));
         }
         let settings = cx.replica.state().settings();
-        let kind = |edit: &SettingEdit| match (&edit.to, settings.active().get(&edit.name)) {
-            (None, _) => SettingChangeKind::Removed,
-            (Some(_), Some(_)) => SettingChangeKind::Changed,
-            (Some(_), None) => SettingChangeKind::Added,
-        };
         let plan = SettingsPlan {
-            revision: settings.generation().saturating_add(u64::from(!edits.is_empty())),
-            changes: edits
-                .iter()
-                .map(|edit| SettingChange { name: edit.name.clone(), kind: kind(edit).into() })
-                .collect(),
+            revision: settings.generation().saturating_add(u64::from(!changes.is_empty())),
+            changes,
             ..SettingsPlan::default()
         };
         plans.reading.insert(operator, (plan, spares_users));
-        let (purpose, settings) = (ReadingPurpose::Plan { operator }, settings.after(edits));
-        cx.out.push(Output::ReadSettings { purpose, settings });
+        super::ask_to_read(cx, ReadingPurpose::Plan { operator }, result);
         Ok(())
     }
 }
@@ -132,28 +121,28 @@ impl Plans {
         &mut self,
         cx: &mut Context,
         operator: u64,
-        outcome: Result<Box<SharedConfig>, String>,
+        outcome: Result<&mut PreparedConfig, String>,
     ) {
         let Some((plan, spares_users)) = self.reading.remove(&operator) else {
             return;
         };
-        let shared = match outcome {
-            Ok(shared) => shared,
+        let prepared = match outcome {
+            Ok(prepared) => prepared,
             Err(problem) => {
                 let next_action = "fix the configuration; nothing was changed";
                 return cx.out.refuse(operator, FailureKind::Usage, &problem, next_action);
             }
         };
-        let between = |ike| Withdrawn::between(ike, &shared, |_| !spares_users);
-        let withdrawn = cx.config.traffic.as_ref().map(|traffic| between(&traffic.ike));
-        let format = record_format(cx.level());
+        let Some(mut preview) = prepared.preview.take() else { return };
+        if spares_users {
+            let spared = std::mem::take(&mut preview.withdrawn.users);
+            cx.out.push(Output::Discard(Discarded::new("names of users", spared)));
+        }
+        let at_next_start = std::mem::take(&mut prepared.shared.at_next_start);
         self.counting.push_back(Count {
             operator,
-            plan: SettingsPlan { at_next_start: shared.at_next_start, ..plan },
-            index: Index::of(&shared.connections),
-            policy: AccessPolicy::new(shared.connections, shared.users, format)
-                .with_groups(shared.groups),
-            withdrawn: withdrawn.unwrap_or_default(),
+            plan: SettingsPlan { at_next_start, ..plan },
+            preview,
             after: None,
             ends: BTreeMap::new(),
         });
@@ -168,8 +157,9 @@ impl Plans {
         self.due = now.plus_ms(limits::SWEEP_PAUSE_MS);
         let state = cx.replica.state();
         if self.counting.front_mut().is_some_and(|count| count.advance(state))
-            && let Some(Count { operator, plan, ends, .. }) = self.counting.pop_front()
+            && let Some(Count { operator, plan, ends, preview, .. }) = self.counting.pop_front()
         {
+            cx.out.push(Output::Discard(Discarded::new("a previewed configuration", preview)));
             let ends = ends.into_iter().map(|(connection, sum)| EndingSas { connection, ..sum });
             let plan = SettingsPlan { ends: ends.collect(), ..plan };
             cx.out.respond(operator, ResponseKind::SettingsPlan(plan));

@@ -1,22 +1,30 @@
 //! Handles operators' requests to change the shared configuration. Any member accepts a request and
 //! forwards it to the owner.
 
-use super::{Keeper, Requester, SettingsReply, in_parts, too_large};
+use super::change::{Parts, PreparedChange};
+use super::{Keeper, Requester, SettingsReply};
 use crate::context::{Context, Outputs};
+use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::operator::OperatorReply;
 use crate::succession::messages::MemberMessage;
 use holdfast_api::{Done, Failure, FailureKind};
 use holdfast_cluster::{
-    ChangeMetadata, Command, MemberId, SettingEdit, SettingMap, Settings, SettingsCommand, level,
+    ChangeMetadata, Command, MemberId, Owner, SettingEdit, SettingMap, Settings, SettingsCommand, level,
 };
 use holdfast_crypto::SecretBytes;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The name prefixes of the settings that are entries of ordered lists.
 const LISTS: [&str; 8] =
     ["pool.", "credential.", "authority.", "connection.", "user.", "group.", "radius.", "target."];
+
+/// Returns whether a setting is an entry of an ordered list.
+pub(super) fn is_list_entry(name: &str) -> bool {
+    LISTS.iter().any(|list| name.starts_with(list))
+}
 
 /// An operator's request to change the shared configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,6 +51,8 @@ pub enum RequestedSettings {
     Some(Vec<(String, Option<SecretBytes>)>),
     /// Return to an earlier revision of the configuration.
     BackTo(u64),
+    /// One of the other changes, as [`SettingsRequest::prepared`] has computed it.
+    Prepared(Box<PreparedChange>),
 }
 
 /// The operators' configuration requests that were forwarded to the owner, by request number.
@@ -52,6 +62,17 @@ pub(super) struct Forwarded {
     waiting: BTreeMap<u64, Waiting>,
     /// The incompletely received configuration requests from other members.
     partial: BTreeMap<MemberId, Partial>,
+    sending: Option<Sending>,
+}
+
+/// A large request whose parts this member is sending to the owner.
+#[derive(Debug)]
+struct Sending {
+    number: u64,
+    owner: Owner,
+    parts: Parts,
+    /// The index of the next part, and the time at which it is sent.
+    next: (u32, Nanos),
 }
 
 /// An operator's request that was forwarded to the owner.
@@ -82,7 +103,33 @@ struct Partial {
 impl Forwarded {
     pub(super) fn due(&self) -> Option<Nanos> {
         let partial = self.partial.values().map(|partial| partial.until);
-        self.waiting.values().map(|waiting| waiting.until).chain(partial).min()
+        let sending = self.sending.as_ref().map(|sending| sending.next.1);
+        self.waiting.values().map(|waiting| waiting.until).chain(partial).chain(sending).min()
+    }
+
+    /// Notes that an operator waits for the owner's answer, and returns the request's number.
+    fn wait(&mut self, now: Nanos, operator: u64, remark: String) -> u64 {
+        // Do not restart from 0 after a restart, or a late answer could be matched to a new
+        // request.
+        self.last = self.last.saturating_add(1).max(now.0);
+        let until = now.plus_ms(limits::SETTINGS_REQUEST_TIMEOUT_MS);
+        self.waiting.insert(self.last, Waiting { operator, until, done: None, remark });
+        self.last
+    }
+
+    /// Sends the next part of a large request to the owner, if it is due.
+    pub(super) fn send_part(&mut self, cx: &mut Context, now: Nanos) {
+        let Some(mut sending) = self.sending.take_if(|it| it.next.1 <= now) else { return };
+        let Sending { number, owner, next: (place, _), .. } = sending;
+        // Without one of its parts, the request times out.
+        if let Ok(part) = encoded(owner, sending.parts.take(cx.level())) {
+            cx.out.send(owner.member, &MemberMessage::SettingsPart { number, place, part });
+        }
+        if sending.parts.is_done() {
+            return sending.parts.discard(&mut cx.out);
+        }
+        sending.next = (place.saturating_add(1), now.plus_ms(limits::SETTINGS_PART_PAUSE_MS));
+        self.sending = Some(sending);
     }
 }
 
@@ -92,7 +139,8 @@ impl Keeper {
         let settings = cx.replica.state().settings();
         let of_file = (settings.generation() == 0).then(|| cx.config.file_settings.clone());
         SettingsReply {
-            settings: std::sync::Arc::clone(settings),
+            settings: Arc::clone(settings),
+            only: None,
             used: self.used,
             problem: self.problem().map(str::to_owned),
             at_next_start: self.at_next_start().to_vec(),
@@ -107,47 +155,68 @@ impl Keeper {
         operator: u64,
         request: SettingsRequest,
     ) -> Result<(), Failure> {
-        let settings = std::sync::Arc::clone(cx.replica.state().settings());
-        check_changeable(cx, &request.change)?;
-        let edits = match &request.change {
-            RequestedSettings::Whole(wanted) => settings.diff_to(wanted),
-            RequestedSettings::Some(texts) => {
-                settings.edits_for(texts, |name| LISTS.iter().any(|list| name.starts_with(list)))
-            }
-            RequestedSettings::BackTo(generation) => match settings.rollback_edits(*generation) {
-                Some(edits) => edits,
-                None => {
-                    let message =
-                        format!("revision {generation} is not in the configuration history");
-                    let next_action = "run `holdfast config log` to see the available revisions";
-                    return Err(Failure::new(FailureKind::Usage, &message, next_action));
-                }
-            },
+        let settings = Arc::clone(cx.replica.state().settings());
+        let SettingsRequest { change, note, confirm_within_s, spares_users, is_plan } = request;
+        let mut change = PreparedChange::of(change, &note, &settings);
+        let metadata = ChangeMetadata {
+            note,
+            unix_s: self.unix_s(cx, now),
+            confirm_within_s,
+            keep_connected: spares_users,
+            is_tracked: false,
         };
+        let outcome = self.request_prepared(cx, now, operator, &mut change, metadata, is_plan);
+        cx.out.push(Output::Discard(Discarded::new("a configuration change", change)));
+        outcome
+    }
+
+    fn request_prepared(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        operator: u64,
+        change: &mut PreparedChange,
+        metadata: ChangeMetadata,
+        is_plan: bool,
+    ) -> Result<(), Failure> {
+        check_changeable(cx, change.is_whole)?;
+        let settings = Arc::clone(cx.replica.state().settings());
         let generation = settings.generation();
-        let prepared = settings.prepare(&edits, &request.note).map_err(|it| too_large(&it))?;
-        if request.is_plan {
-            return self.begin_plan(cx, operator, &edits, request.spares_users);
+        if change.base != generation {
+            return Err(Failure::temporary(super::OVERTAKEN));
         }
-        if edits.is_empty() {
+        let edited = change.edited.as_mut().map_err(|failure| failure.clone())?;
+        edited.check_size(cx.level())?;
+        if is_plan {
+            let (changes, result) = (std::mem::take(&mut edited.changes), edited.result.clone());
+            return self.begin_plan(cx, operator, changes, result, metadata.keep_connected);
+        }
+        if edited.edits.is_empty() {
             let text =
                 format!("nothing to change: revision {generation} already has this configuration");
             let done = Done { operation: generation, text };
             cx.out.reply(operator, OperatorReply::Done(done));
             return Ok(());
         }
-        let remark = effect_on_trial(&settings, &request, cx.level()).unwrap_or_default();
-        let occasion = ChangeMetadata {
-            note: request.note,
-            unix_s: self.unix_s(cx, now),
-            confirm_within_s: request.confirm_within_s,
-            keep_connected: request.spares_users,
-            is_tracked: false,
-        };
-        let (generation, edits) = (generation.saturating_add(1), prepared);
-        let command =
-            SettingsCommand::Propose { generation, edits, is_last: true, metadata: occasion };
-        self.submit(cx, now, operator, command, remark)
+        let remark = effect_on_trial(&settings, metadata.confirm_within_s, change.back_to, cx.level());
+        let remark = remark.unwrap_or_default();
+        let mut parts = Parts::new(generation.saturating_add(1), Arc::clone(&edited.edits), metadata);
+        if cx.is_owner() {
+            self.begin_change(cx, now, Requester::Operator(operator, remark), parts);
+            return Ok(());
+        }
+        if self.forwarded.sending.is_some() {
+            return Err(Failure::temporary("another configuration change is in progress"));
+        }
+        let first = parts.take(cx.level());
+        if parts.is_done() {
+            return self.submit(cx, now, operator, first, remark);
+        }
+        let owner = leading_owner(cx)?;
+        let number = self.forwarded.wait(now, operator, remark);
+        let parts = Parts { taken: 0, ..parts };
+        self.forwarded.sending = Some(Sending { number, owner, parts, next: (0, now) });
+        Ok(())
     }
 
     /// Confirms the latest configuration revision, so that it is not rolled back.
@@ -182,38 +251,10 @@ impl Keeper {
             self.execute(cx, now, Requester::Operator(operator, remark), command);
             return Ok(());
         }
-        let owner = cx.replica.state().owner();
-        let leader = owner.filter(|owner| cx.replica.leader() == Some(owner.member));
-        let Some(owner) = leader else {
-            return Err(Failure::temporary("the cluster has no owner at the moment"));
-        };
-        let commands = pieces(command).into_iter();
-        let encoded = commands.map(|command| Command::Settings { owner, command }.encode());
-        let Ok(pieces) = encoded.collect::<Result<Vec<_>, _>>() else {
-            let message = "an entry of the configuration is too large to replicate";
-            return Err(Failure::new(
-                FailureKind::Usage,
-                message,
-                "make the configuration smaller; docs/requirements.md lists the limits",
-            ));
-        };
-        let forwarded = &mut self.forwarded;
-        // Do not restart from 0 after a restart, or a late answer could be matched to a new
-        // request.
-        forwarded.last = forwarded.last.saturating_add(1).max(now.0);
-        let number = forwarded.last;
-        let until = now.plus_ms(limits::SETTINGS_REQUEST_TIMEOUT_MS);
-        forwarded.waiting.insert(number, Waiting { operator, until, done: None, remark });
-        let is_whole = pieces.len() == 1;
-        for (place, bytes) in (0..).zip(pieces) {
-            let part = SecretBytes::new(bytes.to_vec());
-            let message = if is_whole {
-                MemberMessage::SettingsOrder { number, order: part }
-            } else {
-                MemberMessage::SettingsPart { number, place, part }
-            };
-            cx.out.send(owner.member, &message);
-        }
+        let owner = leading_owner(cx)?;
+        let order = encoded(owner, command)?;
+        let number = self.forwarded.wait(now, operator, remark);
+        cx.out.send(owner.member, &MemberMessage::SettingsOrder { number, order });
         Ok(())
     }
 
@@ -226,7 +267,8 @@ impl Keeper {
     ) {
         match command {
             SettingsCommand::Propose { generation, edits, metadata, .. } => {
-                self.begin_change(cx, now, requester, generation, &edits, metadata);
+                let parts = Parts::new(generation, Arc::new(edits), metadata);
+                self.begin_change(cx, now, requester, parts);
             }
             other => self.begin_confirmation(cx, now, requester, other),
         }
@@ -297,7 +339,7 @@ impl Keeper {
         partial.last = if is_last { Some(place) } else { partial.last };
         if partial.last.is_some_and(|last| partial.pieces.len() > last as usize) {
             let edits: Vec<_> = partial.pieces.into_values().flatten().collect();
-            self.begin_change(cx, now, requester, generation, &edits, metadata);
+            self.begin_change(cx, now, requester, Parts::new(generation, Arc::new(edits), metadata));
         } else {
             self.forwarded.partial.insert(from, partial);
         }
@@ -346,7 +388,7 @@ impl Keeper {
 }
 
 /// Checks that the configuration can be changed now.
-fn check_changeable(cx: &Context, change: &RequestedSettings) -> Result<(), Failure> {
+fn check_changeable(cx: &Context, is_whole: bool) -> Result<(), Failure> {
     let refused = |message, next_action| Failure::new(FailureKind::Degraded, message, next_action);
     if cx.config.is_witness() {
         return Err(refused(
@@ -361,7 +403,7 @@ fn check_changeable(cx: &Context, change: &RequestedSettings) -> Result<(), Fail
         ));
     }
     let is_first = cx.replica.state().settings().generation() == 0;
-    if is_first && !matches!(change, RequestedSettings::Whole(_)) {
+    if is_first && !is_whole {
         return Err(refused(
             "there is no cluster-wide configuration yet: the members use their local files, which differ or have not been compared",
             "run `holdfast status` to see the differences, and `holdfast config apply FILE` to give all members the same configuration",
@@ -372,44 +414,49 @@ fn check_changeable(cx: &Context, change: &RequestedSettings) -> Result<(), Fail
 
 /// Returns a clause for the operator that describes the effect of a configuration change on a
 /// revision that still awaits confirmation, if there is one.
-fn effect_on_trial(settings: &Settings, request: &SettingsRequest, level: u32) -> Option<String> {
+fn effect_on_trial(settings: &Settings, confirm_within_s: u32, back_to: Option<u64>, level: u32) -> Option<String> {
     let (first, latest) = settings.first_on_trial().zip(settings.revisions().next_back())?;
     let named = |last: u64| match last == first {
         true => format!("revision {first}"),
         false => format!("revisions {first} to {last}"),
     };
     let (all, note) = (named(latest.generation), &latest.metadata.note);
-    let extends = request.confirm_within_s > 0
+    let extends = confirm_within_s > 0
         && latest.metadata.confirm_within_s != ChangeMetadata::UNTIL_CONFIRMED
         && level >= level::SAFE_OPERATIONS;
-    Some(match request.change {
+    Some(match back_to {
         _ if extends => format!(
             "; this change extends the trial of {all}: without `holdfast config confirm`, the cluster rolls back to revision {}",
             first.saturating_sub(1)
         ),
-        RequestedSettings::BackTo(kept) if kept < first => {
+        Some(kept) if kept < first => {
             format!("; this change ends the trial of {all}")
         }
-        RequestedSettings::BackTo(kept) => format!(
+        Some(kept) => format!(
             "; this change ends the trial (the wait for `holdfast config confirm`) and confirms {}",
             named(kept)
         ),
-        _ => format!(
+        None => format!(
             "; this change ends the trial (the wait for `holdfast config confirm`) and confirms {all} ({note})"
         ),
     })
 }
 
-/// Splits a configuration command into parts that each fit into one message.
-fn pieces(command: SettingsCommand) -> Vec<SettingsCommand> {
-    let SettingsCommand::Propose { generation, edits, metadata: occasion, .. } = command else {
-        return vec![command];
-    };
-    let parts = in_parts(edits);
-    let last = parts.len().saturating_sub(1);
-    let piece = |(place, edits)| {
-        let (is_last, occasion) = (place == last, occasion.clone());
-        SettingsCommand::Propose { generation, edits, is_last, metadata: occasion }
-    };
-    parts.into_iter().enumerate().map(piece).collect()
+/// Returns the owner, if it also leads the cluster and can therefore carry out a request.
+fn leading_owner(cx: &Context) -> Result<Owner, Failure> {
+    let owner = cx.replica.state().owner();
+    let leader = owner.filter(|owner| cx.replica.leader() == Some(owner.member));
+    leader.ok_or_else(|| Failure::temporary("the cluster has no owner at the moment"))
+}
+
+/// Encodes a command for a message to the owner.
+fn encoded(owner: Owner, command: SettingsCommand) -> Result<SecretBytes, Failure> {
+    let bytes = Command::Settings { owner, command }.encode().map_err(|_| {
+        Failure::new(
+            FailureKind::Usage,
+            "an entry of the configuration is too large to replicate",
+            "make the configuration smaller; docs/requirements.md lists the limits",
+        )
+    })?;
+    Ok(SecretBytes::new(bytes.to_vec()))
 }

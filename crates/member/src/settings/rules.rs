@@ -1,11 +1,12 @@
 //! The rules by which a configuration ends SAs. Plans and the sweep apply the same rules, in
 //! slices.
 
+use super::prepare::Lookups;
 use crate::config::SharedConfig;
 use crate::limits;
 use holdfast_cluster::{IkeRecord, IkeSpi, State};
 use holdfast_eap::Offer;
-use holdfast_ike::{Connection, Identity, IkeConfig, RemoteAuth, Verdict, user_of};
+use holdfast_ike::{Connection, Identity, RemoteAuth, Verdict, user_of};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Connection names that can be compared in the time of one step of [`limits::SWEEP_STEPS`].
@@ -21,30 +22,23 @@ pub(super) struct Withdrawn {
 }
 
 impl Withdrawn {
-    /// Returns the permissions that the configuration `after` takes away. Only users for whom
-    /// `counts` is true are included.
-    pub(super) fn between(
-        before: &IkeConfig,
-        after: &SharedConfig,
-        counts: impl Fn(&str) -> bool,
-    ) -> Self {
-        let old: BTreeMap<&str, &Connection> =
-            before.connections.iter().map(|old| (old.name.as_str(), old)).collect();
+    /// Returns the permissions that the configuration `after` takes away.
+    pub(super) fn between(before: &Lookups, after: &SharedConfig) -> Self {
         let has_changed = |new: &&Connection| {
-            old.get(new.name.as_str()).is_some_and(|old| {
+            before.connection(&new.name).is_some_and(|old| {
                 (&old.local_ts, &old.remote_ts) != (&new.local_ts, &new.remote_ts)
             })
         };
         let selectors = after.connections.iter().filter(has_changed).map(|new| new.name.clone());
         let users = before.users.iter();
         let users = users.filter(|(name, password)| after.users.get(*name) != Some(*password));
-        let users = users.map(|(name, _)| name).filter(|name| counts(name));
-        Self { selectors: selectors.collect(), users: users.cloned().collect() }
+        let users = users.map(|(name, _)| name.clone());
+        Self { selectors: selectors.collect(), users: users.collect() }
     }
 }
 
 /// An index of a list of connections by name.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Index {
     places: BTreeMap<String, usize>,
     /// The cost, in work units, of finding out whether an SA continues under a renamed connection.
@@ -71,7 +65,7 @@ impl Index {
     }
 
     /// Returns the connection with this name from the list that was indexed.
-    fn find<'a>(&self, all: &'a [Connection], name: &str) -> Option<&'a Connection> {
+    pub(super) fn find<'a>(&self, all: &'a [Connection], name: &str) -> Option<&'a Connection> {
         all.get(*self.places.get(name)?)
     }
 }

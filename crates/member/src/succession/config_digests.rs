@@ -21,9 +21,15 @@ use holdfast_cluster::MemberId;
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_datapath::TunnelRules;
 use holdfast_eap::PasswordHash;
+use holdfast_ike::Identity;
 use holdfast_packet::Nanos;
+use holdfast_pki::Credential;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::sync::Arc;
+
+/// The encoded size of an entry's digest and of the framing around its name.
+const ENTRY_FRAME_BYTES: usize = 16;
 
 /// A configuration section that must be the same on all members. The discriminant is its wire
 /// value.
@@ -92,11 +98,11 @@ pub(crate) type Entries = BTreeMap<String, u64>;
 
 /// The digests of one member's configuration.
 #[derive(Debug, Clone, Default)]
-struct ConfigDigests {
+pub(crate) struct ConfigDigests {
     sections: Digests,
     /// The digests of the entries in the configuration's lists, keyed by the list's digest because
     /// each list is sent separately.
-    lists: BTreeMap<u64, Entries>,
+    lists: BTreeMap<u64, Arc<Entries>>,
 }
 
 /// The configuration digests of this member and of the other members.
@@ -113,9 +119,10 @@ impl ConfigComparison {
         Self { own: ConfigDigests::of(config, None), ..Self::default() }
     }
 
-    /// Recomputes this member's digests after a configuration change.
-    pub(crate) fn update(&mut self, config: &MemberConfig, connections: Option<Entries>) {
-        self.own = ConfigDigests::of(config, connections);
+    /// Recomputes this member's digests after a configuration change, and returns the previous
+    /// digests.
+    pub(crate) fn update(&mut self, config: &MemberConfig, peers: &PeerDigests) -> ConfigDigests {
+        std::mem::replace(&mut self.own, ConfigDigests::of(config, Some(peers.clone())))
     }
 
     /// Returns the entries of this member's configuration that member `id` lacks. Returns `None` if
@@ -143,25 +150,30 @@ impl ConfigComparison {
     }
 
     /// Records another member's configuration digests. Returns the lists to send to that member
-    /// because its lists differ.
+    /// because its lists differ, if they have at most `entries_max` entries.
     pub(crate) fn record_digests(
         &mut self,
         now: Nanos,
         from: MemberId,
         digests: Digests,
+        entries_max: usize,
     ) -> Vec<(u64, Entries)> {
         let other = self.others.entry(from).or_default();
         other.sections = digests;
         let lists = [Section::Connections, Section::Targets].map(Section::number);
         let lists = lists.into_iter().filter(|section| self.own.differs_from(other, *section));
-        let lists: Vec<_> = lists.filter_map(|section| self.own.list(section)).collect();
+        let lists = lists.filter_map(|section| self.own.list(section));
+        let lists: Vec<_> = lists.filter(|(_, entries)| entries.len() <= entries_max).collect();
         let told = self.entries_sent_at.get(&from);
         let lately = |told: &Nanos| now.ms_since(*told) < limits::ENTRIES_PAUSE_MS;
         if lists.is_empty() || told.is_some_and(lately) {
             return Vec::new();
         }
         self.entries_sent_at.insert(from, now);
-        lists.into_iter().map(|(digest, entries)| (digest, entries.clone())).collect()
+        let bytes = |name: &String| name.len().saturating_add(ENTRY_FRAME_BYTES);
+        let fits = |all: &Entries| all.keys().map(bytes).sum::<usize>() <= limits::ENTRIES_BYTES_MAX;
+        let lists = lists.into_iter().filter(|(_, entries)| fits(entries));
+        lists.map(|(digest, entries)| (digest, entries.clone())).collect()
     }
 
     /// Records the entries of a list in another member's configuration. They may arrive before or
@@ -171,7 +183,7 @@ impl ConfigComparison {
         if other.lists.len() >= limits::LISTS_KEPT {
             other.lists.retain(|digest, _| other.sections.values().any(|it| it == digest));
         }
-        other.lists.insert(digest, entries);
+        other.lists.insert(digest, Arc::new(entries));
     }
 
     /// Returns whether a section of another member's configuration differs from this member's.
@@ -226,8 +238,38 @@ pub fn connection_digests(
     connections.iter().map(connection).collect()
 }
 
+/// The digests that depend on every connection or every user. A clone shares its contents.
+#[derive(Debug, Clone)]
+pub(crate) struct PeerDigests {
+    connections: Arc<Entries>,
+    of_connections: u64,
+    of_ike: u64,
+}
+
+impl PeerDigests {
+    /// Computes the digests. `gateway` is the gateway's identity, NAT traversal port and
+    /// certificates.
+    pub(crate) fn of(
+        seeds: [u64; 2],
+        gateway: (&Identity, u16, &[Arc<Credential>]),
+        connections: Entries,
+        users: &BTreeMap<String, PasswordHash>,
+    ) -> Self {
+        let digest = digester(seeds);
+        // Without users, the digest stays the same as in earlier releases.
+        let names: Vec<&String> = users.keys().collect();
+        let passwords: Vec<&SecretBytes> = users.values().map(PasswordHash::secret).collect();
+        let of_ike = match names.is_empty() {
+            true => digest(Section::Ike, &gateway, &[]),
+            false => digest(Section::Ike, &(&gateway, &names), &passwords),
+        };
+        let of_connections = digest(Section::Connections, &connections, &[]);
+        Self { connections: Arc::new(connections), of_connections, of_ike }
+    }
+}
+
 impl ConfigDigests {
-    fn of(config: &MemberConfig, connections: Option<Entries>) -> Self {
+    fn of(config: &MemberConfig, peers: Option<PeerDigests>) -> Self {
         let seeds = [config.maglev_seed, config.flow_seed];
         let digest = digester(seeds);
         let plain =
@@ -248,20 +290,14 @@ impl ConfigDigests {
         let service = |it: &crate::ServiceConfig| {
             (format!("{SERVICE_KEY}{}", it.name), digest(Section::Targets, it, &[]))
         };
-        let connections =
-            connections.unwrap_or_else(|| connection_digests(seeds, &ike.connections));
+        let PeerDigests { connections, of_connections, of_ike } = peers.unwrap_or_else(|| {
+            let gateway = (&ike.local_identity, ike.nat_traversal_port, ike.credentials.as_slice());
+            PeerDigests::of(seeds, gateway, connection_digests(seeds, &ike.connections), &ike.users)
+        });
         let services = config.services().iter().map(service);
         let targets: Entries = config.targets().iter().map(target).chain(services).collect();
-        let of_connections = plain(Section::Connections, &connections);
+        let of_connections = (Section::Connections.number(), of_connections);
         let of_targets = plain(Section::Targets, &targets);
-        // Without users, the digest stays the same as in earlier releases.
-        let names: Vec<&String> = ike.users.keys().collect();
-        let passwords: Vec<&SecretBytes> = ike.users.values().map(PasswordHash::secret).collect();
-        let base = (&ike.local_identity, ike.nat_traversal_port, &ike.credentials);
-        let of_ike = match names.is_empty() {
-            true => digest(Section::Ike, &base, &[]),
-            false => digest(Section::Ike, &(&base, &names), &passwords),
-        };
         let of_ike =
             ike.groups.digest().map_or(of_ike, |it| digest(Section::Ike, &(of_ike, it), &[]));
         // The preference order is left out, because a member that joined later lists more members.
@@ -281,7 +317,7 @@ impl ConfigDigests {
             plain(Section::Tunnel, &format_args!("{tunnel}")),
             plain(Section::Takeover, &takeover),
         ]);
-        let lists = [(of_connections.1, connections), (of_targets.1, targets)].into();
+        let lists = [(of_connections.1, connections), (of_targets.1, Arc::new(targets))].into();
         Self { sections, lists }
     }
 

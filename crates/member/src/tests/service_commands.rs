@@ -171,7 +171,9 @@ impl Owner {
             succession: Default::default(),
             at_next_start: Vec::new(),
         };
-        self.member.use_settings(self.now, 0, shared);
+        let basis = crate::Basis::of(&self.member.cx).unwrap();
+        let mut prepared = basis.prepare(crate::ReadingPurpose::InForce(0), shared);
+        self.member.use_settings(self.now, 0, &mut prepared);
         self.run_for_ms(1_000);
     }
 

@@ -2,8 +2,27 @@
 
 use super::*;
 use crate::limits::{PLANS_MAX, SWEEP_PAUSE_MS, SWEEP_STEPS};
-use crate::{OperatorReply, ReadingPurpose, SharedConfig};
+use crate::{Basis, OperatorReply, ReadingPurpose, SharedConfig};
 use holdfast_api::ResponseKind;
+
+/// Returns a configuration without connections, users or targets.
+pub(super) fn empty() -> SharedConfig {
+SharedConfig {
+        credentials: Vec::new(),
+        cas: Default::default(),
+        addresses: None,
+        connections: Vec::new(),
+        connection_digests: None,
+        users: Default::default(),
+        radius: Vec::new(),
+        targets: Vec::new(),
+        services: Vec::new(),
+        tunnel: Default::default(),
+        groups: Default::default(),
+        succession: Default::default(),
+        at_next_start: Vec::new(),
+    }
+}
 
 #[test]
 fn config_previews_count_affected_sas_in_batches_and_are_limited_in_number() {
@@ -19,30 +38,16 @@ fn config_previews_count_affected_sas_in_batches_and_are_limited_in_number() {
         replies.collect::<Vec<_>>()
     };
     for operator in 0..=PLANS_MAX as u64 {
-        if let Err(failure) = member.settings.begin_plan(&mut member.cx, operator, &[], false) {
+        if let Err(failure) = member.settings.begin_plan(&mut member.cx, operator, Vec::new(), Default::default(), false) {
             member.cx.out.reply(operator, OperatorReply::Refused(failure));
         }
     }
     let refused = replies(&mut member);
     assert!(matches!(&refused[..], [(_, OperatorReply::Refused(it))] if it.is_temporary()));
 
-    let without_connections = SharedConfig {
-        services: Vec::new(),
-        credentials: Vec::new(),
-        cas: Default::default(),
-        connections: Vec::new(),
-        connection_digests: None,
-        users: Default::default(),
-        radius: Vec::new(),
-        targets: Vec::new(),
-        tunnel: Default::default(),
-        groups: Default::default(),
-        succession: Default::default(),
-        addresses: None,
-        at_next_start: Vec::new(),
-    };
     let purpose = ReadingPurpose::Plan { operator: 0 };
-    member.handle(now, Input::SettingsRead { purpose, outcome: Ok(Box::new(without_connections)) });
+    let outcome = Ok(Basis::of(&member.cx).unwrap().prepare(purpose, empty()));
+    member.handle(now, Input::SettingsRead { purpose, outcome });
     let mut slices = 1;
     let plan = loop {
         if let Some((0, OperatorReply::Response(ResponseKind::SettingsPlan(plan)))) =

@@ -608,8 +608,9 @@ impl Node {
                     self.notices.push((now, target, *notice));
                 }
                 Output::Operator { id, reply } => drop(self.replies.insert(id, reply)),
-                Output::ReadSettings { purpose, settings } => {
-                    let outcome = super::settings::read(&self.config, &settings).map(Box::new);
+                Output::ReadSettings { purpose, settings, basis } => {
+                    let outcome = super::settings::read(&self.config, &settings);
+                    let outcome = outcome.map(|shared| basis.prepare(purpose, shared));
                     let input = Input::SettingsRead { purpose, outcome };
                     match &mut self.unparsed {
                         Some(unparsed) => unparsed.push(input),

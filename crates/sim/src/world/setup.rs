@@ -404,6 +404,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
                 mapped_ports: Arc::default(),
             },
             port_macs: PortMacs { outside: MacAddr::ZERO, inside: MacAddr::ZERO },
+            lookups: Arc::default(),
             virtual_router: setup.per_worker.then_some(51),
             own: if setup.phones { OWN_FROM } else { MemberAddresses::default() },
             ike,

@@ -398,7 +398,8 @@ fn multipart_config_change_over_the_size_limit_is_refused_as_a_whole() {
     let large = "x".repeat(500_000);
     let entry =
         |name: &str, text: Option<&str>| (name.to_owned(), text.map(|it| it.as_bytes().into()));
-    let mut texts: Vec<_> = (0..9).map(|n| entry(&format!("large.{n}"), Some(&large))).collect();
+    let fitting = holdfast_cluster::limits::SETTINGS_BYTES_MAX / large.len();
+    let mut texts: Vec<_> = (0..=fitting).map(|n| entry(&format!("large.{n}"), Some(&large))).collect();
     // This part is short enough to fit after the one before it was refused.
     texts.push(entry("small.last", Some(&large[..30_000])));
     for is_plan in [false, true] {
@@ -411,7 +412,7 @@ fn multipart_config_change_over_the_size_limit_is_refused_as_a_whole() {
     }
 
     // A change that fits only after its removals is accepted, in whatever order it names them.
-    let last = texts.remove(8);
+    let last = texts.remove(fitting);
     change(&mut world, at, wish(RequestedSettings::Some(texts)));
     let swap = vec![
         last,
@@ -588,4 +589,53 @@ fn multipart_config_change_with_a_lost_part_changes_nothing() {
     assert!(matches!(reply, Some(OperatorReply::Refused(_))), "{reply:?}");
     let at = owner(&world);
     assert_eq!(settings(&mut world, at).settings.generation(), 1);
+}
+
+/// Returns a request that adds this number of users.
+fn many_users(count: usize) -> SettingsRequest {
+    let user = |number| (format!("user.u{number}"), Some(b"hush"[..].into()));
+    wish(RequestedSettings::Some((0..count).map(user).collect()))
+}
+
+#[test]
+fn large_config_is_forwarded_in_parts_and_survives_a_failover() {
+    let mut world = configured(Setup::default());
+    let (first, other) = (owner(&world), others(&world)[0]);
+    let reply = change(&mut world, other, many_users(5_000));
+    assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
+    world.run_until(1_000, |world| all_use(world, 2)).expect("all members use the revision");
+    world.kill(first);
+    world.run_for_ms(2_000);
+    let reply = change(&mut world, other, edit("user.u4999", None));
+    assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
+    assert_eq!(settings(&mut world, other).settings.active().count_prefix("user.u"), 4_999);
+}
+
+#[test]
+fn large_config_is_dropped_if_the_owner_fails_between_its_parts() {
+    let mut world = configured(Setup::default());
+    let (first, other) = (owner(&world), others(&world)[0]);
+    world.ask(first, OperatorRequest::ChangeSettings(Box::new(many_users(20_000))));
+    let proposed = |world: &World| {
+        let settings = world.node(other).unwrap().member().state().settings();
+        settings.proposal().map(|proposal| proposal.edit_count())
+    };
+    world.run_until(1_000, |world| proposed(world).is_some()).expect("the first part");
+    assert!(proposed(&world) < Some(10_000), "{:?}", proposed(&world));
+    world.kill(first);
+    world.run_for_ms(2_000);
+    assert!(all_use(&world, 1) && proposed(&world).is_none());
+}
+
+#[test]
+fn large_config_in_the_local_files_of_a_new_cluster_becomes_the_first_revision() {
+    let mut world = world(Setup { shared_settings: true, ..Setup::default() });
+    for member in [1, 2, 3].map(MemberId) {
+        world.edit(member, |config| {
+            config.file_settings.extend((0..5_000).map(|n| (format!("user.u{n}"), setting(n + 1, "hush"))));
+        });
+        world.restart(member, false).unwrap();
+    }
+    world.run_until(TIMEOUT_MS, |world| all_use(world, 1)).expect("the first revision");
+    assert_eq!(settings(&mut world, MemberId(2)).settings.active().count_prefix("user.u"), 5_000);
 }

@@ -177,7 +177,7 @@ impl Login<'_> {
             matches!(connection.offer(), Some(Offer::Relay | Offer::PasswordsOrRelay))
                 && connection.pool.as_ref().is_some_and(|pool| pool.name == self.pool.name)
         };
-        self.sa.account.is_some() || settings.config.connections.iter().any(asks_server)
+        self.sa.account.is_some() || settings.eap_connections().any(asks_server)
     }
 }
 

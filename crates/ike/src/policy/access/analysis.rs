@@ -1,7 +1,7 @@
 //! Analysis for `config check`: finds connections that no peer can match, and peers whose
 //! connection changes after an upgrade.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use holdfast_eap::{Offer, PasswordHash, normal_name};
 
@@ -105,10 +105,24 @@ impl<'a> Audience<'a> {
             && (self.kind != other.kind || !self.anchors.is_disjoint(&other.anchors))
     }
 
+    fn exact_identity(&self) -> Option<&Identity> {
+        self.identity.as_ref().filter(|it| !matches!(it, Identity::Pattern(_)))
+    }
+
     /// Returns whether the meaning of `remote_id` changes at cluster feature level 15.
     const fn is_reinterpreted(&self) -> bool {
         self.connection.previous_remote_id.is_some()
     }
+}
+
+/// Returns the positions of the connections with each exact identity, and under `None` those of all
+/// other connections. Two connections with different exact identities need no comparison.
+fn by_identity<'a>(all: &'a [Audience<'_>]) -> HashMap<Option<&'a Identity>, Vec<usize>> {
+    let mut places: HashMap<_, Vec<usize>> = HashMap::new();
+    for (place, audience) in all.iter().enumerate() {
+        places.entry(audience.exact_identity()).or_default().push(place);
+    }
+    places
 }
 
 /// Returns the index of each shadowed connection, which no peer can match, with the index of the
@@ -116,10 +130,12 @@ impl<'a> Audience<'a> {
 #[must_use]
 pub fn shadowed_connections(connections: &[Connection]) -> Vec<(usize, usize)> {
     let all: Vec<Audience<'_>> = connections.iter().map(Audience::of).collect();
+    let places = by_identity(&all);
     let passive =
         all.iter().enumerate().filter(|(_, it)| it.connection.remote_addresses.is_empty());
     let hidden = passive.filter_map(|(place, later)| {
-        Some((place, all.iter().take(place).position(|earlier| earlier.hides(later))?))
+        let mut earlier = places.get(&later.exact_identity())?.iter().take_while(|it| **it < place);
+        Some((place, *earlier.find(|it| all.get(**it).is_some_and(|it| it.hides(later)))?))
     });
     hidden.collect()
 }
@@ -131,6 +147,7 @@ pub fn changed_by_level(
     users: &BTreeMap<String, PasswordHash>,
 ) -> Vec<Reassignment> {
     let all: Vec<Audience<'_>> = connections.iter().map(Audience::of).collect();
+    let places = by_identity(&all);
     let changes = all.iter().enumerate().filter_map(|(connection, new)| {
         let loses = |place: usize, old: &Audience<'_>| match (old.kind, new.kind) {
             (Kind::Password, Kind::Radius) | (Kind::Radius, Kind::Tls) => true,
@@ -141,10 +158,18 @@ pub fn changed_by_level(
         // Below level 15 a wildcard or a prefix is part of a literal name, so its peers went on to
         // later connections.
         let searched = if new.is_reinterpreted() { all.len() } else { connection };
-        let mut before = all.iter().enumerate().take(searched);
-        let previous = before.position(|(place, old)| {
-            !old.is_reinterpreted() && loses(place, old) && old.overlaps(new)
-        })?;
+        let is_previous = |place: &usize| {
+            let old = all.get(*place);
+            old.is_some_and(|old| !old.is_reinterpreted() && loses(*place, old) && old.overlaps(new))
+        };
+        let first_with = |identity| {
+            let mut earlier = places.get(&identity)?.iter().copied().take_while(|it| *it < searched);
+            earlier.find(is_previous)
+        };
+        let previous = match new.exact_identity() {
+            Some(own) => [Some(own), None].into_iter().filter_map(first_with).min(),
+            None => (0..searched).find(is_previous),
+        }?;
         Some(Reassignment { connection, previous })
     });
     changes.collect()

@@ -48,6 +48,15 @@ impl Groups {
         Self { of_users, certificate_names, digest }
     }
 
+    /// Returns these groups together with the memberships in `other` of the users for whom `is_kept`
+    /// is true.
+    #[must_use]
+    pub fn with_users_of(&self, other: &Self, is_kept: impl Fn(&str) -> bool) -> Self {
+        let all = other.of_users.iter().filter(|(name, _)| is_kept(name)).chain(&self.of_users);
+        let of_users = all.map(|(name, groups)| (name.clone(), groups.clone())).collect();
+        Self::new(of_users, self.certificate_names.clone())
+    }
+
     /// Returns a digest by which members compare their groups, or `None` if there are no groups. It
     /// is computed in advance, because there may be many thousands of users.
     #[must_use]

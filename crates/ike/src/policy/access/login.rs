@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 
-use holdfast_eap::{PasswordHash, Proof, Success, normal_name};
+use holdfast_eap::{PasswordHash, Proof, Success, UserNames, normal_name};
 use holdfast_packet::Nanos;
 use holdfast_pki::{CertificatePath, METHOD_SHARED_KEY};
 use subtle::ConstantTimeEq;
@@ -86,18 +86,16 @@ impl Responder {
         &mut self,
         settings: &Settings,
         out: &mut Outbox,
-        previous: &BTreeMap<String, PasswordHash>,
+        (previous, names): (&BTreeMap<String, PasswordHash>, &UserNames),
     ) {
-        let changed =
-            previous.iter().filter(|(name, old)| settings.config.users.get(*name) != Some(*old));
-        let changed: BTreeSet<String> = changed.map(|(name, _)| normal_name(name)).collect();
         let outdated = self.half_open.iter().filter_map(|half_open| {
             let user = match &half_open.eap.as_ref()?.stage {
                 Stage::InProgress(talk) => talk.claimed(),
                 Stage::Succeeded(success) if success.proof == Proof::Password => &success.identity,
                 _ => return None,
             };
-            changed.contains(&normal_name(user)).then_some(half_open.spi_r)
+            let (name, old) = names.find(previous, user)?;
+            (settings.config.users.get(name) != Some(old)).then_some(half_open.spi_r)
         });
         let ending = Ending::Refused(Refusal::AuthenticationFailed, None);
         for spi in outdated.collect::<Vec<_>>() {

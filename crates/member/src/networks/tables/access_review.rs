@@ -68,7 +68,7 @@ impl TablesKeeper {
         });
         if let Some(sa) = sa {
             let metric =
-                self.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
+                self.configured.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
             self.policies.insert_with_priority(place(metric, age), selectors, sa);
         }
     }

@@ -1,0 +1,58 @@
+//! The users whose earlier logins a configuration change has withdrawn.
+
+use super::map::{SharedMap, Weighed, Weight};
+use crate::digest::Mixer;
+use crate::limits::SettingsLimits;
+use std::cmp::Reverse;
+
+/// For each user, the last revision that removed the user or changed the password without
+/// `--keep-connected`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Revocations {
+    pub(super) by_user: SharedMap<String, u64>,
+    /// The same revocations in the order in which they are forgotten, which all releases share.
+    by_age: SharedMap<Age, ()>,
+}
+
+type Age = (u64, Reverse<String>);
+
+impl Weighed<String> for u64 {
+    fn weight(&self, user: &String) -> Weight {
+        Weight { digest: Mixer::new(*self).bytes(user.as_bytes()).end(), ..Weight::default() }
+    }
+}
+
+impl Weighed<Age> for () {
+    fn weight(&self, _: &Age) -> Weight {
+        Weight::default()
+    }
+}
+
+impl Revocations {
+    /// Records the revision that revoked the logins of `user`, or forgets the user for `None`.
+    pub(super) fn set(&mut self, user: String, revision: Option<u64>) {
+        if let Some(before) = self.by_user.set(&user, revision) {
+            self.by_age.remove(&(before, Reverse(user.clone())));
+        }
+        if let Some(revision) = revision {
+            self.by_age.insert((revision, Reverse(user)), ());
+        }
+    }
+
+    /// Forgets the oldest revocations until at most `most` remain.
+    pub(super) fn trim(&mut self, most: usize) {
+        let oldest = self.by_age.keys().take(self.by_age.len().saturating_sub(most));
+        for user in oldest.map(|(_, user)| user.0.clone()).collect::<Vec<_>>() {
+            self.set(user, None);
+        }
+    }
+
+    /// Mixes the revocations into the digest of the configuration state.
+    pub(super) fn mix_into(&self, mixer: Mixer) -> Mixer {
+        // Earlier releases mix in each revocation, and never have more than their limit.
+        if self.by_user.len() > SettingsLimits::SMALL.revocations {
+            return mixer.word(self.by_user.totals().digest);
+        }
+        self.by_user.iter().map(|(user, at)| at.weight(user).digest).fold(mixer, Mixer::word)
+    }
+}

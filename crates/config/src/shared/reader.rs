@@ -1,0 +1,249 @@
+//! Parses one revision of a large configuration after another, and reuses the entries that stay.
+//!
+//! If only connections and users change, the text that is parsed has only the changed ones. The
+//! others are copied from the previous result before the checks across sections run. Whenever that
+//! finds anything wrong, the whole text is parsed, so the messages are always those of a full parse.
+
+use super::{Document, of_kind, render_as_stored, text_of, wipe_table};
+use crate::sections::{self, Offsets, Origin};
+use crate::{CONNECTIONS_MAX, Config, Problem, Traffic, USERS_MAX, check};
+use holdfast_cluster::SettingMap;
+use holdfast_eap::normal_name;
+use holdfast_ike::Connection;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use toml::Table;
+use zeroize::Zeroizing;
+
+const CONNECTION: &str = "connection.";
+const USER: &str = "user.";
+
+/// The number of settings that are parsed within a few milliseconds. A configuration, or a change,
+/// of more settings counts as large.
+const FEW_SETTINGS: usize = 512;
+
+/// A member's own sections, with the last large configuration that was parsed together with them.
+#[derive(Debug)]
+pub struct Reader {
+    document: Document,
+    last: Option<(SettingMap, Arc<Config>)>,
+}
+
+/// Returns the names of the settings in which two revisions differ, if these are only a few
+/// connections and users. All other entries then have the same meaning in both revisions.
+#[must_use]
+pub fn changed_peers<'a>(
+    before: &'a SettingMap,
+    after: &'a SettingMap,
+) -> Option<BTreeSet<&'a String>> {
+    let changed = before.differences(after);
+    (changed.len() <= FEW_SETTINGS && changed.iter().all(|name| is_peer(name))).then_some(changed)
+}
+
+fn is_peer(name: &str) -> bool {
+    name.starts_with(CONNECTION) || name.starts_with(USER)
+}
+
+impl Reader {
+    /// Creates a reader. `known` is an earlier result of [`Document::config`] with its settings.
+    #[must_use]
+    pub const fn new(document: Document, known: Option<(SettingMap, Arc<Config>)>) -> Self {
+        Self { document, last: known }
+    }
+
+    /// Returns the member's file as it was at the start.
+    #[must_use]
+    pub const fn document(&self) -> &Document {
+        &self.document
+    }
+
+    /// Follows a later version of the member's file; see [`Document::follow`].
+    pub fn follow(&mut self, later: &Document) -> Vec<String> {
+        let cluster = self.document.own.get("cluster").cloned();
+        let edited = self.document.follow(later);
+        self.last.take_if(|_| self.document.own.get("cluster") != cluster.as_ref());
+        edited
+    }
+
+    /// Returns the result of [`Document::config`], except that warnings which `holdfast status`
+    /// does not show may be missing.
+    ///
+    /// # Errors
+    /// Returns every problem.
+    pub fn config(&mut self, settings: &SettingMap) -> Result<Arc<Config>, Vec<Problem>> {
+        let config = match self.reusing_last(settings) {
+            Some(config) => config,
+            None => Arc::new(self.document.config(settings)?),
+        };
+        self.last = Some((settings.clone(), Arc::clone(&config)));
+        Ok(config)
+    }
+
+    fn reusing_last(&self, settings: &SettingMap) -> Option<Arc<Config>> {
+        let (before, known) = self.last.as_ref().filter(|_| settings.len() > FEW_SETTINGS)?;
+        let changed = changed_peers(before, settings)?;
+        if changed.is_empty() {
+            return Some(Arc::clone(known));
+        }
+        let has_faults = |config: &Config| config.warnings.iter().any(|it| it.is_in_status);
+        let are_plain = |all| changed.iter().all(|name| is_plain_entry(all, name));
+        let traffic = known.traffic.as_ref().filter(|traffic| {
+            traffic.connections.len() == before.count_prefix(CONNECTION)
+                && traffic.users.len() == before.count_prefix(USER)
+        })?;
+        if has_faults(known) || !are_plain(before) || !are_plain(settings) {
+            return None;
+        }
+        let parsed = settings.iter().filter(|(name, _)| !is_peer(name) || changed.contains(name));
+        let parsed: SettingMap = parsed.map(|(name, it)| (name.clone(), it.clone())).collect();
+        let own = Zeroizing::new(toml::to_string(&self.document.own).ok()?);
+        let text = Zeroizing::new([own.as_str(), "\n", render_as_stored(&parsed).as_str()].concat());
+        let mut is_complete = false;
+        let origin = Origin::new(&self.document.directory);
+        let config = sections::parse_with(&text, origin, |config, places, problems| {
+            let completed = config.traffic.as_mut().and_then(|new| {
+                add_users(new, traffic, &changed)?;
+                add_connections(new, traffic, settings, places)
+            });
+            is_complete = completed.is_some();
+            check::across_sections(config, places, problems);
+        });
+        config.ok().filter(|config| is_complete && !has_faults(config)).map(Arc::new)
+    }
+}
+
+/// Returns whether a setting is absent, or is one entry with the name of the setting. A client of
+/// the API can store any text.
+fn is_plain_entry(settings: &SettingMap, name: &str) -> bool {
+    let Some(text) = settings.get(name).map(text_of) else { return true };
+    if text.lines().any(|line| line.trim_start().starts_with('[')) || crate::text::check_size(text).is_err() {
+        return false;
+    }
+    let Ok(mut entry) = toml::from_str::<Table>(text) else { return false };
+    let is_named = entry.get("name").and_then(|it| it.as_str()) == name.split_once('.').map(|it| it.1);
+    wipe_table(&mut entry);
+    is_named
+}
+
+/// Adds the users that did not change. Returns `None` if a full parse would report a problem.
+fn add_users(new: &mut Traffic, known: &Traffic, changed: &BTreeSet<&String>) -> Option<()> {
+    // Every field is named, so that a new field which depends on `[[user]]` entries cannot be
+    // forgotten here. Without merging, it would only have the data of the changed users.
+    let Traffic { users, groups, takeover: _, addresses: _, outside: _, inside: _, local: _, dpdk: _, ike: _, tunnel: _, credentials: _, cas: _, connections: _, radius: _, targets: _, services: _, agent_listen_address: _ } = known;
+    let parsed = std::mem::replace(&mut new.users, users.clone());
+    let changed: BTreeSet<&str> = changed.iter().filter_map(|it| it.strip_prefix(USER)).collect();
+    for name in &changed {
+        new.users.remove(*name);
+    }
+    new.groups = match changed.is_empty() {
+        true => Arc::clone(groups),
+        false => Arc::new(new.groups.with_users_of(groups, |name| !changed.contains(name))),
+    };
+    let spellings: BTreeSet<String> = parsed.keys().map(|name| normal_name(name)).collect();
+    if !spellings.is_empty() && new.users.keys().any(|it| spellings.contains(&normal_name(it))) {
+        return None;
+    }
+    new.users.extend(parsed);
+    (new.users.len() <= USERS_MAX).then_some(())
+}
+
+/// Adds the connections that did not change, and puts all connections in the order of `settings`.
+/// Returns `None` if a full parse would report a problem.
+fn add_connections(
+    new: &mut Traffic,
+    known: &Traffic,
+    settings: &SettingMap,
+    places: &mut Offsets,
+) -> Option<()> {
+    new.cas = Arc::clone(&known.cas);
+    for parsed in &mut new.connections {
+        // Connections with the same CAs share one copy of them and of their CRLs.
+        let same = known.connections.iter().find(|it| it.remote_auth == parsed.remote_auth);
+        if let Some(same) = same {
+            parsed.remote_auth = same.remote_auth.clone();
+        }
+    }
+    let all = known.connections.iter().chain(&new.connections);
+    let by_name: BTreeMap<&str, &Connection> = all.map(|it| (it.name.as_str(), it)).collect();
+    let ordered = of_kind(settings, "connection").into_keys();
+    let ordered = ordered.map(|(_, name)| by_name.get(name).map(|it| Connection::clone(it)));
+    new.connections = ordered.collect::<Option<_>>()?;
+    places.connections.resize(new.connections.len(), 0);
+    let selectors: usize = new.connections.iter().map(|it| it.local_ts.len() + it.remote_ts.len()).sum();
+    (new.connections.len() <= CONNECTIONS_MAX && selectors <= sections::SELECTORS_TOTAL_MAX).then_some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_cluster::Setting;
+    use std::path::Path;
+
+    fn branch(name: &str, number: usize) -> String {
+        format!(
+            "name = '{name}'\npsk = 'the long and secret key of branch {number}'\n\
+             remote_id = 'b{number}.example.org'\nremote_ts = ['10.100.{number}.0/24']\n"
+        )
+    }
+
+    fn user(name: &str, password: &str) -> String {
+        format!("name = '{name}'\npassword = '{password}'\ngroups = ['{password}']\n")
+    }
+
+    /// Returns a reader that has parsed its file's settings, and those settings.
+    fn reader() -> (Reader, SettingMap) {
+        let mut text = include_str!("../check_tests/member.toml").to_owned();
+        text.extend((0..20).map(|n| format!("[[connection]]\n{}", branch(&format!("b{n}"), n))));
+        text.extend((0..FEW_SETTINGS).map(|n| format!("[[user]]\n{}", user(&format!("u{n}"), "old"))));
+        let document = Document::parse(&text, Path::new("/")).unwrap();
+        let settings = document.settings().clone();
+        let mut reader = Reader::new(document, None);
+        reader.config(&settings).unwrap();
+        (reader, settings)
+    }
+
+    fn with(settings: &SettingMap, name: &str, text: Option<String>) -> SettingMap {
+        let mut settings = settings.clone();
+        match text {
+            Some(text) => settings.insert(name.to_owned(), Setting::new(5, text.as_bytes().into())),
+            None => settings.remove(name),
+        };
+        settings
+    }
+
+    #[test]
+    fn changing_one_user_or_connection_reuses_the_last_parse_and_equals_a_full_parse() {
+        let (mut reader, mut settings) = reader();
+        for (name, text) in [
+            ("user.new", Some(user("new", "first"))),
+            ("user.u7", Some(user("u7", "second"))),
+            ("user.u8", None),
+            ("connection.new", Some(branch("new", 99))),
+            ("connection.b7", Some(branch("b7", 98))),
+            ("connection.b8", None),
+        ] {
+            settings = with(&settings, name, text);
+            let reused = reader.reusing_last(&settings).expect(name);
+            let full = reader.document.config(&settings).unwrap();
+            assert_eq!(format!("{:?}", reused.traffic), format!("{:?}", full.traffic), "{name}");
+            assert!(reused.expect_traffic().users == full.expect_traffic().users, "{name}");
+            assert!(reused.expect_traffic().groups == full.expect_traffic().groups, "{name}");
+            let (proposed, activated) = (reader.config(&settings), reader.config(&settings));
+            assert!(Arc::ptr_eq(&proposed.unwrap(), &activated.unwrap()), "{name}");
+        }
+    }
+
+    #[test]
+    fn change_that_conflicts_with_an_unchanged_entry_or_affects_it_is_parsed_in_full() {
+        let (reader, settings) = reader();
+        for (name, text) in [
+            ("user.U7", user("U7", "other")),
+            ("user.alias", user("u7", "other")),
+            ("connection.twin", branch("twin", 7)),
+            ("connection.b7", branch("b7", 7) + "[[user]]\n" + &user("hidden", "other")),
+            ("takeover.idle_s", "idle_s = 5\n".to_owned()),
+        ] {
+            assert!(reader.reusing_last(&with(&settings, name, Some(text))).is_none(), "{name}");
+        }
+    }
+}

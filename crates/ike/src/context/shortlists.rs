@@ -1,0 +1,192 @@
+//! Indexes that name the few connections which can matter to an exchange, so that no login searches
+//! thousands of connections.
+//!
+//! A shortlist may contain connections that do not match, so the caller still applies its own test.
+//! Each shortlist has the order of the configuration.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use holdfast_ipsec::AddressRange;
+
+use super::Settings;
+use crate::IkeProposal;
+use crate::policy::config::{Connection, Identity};
+
+/// The positions of connections in their list, by the hash of one of their properties.
+#[derive(Debug, Default)]
+struct ByHash(BTreeMap<u64, Vec<usize>>);
+
+impl ByHash {
+    fn add(&mut self, property: &(impl Hash + ?Sized), place: usize) {
+        self.0.entry(hash_of(property)).or_default().push(place);
+    }
+
+    fn get(&self, property: &(impl Hash + ?Sized)) -> &[usize] {
+        self.0.get(&hash_of(property)).map_or(&[], Vec::as_slice)
+    }
+}
+
+fn hash_of(property: &(impl Hash + ?Sized)) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    property.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The indexes of one list of connections.
+#[derive(Debug, Default)]
+pub(crate) struct Shortlists {
+    by_name: ByHash,
+    by_identity: ByHash,
+    by_key: ByHash,
+    by_remote_ts: ByHash,
+    /// The connections whose `remote_id` is a pattern or absent.
+    broad: Vec<usize>,
+    eap: Vec<usize>,
+    /// The connections with mapped prefixes.
+    mapped: Vec<usize>,
+    /// The first address and the connection of each range in a `remote_ts`, by the range's span.
+    ranges: BTreeMap<u128, BTreeSet<(u128, usize)>>,
+    /// The distinct IKE proposals of all connections.
+    pub(crate) ike_proposals: Vec<IkeProposal>,
+    /// The number of connections whose peers authenticate with a pre-shared key.
+    pub(crate) keyed: usize,
+}
+
+impl Shortlists {
+    pub(crate) fn of(connections: &[Connection]) -> Self {
+        let mut lists = Self::default();
+        for (place, connection) in connections.iter().enumerate() {
+            lists.by_name.add(connection.name.as_str(), place);
+            lists.by_remote_ts.add(&connection.remote_ts, place);
+            match &connection.remote_identity {
+                None | Some(Identity::Pattern(_)) => lists.broad.push(place),
+                Some(identity) => lists.by_identity.add(identity, place),
+            }
+            if let Some(identity) = &connection.previous_remote_id {
+                lists.by_identity.add(identity, place);
+            }
+            if connection.peer_uses_psk() {
+                lists.keyed += 1;
+                connection.keys().for_each(|(key, _)| lists.by_key.add(key.as_bytes(), place));
+            }
+            lists.eap.extend(connection.offer().map(|_| place));
+            lists.mapped.extend(connection.prefix_maps.first().map(|_| place));
+            for range in connection.remote_ts.iter().map(|selector| selector.addresses) {
+                lists.ranges.entry(range.span()).or_default().insert((range.ends().0, place));
+            }
+            for proposal in &connection.ike_proposals {
+                if !lists.ike_proposals.contains(proposal) {
+                    lists.ike_proposals.push(proposal.clone());
+                }
+            }
+        }
+        lists
+    }
+
+    /// Returns the connection with this name from the list that was indexed.
+    pub(crate) fn named<'a>(&self, all: &'a [Connection], name: &str) -> Option<&'a Connection> {
+        self.by_name.get(name).iter().filter_map(|place| all.get(*place)).find(|it| it.name == name)
+    }
+}
+
+impl Settings {
+    fn at(&self, places: impl IntoIterator<Item = usize>) -> impl Iterator<Item = &Connection> {
+        places.into_iter().filter_map(|place| self.config.connections.get(place))
+    }
+
+    /// Returns the connections whose peers log in with EAP.
+    pub(crate) fn eap_connections(&self) -> impl Iterator<Item = &Connection> {
+        self.at(self.shortlists.eap.iter().copied())
+    }
+
+    /// Returns the connections with mapped prefixes.
+    pub(crate) fn mapped_connections(&self) -> impl Iterator<Item = &Connection> {
+        self.at(self.shortlists.mapped.iter().copied())
+    }
+
+    /// Returns the connections whose `remote_id` admits `identity`.
+    pub(crate) fn admitting(&self, identity: &Identity) -> Vec<&Connection> {
+        let Shortlists { by_identity, broad, .. } = &self.shortlists;
+        let places: BTreeSet<usize> =
+            by_identity.get(identity).iter().chain(broad).copied().collect();
+        self.at(places).filter(|it| it.admits(identity, self.record_format)).collect()
+    }
+
+    /// Returns the shortlist of connections that have a pre-shared key of `connection`, once for
+    /// each such key.
+    pub(crate) fn with_a_key_of<'a>(
+        &'a self,
+        connection: &'a Connection,
+    ) -> impl Iterator<Item = &'a Connection> {
+        let places = connection.keys().flat_map(|(key, _)| self.shortlists.by_key.get(key.as_bytes()));
+        self.at(places.copied())
+    }
+
+    /// Returns the shortlist of connections with the same `remote_ts` as `connection`.
+    pub(crate) fn with_remote_ts_of(
+        &self,
+        connection: &Connection,
+    ) -> impl Iterator<Item = &Connection> {
+        self.at(self.shortlists.by_remote_ts.get(&connection.remote_ts).iter().copied())
+    }
+
+    /// Returns the shortlist of connections whose `remote_ts` has a range that covers `range` and
+    /// has a span below `span`.
+    pub(crate) fn covering(
+        &self,
+        range: &AddressRange,
+        span: u128,
+    ) -> impl Iterator<Item = &Connection> + use<'_> {
+        let (first, last) = range.ends();
+        let mut places = BTreeSet::new();
+        for (own, starts) in self.shortlists.ranges.range(..span) {
+            let lowest = last.saturating_sub(*own);
+            if lowest <= first {
+                let around = starts.range((lowest, 0)..=(first, usize::MAX));
+                places.extend(around.map(|(_, place)| *place));
+            }
+        }
+        self.at(places)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::IkeConfig;
+    use holdfast_ipsec::TrafficSelector;
+    use std::net::Ipv4Addr;
+
+    fn branch(number: u32) -> Connection {
+        let mut branch = Connection::new(&format!("b{number}"), number.to_be_bytes()[..].into());
+        branch.remote_identity = Some(Identity::Fqdn(format!("b{number}.example")));
+        branch.remote_ts = vec![TrafficSelector::prefix((0x0a00_0000 + (number << 8)).into(), 24)];
+        branch
+    }
+
+    fn names<'a>(found: impl IntoIterator<Item = &'a Connection>) -> Vec<&'a str> {
+        found.into_iter().map(|it| it.name.as_str()).collect()
+    }
+
+    #[test]
+    fn shortlists_of_10000_connections_name_only_the_connections_that_matter() {
+        let mut config = IkeConfig::new(Ipv4Addr::LOCALHOST, Identity::Ipv4(Ipv4Addr::LOCALHOST));
+        let mut all = Connection::new("all", 7_u32.to_be_bytes()[..].into());
+        all.remote_ts = vec![TrafficSelector::prefix(Ipv4Addr::new(10, 0, 0, 0), 8)];
+        config.connections = std::iter::once(all).chain((0..10_000).map(branch)).collect();
+        let (settings, seventh) = (Settings::new(config), branch(7));
+        assert_eq!(names(settings.connection("b9999")), ["b9999"]);
+        assert!(settings.connection("b10000").is_none());
+        assert_eq!(names(settings.admitting(&Identity::Fqdn("B7.example".into()))), ["all", "b7"]);
+        assert_eq!(names(settings.with_a_key_of(&seventh)), ["all", "b7"]);
+        assert_eq!(names(settings.with_remote_ts_of(&seventh)), ["b7"]);
+        assert_eq!(settings.eap_connections().count(), 0);
+        for host in [0, 255] {
+            let host = AddressRange::only(Ipv4Addr::new(10, 0, 7, host).into());
+            assert_eq!(names(settings.covering(&host, u128::MAX)), ["all", "b7"]);
+            assert_eq!(names(settings.covering(&host, 256)), ["b7"]);
+            assert_eq!(settings.covering(&host, 255).count(), 0);
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! The parts of the workers' tables that depend only on the connections. They are built outside the
+//! time-critical thread.
+
+use crate::networks::access::rule_book;
+use holdfast_ike::{Connection, Start};
+use holdfast_ipsec::{Limits, RuleBook, Selectors, Spd, mapped_selectors};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The options of all connections that affect the workers' tables. A clone shares its contents.
+#[derive(Debug, Clone)]
+pub(crate) struct ConnectionTables {
+    /// Connections whose peers may have an SA for each worker.
+    pub(super) per_worker: Arc<BTreeSet<String>>,
+    /// The routing metric of each connection whose metric is not 0. These are backup tunnels.
+    pub(super) metrics: Arc<BTreeMap<String, u8>>,
+    /// The connections whose metric differs from that in the previous configuration.
+    pub(super) new_metrics: Arc<BTreeSet<String>>,
+    /// The limits of the connections that have any.
+    pub(super) limits: Arc<BTreeMap<String, Limits>>,
+    /// The traffic that triggers an on-demand connection.
+    pub(super) awaited: Arc<Spd<()>>,
+    /// The compiled access rules and mapped prefixes.
+    pub(super) rules: Arc<RuleBook>,
+    /// The rules of the previous configuration, which stay in use for a moment. Holding them here
+    /// keeps the time-critical thread from freeing them.
+    _previous_rules: Option<Arc<RuleBook>>,
+}
+
+impl Default for ConnectionTables {
+    fn default() -> Self {
+        Self::of(&[], 0)
+    }
+}
+
+impl ConnectionTables {
+    pub(crate) fn of(connections: &[Connection], workers: u32) -> Self {
+        let spread = connections.iter().filter(|it| it.per_worker && workers > 1);
+        let backups = connections.iter().filter(|it| it.metric > 0);
+        let limited = connections.iter().filter(|it| !it.limits.is_unlimited());
+        let mut awaited = Spd::new();
+        for connection in connections.iter().filter(|it| it.start == Start::OnTraffic) {
+            let remote = mapped_selectors(&connection.prefix_maps, &connection.remote_ts);
+            awaited.insert(Selectors { local: connection.local_ts.clone(), remote }, ());
+        }
+        Self {
+            per_worker: Arc::new(spread.map(|it| it.name.clone()).collect()),
+            metrics: Arc::new(backups.map(|it| (it.name.clone(), it.metric)).collect()),
+            new_metrics: Arc::default(),
+            limits: Arc::new(limited.map(|it| (it.name.clone(), it.limits)).collect()),
+            awaited: Arc::new(awaited),
+            rules: rule_book(connections),
+            _previous_rules: None,
+        }
+    }
+
+    /// Notes the differences from the tables that these tables will replace.
+    pub(crate) fn compare_with(&mut self, before: &Self) {
+        let names = before.metrics.keys().chain(self.metrics.keys());
+        let changed = names.filter(|name| before.metrics.get(*name) != self.metrics.get(*name));
+        self.new_metrics = Arc::new(changed.cloned().collect());
+        self._previous_rules = Some(Arc::clone(&before.rules));
+    }
+}

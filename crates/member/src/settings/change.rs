@@ -1,0 +1,206 @@
+//! Turns a requested configuration change into edits, and hands the edits out in bounded parts.
+//!
+//! Comparing a whole file with the configuration in force takes longer than a lease, so the I/O
+//! shell calls [`SettingsRequest::prepared`] on another thread.
+
+use super::request::{RequestedSettings, SettingsRequest};
+use crate::context::Outputs;
+use crate::io::{Discarded, Output};
+use crate::limits;
+use holdfast_api::{Failure, FailureKind, SettingChange, SettingChangeKind};
+use holdfast_cluster::limits::SettingsLimits;
+use holdfast_cluster::{ChangeMetadata, SettingEdit, SettingMap, Settings, SettingsCommand, level};
+use std::sync::Arc;
+
+/// A requested change as edits of one revision.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PreparedChange {
+    /// The revision to which the edits apply.
+    pub(super) base: u64,
+    /// Whether the request replaces the whole configuration.
+    pub(super) is_whole: bool,
+    /// The revision that the request restores, if it is a rollback.
+    pub(super) back_to: Option<u64>,
+    pub(super) edited: Result<Edited, Failure>,
+}
+
+/// The edits of a configuration change, and their result.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Edited {
+    /// The edits in the order in which they are proposed.
+    pub(super) edits: Arc<Vec<SettingEdit>>,
+    pub(super) result: SettingMap,
+    /// The changes as a preview lists them.
+    pub(super) changes: Vec<SettingChange>,
+}
+
+impl SettingsRequest {
+    /// Computes the edits of a request that may be large, so that the member does not have to. The
+    /// member refuses the result if `settings` are no longer in force.
+    #[must_use]
+    pub fn prepared(self, settings: &Settings) -> Self {
+        if matches!(&self.change, RequestedSettings::Some(it) if it.len() <= limits::SETTINGS_INLINE_MAX) {
+            return self;
+        }
+        let change = PreparedChange::of(self.change, &self.note, settings);
+        Self { change: RequestedSettings::Prepared(change), ..self }
+    }
+}
+
+impl PreparedChange {
+    pub(super) fn of(change: RequestedSettings, note: &str, settings: &Settings) -> Box<Self> {
+        let (edits, is_whole, back_to) = match change {
+            RequestedSettings::Prepared(prepared) => return prepared,
+            RequestedSettings::Whole(wanted) => (Ok(settings.diff_to(&wanted)), true, None),
+            RequestedSettings::Some(texts) => {
+                (Ok(settings.edits_for(&texts, super::request::is_list_entry)), false, None)
+            }
+            RequestedSettings::BackTo(generation) => {
+                let edits = settings.rollback_edits(generation).ok_or_else(|| {
+                    let message =
+                        format!("revision {generation} is not in the configuration history");
+                    let next_action = "run `holdfast config log` to see the available revisions";
+                    Failure::new(FailureKind::Usage, &message, next_action)
+                });
+                (edits, false, Some(generation))
+            }
+        };
+        let edited = edits.and_then(|edits| Edited::of(&edits, note, settings));
+        Box::new(Self { base: settings.generation(), is_whole, back_to, edited })
+    }
+}
+
+impl Edited {
+    /// Returns the edits that make a member's local file the first revision.
+    pub(super) fn of_file(file: &SettingMap) -> Result<Self, Failure> {
+        let empty = Settings::default();
+        Self::of(&empty.diff_to(file), "", &empty)
+    }
+
+    fn of(edits: &[SettingEdit], note: &str, settings: &Settings) -> Result<Self, Failure> {
+        let ordered = settings.prepare(edits, note).map_err(|it| too_large(&it.to_string()))?;
+        let change = |edit: &SettingEdit| {
+            let kind = match (&edit.to, settings.active().get(&edit.name)) {
+                (None, _) => SettingChangeKind::Removed,
+                (Some(_), Some(_)) => SettingChangeKind::Changed,
+                (Some(_), None) => SettingChangeKind::Added,
+            };
+            SettingChange { name: edit.name.clone(), kind: kind.into() }
+        };
+        let (result, changes) = (settings.after(&ordered), edits.iter().map(change).collect());
+        Ok(Self { edits: Arc::new(ordered), result, changes })
+    }
+
+    /// Checks the result against the limits of a cluster at `level`.
+    pub(super) fn check_size(&self, level: u32) -> Result<(), Failure> {
+        let excess = |level| SettingsLimits::at(level).excess(self.edits.len(), &self.result);
+        if let Some(excess) = excess(level::LEVEL) {
+            return Err(too_large(&excess));
+        }
+        let Some(excess) = excess(level) else { return Ok(()) };
+        let message = format!(
+            "nothing has changed: {excess} at feature level {level}; larger configurations need feature level {}",
+            level::SERVICES
+        );
+        let next_action = "finish the upgrade of all members (see `holdfast cluster status`), or make the configuration smaller";
+        Err(Failure::new(FailureKind::Degraded, &message, next_action))
+    }
+}
+
+fn too_large(excess: &str) -> Failure {
+    let next_action = "make the configuration smaller; docs/requirements.md lists the limits";
+    Failure::new(FailureKind::Usage, &format!("nothing has changed: {excess}"), next_action)
+}
+
+/// A configuration change that is proposed, or forwarded to the owner, one part at a time.
+#[derive(Debug)]
+pub(super) struct Parts {
+    /// The revision number that the change would get.
+    pub(super) generation: u64,
+    pub(super) edits: Arc<Vec<SettingEdit>>,
+    pub(super) metadata: ChangeMetadata,
+    /// The number of edits in the parts that have been taken.
+    pub(super) taken: usize,
+}
+
+impl Parts {
+    pub(super) const fn new(
+        generation: u64,
+        edits: Arc<Vec<SettingEdit>>,
+        metadata: ChangeMetadata,
+    ) -> Self {
+        Self { generation, edits, metadata, taken: 0 }
+    }
+
+    /// Returns the next part, which fits into one log entry and is applied in about a millisecond.
+    pub(super) fn take(&mut self, level: u32) -> SettingsCommand {
+        // An owner of an earlier release accepts only a few parts.
+        let most = if level >= level::SERVICES { limits::SETTINGS_PART_EDITS } else { usize::MAX };
+        let (mut edits, mut bytes) = (Vec::new(), 0_usize);
+        for edit in self.edits.iter().skip(self.taken).take(most) {
+            let text = edit.to.as_ref().map_or(0, |setting| setting.text().len());
+            bytes += text + edit.name.len() + limits::SETTING_FRAME_BYTES;
+            if bytes > limits::SETTINGS_PART_BYTES && !edits.is_empty() {
+                break;
+            }
+            edits.push(edit.clone());
+        }
+        self.taken += edits.len();
+        let (generation, metadata) = (self.generation, self.metadata.clone());
+        SettingsCommand::Propose { generation, edits, is_last: self.is_done(), metadata }
+    }
+
+    /// Returns whether all edits have been taken.
+    pub(super) fn is_done(&self) -> bool {
+        self.taken >= self.edits.len()
+    }
+
+    /// Frees the edits outside the time-critical thread.
+    pub(super) fn discard(self, out: &mut Outputs) {
+        out.push(Output::Discard(Discarded::new("configuration edits", self)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_cluster::Setting;
+    use holdfast_cluster::limits::{CONNECTIONS_MAX, USERS_MAX};
+
+    fn list(kind: &str, count: usize) -> Edited {
+        let setting = Setting::new(1, b"text"[..].into());
+        let edit = |n| SettingEdit { name: format!("{kind}.{n}"), to: Some(setting.clone()) };
+        Edited::of(&(0..count).map(edit).collect::<Vec<_>>(), "", &Settings::default()).unwrap()
+    }
+
+    #[test]
+    fn config_change_beyond_a_limit_is_refused_with_the_count_and_the_level_that_allows_it() {
+        let before = level::SERVICES - 1;
+        for (kind, small, large) in [("connection", 1_024, CONNECTIONS_MAX), ("user", 2_048, USERS_MAX)] {
+            assert_eq!(list(kind, small).check_size(before), Ok(()));
+            let early = list(kind, small + 1).check_size(before).unwrap_err();
+            let expected = format!("{kind}s, and the limit is {small} at feature level 16; larger");
+            assert!(early.message.contains(&expected), "{early:?}");
+            assert_eq!(list(kind, large).check_size(level::SERVICES), Ok(()));
+            let beyond = list(kind, large + 1).check_size(level::SERVICES).unwrap_err();
+            let expected = format!("{} {kind}s, and the limit is {large}", large + 1);
+            assert!(beyond.message.ends_with(&expected), "{beyond:?}");
+        }
+    }
+
+    #[test]
+    fn config_change_of_60000_settings_is_handed_out_in_bounded_parts() {
+        let all = list("user", 60_000).edits;
+        let mut parts = Parts::new(1, Arc::clone(&all), ChangeMetadata::default());
+        let mut joined = Vec::new();
+        while !parts.is_done() {
+            let SettingsCommand::Propose { edits, is_last, .. } = parts.take(level::SERVICES) else {
+                unreachable!()
+            };
+            assert!(edits.len() <= limits::SETTINGS_PART_EDITS);
+            joined.extend(edits);
+            assert_eq!(is_last, joined.len() == all.len());
+        }
+        assert!(joined == *all);
+    }
+}

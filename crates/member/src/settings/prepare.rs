@@ -1,0 +1,183 @@
+//! Prepares a parsed configuration for use, outside the time-critical thread.
+//!
+//! ```text
+//!   member --ReadSettings{settings, basis}--> shell: parse, then Basis::prepare
+//!          <--SettingsRead{PreparedConfig}--
+//!   member: swaps each prepared part with the one in use, and discards the previous parts
+//! ```
+//!
+//! All work that grows with the number of connections or users belongs here: copies, indexes,
+//! digests and comparisons with the configuration in use. A table that the member derives from its
+//! connections is a field of [`Lookups`].
+
+use super::ReadingPurpose;
+use super::rules::{Index, Withdrawn};
+use crate::config::{MemberConfig, SharedConfig};
+use crate::context::Context;
+use crate::ike::compat::{record_format, restrict_to_level};
+use crate::networks::tables::ConnectionTables;
+use crate::succession::config_digests::{PeerDigests, connection_digests};
+use holdfast_eap::PasswordHash;
+use holdfast_ike::{AccessPolicy, Connection, Identity, PreparedConnections, PreparedUsers, RemoteAuth, Start};
+use holdfast_pki::CaStore;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The tables that a member derives from its connections and users. They never change, so other
+/// threads can read them.
+#[derive(Debug, Default)]
+pub struct Lookups {
+    pub(super) connections: Vec<Connection>,
+    pub(super) users: BTreeMap<String, PasswordHash>,
+    pub(super) index: Index,
+    /// The positions of the connections that traffic starts.
+    on_demand: Vec<usize>,
+    /// The parts of the workers' tables that depend on the connections.
+    pub(crate) tables: ConnectionTables,
+    /// The distinct stores of the CAs that the connections trust.
+    pub(crate) ca_stores: Vec<Arc<CaStore>>,
+}
+
+impl Lookups {
+    /// Derives the tables for a member with this number of workers.
+    pub(crate) fn of(
+        connections: &[Connection],
+        users: &BTreeMap<String, PasswordHash>,
+        workers: u32,
+    ) -> Self {
+        let on_demand = connections.iter().enumerate();
+        let on_demand = on_demand.filter(|(_, it)| it.start == Start::OnTraffic);
+        let mut ca_stores: Vec<Arc<CaStore>> = Vec::new();
+        for connection in connections {
+            if let RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust) = &connection.remote_auth
+                && !ca_stores.iter().any(|known| Arc::ptr_eq(known, trust.shared_store()))
+            {
+                ca_stores.push(Arc::clone(trust.shared_store()));
+            }
+        }
+        Self {
+            ca_stores,
+            connections: connections.to_vec(),
+            users: users.clone(),
+            index: Index::of(connections),
+            on_demand: on_demand.map(|(place, _)| place).collect(),
+            tables: ConnectionTables::of(connections, workers),
+        }
+    }
+
+    /// Returns the connection with this name.
+    pub(crate) fn connection(&self, name: &str) -> Option<&Connection> {
+        self.index.find(&self.connections, name)
+    }
+
+    /// Returns the connections that traffic starts.
+    pub(crate) fn on_demand(&self) -> impl Iterator<Item = &Connection> {
+        self.on_demand.iter().filter_map(|place| self.connections.get(*place))
+    }
+}
+
+impl MemberConfig {
+    /// Derives the tables of the configuration with which the member starts.
+    pub(crate) fn with_lookups(mut self) -> Self {
+        if let Some(traffic) = &mut self.traffic {
+            let ike = &traffic.ike;
+            traffic.lookups = Arc::new(Lookups::of(&ike.connections, &ike.users, traffic.workers));
+        }
+        self
+    }
+}
+
+/// The facts about a running member that are needed to prepare a configuration for it.
+#[derive(Debug, Clone)]
+pub struct Basis {
+    in_use: Arc<Lookups>,
+    level: u32,
+    workers: u32,
+    seeds: [u64; 2],
+    local_identity: Identity,
+    nat_traversal_port: u16,
+}
+
+/// A configuration that a member can use or preview without work that grows with its size.
+#[derive(Debug)]
+pub struct PreparedConfig {
+    /// The parsed configuration.
+    pub shared: SharedConfig,
+    /// The parts for [`ReadingPurpose::Plan`].
+    pub(super) preview: Option<Preview>,
+    /// The parts for [`ReadingPurpose::InForce`].
+    pub(super) parts: Option<Parts>,
+}
+
+/// The rules by which a previewed configuration would end SAs.
+#[derive(Debug)]
+pub(super) struct Preview {
+    pub(super) policy: AccessPolicy,
+    pub(super) index: Index,
+    pub(super) withdrawn: Withdrawn,
+}
+
+/// The replacements for the parts of a member that depend on its connections and users.
+#[derive(Debug)]
+pub(super) struct Parts {
+    /// The cluster feature level to which `connections` are restricted.
+    pub(super) level: u32,
+    pub(super) connections: PreparedConnections,
+    pub(super) users: PreparedUsers,
+    pub(super) lookups: Arc<Lookups>,
+    pub(super) digests: PeerDigests,
+    pub(super) withdrawn: Withdrawn,
+}
+
+impl Basis {
+    /// Returns the basis of a member, or `None` for a witness.
+    pub(crate) fn of(cx: &Context) -> Option<Box<Self>> {
+        let traffic = cx.config.traffic.as_ref()?;
+        Some(Box::new(Self {
+            in_use: Arc::clone(&traffic.lookups),
+            level: cx.level(),
+            workers: traffic.workers,
+            seeds: [cx.config.maglev_seed, cx.config.flow_seed],
+            local_identity: traffic.ike.local_identity.clone(),
+            nat_traversal_port: traffic.ike.nat_traversal_port,
+        }))
+    }
+
+    /// Prepares a configuration that was parsed for `purpose`.
+    #[must_use]
+    pub fn prepare(&self, purpose: ReadingPurpose, mut shared: SharedConfig) -> Box<PreparedConfig> {
+        let (preview, parts) = match purpose {
+            ReadingPurpose::Plan { .. } => (Some(self.preview(&mut shared)), None),
+            ReadingPurpose::Proposal(_) => (None, None),
+            ReadingPurpose::InForce(_) => (None, Some(self.parts(&mut shared))),
+        };
+        Box::new(PreparedConfig { shared, preview, parts })
+    }
+
+    fn preview(&self, shared: &mut SharedConfig) -> Preview {
+        let withdrawn = Withdrawn::between(&self.in_use, shared);
+        let index = Index::of(&shared.connections);
+        let connections = std::mem::take(&mut shared.connections);
+        let users = std::mem::take(&mut shared.users);
+        let policy = AccessPolicy::new(connections, users, record_format(self.level));
+        let policy = policy.with_groups(Arc::clone(&shared.groups));
+        Preview { policy, index, withdrawn }
+    }
+
+    fn parts(&self, shared: &mut SharedConfig) -> Parts {
+        let known = shared.connection_digests.take();
+        let SharedConfig { connections, users, credentials, .. } = &*shared;
+        let entries = known.unwrap_or_else(|| connection_digests(self.seeds, connections));
+        let gateway = (&self.local_identity, self.nat_traversal_port, credentials.as_slice());
+        let mut lookups = Lookups::of(connections, users, self.workers);
+        lookups.tables.compare_with(&self.in_use.tables);
+        Parts {
+            level: self.level,
+            connections: PreparedConnections::new(restrict_to_level(connections, self.level)),
+            users: PreparedUsers::new(users.clone()),
+            lookups: Arc::new(lookups),
+            digests: PeerDigests::of(self.seeds, gateway, entries, users),
+            withdrawn: Withdrawn::between(&self.in_use, shared),
+        }
+    }
+}

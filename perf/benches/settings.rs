@@ -1,0 +1,177 @@
+//! Measures how long it takes to change one user or one connection of a large configuration, and how
+//! long the controllers are busy with it.
+//!
+//! Run it with `cargo bench --bench settings -- [--connections N] [--users N]`.
+//!
+//! Three real daemons run on loopback addresses with ports that carry no traffic, so the benchmark
+//! needs no privileges. A change lasts from the start of the `holdfast` command until all three
+//! members use the new revision.
+
+#![allow(clippy::print_stdout, reason = "a bench prints its table")]
+#![allow(clippy::expect_used, reason = "a bench has nobody to report an impossible setup to")]
+
+use holdfast_api::{Client, FindSettings, RequestKind, ResponseKind};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+const MEMBERS: [u64; 3] = [1, 2, 3];
+/// The number of times that each change is measured.
+const RUNS: usize = 5;
+/// The time limit for the start and for each change, which also suffices for an unoptimized build.
+const TIMEOUT: Duration = Duration::from_secs(180);
+/// The pause before each change, in which the members finish comparing their files with the
+/// previous revision.
+const PAUSE: Duration = Duration::from_secs(3);
+/// The text before the CPU time in the controller's debug message about a busy turn.
+const BUSY: &str = "the controller was busy for ";
+/// The shortest turn that the controller logs, in milliseconds.
+const LOGGED_MS: f64 = 0.2;
+
+struct Cluster {
+    directory: tempfile::TempDir,
+    daemons: Vec<Child>,
+    revision: u64,
+}
+
+impl Cluster {
+    fn start(connections: u32, users: u32) -> Self {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let mut cluster = Self { directory, daemons: Vec::new(), revision: 1 };
+        holdfast::common::pki::init(&cluster.path("pki"), "bench", &MEMBERS).expect("certificates");
+        for member in MEMBERS {
+            let file = cluster.path(&format!("member-{member}.toml"));
+            let text = configuration(member, connections, users);
+            fs::write(&file, text).expect("a file");
+            fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("a private file");
+            let log = fs::File::create(cluster.path(&format!("log-{member}"))).expect("a log");
+            let mut daemon = Command::new(env!("CARGO_BIN_EXE_holdfastd"));
+            daemon.arg("--config").arg(file).stdin(Stdio::null()).stdout(Stdio::null());
+            cluster.daemons.push(daemon.stderr(log).spawn().expect("a daemon"));
+        }
+        cluster.wait_for_revision();
+        cluster
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn logs(&self) -> [String; 3] {
+        MEMBERS.map(|it| fs::read_to_string(self.path(&format!("log-{it}"))).unwrap_or_default())
+    }
+
+    fn used_revision(&self, member: u64) -> Option<u64> {
+        let mut client = Client::connect(&self.path(&format!("socket-{member}")), TIMEOUT).ok()?;
+        match client.call(RequestKind::FindSettings(FindSettings::default())).ok()? {
+            ResponseKind::Settings(settings) => Some(settings.used_revision),
+            _ => None,
+        }
+    }
+
+    fn wait_for_revision(&self) {
+        let start = Instant::now();
+        while !MEMBERS.iter().all(|member| self.used_revision(*member) == Some(self.revision)) {
+            assert!(start.elapsed() < TIMEOUT, "no revision {}: {:#?}", self.revision, self.logs());
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// Runs a command that makes a revision. Returns the duration of the change and the CPU time of
+    /// the longest turn of any controller, in milliseconds.
+    fn change(&mut self, member: u64, arguments: &str) -> [f64; 2] {
+        std::thread::sleep(PAUSE);
+        let (logged, start) = (self.logs().map(|log| log.len()), Instant::now());
+        let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
+        command.current_dir(self.path("")).arg("--socket").arg(format!("socket-{member}"));
+        let output = command.args(arguments.split(' ')).output().expect("the command runs");
+        assert!(output.status.success(), "{arguments}: {output:?}");
+        self.revision += 1;
+        self.wait_for_revision();
+        let took_ms = start.elapsed().as_secs_f64() * 1e3;
+        // A message about the last turn may still be on its way to the log.
+        std::thread::sleep(Duration::from_millis(100));
+        let logs = self.logs();
+        let turns = logs.iter().zip(logged).flat_map(|(log, from)| log[from..].split(BUSY).skip(1));
+        let turns_us = turns.filter_map(|rest| rest.split(' ').next()?.parse::<f64>().ok());
+        [took_ms, turns_us.map(|us| us / 1e3).fold(LOGGED_MS, f64::max)]
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for daemon in &mut self.daemons {
+            daemon.kill().and_then(|()| daemon.wait()).ok();
+        }
+    }
+}
+
+fn configuration(member: u64, connections: u32, users: u32) -> String {
+    let mut text = format!(
+        "[member]\nid = {member}\ndata_dir = 'data-{member}'\nsocket = 'socket-{member}'\n\
+         [log]\nlevel = 'debug'\n[dpdk]\nhugepages = 'off'\n\
+         [outside]\ndevice = 'net_null0,no-rx=1'\n[inside]\ndevice = 'net_null1,no-rx=1'\n\
+         [addresses]\ncommon = '198.51.100.100'\ninside = '192.0.2.100'\n\
+         outside_prefix = '198.51.100.0/24'\ninside_prefix = '192.0.2.0/24'\n\
+         [[target]]\nname = 'web1'\naddress = '192.0.2.11'\n\
+         [cluster]\ntiming = 'relaxed'\nca = 'pki/ca.pem'\n\
+         certificate = 'pki/member-{member}.pem'\nkey = 'pki/member-{member}.key'\n"
+    );
+    let peer = |id| format!("[[cluster.member]]\nid = {id}\naddress = '127.45.8.{id}:7000'\n");
+    text.extend(MEMBERS.map(peer));
+    text.extend((0..connections).map(|n| {
+        format!(
+            "[[connection]]\nname = 'branch{n}'\nremote_id = 'branch{n}.example.org'\n\
+             psk = 'the long and secret key of branch {n}'\nremote_ts = ['10.{}.{}.0/24']\n",
+            n / 256,
+            n % 256
+        )
+    }));
+    text.extend((0..users).map(|n| format!("[[user]]\nname = 'user{n}'\npassword = 'secret {n}'\n")));
+    text
+}
+
+/// Returns the median duration and the longest turn for adding a user, then the same for adding a
+/// connection. The commands go to each member in turn.
+fn measure(connections: u32, users: u32) -> Vec<f64> {
+    let mut cluster = Cluster::start(connections, users);
+    let commands: [fn(usize) -> String; 2] = [
+        |n| format!("user add new{n} --password-file secret"),
+        |n| format!("connection add new{n} --remote-id new{n}.example.org --remote-ts 10.200.{n}.0/24 --psk-file secret"),
+    ];
+    let mut results = Vec::new();
+    for command in commands {
+        let run = |(n, member): (usize, u64)| {
+            let secret = format!("the long and secret key number {n}");
+            fs::write(cluster.path("secret"), secret).expect("a file");
+            cluster.change(member, &command(n))
+        };
+        let mut runs: Vec<_> = (0..RUNS).zip(MEMBERS.into_iter().cycle()).map(run).collect();
+        runs.sort_by(|a, b| a[0].total_cmp(&b[0]));
+        results.extend([runs[RUNS / 2][0], runs.iter().map(|run| run[1]).fold(0.0, f64::max)]);
+    }
+    results
+}
+
+fn option(name: &str, default: u32) -> u32 {
+    let value = std::env::args().skip_while(|argument| argument != name).nth(1);
+    value.map_or(default, |value| value.parse().expect("a number"))
+}
+
+fn main() {
+    let (connections, users) = (option("--connections", 10_000), option("--users", 50_000));
+    let (small, large) = (measure(10, 50), measure(connections, users));
+    println!("| ms | 10 connections, 50 users | {connections} connections, {users} users | ratio |");
+    println!("|---|---|---|---|");
+    let names = [
+        "user add, end to end (median)",
+        "user add, longest turn of a controller",
+        "connection add, end to end (median)",
+        "connection add, longest turn of a controller",
+    ];
+    for (name, (small, large)) in names.into_iter().zip(small.into_iter().zip(large)) {
+        println!("| {name} | {small:.1} | {large:.1} | {:.1} |", large / small);
+    }
+}
