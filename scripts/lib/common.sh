@@ -32,13 +32,14 @@ LOAD_PACKAGES=(dpdk-dev python3-venv)
 CHAOS_PACKAGES=(nftables e2fsprogs mount python3-minimal)
 GUEST_PACKAGES=(user-mode-linux kmod)
 ROUTING_PACKAGES=(frr)
+DNS_PACKAGES=(dnsmasq-base)
 FUZZ_PACKAGES=(g++)
 IMAGE_PACKAGES=(mmdebstrap dosfstools mtools fdisk e2fsprogs squashfs-tools)
 MACHINE_PACKAGES=(ovmf openssh-client)
 RADIUS_PACKAGES=(freeradius freeradius-utils)
 ORACLE_PACKAGES=("${RADIUS_PACKAGES[@]}" eapoltest fdisk tshark python3-scapy python3-cryptography python3-cryptography-vectors)
 TEST_PACKAGES=("${BED_PACKAGES[@]}" "${CHAOS_PACKAGES[@]}" "${ORACLE_PACKAGES[@]}" "${GUEST_PACKAGES[@]}"
-  "${LOAD_PACKAGES[@]}" "${ROUTING_PACKAGES[@]}")
+  "${LOAD_PACKAGES[@]}" "${ROUTING_PACKAGES[@]}" "${DNS_PACKAGES[@]}")
 
 # install_packages PACKAGE...: installs what is missing, starting no service.
 install_packages() {
