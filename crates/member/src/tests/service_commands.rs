@@ -159,6 +159,7 @@ impl Owner {
         let traffic = self.member.cx.config.traffic.as_ref().unwrap();
         let shared = crate::SharedConfig {
             credentials: Vec::new(),
+            cas: Default::default(),
             connections: Vec::new(),
             connection_digests: None,
             users: Default::default(),
