@@ -127,6 +127,9 @@ impl Tables {
     #[inline]
     pub fn service_of(&self, flow: &Flow) -> Option<ServiceId> {
         let map = &self.services.map;
+        if self.is_for_target_port(flow) {
+            return None;
+        }
         match map.find(flow) {
             Some(service) => map.definitions().get(service).map(|definition| definition.id),
             None => {
@@ -135,6 +138,15 @@ impl Tables {
                 is_default.then_some(ServiceId::DEFAULT)
             }
         }
+    }
+
+    /// Returns whether a peer addresses a service's target port directly. A wider service must not
+    /// get such a flow, because the flow would reach the listener without the service's access rule.
+    #[inline]
+    fn is_for_target_port(&self, flow: &Flow) -> bool {
+        let map = &self.services.map;
+        map.has_target_ports()
+            && map.peers_port(flow.addresses().1, flow.protocol(), flow.ports().1).is_some()
     }
 
     /// Returns whether `address` is one of the addresses in `addresses.service`.
@@ -174,8 +186,14 @@ impl Tables {
     pub(crate) fn choose(&self, known: Option<u64>, arrival: &Arrival) -> Option<Chosen<'_>> {
         let flow = &arrival.flow;
         let had = known.or_else(|| self.targets.inherited.as_ref()?.target(arrival, self));
+        // A new connection must not follow an earlier flow with its ports into another service.
+        let is_syn = arrival.opens && flow.protocol() == holdfast_packet::ipv4::PROTOCOL_TCP;
         let kept = had.and_then(|id| self.backend(id));
+        let kept = kept.filter(|backend| !is_syn || self.service_of(flow) == Some(backend.service));
         kept.filter(|backend| backend.keeps().includes(flow.protocol())).or_else(|| {
+            if self.is_for_target_port(flow) {
+                return None;
+            }
             let id = self.balance(&self.targets.table, &self.services, arrival)?;
             self.backend(id).filter(|backend| backend.keeps() != Keeps::Nothing)
         })

@@ -458,7 +458,9 @@ impl<P: Port> Nodes<P> {
         if matches!(role, Role::Opens | Role::Closes) {
             id = id.filter(|_| flows.track(connection, hash, role));
         }
-        let kept = id.and_then(|id| context.tables.targets.keeping(id, connection.protocol()));
+        // The service of a SYN may differ from that of the flow table's entry.
+        let kept = id.filter(|_| role != Role::Opens);
+        let kept = kept.and_then(|id| context.tables.targets.keeping(id, connection.protocol()));
         kept.or_else(|| self.choose_backend(context, buf, connection, hash, id, role))
     }
 

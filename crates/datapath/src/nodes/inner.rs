@@ -158,6 +158,16 @@ pub(crate) trait Inner: Key {
     fn target_fragment_destination(flow: Self, connection: Self) -> Option<FragmentDestination>;
 }
 
+/// Returns whether the payload of a first fragment has its whole TCP or UDP header. A shorter one
+/// would hide its TCP flags and escape port translation (RFC 1858, 3.2).
+const fn has_whole_header(protocol: u8, payload: &[u8]) -> bool {
+    match protocol {
+        ipv4::PROTOCOL_TCP => payload.len() >= tcp::HEADER_LEN,
+        ipv4::PROTOCOL_UDP => payload.len() >= holdfast_packet::udp::HEADER_LEN,
+        _ => true,
+    }
+}
+
 impl Inner for PackedFlow {
     const ETHER_TYPE: u16 = ethernet::TYPE_IPV4;
     const ROUTERS_MAY_FRAGMENT: bool = true;
@@ -225,7 +235,7 @@ impl Inner for PackedFlow {
     }
 
     fn tcp_flags(packet: &[u8]) -> Option<u8> {
-        let packet = ipv4::View::parse(packet).ok().filter(|packet| !packet.is_fragment())?;
+        let packet = ipv4::View::parse(packet).ok().filter(|it| it.fragment_offset() == 0)?;
         packet.payload().get(TCP_FLAGS_AT).copied()
     }
 
@@ -248,7 +258,8 @@ impl Inner for PackedFlow {
         if packet.fragment_offset() != 0 {
             return Some((datagram, None));
         }
-        Some((datagram, Some(FlowKey::of_first_fragment(&packet)?.packed())))
+        let flow = FlowKey::of_first_fragment(&packet)?.packed();
+        has_whole_header(packet.protocol(), packet.payload()).then_some((datagram, Some(flow)))
     }
 
     #[inline]
@@ -359,8 +370,9 @@ impl Inner for PackedFlowV6 {
     }
 
     fn tcp_flags(packet: &[u8]) -> Option<u8> {
-        let packet = ipv6::View::parse(packet).ok().filter(|packet| packet.fragment().is_none())?;
-        packet.payload().get(TCP_FLAGS_AT).copied()
+        let packet = ipv6::View::parse(packet).ok()?;
+        let is_first = packet.fragment().is_none_or(|fragment| fragment.offset == 0);
+        packet.payload().get(TCP_FLAGS_AT).copied().filter(|_| is_first)
     }
 
     fn flow_label(packet: &[u8]) -> u32 {
@@ -384,7 +396,8 @@ impl Inner for PackedFlowV6 {
         if place.offset != 0 {
             return Some((datagram, None));
         }
-        Some((datagram, Some(FlowKeyV6::of_first_fragment(&packet)?.packed())))
+        let flow = FlowKeyV6::of_first_fragment(&packet)?.packed();
+        has_whole_header(packet.protocol(), packet.payload()).then_some((datagram, Some(flow)))
     }
 
     #[inline]

@@ -67,9 +67,14 @@ impl<P: Port> Nodes<P> {
         outgoing: &mut OutboundBurst<P::Buf>,
         outgoing_v6: &mut OutboundBurst<P::Buf, PackedFlowV6>,
     ) {
-        // The earlier checksum pass skipped priority-tagged frames.
-        if ethernet::drop_priority_tag(&mut buf) && context.tables.tunnel.finish_checksums {
-            finish_checksums(context, std::slice::from_mut(&mut buf));
+        // The earlier passes over the burst skipped priority-tagged frames.
+        if ethernet::drop_priority_tag(&mut buf) {
+            let frame = std::slice::from_mut(&mut buf);
+            if context.tables.tunnel.finish_checksums {
+                finish_checksums(context, frame);
+            }
+            context.map_ports_out(frame);
+            context.restore_service_ports(frame);
         }
         let Some(buf) = self.for_this_member(context, Side::Inside, buf) else { return };
         match from_inside(buf.bytes(), context.tables, context.lease) {

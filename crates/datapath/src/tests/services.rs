@@ -239,3 +239,38 @@ fn packets_for_no_service_are_rejected_at_a_limited_rate() {
     assert_eq!(errors.len(), 20);
     assert_eq!(bench.peer.open(&errors[0]).unwrap()[20..22], [3, 3]);
 }
+
+#[test]
+fn target_port_cannot_be_reached_through_the_default_service() {
+    let mut bench = Bench::new();
+    let definition = ServiceDefinition { target_port: Some(8_080), ..service(80, &[1]) };
+    configure(&mut bench, vec![definition], &[1]);
+    let sealed = bench.peer.seal(&segment(7, 8_080, tcp::FLAG_SYN));
+    assert!(bench.inbound(&[sealed]).is_empty());
+    assert_eq!(bench.dropped(DropReason::NoService), 1);
+}
+
+#[test]
+fn first_fragment_without_its_whole_tcp_header_is_dropped() {
+    let mut bench = Bench::new();
+    let definition = ServiceDefinition { target_port: Some(8_080), ..service(80, &[1]) };
+    configure(&mut bench, vec![definition], &[]);
+    let mut tiny = segment(7, 80, tcp::FLAG_SYN)[..ipv4::HEADER_LEN + 8].to_vec();
+    // The total length, and the More Fragments flag.
+    (tiny[3], tiny[6]) = (28, 0x20);
+    tiny[10..12].fill(0);
+    let checksum = holdfast_packet::checksum::checksum(&tiny[..ipv4::HEADER_LEN]);
+    tiny[10..12].copy_from_slice(&checksum.to_be_bytes());
+    let sealed = bench.peer.seal(&tiny);
+    assert!(bench.inbound(&[sealed]).is_empty());
+}
+
+#[test]
+fn syn_goes_to_its_present_service_although_its_ports_were_used_in_another() {
+    let mut bench = Bench::new();
+    configure(&mut bench, Vec::new(), &[1]);
+    assert_eq!(ids(&receivers(&mut bench, |port| segment(port, 80, ACK))), [1]);
+    configure(&mut bench, vec![service(80, &[2])], &[1]);
+    assert_eq!(ids(&receivers(&mut bench, |port| segment(port, 80, ACK))), [1]);
+    assert_eq!(ids(&receivers(&mut bench, |port| segment(port, 80, tcp::FLAG_SYN))), [2]);
+}
