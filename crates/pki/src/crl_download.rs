@@ -141,7 +141,10 @@ impl DownloadedCrl {
         }
         // A CA with a new key may start its numbers again.
         let numbers = new.number.as_ref().zip(old.number.as_ref()).filter(|_| is_same_key);
-        if new.this_update < old.this_update || numbers.is_some_and(|(new, old)| new < old) {
+        // The number decides (RFC 5280, 5.2.3), so that one CRL with a date in the future does not
+        // block its successors.
+        let order = numbers.map_or(std::cmp::Ordering::Equal, |(new, old)| new.cmp(old));
+        if order.then(new.this_update.cmp(&old.this_update)).is_lt() {
             return Err(CrlRefusal::Older);
         }
         Ok(())

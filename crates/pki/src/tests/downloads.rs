@@ -76,7 +76,8 @@ fn downloaded_crl_must_be_signed_by_the_ca_and_must_not_undo_revocations() {
     for (response, expected) in [
         (issued(6, 6), Ok(true)),
         (issued(5, 6), Ok(true)),
-        (issued(4, 6), Err(CrlRefusal::Older)),
+        (issued(4, 6), Ok(true)),
+        (issued(4, 5), Err(CrlRefusal::Older)),
         (issued(6, 4), Err(CrlRefusal::Older)),
         (crl(&root, &[]), Err(CrlRefusal::OtherScope("O=Example, CN=root".into()))),
         (crl(&namesake, &[]), Err(CrlRefusal::Signature("O=Example, CN=issuing".into()))),
