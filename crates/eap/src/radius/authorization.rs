@@ -76,15 +76,17 @@ pub(super) fn read_authorization(packet: &Packet<'_>) -> Authorization {
 }
 
 /// Returns the groups that an attribute names. A Filter-Id is one name. A Class is a list of names
-/// that are separated by semicolons, each of which may be written as `OU=name`. A binary Class,
+/// that are separated by semicolons or line breaks, each of which may be written as `OU=name`. A binary Class,
 /// with which Microsoft NPS identifies a session, names no group.
 fn groups_in(kind: u8, value: &[u8]) -> Vec<String> {
     // Some servers include the terminator of a C string.
     let text = str::from_utf8(value).unwrap_or_default().trim_end_matches('\0');
     let names = match kind {
-        _ if text.contains(char::is_control) => Vec::new(),
-        FILTER_ID => vec![text.trim()],
-        CLASS => text.split(';').map(|part| without_unit_prefix(part.trim())).collect(),
+        _ if text.contains(|it: char| it.is_control() && !matches!(it, '\r' | '\n')) => Vec::new(),
+        FILTER_ID => text.lines().map(str::trim).collect(),
+        CLASS => {
+            text.split([';', '\r', '\n']).map(|part| without_unit_prefix(part.trim())).collect()
+        }
         _ => Vec::new(),
     };
     names.into_iter().filter(|name| !name.is_empty()).map(str::to_owned).collect()
@@ -127,6 +129,7 @@ mod tests {
     fn radius_groups_come_from_class_and_filter_id_but_not_from_binary_values() {
         for (kind, value, wanted) in [
             (CLASS, &b"guests"[..], &["guests"][..]),
+            (CLASS, b"staff\r\nquarantine\n", &["staff", "quarantine"]),
             (CLASS, b"OU=Domain Admins;", &["Domain Admins"]),
             (CLASS, b"ou=a; b;;OU=c\0", &["a", "b", "c"]),
             (CLASS, b"OU=Sales,DC=example", &["OU=Sales,DC=example"]),

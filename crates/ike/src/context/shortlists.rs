@@ -119,7 +119,8 @@ impl Settings {
         &'a self,
         connection: &'a Connection,
     ) -> impl Iterator<Item = &'a Connection> {
-        let places = connection.keys().flat_map(|(key, _)| self.shortlists.by_key.get(key.as_bytes()));
+        let places =
+            connection.keys().flat_map(|(key, _)| self.shortlists.by_key.get(key.as_bytes()));
         self.at(places.copied())
     }
 

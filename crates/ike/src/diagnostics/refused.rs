@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 
 use holdfast_pki::METHOD_SHARED_KEY;
 
+use crate::Refusal;
 use crate::codec::{Payloads, Proposal, Transform, TransformType, parse_selectors};
 use crate::context::{Outbox, SaContext, Settings};
 use crate::policy::config::{Connection, Identity};
 use crate::sa::IkeSa;
-use crate::Refusal;
 
 /// The maximum number of queued diagnostic events for the operator. The limit is large because all
 /// half-open IKE SAs can expire at once.

@@ -225,7 +225,8 @@ impl Responder {
         let unix_s = cx.settings.unix_s(cx.now);
         let Some(half_open) = self.half_open.get_mut(spi) else { return Ok(()) };
         let Settings { config, record_format, .. } = cx.settings;
-        let offers = Offers::to(cx.settings.eap_connections(), half_open, &identity, *record_format);
+        let offers =
+            Offers::to(cx.settings.eap_connections(), half_open, &identity, *record_format);
         let Offers { connection, offer, other, routing, is_tls_only } =
             offers.ok_or_else(|| half_open.refusal_without_offers(cx.settings))?;
         // strongSwan and iOS send the notification whatever their method is, and RFC 5998 section 3

@@ -113,6 +113,14 @@ fn group_wins_over_a_remote_id_pattern_but_not_over_an_exact_remote_id() {
 }
 
 #[test]
+fn first_group_wins_over_a_later_group_with_a_narrower_remote_id_pattern() {
+    let mut config = for_groups("radius", &["quarantine", "admins"]);
+    config.connections[1].remote_identity = connection("radius *ob").remote_identity;
+    let pair = finished(by_radius(config, &["admins", "quarantine"]));
+    assert_eq!(connection_of(&pair).unwrap(), "quarantine");
+}
+
+#[test]
 fn user_cannot_reach_the_connection_of_a_later_group_by_its_choice_of_algorithms() {
     let mut config = for_groups("radius", &["quarantine", "staff"]);
     config.connections[0].ike_proposals = vec!["aes128-sha512-ecp521".parse().unwrap()];

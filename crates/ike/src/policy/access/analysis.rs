@@ -160,10 +160,13 @@ pub fn changed_by_level(
         let searched = if new.is_reinterpreted() { all.len() } else { connection };
         let is_previous = |place: &usize| {
             let old = all.get(*place);
-            old.is_some_and(|old| !old.is_reinterpreted() && loses(*place, old) && old.overlaps(new))
+            old.is_some_and(|old| {
+                !old.is_reinterpreted() && loses(*place, old) && old.overlaps(new)
+            })
         };
         let first_with = |identity| {
-            let mut earlier = places.get(&identity)?.iter().copied().take_while(|it| *it < searched);
+            let mut earlier =
+                places.get(&identity)?.iter().copied().take_while(|it| *it < searched);
             earlier.find(is_previous)
         };
         let previous = match new.exact_identity() {

@@ -22,15 +22,15 @@ use crate::policy::credentials::RemoteAuth;
 pub(super) struct Breadth {
     is_for_many_identities: bool,
     needs_no_group: bool,
+    /// The position in the file of a connection with groups, and otherwise 0. The order of such
+    /// connections ranks the groups of a peer that is in several, so a review follows it too.
+    group_rank: usize,
     identities: Identities,
     sources: u128,
     is_at_every_address: bool,
     /// Whether the connection trusts a root CA rather than only intermediate CAs, and the number of
     /// CAs that it trusts.
     cas: (bool, usize),
-    /// The position in the file of a connection with groups, and otherwise 0. The order of such
-    /// connections ranks the groups of a peer that is in several, so a review follows it too.
-    group_rank: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
