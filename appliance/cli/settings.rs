@@ -9,8 +9,8 @@ use crate::config::files::{self, SECRET_BYTES_MAX};
 use crate::config::shared;
 use clap::Args;
 use holdfast_api::{
-    ChangeSettings, Done, FindSettings, RequestKind, ResponseKind, Setting, SettingChangeKind, Settings,
-    SettingsPlan, SettingsRequest,
+    ChangeSettings, Done, FindSettings, RequestKind, ResponseKind, Setting, SettingChangeKind,
+    Settings, SettingsPlan, SettingsRequest,
 };
 use holdfast_cluster::SettingMap;
 use holdfast_crypto::SecretBytes;

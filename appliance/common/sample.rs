@@ -217,14 +217,15 @@ fn services(client: &mut Client) -> Result<Vec<BalancedService>, ClientError> {
 /// Returns the names of the configured IKE connections.
 fn configured(client: &mut Client) -> Result<BTreeSet<String>, ClientError> {
     let names = vec!["connection.".to_owned()];
-    let response = match client.call(RequestKind::FindSettings(holdfast_api::FindSettings { names })) {
-        Ok(found @ ResponseKind::Settings(_)) => found,
-        // A daemon of an earlier release can only send all settings.
-        Ok(_) | Err(ClientError::NotUnderstood) => {
-            client.call(RequestKind::Settings(SettingsRequest { with_keys: false }))?
-        }
-        Err(error) => return Err(error),
-    };
+    let response =
+        match client.call(RequestKind::FindSettings(holdfast_api::FindSettings { names })) {
+            Ok(found @ ResponseKind::Settings(_)) => found,
+            // A daemon of an earlier release can only send all settings.
+            Ok(_) | Err(ClientError::NotUnderstood) => {
+                client.call(RequestKind::Settings(SettingsRequest { with_keys: false }))?
+            }
+            Err(error) => return Err(error),
+        };
     let ResponseKind::Settings(settings) = response else {
         return Ok(BTreeSet::new());
     };

@@ -31,8 +31,8 @@ use crossbeam::channel::{Receiver, Sender, TrySendError, bounded, unbounded};
 use holdfast_cluster::SettingMap;
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::Connection;
-use holdfast_pki::Credential;
 use holdfast_member::{Basis, PreparedConfig, ReadingPurpose, SharedConfig, connection_digests};
+use holdfast_pki::Credential;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -252,12 +252,19 @@ enum FileTask {
 
 impl StartupState {
     fn split(self) -> (Parser, FileWatcher) {
-        let Self { path, document, started, started_settings, in_force, seed, connection_seeds } = self;
+        let Self { path, document, started, started_settings, in_force, seed, connection_seeds } =
+            self;
         let unshared = document.excess().filter(|_| in_force.is_none());
         let started = Arc::new(started);
         let known = in_force.clone().map(|settings| (settings, Arc::clone(&started)));
         let reader = Arc::new(Mutex::new(Reader::new(document, known)));
-        let file = FileWatcher { reader: Arc::clone(&reader), started: Arc::clone(&started), path, seed, in_force: in_force.clone() };
+        let file = FileWatcher {
+            reader: Arc::clone(&reader),
+            started: Arc::clone(&started),
+            path,
+            seed,
+            in_force: in_force.clone(),
+        };
         (Parser { reader, started, started_settings, connection_seeds, unshared, in_force }, file)
     }
 }
@@ -270,7 +277,9 @@ impl Parser {
     fn work(mut self, tasks: &Receiver<Task>, file: &Sender<FileTask>, send: &impl Fn(TaskResult)) {
         let Config { cluster, traffic, warnings, .. } = &*self.started;
         let mut used = traffic.as_ref().map(|traffic| shared_config(cluster, traffic, Vec::new()));
-        send(TaskResult::Faults(self.unshared.take().into_iter().chain(faults(warnings)).collect()));
+        send(TaskResult::Faults(
+            self.unshared.take().into_iter().chain(faults(warnings)).collect(),
+        ));
         // The digests of the revision at the start spare the first change from computing them all.
         let mut used_settings = self.in_force.take().unwrap_or_default();
         if let Some(used) = used.as_mut().filter(|_| !used_settings.is_empty()) {
@@ -439,7 +448,8 @@ fn read(
     present.retain(|name, _| !needs_restart(name));
     let before = startup.started_settings.iter().filter(|(name, _)| needs_restart(name));
     present.extend(before.map(|(name, setting)| (name.clone(), setting.clone())));
-    let now = lock(&startup.reader).document().config(&present).ok().and_then(|config| config.traffic);
+    let now =
+        lock(&startup.reader).document().config(&present).ok().and_then(|config| config.traffic);
     let Some(now) = now else {
         // The other settings fit only the new addresses, so they also wait for the restart.
         later.extend(["[connection]", "[target]", "[tunnel]", "[takeover]"].map(str::to_owned));

@@ -129,7 +129,9 @@ fn configuration(member: u64, connections: u32, users: u32) -> String {
             n % 256
         )
     }));
-    text.extend((0..users).map(|n| format!("[[user]]\nname = 'user{n}'\npassword = 'secret {n}'\n")));
+    text.extend(
+        (0..users).map(|n| format!("[[user]]\nname = 'user{n}'\npassword = 'secret {n}'\n")),
+    );
     text
 }
 
@@ -139,7 +141,11 @@ fn measure(connections: u32, users: u32) -> Vec<f64> {
     let mut cluster = Cluster::start(connections, users);
     let commands: [fn(usize) -> String; 2] = [
         |n| format!("user add new{n} --password-file secret"),
-        |n| format!("connection add new{n} --remote-id new{n}.example.org --remote-ts 10.200.{n}.0/24 --psk-file secret"),
+        |n| {
+            format!(
+                "connection add new{n} --remote-id new{n}.example.org --remote-ts 10.200.{n}.0/24 --psk-file secret"
+            )
+        },
     ];
     let mut results = Vec::new();
     for command in commands {
@@ -163,7 +169,9 @@ fn option(name: &str, default: u32) -> u32 {
 fn main() {
     let (connections, users) = (option("--connections", 10_000), option("--users", 50_000));
     let (small, large) = (measure(10, 50), measure(connections, users));
-    println!("| ms | 10 connections, 50 users | {connections} connections, {users} users | ratio |");
+    println!(
+        "| ms | 10 connections, 50 users | {connections} connections, {users} users | ratio |"
+    );
     println!("|---|---|---|---|");
     let names = [
         "user add, end to end (median)",

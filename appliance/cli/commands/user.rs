@@ -7,7 +7,8 @@ use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{self, Column, Width};
 use crate::cli::settings::{
-    ChangeOptions, change, entry_of, fetch, fetch_entry, find, put, read_secret, single_setting, text_of, to_toml,
+    ChangeOptions, change, entry_of, fetch, fetch_entry, find, put, read_secret, single_setting,
+    text_of, to_toml,
 };
 use crate::common::plural::counted;
 use crate::common::programs::examples;
@@ -134,7 +135,8 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
             put(socket, LIST, &name, entry, &trial)
         }
         UserCommand::Add { user: UserArguments { name, password_file, trial }, groups } => {
-            if let Some(name) = spelling(names(&find(socket, &[format!("{LIST}.{name}")])?), &name) {
+            if let Some(name) = spelling(names(&find(socket, &[format!("{LIST}.{name}")])?), &name)
+            {
                 return Err(Fault::usage(
                     format!("user {name:?} already exists"),
                     "use `holdfast user passwd` to change the password",

@@ -49,7 +49,10 @@ impl DigestKeys {
 
     /// Returns a map from every digest line that may have been shown to an operator to the
     /// configuration line with the real secret in `settings`.
-    fn lines<'a>(&self, settings: impl IntoIterator<Item = (&'a String, &'a Setting)>) -> BTreeMap<String, &'a str> {
+    fn lines<'a>(
+        &self,
+        settings: impl IntoIterator<Item = (&'a String, &'a Setting)>,
+    ) -> BTreeMap<String, &'a str> {
         let mut lines = BTreeMap::new();
         for (name, setting) in settings {
             for (_, line) in text_of(setting).lines().filter_map(key_line) {
@@ -282,7 +285,8 @@ mod tests {
         let all = ["connection.a", "connection.ab", "target.a", "target.b", "user.Ann", "user.bob"];
         let entry = |name: &str| (name.to_owned(), Setting::new(1, b"psk = 'hush'"[..].into()));
         let only = ["connection.a", "target.", "user.ann", "user.nobody"].map(str::to_owned);
-        let reply = SettingsReply { of_file: all.map(entry).into(), only: Some(only.into()), ..reply() };
+        let reply =
+            SettingsReply { of_file: all.map(entry).into(), only: Some(only.into()), ..reply() };
         let shown = shown_settings(reply, false, &digests(1)).settings;
         let names: Vec<&str> = shown.iter().map(|it| it.name.as_str()).collect();
         assert_eq!(names, ["connection.a", "target.a", "target.b", "user.Ann"]);

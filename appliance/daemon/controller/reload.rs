@@ -176,10 +176,7 @@ impl Controller {
     }
 
     /// Handles the result of the settings thread's read of the member's configuration file.
-    pub(super) fn handle_findings(
-        &mut self,
-        findings: Result<Findings, String>,
-    ) {
+    pub(super) fn handle_findings(&mut self, findings: Result<Findings, String>) {
         let Stage::Reading(purpose) = self.file_edits.stage else { return };
         self.file_edits.stage = Stage::Idle;
         match findings {
@@ -199,11 +196,7 @@ impl Controller {
         self.read_file(None);
     }
 
-    fn submit_edits(
-        &mut self,
-        purpose: Purpose,
-        findings: Findings,
-    ) {
+    fn submit_edits(&mut self, purpose: Purpose, findings: Findings) {
         let Findings { edits, removals, version, at_next_start } = findings;
         let file = &mut self.file_edits;
         if !version.held.is_empty() && version.held != file.held {

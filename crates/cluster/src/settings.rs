@@ -24,9 +24,9 @@ mod edits;
 mod map;
 mod revocations;
 
+use crate::State;
 use crate::digest::{Mixer, sha256_words};
 use crate::effect::{Effect, Refusal};
-use crate::State;
 use crate::limits::{self, SettingsLimits};
 use holdfast_crypto::SecretBytes;
 use map::{SharedMap, Weighed, Weight};
@@ -354,7 +354,10 @@ impl Settings {
         let undone = self.revisions.iter().rev().take_while(|it| it.generation > generation);
         // If a setting changed several times, the earliest change holds its original value.
         let all: BTreeMap<_, _> = undone.flat_map(|revision| &revision.undo).collect();
-        let edit = |(name, to): (&String, &Option<Setting>)| SettingEdit { name: name.clone(), to: to.clone() };
+        let edit = |(name, to): (&String, &Option<Setting>)| SettingEdit {
+            name: name.clone(),
+            to: to.clone(),
+        };
         Some(all.into_iter().map(edit).collect())
     }
 
@@ -380,7 +383,12 @@ impl Settings {
         self.revocations.mix_into(mixer).end()
     }
 
-    fn apply(&mut self, index: u64, command: &SettingsCommand, most: &SettingsLimits) -> Result<Vec<Effect>, Refusal> {
+    fn apply(
+        &mut self,
+        index: u64,
+        command: &SettingsCommand,
+        most: &SettingsLimits,
+    ) -> Result<Vec<Effect>, Refusal> {
         match command {
             SettingsCommand::Propose { generation, edits, is_last, metadata } => {
                 self.propose(*generation, edits, is_last.then_some(index), metadata, most)
@@ -395,7 +403,9 @@ impl Settings {
                 (self.is_on_trial, self.earlier_trial) = (false, None);
                 Ok(vec![Effect::SettingsConfirmed])
             }
-            SettingsCommand::Revert { generation, unix_s } => self.revert(*generation, *unix_s, most),
+            SettingsCommand::Revert { generation, unix_s } => {
+                self.revert(*generation, *unix_s, most)
+            }
         }
     }
 
@@ -460,7 +470,12 @@ impl Settings {
         latest.filter(|_| self.is_on_trial).ok_or(Refusal::NoSettingsChange)
     }
 
-    fn revert(&mut self, generation: u64, unix_s: u64, most: &SettingsLimits) -> Result<Vec<Effect>, Refusal> {
+    fn revert(
+        &mut self,
+        generation: u64,
+        unix_s: u64,
+        most: &SettingsLimits,
+    ) -> Result<Vec<Effect>, Refusal> {
         let latest = self.latest_on_trial(generation)?;
         let (undo, is_tracked) = (self.trial_rollback_edits(latest), latest.metadata.is_tracked);
         // The note is part of the replicated state, so every release must write the same text.

@@ -284,7 +284,10 @@ fn config_check_warns_of_a_connection_for_a_user_who_does_not_exist() {
 fn config_list_with_too_many_entries_is_refused_before_they_are_parsed() {
     let addresses = |count| vec!["\"10.8.0.1\""; count].join(",");
     for (text, expected) in [
-        (MEMBER.to_owned() + &"[[connection]]\n".repeat(16_385), "has 16385 [[connection]] entries"),
+        (
+            MEMBER.to_owned() + &"[[connection]]\n".repeat(16_385),
+            "has 16385 [[connection]] entries",
+        ),
         (MEMBER.to_owned() + &"[[user]]\n".repeat(65_537), "has 65537 [[user]] entries"),
         (MEMBER.replace("\"10.8.0.1\"", &addresses(32)), "addresses.service has 33 addresses"),
         ("[".repeat(400_001), "more than 400000 tables and lists"),

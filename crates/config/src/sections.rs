@@ -119,7 +119,9 @@ impl<'a> Origin<'a> {
 
 /// Parses and validates the whole text of a member's configuration file.
 pub(super) fn parse(text: &str, origin: Origin<'_>) -> Result<Config, Vec<Problem>> {
-    parse_with(text, origin, |config, places, problems| check::across_sections(config, places, problems))
+    parse_with(text, origin, |config, places, problems| {
+        check::across_sections(config, places, problems)
+    })
 }
 
 /// Parses the whole configuration file, and calls `across_sections` to check that the sections are

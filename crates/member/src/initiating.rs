@@ -367,7 +367,9 @@ impl Initiator {
         name: String,
     ) -> Result<(), Failure> {
         cx.require_owner()?;
-        if let Some(connection) = cx.config.connection(&name).filter(|_| self.outdated_from.is_some()) {
+        if let Some(connection) =
+            cx.config.connection(&name).filter(|_| self.outdated_from.is_some())
+        {
             self.update(now, connection);
         }
         let is_busy = self.waiting.len() >= limits::OPERATOR_PENDING_MAX;

@@ -1,8 +1,8 @@
 //! The inputs and outputs of a member.
 
 use crate::{
-    Basis, PreparedConfig, MemberEvent, OperatorReply, OperatorRequest, OwnerAnnouncement, ReadingPurpose, Resources,
-    TargetEvent,
+    Basis, MemberEvent, OperatorReply, OperatorRequest, OwnerAnnouncement, PreparedConfig,
+    ReadingPurpose, Resources, TargetEvent,
 };
 use holdfast_cluster::{MemberId, SettingMap, TargetId};
 use holdfast_datapath::{Tables, WorkerCommand, WorkerEvent};

@@ -480,9 +480,9 @@ pub const PLANS_MAX: usize = 32;
 
 /// The maximum number of parts in a request that another member forwards: enough to replace the
 /// largest configuration with parts that are half full.
-pub const SETTINGS_PARTS_MAX: usize =
-    6 * holdfast_cluster::limits::SETTINGS_BYTES_MAX / SETTINGS_PART_BYTES
-        + 2 * holdfast_cluster::limits::SETTINGS_MAX / SETTINGS_PART_EDITS;
+pub const SETTINGS_PARTS_MAX: usize = 6 * holdfast_cluster::limits::SETTINGS_BYTES_MAX
+    / SETTINGS_PART_BYTES
+    + 2 * holdfast_cluster::limits::SETTINGS_MAX / SETTINGS_PART_EDITS;
 
 /// The timeout for the owner's response to a forwarded configuration request. It is longer than
 /// [`SETTINGS_TIMEOUT_MS`].

@@ -38,8 +38,8 @@ use apply::Sweep;
 use change::{Edited, Parts};
 use holdfast_api::{Done, Failure, FailureKind};
 use holdfast_cluster::{
-    ChangeMetadata, Command, MemberId, Mutation, SettingMap, Settings,
-    SettingsCommand, level, mutated,
+    ChangeMetadata, Command, MemberId, Mutation, SettingMap, Settings, SettingsCommand, level,
+    mutated,
 };
 use holdfast_packet::Nanos;
 use prepare::{Basis, PreparedConfig};
@@ -47,7 +47,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The reason for refusing a change that is based on an earlier revision.
-const OVERTAKEN: &str = "someone else changed the configuration while this change was being prepared";
+const OVERTAKEN: &str =
+    "someone else changed the configuration while this change was being prepared";
 
 /// The reason for parsing a configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -267,7 +268,7 @@ impl Member {
         purpose: ReadingPurpose,
         mut parsed: Result<Box<PreparedConfig>, String>,
     ) {
-        let outcome = parsed.as_deref_mut().map_err(|problem| std::mem::take(problem));
+        let outcome = parsed.as_deref_mut().map_err(std::mem::take);
         match purpose {
             ReadingPurpose::Plan { operator } => {
                 self.settings.plans.on_read(&mut self.cx, operator, outcome)
@@ -465,9 +466,10 @@ impl Keeper {
     fn import_local_files(&mut self, cx: &mut Context, now: Nanos, lacking: &[String]) {
         self.files_due = now.plus_ms(limits::FILE_IMPORT_RETRY_MS);
         let import = self.import.get_or_insert_with(|| Edited::of_file(&cx.config.file_settings));
-        let edits = import.as_ref().map_err(Failure::clone).and_then(|edited| {
-            edited.check_size(cx.level()).map(|()| Arc::clone(&edited.edits))
-        });
+        let edits = import
+            .as_ref()
+            .map_err(Failure::clone)
+            .and_then(|edited| edited.check_size(cx.level()).map(|()| Arc::clone(&edited.edits)));
         let edits = match edits {
             Ok(edits) => edits,
             Err(failure) => return Requester::Nobody.answer(&mut cx.out, Err(failure)),
@@ -577,7 +579,9 @@ impl Keeper {
         };
         let generation = *generation;
         match cx.replica.propose(now, &Command::Settings { owner, command }) {
-            Ok(_) => self.change = Some(Change { requester, generation, reason: None, parts: None }),
+            Ok(_) => {
+                self.change = Some(Change { requester, generation, reason: None, parts: None })
+            }
             Err(error) => {
                 let refused = Failure::temporary(&format!(
                     "the cluster cannot accept a change right now: {error}"

@@ -504,7 +504,8 @@ impl Member {
                 }
                 let is_shared = self.cx.replica.state().settings().generation() > 0;
                 let most = if is_shared { limits::ENTRIES_SENT_MAX } else { usize::MAX };
-                for (digest, entries) in self.succession.configs.record_digests(now, from, digests, most)
+                for (digest, entries) in
+                    self.succession.configs.record_digests(now, from, digests, most)
                 {
                     self.cx.out.send(from, &MemberMessage::Entries { digest, entries });
                 }

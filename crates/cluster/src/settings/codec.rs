@@ -1,8 +1,8 @@
 //! The encoded form of [`Settings`] and its commands.
 
 use super::{
-    ChangeMetadata, EarlierTrial, Revision, Undo, Setting, SettingEdit, SettingMap, Settings,
-    SettingsCommand,
+    ChangeMetadata, EarlierTrial, Revision, Setting, SettingEdit, SettingMap, Settings,
+    SettingsCommand, Undo,
 };
 use crate::codec::{CodecError, owner_from_wire};
 use crate::{Command, MemberCommand, Membership, State, wire};

@@ -154,7 +154,8 @@ impl<K: Clone + Ord, V: Weighed<K>> SharedMap<K, V> {
         let chunks = Arc::make_mut(&mut self.chunks);
         // Merging small neighbors keeps the number of chunks proportional to that of the entries.
         let both = chunks.get(place..=place + 1).map(|it| it.iter().map(|it| it.len()).sum());
-        let next = both.filter(|both: &usize| *both <= CHUNK_MAX / 2).map(|_| chunks.remove(place + 1));
+        let next =
+            both.filter(|both: &usize| *both <= CHUNK_MAX / 2).map(|_| chunks.remove(place + 1));
         let chunk = Arc::make_mut(chunks.get_mut(place)?);
         let removed = chunk.remove(at);
         chunk.extend(next.into_iter().flat_map(Arc::unwrap_or_clone));
@@ -354,7 +355,8 @@ mod tests {
     #[test]
     fn changing_one_of_60000_settings_copies_one_chunk() {
         let setting = Setting::new(1, b"text"[..].into());
-        let before: SettingMap = (0..60_000).map(|n| (format!("user.{n}"), setting.clone())).collect();
+        let before: SettingMap =
+            (0..60_000).map(|n| (format!("user.{n}"), setting.clone())).collect();
         let mut after = before.clone();
         assert!(Arc::ptr_eq(&before.chunks, &after.chunks));
         after.insert("user.31234".to_owned(), Setting::new(2, b"text"[..].into()));

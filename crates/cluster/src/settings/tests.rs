@@ -302,7 +302,8 @@ fn changing_only_the_groups_of_a_user_revokes_no_login() {
 fn oldest_login_revocations_are_forgotten_at_the_limit() {
     let mut log = Log::new();
     for round in 0..3 {
-        let names = (0..SettingsLimits::SMALL.revocations / 2).map(|number| format!("user.{round}-{number}"));
+        let names = (0..SettingsLimits::SMALL.revocations / 2)
+            .map(|number| format!("user.{round}-{number}"));
         log.change(names.clone().map(|name| to(&name, "1")).collect(), 0);
         log.change(names.map(|name| without(&name)).collect(), 0);
     }
@@ -321,7 +322,8 @@ fn large_configuration_needs_its_feature_level_also_when_a_stored_log_is_recover
     assert!(matches!(refused[..], [Effect::Refused(Refusal::TooLarge(_))]), "{refused:?}");
 
     let metadata = ChangeMetadata::default();
-    let propose = SettingsCommand::Propose { generation: 1, edits: users(), is_last: true, metadata };
+    let propose =
+        SettingsCommand::Propose { generation: 1, edits: users(), is_last: true, metadata };
     let steps = [propose, SettingsCommand::Activate(1)];
     let steps = steps.map(|command| Command::Settings { owner: OWNER, command });
     let (mut snapshots, mut entries) = (Vec::new(), Vec::new());

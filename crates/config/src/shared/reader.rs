@@ -97,7 +97,8 @@ impl Reader {
         let parsed = settings.iter().filter(|(name, _)| !is_peer(name) || changed.contains(name));
         let parsed: SettingMap = parsed.map(|(name, it)| (name.clone(), it.clone())).collect();
         let own = Zeroizing::new(toml::to_string(&self.document.own).ok()?);
-        let text = Zeroizing::new([own.as_str(), "\n", render_as_stored(&parsed).as_str()].concat());
+        let text =
+            Zeroizing::new([own.as_str(), "\n", render_as_stored(&parsed).as_str()].concat());
         let mut is_complete = false;
         let origin = Origin::new(&self.document.directory);
         let config = sections::parse_with(&text, origin, |config, places, problems| {
@@ -116,11 +117,14 @@ impl Reader {
 /// the API can store any text.
 fn is_plain_entry(settings: &SettingMap, name: &str) -> bool {
     let Some(text) = settings.get(name).map(text_of) else { return true };
-    if text.lines().any(|line| line.trim_start().starts_with('[')) || crate::text::check_size(text).is_err() {
+    if text.lines().any(|line| line.trim_start().starts_with('['))
+        || crate::text::check_size(text).is_err()
+    {
         return false;
     }
     let Ok(mut entry) = toml::from_str::<Table>(text) else { return false };
-    let is_named = entry.get("name").and_then(|it| it.as_str()) == name.split_once('.').map(|it| it.1);
+    let is_named =
+        entry.get("name").and_then(|it| it.as_str()) == name.split_once('.').map(|it| it.1);
     wipe_table(&mut entry);
     is_named
 }
@@ -129,7 +133,25 @@ fn is_plain_entry(settings: &SettingMap, name: &str) -> bool {
 fn add_users(new: &mut Traffic, known: &Traffic, changed: &BTreeSet<&String>) -> Option<()> {
     // Every field is named, so that a new field which depends on `[[user]]` entries cannot be
     // forgotten here. Without merging, it would only have the data of the changed users.
-    let Traffic { users, groups, takeover: _, addresses: _, outside: _, inside: _, local: _, dpdk: _, ike: _, tunnel: _, credentials: _, cas: _, connections: _, radius: _, targets: _, services: _, agent_listen_address: _ } = known;
+    let Traffic {
+        users,
+        groups,
+        takeover: _,
+        addresses: _,
+        outside: _,
+        inside: _,
+        local: _,
+        dpdk: _,
+        ike: _,
+        tunnel: _,
+        credentials: _,
+        cas: _,
+        connections: _,
+        radius: _,
+        targets: _,
+        services: _,
+        agent_listen_address: _,
+    } = known;
     let parsed = std::mem::replace(&mut new.users, users.clone());
     let changed: BTreeSet<&str> = changed.iter().filter_map(|it| it.strip_prefix(USER)).collect();
     for name in &changed {
@@ -169,8 +191,10 @@ fn add_connections(
     let ordered = ordered.map(|(_, name)| by_name.get(name).map(|it| Connection::clone(it)));
     new.connections = ordered.collect::<Option<_>>()?;
     places.connections.resize(new.connections.len(), 0);
-    let selectors: usize = new.connections.iter().map(|it| it.local_ts.len() + it.remote_ts.len()).sum();
-    (new.connections.len() <= CONNECTIONS_MAX && selectors <= sections::SELECTORS_TOTAL_MAX).then_some(())
+    let selectors: usize =
+        new.connections.iter().map(|it| it.local_ts.len() + it.remote_ts.len()).sum();
+    (new.connections.len() <= CONNECTIONS_MAX && selectors <= sections::SELECTORS_TOTAL_MAX)
+        .then_some(())
 }
 
 #[cfg(test)]
@@ -194,7 +218,9 @@ mod tests {
     fn reader() -> (Reader, SettingMap) {
         let mut text = include_str!("../check_tests/member.toml").to_owned();
         text.extend((0..20).map(|n| format!("[[connection]]\n{}", branch(&format!("b{n}"), n))));
-        text.extend((0..FEW_SETTINGS).map(|n| format!("[[user]]\n{}", user(&format!("u{n}"), "old"))));
+        text.extend(
+            (0..FEW_SETTINGS).map(|n| format!("[[user]]\n{}", user(&format!("u{n}"), "old"))),
+        );
         let document = Document::parse(&text, Path::new("/")).unwrap();
         let settings = document.settings().clone();
         let mut reader = Reader::new(document, None);

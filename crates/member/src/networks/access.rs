@@ -188,6 +188,11 @@ fn outdated_connections(used: u64, settings: &Settings) -> BTreeSet<ConnectionId
     if later().any(|revision| revision.generation - 1 == used) {
         later().flat_map(|it| it.undo.keys()).filter_map(restricted).collect()
     } else {
-        settings.active().with_prefix("connection.").map(|(name, _)| name).filter_map(restricted).collect()
+        settings
+            .active()
+            .with_prefix("connection.")
+            .map(|(name, _)| name)
+            .filter_map(restricted)
+            .collect()
     }
 }

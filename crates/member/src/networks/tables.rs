@@ -18,9 +18,7 @@ use crate::targets::Targets;
 use crate::targets::retention::Retention;
 use holdfast_cluster::{ChildRecord, IkeSpi, State, TargetId};
 use holdfast_datapath::{IkeSpis, Nested, Placement, SaRef, Siblings, Tables, VirtualRouter};
-use holdfast_ipsec::{
-    AddressRange, Limits, Selectors, Spd, Spi, TrafficSelector,
-};
+use holdfast_ipsec::{AddressRange, Limits, Selectors, Spd, Spi, TrafficSelector};
 use holdfast_maglev::rendezvous;
 use holdfast_packet::{Flow, Nanos, Side};
 use std::cmp::Reverse;
@@ -184,8 +182,12 @@ impl TablesKeeper {
             let child =
                 state.child(*spi).filter(|it| connections.contains(&it.parameters.connection));
             let Some(child) = child else { continue };
-            let metric =
-                self.configured.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
+            let metric = self
+                .configured
+                .metrics
+                .get(&child.parameters.connection)
+                .copied()
+                .unwrap_or_default();
             let mut sa = None;
             self.policies.remove(selectors, |known| {
                 let is_found = known.spi == *spi;
@@ -311,7 +313,8 @@ impl TablesKeeper {
         if self.configured.per_worker.contains(&child.parameters.connection) {
             self.spread.insert(spi, (age, sa));
         }
-        let metric = self.configured.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
+        let metric =
+            self.configured.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
         match child.replaces.filter(|_| !state.is_known_to_peer(child)) {
             Some(replaces) => self.held_back.push(HeldBack { replaces, sa, metric, selectors }),
             None => self.install_policy(sa, metric, Some(age), selectors),

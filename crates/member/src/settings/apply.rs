@@ -194,7 +194,12 @@ impl Member {
     ///
     /// Everything large was [prepared](super::prepare) on another thread. Afterwards `prepared` has
     /// the previous values, for the caller to discard.
-    pub(crate) fn use_settings(&mut self, now: Nanos, generation: u64, prepared: &mut PreparedConfig) {
+    pub(crate) fn use_settings(
+        &mut self,
+        now: Nanos,
+        generation: u64,
+        prepared: &mut PreparedConfig,
+    ) {
         let untracked = self.settings.untracked_changes(&self.cx, generation);
         let PreparedConfig { shared, parts: Some(parts), .. } = prepared else { return };
         let Some(traffic) = &mut self.cx.config.traffic else { return };

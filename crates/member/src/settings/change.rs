@@ -39,7 +39,8 @@ impl SettingsRequest {
     /// member refuses the result if `settings` are no longer in force.
     #[must_use]
     pub fn prepared(self, settings: &Settings) -> Self {
-        if matches!(&self.change, RequestedSettings::Some(it) if it.len() <= limits::SETTINGS_INLINE_MAX) {
+        if matches!(&self.change, RequestedSettings::Some(it) if it.len() <= limits::SETTINGS_INLINE_MAX)
+        {
             return self;
         }
         let change = PreparedChange::of(self.change, &self.note, settings);
@@ -176,7 +177,9 @@ mod tests {
     #[test]
     fn config_change_beyond_a_limit_is_refused_with_the_count_and_the_level_that_allows_it() {
         let before = level::SERVICES - 1;
-        for (kind, small, large) in [("connection", 1_024, CONNECTIONS_MAX), ("user", 2_048, USERS_MAX)] {
+        for (kind, small, large) in
+            [("connection", 1_024, CONNECTIONS_MAX), ("user", 2_048, USERS_MAX)]
+        {
             assert_eq!(list(kind, small).check_size(before), Ok(()));
             let early = list(kind, small + 1).check_size(before).unwrap_err();
             let expected = format!("{kind}s, and the limit is {small} at feature level 16; larger");
@@ -194,7 +197,8 @@ mod tests {
         let mut parts = Parts::new(1, Arc::clone(&all), ChangeMetadata::default());
         let mut joined = Vec::new();
         while !parts.is_done() {
-            let SettingsCommand::Propose { edits, is_last, .. } = parts.take(level::SERVICES) else {
+            let SettingsCommand::Propose { edits, is_last, .. } = parts.take(level::SERVICES)
+            else {
                 unreachable!()
             };
             assert!(edits.len() <= limits::SETTINGS_PART_EDITS);

@@ -11,9 +11,7 @@ use crate::context::Context;
 use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::settings::ReadingPurpose;
-use holdfast_api::{
-    EndingSas, Failure, FailureKind, ResponseKind, SettingChange, SettingsPlan,
-};
+use holdfast_api::{EndingSas, Failure, FailureKind, ResponseKind, SettingChange, SettingsPlan};
 use holdfast_cluster::{IkeSpi, SettingMap, State};
 use holdfast_ike::Verdict;
 use holdfast_packet::Nanos;

@@ -18,7 +18,9 @@ use crate::ike::compat::{record_format, restrict_to_level};
 use crate::networks::tables::ConnectionTables;
 use crate::succession::config_digests::{PeerDigests, connection_digests};
 use holdfast_eap::PasswordHash;
-use holdfast_ike::{AccessPolicy, Connection, Identity, PreparedConnections, PreparedUsers, RemoteAuth, Start};
+use holdfast_ike::{
+    AccessPolicy, Connection, Identity, PreparedConnections, PreparedUsers, RemoteAuth, Start,
+};
 use holdfast_pki::CaStore;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,7 +51,8 @@ impl Lookups {
         let on_demand = on_demand.filter(|(_, it)| it.start == Start::OnTraffic);
         let mut ca_stores: Vec<Arc<CaStore>> = Vec::new();
         for connection in connections {
-            if let RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust) = &connection.remote_auth
+            if let RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust) =
+                &connection.remote_auth
                 && !ca_stores.iter().any(|known| Arc::ptr_eq(known, trust.shared_store()))
             {
                 ca_stores.push(Arc::clone(trust.shared_store()));
@@ -145,7 +148,11 @@ impl Basis {
 
     /// Prepares a configuration that was parsed for `purpose`.
     #[must_use]
-    pub fn prepare(&self, purpose: ReadingPurpose, mut shared: SharedConfig) -> Box<PreparedConfig> {
+    pub fn prepare(
+        &self,
+        purpose: ReadingPurpose,
+        mut shared: SharedConfig,
+    ) -> Box<PreparedConfig> {
         let (preview, parts) = match purpose {
             ReadingPurpose::Plan { .. } => (Some(self.preview(&mut shared)), None),
             ReadingPurpose::Proposal(_) => (None, None),

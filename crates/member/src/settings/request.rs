@@ -10,7 +10,8 @@ use crate::operator::OperatorReply;
 use crate::succession::messages::MemberMessage;
 use holdfast_api::{Done, Failure, FailureKind};
 use holdfast_cluster::{
-    ChangeMetadata, Command, MemberId, Owner, SettingEdit, SettingMap, Settings, SettingsCommand, level,
+    ChangeMetadata, Command, MemberId, Owner, SettingEdit, SettingMap, Settings, SettingsCommand,
+    level,
 };
 use holdfast_crypto::SecretBytes;
 use holdfast_packet::Nanos;
@@ -198,9 +199,11 @@ impl Keeper {
             cx.out.reply(operator, OperatorReply::Done(done));
             return Ok(());
         }
-        let remark = effect_on_trial(&settings, metadata.confirm_within_s, change.back_to, cx.level());
+        let remark =
+            effect_on_trial(&settings, metadata.confirm_within_s, change.back_to, cx.level());
         let remark = remark.unwrap_or_default();
-        let mut parts = Parts::new(generation.saturating_add(1), Arc::clone(&edited.edits), metadata);
+        let mut parts =
+            Parts::new(generation.saturating_add(1), Arc::clone(&edited.edits), metadata);
         if cx.is_owner() {
             self.begin_change(cx, now, Requester::Operator(operator, remark), parts);
             return Ok(());
@@ -339,7 +342,12 @@ impl Keeper {
         partial.last = if is_last { Some(place) } else { partial.last };
         if partial.last.is_some_and(|last| partial.pieces.len() > last as usize) {
             let edits: Vec<_> = partial.pieces.into_values().flatten().collect();
-            self.begin_change(cx, now, requester, Parts::new(generation, Arc::new(edits), metadata));
+            self.begin_change(
+                cx,
+                now,
+                requester,
+                Parts::new(generation, Arc::new(edits), metadata),
+            );
         } else {
             self.forwarded.partial.insert(from, partial);
         }
@@ -414,7 +422,12 @@ fn check_changeable(cx: &Context, is_whole: bool) -> Result<(), Failure> {
 
 /// Returns a clause for the operator that describes the effect of a configuration change on a
 /// revision that still awaits confirmation, if there is one.
-fn effect_on_trial(settings: &Settings, confirm_within_s: u32, back_to: Option<u64>, level: u32) -> Option<String> {
+fn effect_on_trial(
+    settings: &Settings,
+    confirm_within_s: u32,
+    back_to: Option<u64>,
+    level: u32,
+) -> Option<String> {
     let (first, latest) = settings.first_on_trial().zip(settings.revisions().next_back())?;
     let named = |last: u64| match last == first {
         true => format!("revision {first}"),

@@ -171,7 +171,8 @@ impl ConfigComparison {
         }
         self.entries_sent_at.insert(from, now);
         let bytes = |name: &String| name.len().saturating_add(ENTRY_FRAME_BYTES);
-        let fits = |all: &Entries| all.keys().map(bytes).sum::<usize>() <= limits::ENTRIES_BYTES_MAX;
+        let fits =
+            |all: &Entries| all.keys().map(bytes).sum::<usize>() <= limits::ENTRIES_BYTES_MAX;
         let lists = lists.into_iter().filter(|(_, entries)| fits(entries));
         lists.map(|(digest, entries)| (digest, entries.clone())).collect()
     }

@@ -7,7 +7,7 @@ use holdfast_api::ResponseKind;
 
 /// Returns a configuration without connections, users or targets.
 pub(super) fn empty() -> SharedConfig {
-SharedConfig {
+    SharedConfig {
         credentials: Vec::new(),
         cas: Default::default(),
         addresses: None,
@@ -38,7 +38,13 @@ fn config_previews_count_affected_sas_in_batches_and_are_limited_in_number() {
         replies.collect::<Vec<_>>()
     };
     for operator in 0..=PLANS_MAX as u64 {
-        if let Err(failure) = member.settings.begin_plan(&mut member.cx, operator, Vec::new(), Default::default(), false) {
+        if let Err(failure) = member.settings.begin_plan(
+            &mut member.cx,
+            operator,
+            Vec::new(),
+            Default::default(),
+            false,
+        ) {
             member.cx.out.reply(operator, OperatorReply::Refused(failure));
         }
     }

@@ -2,7 +2,10 @@
 //! operations.
 
 use super::*;
-use crate::{InitiatorState, OperatorReply, OperatorRequest, RequestedSettings, SettingsRequest, SharedConfig};
+use crate::{
+    InitiatorState, OperatorReply, OperatorRequest, RequestedSettings, SettingsRequest,
+    SharedConfig,
+};
 use holdfast_cluster::{Setting, SettingMap};
 use holdfast_eap::PasswordHash;
 use holdfast_ike::Connection;
@@ -42,7 +45,9 @@ impl Shell {
     /// Starts a member, and waits until its file is the first revision.
     fn new(connections: u64, users: u64) -> Self {
         let mut file_settings = entries("connection", connections, "key");
-        file_settings.extend(entries("user", users, "x").iter().map(|(name, it)| (name.clone(), it.clone())));
+        file_settings.extend(
+            entries("user", users, "x").iter().map(|(name, it)| (name.clone(), it.clone())),
+        );
         let config = MemberConfig { level_max: level::LEVEL, file_settings, ..config() };
         let now = Nanos::from_secs(1);
         let member = Member::new(config, Default::default(), [3; 32], now).unwrap();
@@ -63,7 +68,9 @@ impl Shell {
             self.longest_turn = self.longest_turn.max(heap.count_total + freed);
             while let Some(output) = self.member.poll_output() {
                 match output {
-                    Output::Persist(batch) => inputs.push_back(Some(Input::Persisted(batch.number))),
+                    Output::Persist(batch) => {
+                        inputs.push_back(Some(Input::Persisted(batch.number)))
+                    }
                     Output::ReadSettings { purpose, settings, basis } => {
                         let outcome = Ok(basis.prepare(purpose, parse(&settings)));
                         inputs.push_back(Some(Input::SettingsRead { purpose, outcome }));
@@ -93,7 +100,13 @@ impl Shell {
     fn change(&mut self, change: RequestedSettings) -> u64 {
         let settings = self.member.state().settings();
         let revision = settings.generation() + 1;
-        let request = SettingsRequest { change, note: String::new(), confirm_within_s: 0, spares_users: false, is_plan: false };
+        let request = SettingsRequest {
+            change,
+            note: String::new(),
+            confirm_within_s: 0,
+            spares_users: false,
+            is_plan: false,
+        };
         let request = request.prepared(settings);
         self.longest_turn = 0;
         for request in [SettingsRequest { is_plan: true, ..request.clone() }, request] {
@@ -137,5 +150,9 @@ fn initiator_follows_a_large_configuration_over_several_rounds() {
     shell.change(one("connection.999", None));
     let dials = shell.member.initiator.replies(&shell.member.cx);
     assert_eq!(dials.len(), count - 1);
-    assert!(dials.iter().all(|it| it.connection != "999" && it.state == InitiatorState::Down { next: None }));
+    assert!(
+        dials
+            .iter()
+            .all(|it| it.connection != "999" && it.state == InitiatorState::Down { next: None })
+    );
 }

@@ -399,7 +399,8 @@ fn multipart_config_change_over_the_size_limit_is_refused_as_a_whole() {
     let entry =
         |name: &str, text: Option<&str>| (name.to_owned(), text.map(|it| it.as_bytes().into()));
     let fitting = holdfast_cluster::limits::SETTINGS_BYTES_MAX / large.len();
-    let mut texts: Vec<_> = (0..=fitting).map(|n| entry(&format!("large.{n}"), Some(&large))).collect();
+    let mut texts: Vec<_> =
+        (0..=fitting).map(|n| entry(&format!("large.{n}"), Some(&large))).collect();
     // This part is short enough to fit after the one before it was refused.
     texts.push(entry("small.last", Some(&large[..30_000])));
     for is_plan in [false, true] {
@@ -632,7 +633,9 @@ fn large_config_in_the_local_files_of_a_new_cluster_becomes_the_first_revision()
     let mut world = world(Setup { shared_settings: true, ..Setup::default() });
     for member in [1, 2, 3].map(MemberId) {
         world.edit(member, |config| {
-            config.file_settings.extend((0..5_000).map(|n| (format!("user.u{n}"), setting(n + 1, "hush"))));
+            config
+                .file_settings
+                .extend((0..5_000).map(|n| (format!("user.u{n}"), setting(n + 1, "hush"))));
         });
         world.restart(member, false).unwrap();
     }

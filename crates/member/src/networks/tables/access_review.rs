@@ -67,8 +67,12 @@ impl TablesKeeper {
             is_found
         });
         if let Some(sa) = sa {
-            let metric =
-                self.configured.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
+            let metric = self
+                .configured
+                .metrics
+                .get(&child.parameters.connection)
+                .copied()
+                .unwrap_or_default();
             self.policies.insert_with_priority(place(metric, age), selectors, sa);
         }
     }
