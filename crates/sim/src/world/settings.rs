@@ -160,6 +160,9 @@ fn read_access_option(connection: &mut Connection, line: &str) -> Option<()> {
     if let Some(rules) = line.strip_prefix("allow =") {
         let rule = |word| match word {
             "default" => Some(AccessRule::Service(ServiceId::DEFAULT)),
+            _ if word.starts_with(char::is_alphabetic) => {
+                Some(AccessRule::Service(super::service_id(word)))
+            }
             _ => network(word).map(AccessRule::Network),
         };
         connection.allow = Some(rules.split_whitespace().map(rule).collect::<Option<_>>()?);
