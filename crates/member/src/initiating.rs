@@ -88,7 +88,8 @@ impl Initiator {
         }
         self.outdated_from = Some(0);
         self.update_some(now, config);
-        self.due = now;
+        // The next batch belongs in another turn of the controller.
+        self.due = self.outdated_from.map_or(now, |_| now.plus_ms(limits::INITIATE_PAUSE_MS));
     }
 
     /// Updates the entries of the next batch of configured connections.
