@@ -294,6 +294,8 @@ pub(super) fn default_selectors(
     for address in addresses.services() {
         named.remove(&address);
     }
+    // Without IPv6 in the tunnels, the service gets the error, and not every connection too.
+    named.retain(|address| address.is_ipv4() || addresses.ipv6.is_some());
     let mut prefixes: Vec<AddressRange> = Vec::new();
     for address in named {
         let mut prefix = AddressRange::only(address);
