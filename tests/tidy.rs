@@ -220,6 +220,8 @@ const COMPONENTS: &[(&str, &str, &str)] = &[
     ("targets", "Targets", "targets"),
     ("operations", "Operations", "operator"),
     ("settings", "Keeper", "settings"),
+    ("crls", "CrlKeeper", "crls"),
+    ("disconnects", "Disconnects", "disconnects"),
 ];
 
 /// Returns the fields of a struct that are visible outside its own module and submodules.

@@ -524,7 +524,7 @@ fn cli_list_commands_have_stable_json_field_names() {
     assert_eq!(keys(&flows), ["flows", "silent_workers", "truncated"]);
     assert_eq!(
         keys(&flows["flows"][0]),
-        ["destination", "idle_ms", "protocol", "source", "target", "way", "worker"]
+        ["destination", "idle_ms", "protocol", "service", "source", "target", "way", "worker"]
     );
     let targets = of(ResponseKind::TargetList(samples::targets(1)), &["target", "list", "--json"]);
     assert_eq!(

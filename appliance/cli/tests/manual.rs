@@ -9,7 +9,13 @@ use std::fs;
 pub(super) fn typed(line: &str) -> Vec<&str> {
     let command = line.split(" #").next().unwrap_or_default();
     let command = command.split(['|', '&', ';', '>']).next().unwrap_or_default();
-    command.split_whitespace().collect()
+    // Every second piece is in single quotes, and is one argument.
+    let pieces = command.split('\'').enumerate();
+    let words = pieces.flat_map(|(place, piece)| match place % 2 {
+        0 => piece.split_whitespace().collect(),
+        _ => vec![piece],
+    });
+    words.collect()
 }
 
 #[test]

@@ -62,6 +62,7 @@ statistics file next to the daemon's socket, it omits the byte and packet counte
 | `direction` | For a connection, `in` (from the peer) or `out` (to the peer). For a port, `rx` or `tx`. |
 | `member` | The ID of a member. |
 | `reason` | For dropped packets, a [drop reason](drop-reasons.md). For rejected management connections and messages, a reason that `holdfast cluster status` shows. |
+| `result` | For RADIUS Disconnect-Requests, `ack`, `nak` or `dropped`. |
 | `service` | The name of a service, or `default`. The default service is absent while it has no targets. |
 | `side` | `outside` (towards the peers) or `inside` (towards the targets). |
 | `target` | The name of a target in the configuration. |

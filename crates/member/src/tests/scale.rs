@@ -540,8 +540,11 @@ fn changed_connection_metric_reorders_security_policies_in_batches() {
     // A second change, of another connection, arrives before the first is complete.
     for name in ["backup", "other"] {
         let connection = Connection::new(name, SecretBytes::new(vec![1; 32]));
-        let connections = &mut member.cx.config.traffic.as_mut().unwrap().ike.connections;
-        connections.push(Connection { metric: 1, ..connection });
+        let traffic = member.cx.config.traffic.as_mut().unwrap();
+        traffic.ike.connections.push(Connection { metric: 1, ..connection });
+        let mut lookups = crate::Lookups::of(&traffic.ike.connections, &traffic.ike.users, 1);
+        lookups.tables.compare_with(&traffic.lookups.tables);
+        traffic.lookups = lookups.into();
         member.tables.follow(&member.cx.config, member.cx.replica.state());
     }
     let mut before = 0;
