@@ -242,7 +242,8 @@ fn differences(theirs: &Theirs<'_>, all: &[Theirs<'_>], import: &Import) -> Vec<
     check("IKE identity beside EAP", eap_id.and(id).is_some() == is_marked("IKE identity"));
     check("CA", remote.list("cacerts").len() == texts(ours, "authorities").len());
     check("pinning", remote.list("certs").is_empty() != is_marked("pinned"));
-    check("groups", remote.list("groups").is_empty() != is_marked("groups"));
+    let groups: BTreeSet<_> = remote.list("groups").iter().cloned().collect();
+    check("groups", (groups == texts(ours, "groups")) != is_marked("groups"));
 
     let joined: Vec<&Theirs<'_>> =
         all.iter().filter(|it| outcome(it.name).sections == *sections).collect();

@@ -208,13 +208,19 @@ fn random_changes_of_services_and_rules_between_kills_leak_no_packet_and_move_no
         let mut random = Prng::new(seed);
         let mut world = serving(Setup { seed, ..Setup::default() }, &[("service.echo", "7 t1 t2")]);
         let mut before = flows(&mut world);
+        let (mut last_targets, mut last_rule) = ("t1 t2", "");
         for round in 0..5 {
             let lists = ["t1 t2", "t2*3 t3", "t1 t2 t3*2", "t3 t1*4"];
             let targets = lists[random.below(4) as usize];
             let is_allowed = round != seed;
             let rule = if is_allowed { "echo" } else { "default" };
-            set(&mut world, "service.echo", &format!("7 {targets}"));
-            set(&mut world, "connection.peers", &format!("10.77.0.0/16\nallow = {rule}"));
+            // Setting the same text again would make no revision.
+            if std::mem::replace(&mut last_targets, targets) != targets {
+                set(&mut world, "service.echo", &format!("7 {targets}"));
+            }
+            if std::mem::replace(&mut last_rule, rule) != rule {
+                set(&mut world, "connection.peers", &format!("10.77.0.0/16\nallow = {rule}"));
+            }
             let count = received(&world);
             world.run_for_ms(random.between(100, 300));
             let victim = if random.chance(600) { owner(&world) } else { MemberId(round % 3 + 1) };
