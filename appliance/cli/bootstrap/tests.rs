@@ -250,7 +250,7 @@ fn cluster_new_from_an_export_replaces_the_members_and_keeps_the_configuration()
     let export = home.path().join("export.toml");
     fs::write(&export, render(document.settings()).as_bytes()).unwrap();
     let words = format!("--from {} {REPLACEMENT_ARGUMENTS}", export.display());
-    let again = home.path().join("anew");
+    let again = home.path().join("second");
     let ran = new_cluster(&again, &words);
     assert_eq!((ran.exit, ran.stderr.as_str()), (Exit::Ok, ""));
     assert!(ran.out.contains("--dir") && !ran.out.contains("targets.sh"), "{}", ran.out);
@@ -291,7 +291,7 @@ fn cluster_new_from_an_export_rejects_missing_keys_and_conflicting_options() {
     let hosted = "name = \"web1\"\ndelivery = \"marked\"\nmember = 1";
     fs::write(&shown, text.replace("name = \"web1\"", hosted)).unwrap();
     let words = format!("--from {} {REPLACEMENT_ARGUMENTS}", shown.display());
-    let ran = new_cluster(&home.path().join("anew"), &words);
+    let ran = new_cluster(&home.path().join("second"), &words);
     assert_eq!(ran.exit, Exit::Usage);
     for part in [
         "connection.road contains only a digest (hash) of its pre-shared key, not the key itself",
@@ -299,9 +299,9 @@ fn cluster_new_from_an_export_rejects_missing_keys_and_conflicting_options() {
     ] {
         assert!(ran.stderr.contains(part), "{part}\n{}", ran.stderr);
     }
-    let both = new_cluster(&home.path().join("anew"), &format!("{words} --common 10.0.0.1/8"));
+    let both = new_cluster(&home.path().join("second"), &format!("{words} --common 10.0.0.1/8"));
     assert!(both.stderr.contains("cannot be used with '--common"), "{}", both.stderr);
-    assert!(!home.path().join("anew").exists());
+    assert!(!home.path().join("second").exists());
 }
 
 /// Returns the arguments after `cluster new lab` in a manual page, with continuation lines joined.

@@ -98,8 +98,8 @@ pub fn reply(reply: OperatorReply, context: &Context<'_>) -> ResponseKind {
             "the configuration cannot be shown",
             "report this as a bug",
         ),
-        OperatorReply::Dials(dials) => ResponseKind::Dials(api::Dials {
-            dials: dials.into_iter().map(|it| dial(it, context)).collect(),
+        OperatorReply::Initiators(dials) => ResponseKind::Dials(api::Dials {
+            dials: dials.into_iter().map(|it| initiator_status(it, context)).collect(),
         }),
         OperatorReply::RefusedPeers(peers) => ResponseKind::Refusals(api::Refusals {
             refusals: peers.into_iter().map(|peer| refused_peer(peer, context)).collect(),
@@ -386,22 +386,22 @@ fn unverified(fitness: &Fitness) -> Vec<String> {
 }
 
 /// Converts the state of an IKE connection that the cluster can initiate to its API form.
-fn dial(dial: InitiatorStatus, context: &Context<'_>) -> api::Dial {
-    let (state, since, next) = match dial.state {
+fn initiator_status(initiator: InitiatorStatus, context: &Context<'_>) -> api::Dial {
+    let (state, since, next) = match initiator.state {
         InitiatorState::Up { since } => ("up", Some(since), None),
-        InitiatorState::Dialling { since } => ("dialling", Some(since), None),
+        InitiatorState::Initiating { since } => ("dialling", Some(since), None),
         InitiatorState::Down { next } => ("down", None, next),
     };
-    let (address, refusal) = match dial.unresolved {
+    let (address, refusal) = match initiator.unresolved {
         Some(name) => (Some(name), "name_not_resolved"),
         None => (
-            dial.address.map(|address| address.to_string()),
-            dial.refusal.map_or("", holdfast_ike::Refusal::name),
+            initiator.address.map(|address| address.to_string()),
+            initiator.refusal.map_or("", holdfast_ike::Refusal::name),
         ),
     };
     api::Dial {
-        connection: dial.connection,
-        start: dial.start.name().to_owned(),
+        connection: initiator.connection,
+        start: initiator.start.name().to_owned(),
         state: state.to_owned(),
         address: address.unwrap_or_default(),
         since_unix_ms: context.unix_ms(since),

@@ -152,10 +152,10 @@ fn log(event: &MemberEvent) {
         MemberEvent::KeyRead { connection, reading } => {
             log::info!(event = "key_read", connection, reading, "{event}");
         }
-        MemberEvent::Dialled { connection, ike } => {
+        MemberEvent::Initiated { connection, ike } => {
             log::info!(event = "dialled", connection, ike_spi = %ike, "{event}");
         }
-        MemberEvent::NotDialled { connection, address, reason } => {
+        MemberEvent::InitiationFailed { connection, address, reason } => {
             log::warn!(event = "not_dialled", connection, peer = %address, reason, "{event}");
         }
         MemberEvent::SequenceEnd { spi } => {

@@ -219,8 +219,8 @@ fn log_commands_from_a_node_that_is_not_active_are_rejected_with_a_reason() {
     log.take_ownership(current);
     let taken_high = log.child(0x1000).outbound_high;
     assert!(taken_high > high);
-    let strangers = [first, owner(2, 3, 7), owner(2, 4, 6), owner(2, 4, 8), owner(3, 4, 7)];
-    for claimed in strangers {
+    let non_owners = [first, owner(2, 3, 7), owner(2, 4, 6), owner(2, 4, 8), owner(3, 4, 7)];
+    for claimed in non_owners {
         let refused = [Effect::Refused(Refusal::NotOwner { claimed, current: Some(current) })];
         assert_eq!(log.grant(claimed, spi(0x1000), Direction::Outbound, 10), refused);
         assert_eq!(log.change(claimed, vec![delete_ike(IKE, None)]), refused);

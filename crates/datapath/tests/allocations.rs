@@ -69,14 +69,14 @@ fn a_million_worker_polls_allocate_and_free_no_heap_memory() {
     assert_eq!(memory, Memory::default(), "in {POLLS} polls");
     let counters = bench.worker.counters();
     assert_eq!(counters.metric(Metric::Opened), 2 * POLLS);
-    let told_peer = POLLS / REPORT_STEP;
-    assert_eq!(counters.metric(Metric::Sealed), 2 * POLLS + told_peer);
-    assert_eq!(counters.metric(Metric::TimeExceededReported), POLLS + told_peer);
+    let errors_to_peer = POLLS / REPORT_STEP;
+    assert_eq!(counters.metric(Metric::Sealed), 2 * POLLS + errors_to_peer);
+    assert_eq!(counters.metric(Metric::TimeExceededReported), POLLS + errors_to_peer);
     assert_eq!(counters.metric(Metric::FlowsAssigned), 2 * 5_000, "one for each port and version");
     for reason in [DropReason::Replayed, DropReason::NoPolicy] {
         assert_eq!(counters.dropped(reason), POLLS, "{reason}");
     }
-    assert_eq!(counters.dropped(DropReason::TtlExpired), POLLS + told_peer);
+    assert_eq!(counters.dropped(DropReason::TtlExpired), POLLS + errors_to_peer);
     assert!(
         bench.heard >= POLLS / STEP,
         "the worker sent events to the controller: {}",

@@ -438,14 +438,14 @@ pub enum MemberEvent {
         problem: String,
     },
     /// A connection that the gateway initiated is established.
-    Dialled {
+    Initiated {
         /// The name of the configured IKE connection.
         connection: String,
         /// The SPI of the connection's IKE SA.
         ike: IkeSpi,
     },
     /// A connection could not be initiated. Reported only when the reason changes.
-    NotDialled {
+    InitiationFailed {
         /// The name of the configured IKE connection.
         connection: String,
         /// The peer address or DNS name that the gateway failed to initiate the connection to.
@@ -611,10 +611,10 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
             Self::IkeNotReestablished { ike, reason } => {
                 write!(f, "IKE SA {ike} could not be re-established: {reason}")
             }
-            Self::Dialled { connection, ike } => {
+            Self::Initiated { connection, ike } => {
                 write!(f, "connection {connection} is established, initiated by this member (IKE SA {ike})")
             }
-            Self::NotDialled { connection, address, reason } => {
+            Self::InitiationFailed { connection, address, reason } => {
                 write!(f, "could not initiate connection {connection} to {address}: {reason}")
             }
             Self::ChildNotOpened { connection, pair, reason } => {

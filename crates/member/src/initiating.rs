@@ -317,7 +317,7 @@ impl Initiator {
         ike: holdfast_ike::IkeSpi,
     ) {
         let ike = holdfast_cluster::IkeSpi(ike.0);
-        out.event(MemberEvent::Dialled { connection, ike });
+        out.event(MemberEvent::Initiated { connection, ike });
         self.review_soon(now);
     }
 
@@ -335,7 +335,7 @@ impl Initiator {
         self.review_soon(now);
         if let Some(address) = address.filter(|_| is_news) {
             let reason = reason.name().replace('_', " ");
-            out.event(MemberEvent::NotDialled { connection, address, reason });
+            out.event(MemberEvent::InitiationFailed { connection, address, reason });
         }
     }
 
@@ -421,7 +421,7 @@ impl Initiator {
             let is_up = matches!(entry.state(), InitiatorState::Up { .. });
             if is_up || *until <= now {
                 let reply = reply_of(connection, entry);
-                out.reply(*operator, OperatorReply::Dials(vec![reply]));
+                out.reply(*operator, OperatorReply::Initiators(vec![reply]));
             } else if !entry.is_requested() {
                 let names = &entry.names;
                 let reason = match names
@@ -467,7 +467,11 @@ fn initiate(
         Err(error) => {
             if entry.failed(now, Refusal::SaLimit) {
                 let (connection, reason) = (name.to_owned(), error.to_string());
-                out.event(MemberEvent::NotDialled { connection, address: address.into(), reason });
+                out.event(MemberEvent::InitiationFailed {
+                    connection,
+                    address: address.into(),
+                    reason,
+                });
             }
         }
     }
@@ -483,7 +487,7 @@ fn end_lookup(
 ) {
     if let Some((host, reason)) = entry.end_lookup(now, outcome) {
         let (address, reason) = (PeerAddress::Name(host), format!("DNS lookup failed: {reason}"));
-        out.event(MemberEvent::NotDialled { connection: name.to_owned(), address, reason });
+        out.event(MemberEvent::InitiationFailed { connection: name.to_owned(), address, reason });
     }
 }
 

@@ -76,7 +76,7 @@ pub enum OperatorReply {
     /// The IKE peers that the gateway refused, most recent first.
     RefusedPeers(Vec<RefusedPeerReply>),
     /// The connections that the gateway can initiate, or only the connection that was started.
-    Dials(Vec<InitiatorStatus>),
+    Initiators(Vec<InitiatorStatus>),
     /// A page of the replicated SA records.
     StoreList {
         /// The page of replicated SA records, without the start time of the ownership.
@@ -121,7 +121,7 @@ impl Member {
                 ResponseKind::ServiceList(self.list_services(now, &request)),
             ),
             RequestKind::Refusals(_) => OperatorReply::RefusedPeers(self.exchanges.refused_peers()),
-            RequestKind::Dials(_) => OperatorReply::Dials(self.initiator.replies(cx)),
+            RequestKind::Dials(_) => OperatorReply::Initiators(self.initiator.replies(cx)),
             RequestKind::StoreList(request) => operations.list_records(cx, &request)?,
             RequestKind::Settings(request) => {
                 let reply = Box::new(self.settings.reply(cx));

@@ -362,10 +362,10 @@ impl Succession {
     /// after a disk failure.
     pub(crate) fn due(&self, cx: &Context) -> Option<Nanos> {
         let Self { handover, next_status, storage_failure, .. } = self;
-        let tells = !cx.replica.is_witness(cx.config.id);
+        let sends_status = !cx.replica.is_witness(cx.config.id);
         let handover = handover.as_ref().map(Handover::due);
         let end = storage_failure.as_ref().map(|failure| failure.until);
-        [handover, tells.then_some(*next_status), end, Some(self.health.due())]
+        [handover, sends_status.then_some(*next_status), end, Some(self.health.due())]
             .into_iter()
             .flatten()
             .min()
@@ -400,10 +400,11 @@ impl Member {
         }
         if self.succession.next_status <= now && !self.succession.warm {
             // Without a leader, no list of neighbours will arrive.
-            let told = self.succession.has_neighbour_list || self.networks.are_resolved();
+            let knows_neighbours =
+                self.succession.has_neighbour_list || self.networks.are_resolved();
             self.succession.warm = !self.succession.is_quarantined(now)
                 && self.tables.is_published()
-                && (told || self.cx.replica.leader().is_none());
+                && (knows_neighbours || self.cx.replica.leader().is_none());
         }
         self.succession.review_first_checks(&self.cx, &self.targets, now);
         let fitness = self.own_fitness();
@@ -510,13 +511,13 @@ impl Member {
                     self.cx.out.send(from, &MemberMessage::Entries { digest, entries });
                 }
             }
-            Some(MemberMessage::Neighbours(told)) => self.networks.on_neighbour_report(
+            Some(MemberMessage::Neighbours(reported)) => self.networks.on_neighbour_report(
                 &mut self.cx,
                 &mut self.tables,
                 &mut self.succession,
                 now,
                 from,
-                told,
+                reported,
             ),
             Some(MemberMessage::Entries { digest, entries }) => {
                 self.succession.configs.record_entries(from, digest, entries);

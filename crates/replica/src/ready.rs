@@ -307,7 +307,7 @@ impl Replica {
             matches!(kind, MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse);
         // Vote requests carry the member information too, because the candidate's address may have
         // changed.
-        let tells = matches!(
+        let has_member_info = matches!(
             kind,
             MessageType::MsgHeartbeat
                 | MessageType::MsgHeartbeatResponse
@@ -327,7 +327,7 @@ impl Replica {
             } else {
                 0
             },
-            member_info: tells.then(|| self.member_info_for(now, kind)),
+            member_info: has_member_info.then(|| self.member_info_for(now, kind)),
             message,
         };
         // Encoding fails only above 4 GiB, which no bounded message reaches.

@@ -157,7 +157,7 @@ impl Capture {
         let words = self.tcpdump.log_tail(10);
         let dropped = dropped_frames(&words).ok_or_else(|| TestbedError::Capture {
             path: self.file.clone(),
-            detail: format!("tcpdump told no figures: {words}"),
+            detail: format!("tcpdump printed no packet counts: {words}"),
         })?;
         Ok(CaptureFile { path: self.file.clone(), dropped_frames: dropped })
     }

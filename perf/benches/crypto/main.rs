@@ -405,7 +405,7 @@ fn candidates(
 ) -> Vec<Box<dyn Candidate>> {
     let mut candidates: Vec<Box<dyn Candidate>> = Vec::new();
     // ChaCha20-Poly1305 does not use VAES, so skip the AES-NI level unless it is the selected one.
-    let is_told_apart = |level: Level| {
+    let is_distinct = |level: Level| {
         algorithm != AeadAlgorithm::ChaCha20Poly1305
             || level != Level::Aesni
             || level == Level::chosen()
@@ -413,7 +413,7 @@ fn candidates(
     let is_gcm = AeadAlgorithm::GCM.contains(&algorithm);
     let portable = if is_gcm { "aes-gcm" } else { "chacha20poly1305" };
     let levels = Level::ALL.iter().copied();
-    for level in levels.filter(|level| level.is_available() && is_told_apart(*level)) {
+    for level in levels.filter(|level| level.is_available() && is_distinct(*level)) {
         candidates.push(match algorithm {
             AeadAlgorithm::Composed(composition) => {
                 Box::new(composed::Ours::new(level, composition))

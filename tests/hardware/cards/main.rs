@@ -6,7 +6,7 @@
     clippy::expect_used,
     clippy::panic,
     clippy::print_stdout,
-    reason = "a test's helper fails its test and tells what was there"
+    reason = "a test's helper fails its test and prints what it found"
 )]
 
 mod bonds;

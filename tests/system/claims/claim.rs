@@ -4,7 +4,7 @@
     clippy::expect_used,
     clippy::panic,
     clippy::print_stdout,
-    reason = "a test's helper fails its test and tells times"
+    reason = "a test's helper fails its test and prints timings"
 )]
 
 mod backups;

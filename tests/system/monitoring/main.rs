@@ -4,7 +4,7 @@
 #![allow(
     clippy::expect_used,
     clippy::print_stdout,
-    reason = "a test's helper fails its test and tells what was there"
+    reason = "a test's helper fails its test and prints what it found"
 )]
 
 #[path = "../../support/common/mod.rs"]

@@ -3,7 +3,7 @@
 #![allow(
     clippy::expect_used,
     clippy::print_stdout,
-    reason = "a test's helper fails its test and tells times"
+    reason = "a test's helper fails its test and prints timings"
 )]
 
 #[path = "../../support/common/mod.rs"]

@@ -60,10 +60,11 @@ fn raft_snapshot_preserves_retired_child_sa_keys_and_member_process_ids() {
 #[test]
 fn key_retirement_and_process_registration_commands_round_trip_and_need_their_feature_level() {
     let start = ProcessIdentity { incarnation: Incarnation(3), process: u64::MAX };
-    let told = MemberCommand::Started(vec![(MemberId(2), start)]);
-    for command in
-        [Command::TakeOwnershipAndRetireKeys { owner: owner(2, 4, 7) }, Command::Members(told)]
-    {
+    let started_command = MemberCommand::Started(vec![(MemberId(2), start)]);
+    for command in [
+        Command::TakeOwnershipAndRetireKeys { owner: owner(2, 4, 7) },
+        Command::Members(started_command),
+    ] {
         assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command.clone()));
         assert_eq!(command.level(), level::CONTINUITY);
     }

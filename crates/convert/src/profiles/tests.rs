@@ -84,8 +84,8 @@ fn every_eap_client_profile_has_the_server_and_ca_but_no_private_key() {
         let wish = ProfileOptions { user: Some("alice".to_owned()), ..ProfileOptions::default() };
         let profile = written(*client, PEOPLE, &wish).unwrap();
         assert!(profile.text.contains("vpn.example.org"), "{}", *profile.text);
-        let is_told = *client != Client::Windows;
-        assert_eq!(profile.text.contains("alice"), is_told, "{}", *profile.text);
+        let names_the_user = *client != Client::Windows;
+        assert_eq!(profile.text.contains("alice"), names_the_user, "{}", *profile.text);
         assert!(!profile.text.contains("PRIVATE") && !profile.cas.contains("PRIVATE"));
         let line = CA.lines().nth(1).unwrap();
         let whole = profile.text.replace('\n', "") + &profile.cas;

@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn split_dns_domains_are_sent_only_with_a_dns_server_and_a_split_tunnel() {
         let pool = AddressPool { domains: vec!["corp.example".to_owned()], ..Default::default() };
-        let tells = |prefix_bits: u8, server: IpAddr| {
+        let announces = |prefix_bits: u8, server: IpAddr| {
             let mut connection = Connection::new("phones", b"a key"[..].into());
             connection.local_ts = vec![TrafficSelector::prefix([0, 0, 0, 0].into(), prefix_bits)];
             let request = ConfigurationRequest { domains: true, ..Default::default() };
@@ -340,8 +340,8 @@ mod tests {
             let body = reply(&pool, &[server], &connection, &lease, &request).into_body();
             body.windows(12).any(|bytes| bytes == b"corp.example")
         };
-        assert!(tells(8, [10, 0, 0, 53].into()));
-        assert!(!tells(0, [10, 0, 0, 53].into()), "all names are asked for inside");
-        assert!(!tells(8, "fd00::53".parse().unwrap()), "a server that it cannot reach");
+        assert!(announces(8, [10, 0, 0, 53].into()));
+        assert!(!announces(0, [10, 0, 0, 53].into()), "all names are asked for inside");
+        assert!(!announces(8, "fd00::53".parse().unwrap()), "a server that it cannot reach");
     }
 }

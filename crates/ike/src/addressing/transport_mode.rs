@@ -37,21 +37,21 @@ struct Side {
 impl Side {
     /// Maps the transport mode selectors that the peer sent for one host to that host's observed
     /// address `seen`. Returns `None` if the selectors do not describe that host.
-    fn of(told: &[TrafficSelector], translated: bool, seen: IpAddr) -> Option<Self> {
+    fn of(offered: &[TrafficSelector], translated: bool, seen: IpAddr) -> Option<Self> {
         if !translated {
             let host = TrafficSelector::any_of(AddressRange::only(seen));
-            let selectors: Vec<_> = told.iter().filter_map(|own| own.intersect(&host)).collect();
+            let selectors: Vec<_> = offered.iter().filter_map(|own| own.intersect(&host)).collect();
             return (!selectors.is_empty()).then_some(Self { selectors, original: seen });
         }
-        let original = told.first()?.addresses.first();
+        let original = offered.first()?.addresses.first();
         // "It MUST use exactly one IP address in the TSi and TSr payloads."
         let is_it = |selector: &TrafficSelector| selector.addresses == AddressRange::only(original);
-        if original.is_ipv4() != seen.is_ipv4() || !told.iter().all(is_it) {
+        if original.is_ipv4() != seen.is_ipv4() || !offered.iter().all(is_it) {
             return None;
         }
         let addresses = AddressRange::only(seen);
-        let here = |told: &TrafficSelector| TrafficSelector { addresses, ..*told };
-        Some(Self { selectors: told.iter().map(here).collect(), original })
+        let here = |offered: &TrafficSelector| TrafficSelector { addresses, ..*offered };
+        Some(Self { selectors: offered.iter().map(here).collect(), original })
     }
 }
 
@@ -70,10 +70,10 @@ impl IkeSa {
         }
         let (ts_i, ts_r) = contents.selectors()?;
         let sides = self.sides(settings, &proposed(ts_r)?, &proposed(ts_i)?);
-        let Some((mode, told)) = sides else { return Ok(None) };
+        let Some((mode, offered)) = sides else { return Ok(None) };
         let selectors = Selectors {
-            local: narrow(&told.local, &connection.local_ts),
-            remote: narrow(&told.remote, &connection.remote_ts),
+            local: narrow(&offered.local, &connection.local_ts),
+            remote: narrow(&offered.remote, &connection.remote_ts),
         };
         let nothing = selectors.local.is_empty() || selectors.remote.is_empty();
         let agreed = !nothing && !sas.conflicts_behind_nat(self, &selectors);

@@ -458,10 +458,10 @@ impl Client {
     }
 
     const fn path(&self) -> Path {
-        let (dialled, afterwards) = self.config.gateway_ports;
+        let (first_port, afterwards) = self.config.gateway_ports;
         let port = match self.handshake {
             Handshake::Auth(_) if self.config.pretend_nat => afterwards,
-            _ => dialled,
+            _ => first_port,
         };
         let local_port = if port == PORT_IKE { PORT_IKE } else { PORT_NAT_TRAVERSAL };
         Path { local: None, local_port, remote: SocketAddr::new(self.config.gateway, port) }

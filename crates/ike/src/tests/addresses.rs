@@ -83,8 +83,8 @@ fn an_inner_address_stays_with_the_first_peer_that_requested_it() {
             assert_eq!(crowd.held_by(outer(n)), [expected]);
             assert_eq!(crowd.committed_for(outer(n)), [expected], "peer {n}");
         }
-        let told: Vec<_> = crowd.remarks.iter().collect();
-        let Remark::Refused(refused) = told[0] else { panic!("{told:?}") };
+        let reported: Vec<_> = crowd.remarks.iter().collect();
+        let Remark::Refused(refused) = reported[0] else { panic!("{reported:?}") };
         assert_eq!(refused.peer.ip(), outer(4));
         assert_eq!(refused.identity.as_ref().unwrap().to_string(), "peer4@example.org");
         assert_eq!(refused.offered, "10.77.0.5 to 198.51.100.100");
@@ -113,14 +113,14 @@ fn peer_with_a_whole_subnet_lets_others_claim_addresses_in_it_and_keeps_its_sele
 
 #[test]
 fn reauthentication_keeps_an_address_inside_another_peers_subnet() {
-    let anew = |n, wanted| ClientConfig { initial_contact: false, ..peer(n, wanted) };
+    let reconnecting = |n, wanted| ClientConfig { initial_contact: false, ..peer(n, wanted) };
     let mut crowd = Crowd::new(config());
-    crowd.connect(anew(1, inner(5)));
-    assert_eq!(crowd.connect(anew(2, network(24))), [network(24)], "all but that one");
-    assert_eq!(crowd.connect(anew(1, inner(5))), [inner(5)]);
+    crowd.connect(reconnecting(1, inner(5)));
+    assert_eq!(crowd.connect(reconnecting(2, network(24))), [network(24)], "all but that one");
+    assert_eq!(crowd.connect(reconnecting(1, inner(5))), [inner(5)]);
     assert_eq!(crowd.committed_for(outer(1)), [inner(5); 2], "before the old IKE SA ends");
-    assert_eq!(crowd.connect(anew(2, inner(5))), []);
-    assert_eq!(crowd.connect(anew(2, inner(6))), [inner(6)]);
+    assert_eq!(crowd.connect(reconnecting(2, inner(5))), []);
+    assert_eq!(crowd.connect(reconnecting(2, inner(6))), [inner(6)]);
     assert_eq!(crowd.refused(), 1);
 }
 
@@ -147,7 +147,7 @@ fn a_peer_replaces_a_live_session_of_its_identity_only_if_the_psk_is_not_shared(
     crowd.connect(moved(1));
     assert_eq!(crowd.connect(moved(2)), []);
     assert_eq!(crowd.committed_for(outer(1)), [inner(5)]);
-    let told = |crowd: &Crowd| {
+    let reported = |crowd: &Crowd| {
         let places = crowd.remarks.iter().filter_map(|remark| match remark {
             Remark::DuplicateIdentity { known, new, replaces, .. } => {
                 Some((known.ip(), new.ip(), *replaces))
@@ -156,7 +156,7 @@ fn a_peer_replaces_a_live_session_of_its_identity_only_if_the_psk_is_not_shared(
         });
         places.collect::<Vec<_>>()
     };
-    assert_eq!(told(&crowd), [(outer(1), outer(2), false)]);
+    assert_eq!(reported(&crowd), [(outer(1), outer(2), false)]);
     // The claim is accepted once the first peer is gone.
     crowd.peers.remove(&outer(1));
     crowd.peers.remove(&outer(2));
@@ -168,7 +168,7 @@ fn a_peer_replaces_a_live_session_of_its_identity_only_if_the_psk_is_not_shared(
     let mut crowd = Crowd::new(own);
     crowd.connect(moved(1));
     assert_eq!(crowd.connect(moved(2)), [inner(5)]);
-    assert_eq!(told(&crowd), [(outer(1), outer(2), true)]);
+    assert_eq!(reported(&crowd), [(outer(1), outer(2), true)]);
     assert_eq!((crowd.committed_for(outer(1)), crowd.held_by(outer(1))), (vec![], vec![]));
 }
 

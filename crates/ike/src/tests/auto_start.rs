@@ -16,7 +16,7 @@ fn apart(seed: u64) -> Pair {
     Pair::new(config(), client(), seed)
 }
 
-fn dial(pair: &mut Pair) {
+fn initiate_now(pair: &mut Pair) {
     pair.gateway.initiate_connection(pair.now, "road", CLIENT.into()).unwrap();
 }
 
@@ -39,8 +39,8 @@ fn assert_up(pair: &mut Pair) -> IkeSpi {
 #[test]
 fn initiating_a_connection_establishes_exactly_one_ike_sa() {
     let mut pair = apart(700);
-    dial(&mut pair);
-    dial(&mut pair);
+    initiate_now(&mut pair);
+    initiate_now(&mut pair);
     assert_eq!(pair.gateway.initiations(), 1, "asked twice, begun once");
     assert!(pair.gateway.connection_state("road").is_initiating);
     pair.run_ms(1_000);
@@ -59,7 +59,7 @@ fn initiating_a_connection_establishes_exactly_one_ike_sa() {
 #[test]
 fn new_active_node_completes_an_ike_sa_initiation_after_a_failover() {
     let mut pair = apart(701);
-    dial(&mut pair);
+    initiate_now(&mut pair);
     // Run until our IKE_AUTH request is committed, then crash before it is sent.
     let lost = loop {
         pair.step();
@@ -80,7 +80,7 @@ fn new_active_node_completes_an_ike_sa_initiation_after_a_failover() {
 #[test]
 fn a_failed_ike_sa_initiation_reports_its_reason() {
     let failure = |pair: &mut Pair| {
-        dial(pair);
+        initiate_now(pair);
         pair.run_ms(60_000);
         assert_eq!(pair.gateway.connection_state("road"), ConnectionState::default());
         assert!(pair.committed.ike_sas.is_empty(), "nothing is left behind");
@@ -108,7 +108,7 @@ fn a_failed_ike_sa_initiation_reports_its_reason() {
 fn simultaneous_initiators_agree_on_which_ike_sa_to_keep() {
     for delay_ms in 0..40 {
         let mut pair = apart(710 + delay_ms);
-        dial(&mut pair);
+        initiate_now(&mut pair);
         pair.run_ms(delay_ms);
         let theirs = "gateway";
         if pair.client.ike().connection_state(theirs).ike.is_none() {
@@ -145,7 +145,7 @@ fn a_connection_can_be_initiated_again_after_the_peer_lost_its_state() {
     assert_eq!(pair.gateway.connection_state("road").ike, Some(old), "it may yet answer");
     pair.run_ms(20_000);
     assert_eq!(pair.gateway.connection_state("road"), ConnectionState::default());
-    dial(&mut pair);
+    initiate_now(&mut pair);
     pair.run_ms(2_000);
     assert_ne!(assert_up(&mut pair), old);
 }
@@ -162,7 +162,7 @@ fn initiating_to_a_recovered_peer_reports_a_duplicate_ike_sa_to_close() {
     pair.network = Network::GOOD;
     pair.run_ms(10_000);
     assert_eq!(pair.gateway.connection_state("road").ike, Some(old), "it works again");
-    dial(&mut pair);
+    initiate_now(&mut pair);
     pair.run_ms(2_000);
     let double = pair.gateway.find_duplicate("road").expect("one too many");
     pair.gateway.delete_ike(pair.now, double.close).unwrap();
@@ -200,7 +200,7 @@ fn sites() -> Pair {
 #[test]
 fn each_pair_of_subnets_gets_a_child_sa() {
     let mut pair = sites();
-    dial(&mut pair);
+    initiate_now(&mut pair);
     pair.run_ms(1_000);
     let ike = the_ike_sa(&pair);
     assert_eq!(pair.committed.children.len(), 1);
@@ -233,7 +233,7 @@ fn refused_subnet_pairs_are_reported_and_the_other_child_sas_are_created() {
     let mut pair = sites();
     pair.client.ike().settings.config.connections[0].local_ts.pop();
     pair.client.insist_on("aes256gcm16-ecp256");
-    dial(&mut pair);
+    initiate_now(&mut pair);
     pair.run_ms(1_000);
     let ike = the_ike_sa(&pair);
     outcomes(&mut pair);

@@ -37,9 +37,9 @@ fn a_psk_client_connects_with_the_expected_child_sa_parameters() {
 fn a_client_behind_a_nat_uses_the_configured_nat_traversal_port() {
     // The client starts either on port 500, as with a NAT in front of the gateway, or on the custom
     // port.
-    for (dialled, seed) in [(500, 20), (4501, 21)] {
+    for (first_port, seed) in [(500, 20), (4501, 21)] {
         let gateway = IkeConfig { nat_traversal_port: 4501, ..config() };
-        let client = ClientConfig { gateway_ports: (dialled, 4501), ..client() };
+        let client = ClientConfig { gateway_ports: (first_port, 4501), ..client() };
         let mut pair = Pair::new(gateway, client, seed);
         assert!(pair.connect());
         pair.run_ms(100);
@@ -48,7 +48,7 @@ fn a_client_behind_a_nat_uses_the_configured_nat_traversal_port() {
         assert_eq!(child.encapsulation, Encapsulation::Udp { local_port: 4501, remote_port: 4500 });
         let answers = || pair.sent.iter().filter(|(of_gateway, _)| *of_gateway);
         let from: Vec<u16> = answers().map(|(_, datagram)| datagram.local_port).collect();
-        assert_eq!(from, [dialled, 4501]);
+        assert_eq!(from, [first_port, 4501]);
     }
 }
 
@@ -158,8 +158,8 @@ fn a_peer_may_authenticate_with_any_interpretation_of_the_psk() {
     assert!(pair.connect(), "{:?}", pair.gateway.counters());
     pair.run_ms(100);
     assert_agreement(&mut pair);
-    let told = Outcome::PskInterpretationUsed { connection: "road".to_owned(), reading: "two" };
-    assert_eq!((pair.gateway.poll_outcome(), pair.gateway.poll_outcome()), (Some(told), None));
+    let reported = Outcome::PskInterpretationUsed { connection: "road".to_owned(), reading: "two" };
+    assert_eq!((pair.gateway.poll_outcome(), pair.gateway.poll_outcome()), (Some(reported), None));
 }
 
 /// Sets a new pre-shared key on the connection, and keeps the previous key valid.
@@ -175,8 +175,9 @@ fn psk_rotation_accepts_the_previous_key_and_reports_which_key_is_used() {
     with_new_key(&mut ours, b"second");
     let mut pair = Pair::new(ours.clone(), client(), 17);
     assert!(pair.connect(), "with the former key: {:?}", pair.gateway.counters());
-    let told = |reading| Outcome::PskInterpretationUsed { connection: "road".to_owned(), reading };
-    assert_eq!(pair.gateway.poll_outcome(), Some(told("as it was before")));
+    let reported =
+        |reading| Outcome::PskInterpretationUsed { connection: "road".to_owned(), reading };
+    assert_eq!(pair.gateway.poll_outcome(), Some(reported("as it was before")));
 
     // A third key displaces the first key, and the keys in use are reported again.
     with_new_key(&mut ours, b"third");
@@ -187,7 +188,7 @@ fn psk_rotation_accepts_the_previous_key_and_reports_which_key_is_used() {
         let theirs = ClientConfig { psk: psk.as_bytes().into(), ..client() };
         pair.client = Client::new(theirs, [seed; 32]);
         assert!(pair.connect(), "{psk}: {:?}", pair.gateway.counters());
-        assert_eq!(pair.gateway.poll_outcome(), Some(told(reading)));
+        assert_eq!(pair.gateway.poll_outcome(), Some(reported(reading)));
     }
     pair.client = Client::new(client(), [11; 32]);
     assert!(!pair.connect(), "with the first key");

@@ -137,7 +137,7 @@ fn initiating_pair() -> Pair {
     pair
 }
 
-fn is_dialled(pair: &mut Pair) -> bool {
+fn is_initiated(pair: &mut Pair) -> bool {
     pair.run_ms(100);
     matches!(pair.gateway.poll_outcome(), Some(Outcome::Initiated { .. }))
 }
@@ -156,7 +156,7 @@ fn ike_initiator_offloads_its_crypto_jobs_and_connects_despite_discarded_results
             pair.gateway.job_done(pair.now, job.run());
         }
     }
-    assert!(is_dialled(&mut pair));
+    assert!(is_initiated(&mut pair));
     assert_agreement(&mut pair);
 }
 
@@ -168,7 +168,7 @@ fn ike_initiator_ignores_the_crypto_job_result_for_a_dropped_response() {
     pair.gateway.discard_result(&stale);
     let current = next_job(&mut pair).run();
     pair.gateway.job_done(pair.now, stale);
-    assert!(!is_dialled(&mut pair));
+    assert!(!is_initiated(&mut pair));
     pair.gateway.job_done(pair.now, current);
-    assert!(is_dialled(&mut pair));
+    assert!(is_initiated(&mut pair));
 }

@@ -227,7 +227,7 @@ fn reestablishment_without_the_old_keys_removes_the_old_sa_by_initial_contact() 
     let old = the_ike_sa(&pair);
     let (_, child) = pair.committed.children.values().next().unwrap().clone();
     let sa = pair.gateway.sas().next().unwrap();
-    let dial = InitiateParams {
+    let params = InitiateParams {
         local: None,
         connection: sa.connection.clone(),
         local_port: 4500,
@@ -240,7 +240,7 @@ fn reestablishment_without_the_old_keys_removes_the_old_sa_by_initial_contact() 
     let records = std::mem::take(&mut pair.committed.ike_sas);
     pair.take_over();
     pair.committed.ike_sas = records;
-    pair.gateway.initiate(pair.now, dial).unwrap();
+    pair.gateway.initiate(pair.now, params).unwrap();
     pair.run_ms(3_000);
     assert!(matches!(outcomes(&mut pair)[..], [Outcome::Reestablished { .. }]));
     assert!(!pair.committed.ike_sas.contains_key(&old), "its record is cleared");
@@ -274,10 +274,10 @@ fn reestablishment_replaces_an_ike_sa_that_is_rekeyed_concurrently() {
         assert_eq!(pair.committed.ike_sas.len(), 1, "after {delay_ms} ms");
         assert_eq!(pair.committed.children.len(), 1, "after {delay_ms} ms");
         assert_eq!(pair.client.children().count(), 1, "after {delay_ms} ms");
-        let told = std::iter::from_fn(|| pair.gateway.poll_outcome()).find_map(|it| match it {
+        let reported = std::iter::from_fn(|| pair.gateway.poll_outcome()).find_map(|it| match it {
             Outcome::Reestablished { old, .. } => Some(old),
             _ => None,
         });
-        assert_eq!(told, Some(old), "by the name it was asked for");
+        assert_eq!(reported, Some(old), "by the name it was asked for");
     }
 }

@@ -114,7 +114,7 @@ fn rekey_that_a_client_refuses_after_a_failover_is_reported_as_left_to_the_clien
         let outcomes: Vec<_> = std::iter::from_fn(|| pair.gateway.poll_outcome()).collect();
         assert!(outcomes.contains(&Outcome::LeftToPeer(child)), "{stubborn:?}: {outcomes:?}");
         let begins = |it: &Outcome| matches!(it, Outcome::NoCommonGroup(_));
-        assert!(!outcomes.iter().any(begins), "nobody can dial a laptop");
+        assert!(!outcomes.iter().any(begins), "the gateway cannot initiate to a laptop");
         assert_agreement(&mut pair);
     }
 }

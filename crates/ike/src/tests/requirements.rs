@@ -406,9 +406,9 @@ fn mobike_responses_echo_cookie2_and_report_nat_detection() {
         pair.inject(&Datagram { local: None, local_port: PORT_NAT_TRAVERSAL, remote, payload });
         let answers = pair.commit_without_sending();
         assert_eq!((answers.len(), answers[0].remote), (1, remote));
-        let told = notifications_in(&mut pair, &answers[0].payload);
-        assert!(told.contains(&cookie), "{told:?}");
-        let kinds: Vec<_> = told.iter().map(|(kind, _)| *kind).collect();
+        let notified = notifications_in(&mut pair, &answers[0].payload);
+        assert!(notified.contains(&cookie), "{notified:?}");
+        let kinds: Vec<_> = notified.iter().map(|(kind, _)| *kind).collect();
         let expected = match forbids_nat {
             true => vec![NotifyType::UNEXPECTED_NAT_DETECTED, cookie.0],
             false => vec![here, there, cookie.0],

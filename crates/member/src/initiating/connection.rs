@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!                 start = now, traffic, operator                   IKE SA established
-//!   Down{next} --------------------------------> Dialling --------------------------------> Up
+//!   Down{next} -------------------------------> Initiating -------------------------------> Up
 //!      ^  ^                                         |                                       |
 //!      |  '--- failed: back off, with jitter -------'                                       |
 //!      '--- lost: retry at once, or back off if the IKE SA was short-lived -----------------'
@@ -28,7 +28,7 @@ pub enum InitiatorState {
         next: Option<Nanos>,
     },
     /// The connection is being initiated.
-    Dialling {
+    Initiating {
         /// The start of the attempt to initiate the connection, or the time of a later failover.
         since: Nanos,
     },
@@ -175,8 +175,8 @@ impl ConnectionInitiator {
         }
         (self.completed, self.childless_since) = (None, None);
         if seen.is_initiating {
-            if !matches!(self.state, InitiatorState::Dialling { .. }) {
-                self.state = InitiatorState::Dialling { since: now };
+            if !matches!(self.state, InitiatorState::Initiating { .. }) {
+                self.state = InitiatorState::Initiating { since: now };
             }
             return false;
         }
@@ -185,9 +185,9 @@ impl ConnectionInitiator {
                 (self.state, self.failures) = (InitiatorState::Down { next: Some(now) }, 0);
             }
             InitiatorState::Up { .. } => self.wait(now),
-            InitiatorState::Dialling { .. } if self.names.pending.is_some() => {}
+            InitiatorState::Initiating { .. } if self.names.pending.is_some() => {}
             // IKE was reloaded, or the connection's configuration changed.
-            InitiatorState::Dialling { .. } => {
+            InitiatorState::Initiating { .. } => {
                 self.state = InitiatorState::Down { next: Some(now) }
             }
             InitiatorState::Down { .. } => {}
@@ -241,13 +241,13 @@ impl ConnectionInitiator {
     pub(super) fn due(&self) -> Option<Nanos> {
         match self.state() {
             InitiatorState::Down { next } => next,
-            InitiatorState::Dialling { .. } | InitiatorState::Up { .. } => None,
+            InitiatorState::Initiating { .. } | InitiatorState::Up { .. } => None,
         }
     }
 
     /// Records the start of an attempt to initiate the connection.
     pub(super) const fn begun(&mut self, now: Nanos) {
-        self.state = InitiatorState::Dialling { since: now };
+        self.state = InitiatorState::Initiating { since: now };
     }
 
     /// Records the start of an attempt that first has to resolve `name`.

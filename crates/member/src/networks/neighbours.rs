@@ -148,15 +148,15 @@ impl Neighbours {
     /// Returns the report for the standbys: all targets and the next page of next hops, each with
     /// its MAC address, or `None` if it does not answer.
     pub(crate) fn report(&mut self) -> Vec<(IpAddr, Option<MacAddr>)> {
-        let told = |(address, entry): (&IpAddr, &Entry)| {
+        let reported = |(address, entry): (&IpAddr, &Entry)| {
             (*address, entry.mac.filter(|_| !entry.is_down()))
         };
         let targets = self.entries.iter().filter(|(_, it)| it.interest == Interest::Target);
-        let mut report: Vec<_> = targets.map(told).collect();
+        let mut report: Vec<_> = targets.map(reported).collect();
         let after = self.last_reported.map_or(Bound::Unbounded, Bound::Excluded);
         let hops = self.entries.range((after, Bound::Unbounded));
         let hops = hops.filter(|(_, entry)| entry.interest == Interest::NextHop);
-        let hops: Vec<_> = hops.take(limits::NEXT_HOPS_PER_MESSAGE).map(told).collect();
+        let hops: Vec<_> = hops.take(limits::NEXT_HOPS_PER_MESSAGE).map(reported).collect();
         let more = hops.len() >= limits::NEXT_HOPS_PER_MESSAGE;
         self.last_reported = hops.last().map(|(address, _)| *address).filter(|_| more);
         report.extend(hops);

@@ -245,15 +245,16 @@ impl Networks {
         succession: &mut Succession,
         now: Nanos,
         from: MemberId,
-        told: Vec<Neighbour>,
+        reported: Vec<Neighbour>,
     ) {
         let owner = cx.replica.state().owner().map(|owner| owner.member);
         if cx.is_owner() || owner != Some(from) {
             return;
         }
         // A member in a different subnet has different neighbours.
-        let told = told.into_iter().filter(|neighbour| cx.config.is_on_link(neighbour.side));
-        for Neighbour { side, address, mac: host } in told.collect::<Vec<_>>() {
+        let reported =
+            reported.into_iter().filter(|neighbour| cx.config.is_on_link(neighbour.side));
+        for Neighbour { side, address, mac: host } in reported.collect::<Vec<_>>() {
             match host {
                 Some(host) => {
                     if side == Side::Inside && cx.config.is_hop_inside(address) {
@@ -275,14 +276,14 @@ impl Networks {
     /// Returns the neighbours that the owner reports to the standbys. A side whose port has failed
     /// is left out, because all neighbours seem silent there.
     pub(crate) fn neighbour_report(&mut self, succession: &Succession) -> Vec<Neighbour> {
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         for side in Side::ALL {
             if succession.hears_neighbours(side) {
                 let report = self.on(side).report().into_iter();
-                told.extend(report.map(|(address, mac)| Neighbour { side, address, mac }));
+                reported.extend(report.map(|(address, mac)| Neighbour { side, address, mac }));
             }
         }
-        told
+        reported
     }
 
     /// Sends the neighbour queries that are due.
@@ -448,10 +449,10 @@ fn on_silent(cx: &mut Context, tables: &mut TablesKeeper, address: IpAddr) {
 /// query too.
 fn query_rate(cx: &Context, succession: &Succession, now: Nanos, side: Side) -> QueryRate {
     let owner = cx.replica.state().owner();
-    let tells = |member| !succession.is_of_earlier_release(member);
+    let sends_reports = |member| !succession.is_of_earlier_release(member);
     if cx.is_active_owner(now) {
         QueryRate::Often
-    } else if owner.is_none_or(|owner| tells(owner.member)) && cx.config.is_on_link(side) {
+    } else if owner.is_none_or(|owner| sends_reports(owner.member)) && cx.config.is_on_link(side) {
         QueryRate::Never
     } else {
         QueryRate::Rarely

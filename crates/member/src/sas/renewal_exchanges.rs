@@ -64,7 +64,7 @@ impl Renewals {
         let old = holdfast_ike::IkeSpi(ike.0);
         let begun = match engine.reestablish(now, old) {
             Err(IkeError::NoIkeSa(_)) => match initiate_params(cx, ike) {
-                Some(dial) => engine.initiate(now, dial),
+                Some(params) => engine.initiate(now, params),
                 None => return self.finished(Subject::Ike(ike)),
             },
             begun => begun,

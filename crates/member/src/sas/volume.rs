@@ -223,8 +223,8 @@ pub(crate) fn grant_item(
     carried: Usage,
     packets: u32,
 ) -> Option<GrantItem> {
-    let told = life.bytes > 0 && cx.level() >= level::BYTE_LIFETIMES;
-    let bytes = if told { carried.bytes } else { 0 };
+    let replicates_bytes = life.bytes > 0 && cx.level() >= level::BYTE_LIFETIMES;
+    let bytes = if replicates_bytes { carried.bytes } else { 0 };
     (packets > 0).then_some(GrantItem { spi, direction, packets, bytes })
 }
 

@@ -164,9 +164,9 @@ impl ConfigComparison {
         let lists = lists.into_iter().filter(|section| self.own.differs_from(other, *section));
         let lists = lists.filter_map(|section| self.own.list(section));
         let lists: Vec<_> = lists.filter(|(_, entries)| entries.len() <= entries_max).collect();
-        let told = self.entries_sent_at.get(&from);
-        let lately = |told: &Nanos| now.ms_since(*told) < limits::ENTRIES_PAUSE_MS;
-        if lists.is_empty() || told.is_some_and(lately) {
+        let sent_at = self.entries_sent_at.get(&from);
+        let lately = |sent_at: &Nanos| now.ms_since(*sent_at) < limits::ENTRIES_PAUSE_MS;
+        if lists.is_empty() || sent_at.is_some_and(lately) {
             return Vec::new();
         }
         self.entries_sent_at.insert(from, now);

@@ -8,7 +8,7 @@
 //!
 //! ```text
 //!    0      1 ...
-//!    'H'    protobuf Message { bulletin | offer | answer | echo | entries | neighbours
+//!    'H'    protobuf Message { status | offer | answer | echo | entries | neighbours
 //!                              | ask placements | placements | settings order | settings answer
 //!                              | settings part | leaving | disconnect | disconnect answer }
 //! ```
@@ -282,7 +282,7 @@ impl MemberMessage {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let body = match self {
-            Self::Status(status, extension) => Body::Bulletin(status.to_wire(extension)),
+            Self::Status(status, extension) => Body::Status(status.to_wire(extension)),
             Self::Leaving => Body::Leaving(()),
             Self::Disconnect { ticket, filter } => Body::Disconnect(DisconnectWire {
                 ticket: *ticket,
@@ -311,8 +311,8 @@ impl MemberMessage {
                 });
                 Body::Entries(EntriesWire { digest: *digest, entries: entries.collect() })
             }
-            Self::Neighbours(told) => {
-                let neighbours = told.iter().map(|it| it.to_wire()).collect();
+            Self::Neighbours(reported) => {
+                let neighbours = reported.iter().map(|it| it.to_wire()).collect();
                 Body::Neighbours(NeighboursWire { neighbours })
             }
             Self::AskPlacements(request) => Body::AskPlacements(request.to_wire()),
@@ -347,7 +347,7 @@ impl MemberMessage {
             return None;
         }
         Some(match MessageWire::decode(body).ok()?.body? {
-            Body::Bulletin(wire) => {
+            Body::Status(wire) => {
                 Self::Status(StatusMessage::from_wire(&wire)?, StatusExtension::from_wire(&wire))
             }
             Body::Leaving(()) => Self::Leaving,
@@ -391,8 +391,8 @@ impl MemberMessage {
 }
 
 impl StatusMessage {
-    fn to_wire(self, extension: &StatusExtension) -> BulletinWire {
-        BulletinWire {
+    fn to_wire(self, extension: &StatusExtension) -> StatusWire {
+        StatusWire {
             incarnation: self.incarnation.0,
             outside_mac: self.port_macs.outside.0.to_vec(),
             inside_mac: self.port_macs.inside.0.to_vec(),
@@ -425,7 +425,7 @@ impl StatusMessage {
         }
     }
 
-    fn from_wire(wire: &BulletinWire) -> Option<Self> {
+    fn from_wire(wire: &StatusWire) -> Option<Self> {
         let mac = |bytes: &[u8]| bytes.try_into().ok().map(MacAddr);
         let mut faults = Faults(wire.faults);
         faults.set(Fault::Silent(Side::Outside), wire.outside_mute);
@@ -475,7 +475,7 @@ impl Neighbour {
 }
 
 impl StatusExtension {
-    fn from_wire(wire: &BulletinWire) -> Self {
+    fn from_wire(wire: &StatusWire) -> Self {
         Self {
             sent: wire.sent_ns.map(Nanos),
             round_trips_ns: wire
@@ -504,7 +504,7 @@ struct MessageWire {
 #[derive(Clone, PartialEq, Eq, Oneof)]
 enum Body {
     #[prost(message, tag = "1")]
-    Bulletin(BulletinWire),
+    Status(StatusWire),
     #[prost(message, tag = "2")]
     Offer(OfferWire),
     #[prost(message, tag = "3")]
@@ -580,7 +580,7 @@ struct SettingsAnswerWire {
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-struct BulletinWire {
+struct StatusWire {
     #[prost(uint64, tag = "1")]
     incarnation: u64,
     #[prost(bytes = "vec", tag = "2")]

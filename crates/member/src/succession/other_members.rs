@@ -97,9 +97,9 @@ impl OtherMembers {
     }
 
     /// Returns whether a status message is the first from its sender since that member started.
-    pub(crate) fn is_new(&self, member: MemberId, bulletin: &StatusMessage) -> bool {
+    pub(crate) fn is_new(&self, member: MemberId, status_message: &StatusMessage) -> bool {
         let known = self.known.get(&member).map(|other_member| other_member.message.incarnation);
-        known != Some(bulletin.incarnation)
+        known != Some(status_message.incarnation)
     }
 
     /// Returns whether the member whose status message has just arrived had gone silent.
@@ -213,11 +213,11 @@ impl OtherMembers {
         one: MemberId,
         other: MemberId,
     ) -> Option<u64> {
-        let told = |by: MemberId, to: MemberId| {
+        let reported = |by: MemberId, to: MemberId| {
             self.known.get(&by).filter(|other_member| !other_member.is_silent(now))?;
             self.reported_round_trips.get(&by)?.get(&to).copied()
         };
-        told(one, other).or_else(|| told(other, one))
+        reported(one, other).or_else(|| reported(other, one))
     }
 
     /// Returns the MAC addresses of a member's ports.
@@ -237,7 +237,7 @@ mod tests {
     use holdfast_cluster::Incarnation;
     use holdfast_packet::MacAddr;
 
-    fn bulletin(boot: u64, fit: bool) -> StatusMessage {
+    fn status_message(boot: u64, fit: bool) -> StatusMessage {
         let port_macs = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
         let fitness = Fitness { outside_up: fit, ..Fitness::FIT };
         StatusMessage { incarnation: Incarnation(boot), port_macs, fitness }
@@ -247,13 +247,13 @@ mod tests {
     fn time_that_a_member_has_been_healthy_resets_after_an_unhealthy_report_or_a_reboot() {
         let mut others = OtherMembers::default();
         let (id, at) = (MemberId(2), Nanos::from_ms);
-        assert!(others.record_status(at(100), id, bulletin(1, true)));
-        assert!(!others.record_status(at(300), id, bulletin(1, true)));
+        assert!(others.record_status(at(100), id, status_message(1, true)));
+        assert!(!others.record_status(at(300), id, status_message(1, true)));
         assert_eq!(others.fit_since(at(400), id), Some(at(100)));
-        others.record_status(at(500), id, bulletin(1, false));
+        others.record_status(at(500), id, status_message(1, false));
         assert_eq!(others.fit_since(at(500), id), None);
-        others.record_status(at(600), id, bulletin(1, true));
-        others.record_status(at(700), id, bulletin(2, true));
+        others.record_status(at(600), id, status_message(1, true));
+        others.record_status(at(700), id, status_message(2, true));
         assert_eq!(others.fit_since(at(700), id), Some(at(700)), "the member has restarted");
     }
 
@@ -261,11 +261,11 @@ mod tests {
     fn stale_status_message_is_ignored_except_for_its_mac_addresses() {
         let mut others = OtherMembers::default();
         let (id, at) = (MemberId(2), Nanos::from_ms);
-        others.record_status(at(100), id, bulletin(1, true));
+        others.record_status(at(100), id, status_message(1, true));
         let late = at(101 + limits::STATUS_MESSAGE_STALE_MS);
         assert_eq!((others.fitness(late, id), others.fit_since(late, id)), (None, None));
         assert!(others.port_macs(id).is_some(), "its MAC addresses are kept");
-        others.record_status(late, id, bulletin(1, true));
+        others.record_status(late, id, status_message(1, true));
         assert_eq!(others.fit_since(late, id), Some(late));
     }
 }

@@ -314,14 +314,14 @@ impl Announcements {
                 Notice::Pending(pending) => Some(pending),
                 _ => None,
             };
-            let told = pending.filter(|_| entry.joined).map(|pending| pending.next);
+            let repeat = pending.filter(|_| entry.joined).map(|pending| pending.next);
             let timeout = pending
                 .filter(|_| entry.marked && entry.eligibility.follows)
                 .map(|pending| pending.since.plus_ms(limits::ANNOUNCEMENT_TIMEOUT_MS));
             let stale = entry.report.map(|(at, _)| at.plus_ms(limits::REPORT_LIFETIME_MS));
             // A failing check was removed from the configuration.
             let outdated = (entry.is_healthy() != entry.eligibility.healthy).then_some(Nanos::ZERO);
-            [told, timeout, stale, outdated]
+            [repeat, timeout, stale, outdated]
         });
         moments.flatten().min()
     }
@@ -395,7 +395,7 @@ impl Entry {
     /// in flight.
     fn judge(&self, now: Nanos) -> Eligibility {
         let report = self.report.map(|(_, report)| report);
-        let told = match self.notice {
+        let acknowledged = match self.notice {
             Notice::Pending(pending) => {
                 now < pending.since.plus_ms(limits::ANNOUNCEMENT_TIMEOUT_MS)
             }
@@ -408,7 +408,7 @@ impl Entry {
             }
             _ => Eligibility::PLAIN.quarters,
         };
-        Eligibility { healthy: self.is_healthy(), follows: told || !self.marked, quarters }
+        Eligibility { healthy: self.is_healthy(), follows: acknowledged || !self.marked, quarters }
     }
 }
 

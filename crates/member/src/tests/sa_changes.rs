@@ -71,11 +71,11 @@ fn disk(sas: u32) -> Recovered {
 /// Completes a single member's pending write or advances to its next deadline. Returns any operator
 /// reply.
 fn go_on(member: &mut Member, now: &mut Nanos) -> Option<OperatorReply> {
-    let (mut persisted, mut told) = (None, None);
+    let (mut persisted, mut answer) = (None, None);
     while let Some(output) = member.poll_output() {
         match output {
             Output::Persist(batch) => persisted = Some(batch.number),
-            Output::Operator { reply, .. } => told = Some(reply),
+            Output::Operator { reply, .. } => answer = Some(reply),
             _ => {}
         }
     }
@@ -86,7 +86,7 @@ fn go_on(member: &mut Member, now: &mut Nanos) -> Option<OperatorReply> {
             member.handle_timeout(*now);
         }
     }
-    told
+    answer
 }
 
 #[test]
@@ -103,18 +103,18 @@ fn closing_1000_sas_proceeds_in_batches_with_pauses() {
         (SaChange::Close, ChangeSas { connection: "road".to_owned(), ..ChangeSas::default() });
     let request = OperatorRequest::change_sas(change, selection);
     member.handle(now, Input::Operator { id: 1, request });
-    let (mut begun, mut slices, mut told) = (0, Vec::new(), None);
+    let (mut begun, mut slices, mut answer) = (0, Vec::new(), None);
     while begun < SAS as usize {
         let now_closing = closing(&member);
         if now_closing > begun {
             slices.push((now, now_closing - begun));
             begun = now_closing;
         }
-        told = go_on(&mut member, &mut now).or(told);
+        answer = go_on(&mut member, &mut now).or(answer);
     }
     let sas = SAS as usize;
     assert_eq!(
-        told,
+        answer,
         Some(OperatorReply::Response(ResponseKind::ChangedSas(ChangedSas {
             change: change.into(),
             ike_sas: sas as u64,

@@ -205,9 +205,9 @@ fn an_sa_that_a_packet_waits_for_is_loaded_at_once() {
     let first = installed(&worker_commands(&mut member));
     let last = child(SAS - 1).inbound_spi;
     assert!(!first.contains(&last));
-    let told = ask(&mut member, now, last);
-    assert_eq!(installed(&told).first(), Some(&last), "before the next slice");
-    assert_eq!(installed(&told).iter().filter(|spi| **spi == last).count(), 1);
+    let issued = ask(&mut member, now, last);
+    assert_eq!(installed(&issued).first(), Some(&last), "before the next slice");
+    assert_eq!(installed(&issued).iter().filter(|spi| **spi == last).count(), 1);
     assert!(
         !installed(&ask(&mut member, now, last)).contains(&last),
         "the SA was already sent to the worker"
@@ -219,8 +219,8 @@ fn worker_that_holds_a_frame_for_an_unknown_spi_is_notified_that_no_sa_exists() 
     let mut now = Nanos::from_secs(1);
     let mut member = new_owner(&mut now);
     let nothing = child(SAS).inbound_spi;
-    let told = ask(&mut member, now, nothing);
-    assert!(told.iter().any(|c| matches!(c, WorkerCommand::NoSuchSa(spi) if *spi == nothing)));
+    let issued = ask(&mut member, now, nothing);
+    assert!(issued.iter().any(|c| matches!(c, WorkerCommand::NoSuchSa(spi) if *spi == nothing)));
 }
 
 /// Reports that a worker holds a frame for the missing SA `id`, and returns the resulting worker

@@ -115,7 +115,7 @@ impl Owner {
         }
     }
 
-    fn tell(&mut self, target: TargetId, event: TargetEvent) {
+    fn send_event(&mut self, target: TargetId, event: TargetEvent) {
         self.member.handle(self.now, Input::Target { target, event });
         self.run_for_ms(100);
     }
@@ -199,10 +199,10 @@ fn service_list_and_status_show_a_failed_check_only_in_its_service() {
     let shown = [&addresses[0], &protocols[0], &ports[0], check, affinity];
     assert_eq!(shown, ["203.0.113.7", "tcp", "1", "http:80/health", "peer"]);
 
-    owner.tell(backend(1, 1), TargetEvent::Checked { serves: false });
+    owner.send_event(backend(1, 1), TargetEvent::Checked { serves: false });
     assert_eq!(owner.states(), ["1: failing up", "1: up"]);
     assert_eq!(owner.problems(), ["target t1 fails the health check of service s1"]);
-    owner.tell(backend(1, 4), TargetEvent::Checked { serves: false });
+    owner.send_event(backend(1, 4), TargetEvent::Checked { serves: false });
     assert_eq!(owner.problems()[0], "service s1 has no healthy target");
 }
 
@@ -244,8 +244,8 @@ fn service_list_of_4096_backends_has_each_service_once_in_bounded_pages() {
 #[test]
 fn new_service_address_is_announced_only_to_the_agents_of_that_service() {
     let mut owner = Owner::new(vec![service(1, &[1])]);
-    owner.tell(TargetId(1), TargetEvent::Joined);
-    owner.tell(TargetId(2), TargetEvent::Joined);
+    owner.send_event(TargetId(1), TargetEvent::Joined);
+    owner.send_event(TargetId(2), TargetEvent::Joined);
     let (common, first) = (IpAddr::from(COMMON), IpAddr::from([203, 0, 113, 7]));
     assert_eq!(owner.announced, [(1, vec![common, first]), (2, vec![common])]);
 

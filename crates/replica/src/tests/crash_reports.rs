@@ -16,14 +16,14 @@ fn process_of(network: &Network, id: MemberId) -> u64 {
     network.replica(id).expect("the member is running").process()
 }
 
-/// Crashes the active node and reports that to the members in `told`. Returns the successor and the
+/// Crashes the active node and reports that to the members in `informed`. Returns the successor and the
 /// failover time in microseconds.
-fn replaced(network: &mut Network, owner: MemberId, told: &[MemberId]) -> (MemberId, u64) {
+fn replaced(network: &mut Network, owner: MemberId, informed: &[MemberId]) -> (MemberId, u64) {
     let process = process_of(network, owner);
     network.crash(owner);
     let crashed_ns = network.now_ns();
     network.run_for_us(REPORT_US);
-    told.iter().for_each(|id| report_crash(network, *id, owner, process));
+    informed.iter().for_each(|id| report_crash(network, *id, owner, process));
     let next = network.run_until_owned();
     (next, (network.now_ns() - crashed_ns) / 1_000)
 }
@@ -34,9 +34,9 @@ fn crash_report_makes_the_first_successor_take_over_within_4_ms() {
     for seed in 0..300 {
         let (mut network, owner) = settled(seed, Conditions::default());
         let term = network.replica(owner).unwrap().term();
-        let told = others(&network, owner);
-        let (next, us) = replaced(&mut network, owner, &told);
-        assert_eq!(next, told[0], "seed {seed}: the first that is left");
+        let informed = others(&network, owner);
+        let (next, us) = replaced(&mut network, owner, &informed);
+        assert_eq!(next, informed[0], "seed {seed}: the first that is left");
         assert_eq!(network.replica(next).unwrap().term(), term + 1, "seed {seed}: split votes");
         outages_us.push(us);
     }
@@ -64,10 +64,10 @@ fn second_successor_takes_over_after_a_crash_report_if_the_first_is_down() {
         let mut network = Network::new(5, seed, Conditions::default());
         let owner = network.run_until_owned();
         network.run_for_us(100_000 + seed * 7_919 % 50_000);
-        let told = others(&network, owner);
-        network.crash(told[0]);
-        let (next, us) = replaced(&mut network, owner, &told[1..]);
-        assert_eq!(next, told[1], "seed {seed}");
+        let informed = others(&network, owner);
+        network.crash(informed[0]);
+        let (next, us) = replaced(&mut network, owner, &informed[1..]);
+        assert_eq!(next, informed[1], "seed {seed}");
         assert!(us <= 15_000, "seed {seed}: a place is two ticks: {us} us");
     }
 }

@@ -7,14 +7,14 @@ use holdfast_sim::world::INTERIM_S;
 
 /// Returns the accounting messages that all members sent for `user`, in session order.
 fn accounting_messages(world: &World, user: &str) -> Vec<Accounting> {
-    let told = world.nodes().flat_map(|(_, node)| node.accounting());
-    let mut told: Vec<_> = told.filter(|it| it.user_name == user).cloned().collect();
-    told.sort_by_key(|it| match it.status {
+    let reported = world.nodes().flat_map(|(_, node)| node.accounting());
+    let mut reported: Vec<_> = reported.filter(|it| it.user_name == user).cloned().collect();
+    reported.sort_by_key(|it| match it.status {
         Status::Start => 0,
         Status::Interim(time_s) => 1 + u64::from(time_s),
         Status::Stop(..) => u64::MAX,
     });
-    told
+    reported
 }
 
 #[test]
@@ -24,7 +24,7 @@ fn radius_accounting_covers_a_session_from_start_to_stop_across_failover() {
     world.run_for_ms(u64::from(INTERIM_S) * 2_500);
     let before = accounting_messages(&world, "user0");
     assert!(matches!(before[0].status, Status::Start), "{before:?}");
-    let carried = |told: &[Accounting]| told.last().unwrap().traffic;
+    let carried = |reported: &[Accounting]| reported.last().unwrap().traffic;
     assert_eq!(before.len(), 3, "and two interim messages: {before:?}");
     assert!(carried(&before).packets_in > 35_000 && carried(&before).octets_out > 1_000_000);
 

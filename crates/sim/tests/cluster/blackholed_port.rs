@@ -18,9 +18,10 @@ fn standby_with_link_but_no_probe_replies_is_not_ready_and_is_elected_last() {
         world.run_for_ms(100);
         world.restart(TWO, false).unwrap();
         world.run_for_ms(1_500);
-        let told = status(&mut world, ONE).cluster;
-        assert_eq!(told.successors_ready, Some(1), "seed {seed}");
-        let fitness = told.members[1].fitness.expect("the member's health is known").to_string();
+        let reported = status(&mut world, ONE).cluster;
+        assert_eq!(reported.successors_ready, Some(1), "seed {seed}");
+        let fitness =
+            reported.members[1].fitness.expect("the member's health is known").to_string();
         assert_eq!(fitness, "nothing answers its probes on the inside network", "seed {seed}");
         world.kill(ONE);
         takeover_ms(&mut world, ONE);
@@ -28,8 +29,8 @@ fn standby_with_link_but_no_probe_replies_is_not_ready_and_is_elected_last() {
 
         world.set_forwarding(TWO, Side::Inside, true);
         world.run_for_ms(1_000);
-        let told = status(&mut world, THREE).cluster;
-        assert_eq!(told.successors_ready, Some(1), "seed {seed}: the standby hears the owner");
+        let reported = status(&mut world, THREE).cluster;
+        assert_eq!(reported.successors_ready, Some(1), "seed {seed}: the standby hears the owner");
         assert_invariants(&mut world);
     }
 }

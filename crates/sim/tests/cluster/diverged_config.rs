@@ -30,8 +30,9 @@ fn edited(setup: Setup, edits: &[Edit]) -> World {
 
 /// Returns the configuration differences that a member reports.
 fn differences(world: &mut World, member: MemberId) -> Vec<String> {
-    let told = problems(world, member).into_iter();
-    told.filter(|(_, action)| action.contains("to give all members the same configuration"))
+    let reported = problems(world, member).into_iter();
+    reported
+        .filter(|(_, action)| action.contains("to give all members the same configuration"))
         .map(|(what, _)| what)
         .collect()
 }
@@ -87,17 +88,17 @@ fn diverged_second_psk_of_a_connection_is_reported() {
         Setup::default(),
         &[(TWO, |config| with_second_key(config, 1)), (THREE, |config| with_second_key(config, 2))],
     );
-    let told = differences(&mut world, TWO);
+    let reported = differences(&mut world, TWO);
     assert!(
-        told.contains(&"connection peers differs between member 3 and this member".into()),
-        "{told:?}"
+        reported.contains(&"connection peers differs between member 3 and this member".into()),
+        "{reported:?}"
     );
     world.kill(THREE);
     world.edit(THREE, |config| with_second_key(config, 1));
     world.restart(THREE, false).unwrap();
     world.run_for_ms(2_000);
-    let told = differences(&mut world, TWO);
-    assert_eq!(told, ["connection peers differs between member 1 and this member"]);
+    let reported = differences(&mut world, TWO);
+    assert_eq!(reported, ["connection peers differs between member 1 and this member"]);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use holdfast_member::{
 /// attempt.
 const RETRY_TIMEOUT_MS: u64 = 2 * limits::INITIATE_RETRY_MS_MAX;
 
-fn dials(start: Start) -> Setup {
+fn initiating(start: Start) -> Setup {
     Setup { start: Some(start), ..Setup::default() }
 }
 
@@ -43,16 +43,16 @@ fn assert_one_tunnel(world: &mut World) {
     assert_invariants(world);
 }
 
-fn the_dial(world: &mut World, member: MemberId) -> InitiatorStatus {
-    match ask(world, member, OperatorRequest::DIALS) {
-        OperatorReply::Dials(mut dials) if dials.len() == 1 => dials.remove(0),
+fn initiator_status(world: &mut World, member: MemberId) -> InitiatorStatus {
+    match ask(world, member, OperatorRequest::INITIATORS) {
+        OperatorReply::Initiators(mut dials) if dials.len() == 1 => dials.remove(0),
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
 fn cluster_initiates_at_startup_and_again_after_the_peer_deletes_the_sa() {
-    let mut world = up(dials(Start::Now));
+    let mut world = up(initiating(Start::Now));
     assert_one_tunnel(&mut world);
     world.run_for_ms(limits::CONNECTION_STABLE_MS);
     for _ in 0..2 {
@@ -64,30 +64,30 @@ fn cluster_initiates_at_startup_and_again_after_the_peer_deletes_the_sa() {
     }
     assert_one_tunnel(&mut world);
     let owner = owner(&world);
-    assert!(matches!(the_dial(&mut world, owner).state, InitiatorState::Up { .. }));
+    assert!(matches!(initiator_status(&mut world, owner).state, InitiatorState::Up { .. }));
 }
 
 #[test]
 fn initiation_to_an_unreachable_peer_is_retried_until_it_returns() {
-    let mut world = world(dials(Start::Now));
+    let mut world = world(initiating(Start::Now));
     world.peers_mut()[0].set_silent(true);
     world.run_for_ms(100_000);
     let member = owner(&world);
     let begun = world.node(member).unwrap().member().ike_counters().begun;
     assert!((2..=4).contains(&begun), "{begun} attempts in 100 s");
-    let told = |event: &MemberEvent| matches!(event, MemberEvent::NotDialled { .. });
-    assert_eq!(count(&world, told), 1, "a repeated failure is not logged again");
-    let dial = the_dial(&mut world, member);
-    assert_eq!(dial.refusal.map(|reason| reason.name()), Some("peer_unresponsive"));
+    let reported = |event: &MemberEvent| matches!(event, MemberEvent::InitiationFailed { .. });
+    assert_eq!(count(&world, reported), 1, "a repeated failure is not logged again");
+    let initiator = initiator_status(&mut world, member);
+    assert_eq!(initiator.refusal.map(|reason| reason.name()), Some("peer_unresponsive"));
     world.peers_mut()[0].set_silent(false);
     until_up(&mut world, RETRY_TIMEOUT_MS, None);
     assert_one_tunnel(&mut world);
-    assert_eq!(the_dial(&mut world, member).refusal, None);
+    assert_eq!(initiator_status(&mut world, member).refusal, None);
 }
 
 #[test]
 fn cluster_initiates_again_after_the_peer_silently_loses_its_sas() {
-    let mut world = up(dials(Start::Now));
+    let mut world = up(initiating(Start::Now));
     let before = world.peers()[0].sending();
     world.peers_mut()[0].forget();
     until_up(&mut world, 120_000, before);
@@ -98,7 +98,7 @@ fn cluster_initiates_again_after_the_peer_silently_loses_its_sas() {
 #[test]
 fn failover_during_initiation_leaves_exactly_one_tunnel() {
     for after_us in moments(6_000, 250) {
-        let mut world = world(Setup { seed: after_us + 1, ..dials(Start::Now) });
+        let mut world = world(Setup { seed: after_us + 1, ..initiating(Start::Now) });
         let begun =
             |world: &World| world.nodes().any(|(_, node)| node.member().ike_counters().begun > 0);
         world.run_until(TIMEOUT_MS, begun).expect("an attempt");
@@ -120,7 +120,7 @@ fn takeover_done(world: &mut World, before: MemberId) {
 
 #[test]
 fn new_owner_keeps_established_tunnels_and_initiates_only_deleted_ones() {
-    let mut world = up(Setup { peers: 2, ..dials(Start::Now) });
+    let mut world = up(Setup { peers: 2, ..initiating(Start::Now) });
     world.run_for_ms(1_000);
     let first = owner(&world);
     let begun = |world: &World, member| world.node(member).unwrap().member().ike_counters().begun;
@@ -141,7 +141,7 @@ fn new_owner_keeps_established_tunnels_and_initiates_only_deleted_ones() {
 #[test]
 fn simultaneous_initiation_leaves_exactly_one_tunnel() {
     for before_us in moments(3_000, 200) {
-        let mut world = world(Setup { seed: before_us + 1, ..dials(Start::Now) });
+        let mut world = world(Setup { seed: before_us + 1, ..initiating(Start::Now) });
         let begun =
             |world: &World| world.nodes().any(|(_, node)| node.member().ike_counters().begun > 0);
         world.run_until(TIMEOUT_MS, begun).expect("an attempt");
@@ -156,11 +156,11 @@ fn simultaneous_initiation_leaves_exactly_one_tunnel() {
 
 #[test]
 fn connection_start_initiates_the_tunnel_and_reports_the_result() {
-    let mut world = world(dials(Start::Never));
+    let mut world = world(initiating(Start::Never));
     world.run_for_ms(TIMEOUT_MS);
     let member = owner(&world);
     let standby = world.nodes().map(|(id, _)| id).find(|id| *id != member).expect("another");
-    assert_eq!(the_dial(&mut world, member).state, InitiatorState::Down { next: None });
+    assert_eq!(initiator_status(&mut world, member).state, InitiatorState::Down { next: None });
     let start = |name: &str| {
         OperatorRequest::Api(RequestKind::StartConnection(StartConnection {
             name: name.to_owned(),
@@ -178,7 +178,7 @@ fn connection_start_initiates_the_tunnel_and_reports_the_result() {
         }
     }
     match ask(&mut world, member, start("site0")) {
-        OperatorReply::Dials(dials) => {
+        OperatorReply::Initiators(dials) => {
             assert!(matches!(
                 dials[..],
                 [InitiatorStatus { state: InitiatorState::Up { .. }, .. }]
@@ -204,7 +204,7 @@ fn connection_start_initiates_the_tunnel_and_reports_the_result() {
 
 #[test]
 fn changing_the_start_mode_at_runtime_initiates_the_tunnel() {
-    let mut world = world(Setup { shared_settings: true, ..dials(Start::Never) });
+    let mut world = world(Setup { shared_settings: true, ..initiating(Start::Never) });
     let is_configured = |world: &World| world.revision().is_some();
     world.run_until(TIMEOUT_MS, is_configured).expect("the first revision");
     let member = owner(&world);
@@ -221,7 +221,7 @@ fn changing_the_start_mode_at_runtime_initiates_the_tunnel() {
 
 #[test]
 fn on_traffic_connection_is_initiated_only_by_a_packet_from_a_target() {
-    let mut world = world(dials(Start::OnTraffic));
+    let mut world = world(initiating(Start::OnTraffic));
     world.run_for_ms(TIMEOUT_MS);
     assert_eq!(world.peers()[0].sending(), None);
     let calls = |world: &mut World| {
@@ -246,7 +246,7 @@ fn on_traffic_connection_is_initiated_only_by_a_packet_from_a_target() {
 #[test]
 fn a_peer_with_a_child_sa_for_each_of_120_subnets_keeps_them_through_a_takeover() {
     const SUBNETS: u8 = 120;
-    let mut world = world(Setup { subnets: SUBNETS, ..dials(Start::Now) });
+    let mut world = world(Setup { subnets: SUBNETS, ..initiating(Start::Now) });
     let has_all = |world: &World| world.peers()[0].child_sas() == usize::from(SUBNETS);
     world.run_until(60_000, has_all).expect("every subnet");
     let counts = |world: &World| {
@@ -285,7 +285,7 @@ fn run_with_insistent_peer(world: &mut World, seconds: u64) -> u64 {
 
 #[test]
 fn both_ike_sas_stay_if_the_peer_initiates_after_every_delete_also_after_a_takeover() {
-    let mut world = up(dials(Start::Now));
+    let mut world = up(initiating(Start::Now));
     // The peer has the first IKE SA a moment before the owner counts it.
     world.run_for_ms(100);
     let is_reported = |world: &mut World| {

@@ -31,12 +31,12 @@ fn standby_too_distant_to_keep_a_lease_is_not_ready_and_status_says_why() {
 
     let mut world = with_a_far_witness(Timing::DEFAULT, 30_000, 1);
     assert_eq!(ready(&mut world), Some(0));
-    let told = problems(&mut world, ONE);
-    let (what, action) = told.first().expect("a problem");
+    let reported = problems(&mut world, ONE);
+    let (what, action) = reported.first().expect("a problem");
     let start = "member 2 could not keep the ownership lease if it took over in a failover: its round-trip time to member 3 is 30.";
-    assert!(what.starts_with(start), "{told:?}");
-    assert!(what.ends_with("ms, and the ownership lease allows at most 19.7 ms"), "{told:?}");
-    assert!(action.contains("`timing`"), "{told:?}");
+    assert!(what.starts_with(start), "{reported:?}");
+    assert!(what.ends_with("ms, and the ownership lease allows at most 19.7 ms"), "{reported:?}");
+    assert!(action.contains("`timing`"), "{reported:?}");
     let far = status(&mut world, TWO).cluster.members[2]
         .round_trip_ns
         .expect("the round-trip time is known");
@@ -45,10 +45,10 @@ fn standby_too_distant_to_keep_a_lease_is_not_ready_and_status_says_why() {
     // Member 2 still tries to take over, and reports why it cannot keep the lease.
     world.kill(ONE);
     world.run_for_ms(3_000);
-    let told = problems(&mut world, TWO);
+    let reported = problems(&mut world, TWO);
     assert!(
-        told.iter().any(|(_, action)| action.contains("lease allows at most 19.7 ms")),
-        "{told:?}"
+        reported.iter().any(|(_, action)| action.contains("lease allows at most 19.7 ms")),
+        "{reported:?}"
     );
     world.heal_link(TWO, WITNESS);
     world.heal_link(WITNESS, TWO);

@@ -22,10 +22,10 @@ fn owner_with_a_failed_disk_hands_over_logs_the_reason_and_exits() {
         world.run_for_ms(1_500);
         let node = world.node(before).unwrap();
         assert_eq!(node.run_state(), RunState::Dead, "seed {seed}: the removed member exits");
-        let told = node.events().iter().any(|(_, event)| {
+        let reported = node.events().iter().any(|(_, event)| {
             matches!(event, MemberEvent::StorageFailed { reason } if reason.contains("no space"))
         });
-        assert!(told, "seed {seed}");
+        assert!(reported, "seed {seed}");
         assert_invariants(&mut world);
     }
 }

@@ -77,7 +77,9 @@ fn peer_name_is_resolved_again_after_dpd_and_after_a_failover() {
     resolve(&mut world, NAME, &[NOBODY]);
     world.run_for_ms(100);
     let at = owner(&world);
-    let OperatorReply::Dials(dials) = ask(&mut world, at, OperatorRequest::DIALS) else { panic!() };
+    let OperatorReply::Initiators(dials) = ask(&mut world, at, OperatorRequest::INITIATORS) else {
+        panic!()
+    };
     assert_eq!(dials[0].address, NOBODY.parse().ok());
 
     world.peers_mut()[0].forget();
@@ -105,10 +107,12 @@ fn peer_name_that_does_not_resolve_is_reported_and_delays_no_other_connection() 
         resolve(&mut world, NAME, &["127.0.0.1"]);
     }
     assert!(world.now().ms_since(started) >= 3_000, "the attempts back off");
-    let logged = count(&world, |event| matches!(event, MemberEvent::NotDialled { .. }));
+    let logged = count(&world, |event| matches!(event, MemberEvent::InitiationFailed { .. }));
     assert_eq!(logged, 2, "each reason is logged once");
     let at = owner(&world);
-    let OperatorReply::Dials(dials) = ask(&mut world, at, OperatorRequest::DIALS) else { panic!() };
+    let OperatorReply::Initiators(dials) = ask(&mut world, at, OperatorRequest::INITIATORS) else {
+        panic!()
+    };
     assert_eq!(dials[0].unresolved.as_deref(), Some(NAME));
 
     await_lookup(&mut world, 5);

@@ -75,12 +75,12 @@ fn explain_command_is_answered_by_the_worker_that_tracks_the_flow() {
                 length: 0,
             });
             let reply = ask(&mut world, member, OperatorRequest::Api(request));
-            let OperatorReply::Response(ResponseKind::Explain(told)) = reply else {
+            let OperatorReply::Response(ResponseKind::Explain(reported)) = reply else {
                 panic!("{reply:?}")
             };
-            assert!(told.known, "seed {seed}: {told:?}");
+            assert!(reported.known, "seed {seed}: {reported:?}");
             // With two workers, the lowest bit of an inbound SPI selects the worker.
-            assert_eq!(told.child_sa.map(|sa| sa.inbound_spi & 1), Some(told.worker));
+            assert_eq!(reported.child_sa.map(|sa| sa.inbound_spi & 1), Some(reported.worker));
         }
     }
 }

@@ -371,20 +371,20 @@ fn config_change_reports_whether_it_extends_or_confirms_an_unconfirmed_change() 
     ] {
         let mut world = configured(Setup { level_max, ..Setup::default() });
         let (first, other) = (owner(&world), others(&world)[0]);
-        let told = |world: &mut World, at, confirm_within_s, text| {
+        let reply_text = |world: &mut World, at, confirm_within_s, text| {
             let wish = SettingsRequest { confirm_within_s, ..edit("target.t1", Some(text)) };
             let OperatorReply::Done(done) = change(world, at, wish) else { panic!("refused") };
             world.run_for_ms(20);
             done.text
         };
-        assert_eq!(told(&mut world, first, 1, "7"), "revision 2 is in force");
-        let text = told(&mut world, other, 1, "9");
+        assert_eq!(reply_text(&mut world, first, 1, "7"), "revision 2 is in force");
+        let text = reply_text(&mut world, other, 1, "9");
         assert!(text.contains(second), "{text}");
         world.run_for_ms(1_200);
         assert_eq!(weight(&mut world, other), weight_after);
 
-        told(&mut world, other, 1, "3");
-        let text = told(&mut world, first, 0, "4");
+        reply_text(&mut world, other, 1, "3");
+        let text = reply_text(&mut world, first, 0, "4");
         assert!(text.contains("confirms revision 5"), "{text}");
         world.run_for_ms(1_200);
         assert_eq!(weight(&mut world, other), 4);

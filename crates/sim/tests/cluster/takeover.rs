@@ -436,8 +436,8 @@ fn owner_failure_is_logged_once_with_its_cause_but_a_handover_is_not() {
     let second = owner(&world);
     world.freeze(second, true);
     takeover_ms(&mut world, second);
-    let told = failures(&world);
-    let [(owner_then, FailureCause::Silent, ms)] = told[..] else { panic!("{told:?}") };
+    let reported = failures(&world);
+    let [(owner_then, FailureCause::Silent, ms)] = reported[..] else { panic!("{reported:?}") };
     assert_eq!(owner_then.member, second);
     assert!((25..=50).contains(&ms), "{ms} ms");
     world.freeze(second, false);
@@ -451,8 +451,10 @@ fn owner_failure_is_logged_once_with_its_cause_but_a_handover_is_not() {
         }
     }
     takeover_ms(&mut world, third);
-    let told = failures(&world);
-    let [_, (owner_then, FailureCause::Disconnected, _)] = told[..] else { panic!("{told:?}") };
+    let reported = failures(&world);
+    let [_, (owner_then, FailureCause::Disconnected, _)] = reported[..] else {
+        panic!("{reported:?}")
+    };
     assert_eq!(owner_then.member, third);
     assert_invariants(&mut world);
 }
@@ -464,15 +466,15 @@ fn esp_for_a_deleted_sa_gets_a_rate_limited_notification_from_the_owner_only() {
     let now = world.now();
     world.peers_mut()[0].rekey(now);
     world.run_for_ms(3_000);
-    let told = |world: &World| count(world, |e| matches!(e, MemberEvent::SpiDisowned { .. }));
-    assert_eq!(told(&world), 0, "late packets of a rekeyed SA are not reported");
+    let reported = |world: &World| count(world, |e| matches!(e, MemberEvent::SpiDisowned { .. }));
+    assert_eq!(reported(&world), 0, "late packets of a rekeyed SA are not reported");
     // Replay all of the peer's packets, including those of the deleted SA.
     let (first, sa) = (owner(&world), world.peers()[0].sending());
     for _ in 0..5 {
         world.replay_everything();
         world.run_for_ms(1_000);
     }
-    assert_eq!(told(&world), 1, "once in ten seconds");
+    assert_eq!(reported(&world), 1, "once in ten seconds");
     let deleted =
         |event: &MemberEvent| matches!(event, MemberEvent::SpiDisowned { deleted: true, .. });
     assert_eq!(count(&world, deleted), 1);
@@ -484,7 +486,7 @@ fn esp_for_a_deleted_sa_gets_a_rate_limited_notification_from_the_owner_only() {
     world.run_for_ms(6_000);
     world.replay_everything();
     world.run_for_ms(1_000);
-    assert_eq!(told(&world), 2, "and again after them");
+    assert_eq!(reported(&world), 2, "and again after them");
     assert_invariants(&mut world);
 }
 

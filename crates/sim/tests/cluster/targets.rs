@@ -29,7 +29,7 @@ fn joined(setup: Setup) -> World {
 }
 
 /// Returns the owner announcements that `member` has sent since `start`.
-fn told(world: &World, member: MemberId, start: Nanos) -> Vec<(TargetId, OwnerAnnouncement)> {
+fn announced(world: &World, member: MemberId, start: Nanos) -> Vec<(TargetId, OwnerAnnouncement)> {
     let notices = world.node(member).unwrap().notices().iter();
     let lately = notices.filter(|(at, ..)| *at >= start);
     lately.map(|(_, target, notice)| (*target, notice.clone())).collect()
@@ -50,14 +50,14 @@ fn epoch(world: &World, member: MemberId) -> Epoch {
 fn new_owner_is_announced_to_every_target_at_once_and_until_acknowledged() {
     let mut world = joined(Setup::default());
     let first = owner(&world);
-    assert_eq!(told(&world, first, Nanos::ZERO).len(), 3 + 3, "joined, and once repeated");
+    assert_eq!(announced(&world, first, Nanos::ZERO).len(), 3 + 3, "joined, and once repeated");
     world.kill(first);
     world
         .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
         .expect("a new owner");
     let (second, taken) = (owner(&world), world.now());
     world.run_for_ms(1);
-    let notices = told(&world, second, taken);
+    let notices = announced(&world, second, taken);
     let named: Vec<TargetId> = notices.iter().map(|(target, _)| *target).collect();
     assert_eq!(named, TARGETS);
     let now = epoch(&world, second);
@@ -70,7 +70,7 @@ fn new_owner_is_announced_to_every_target_at_once_and_until_acknowledged() {
         }
     }
     world.run_for_ms(5_000);
-    let later = told(&world, second, taken.plus_ms(2));
+    let later = announced(&world, second, taken.plus_ms(2));
     assert!(later.len() >= 5 && later.iter().all(|(target, _)| *target == TargetId(3)));
     let rows = rows(&mut world, second);
     assert_eq!(rows[0].notice, NoticeState::Acknowledged { epoch: now });
@@ -93,7 +93,7 @@ fn suspended_owner_sends_no_announcement_to_targets_after_resuming() {
     let thawed = world.now();
     world.freeze(first, false);
     world.run_for_ms(3_000);
-    assert!(told(&world, first, thawed).is_empty());
+    assert!(announced(&world, first, thawed).is_empty());
     assert_invariants(&mut world);
 }
 
@@ -101,8 +101,8 @@ fn suspended_owner_sends_no_announcement_to_targets_after_resuming() {
 fn authenticated_delivery_uses_a_separate_key_per_target_and_epoch() {
     let mut world = joined(Setup { delivery: Delivery::Marked, ..Setup::default() });
     let first = owner(&world);
-    let (_, notice) = told(&world, first, Nanos::ZERO).pop().unwrap();
-    let others = told(&world, first, Nanos::ZERO);
+    let (_, notice) = announced(&world, first, Nanos::ZERO).pop().unwrap();
+    let others = announced(&world, first, Nanos::ZERO);
     let keys: Vec<_> = others.iter().rev().take(3).map(|(_, n)| n.key.clone().unwrap()).collect();
     assert!(keys[0] != keys[1] && keys[1] != keys[2], "each target has its own");
     world.kill(first);
@@ -111,8 +111,8 @@ fn authenticated_delivery_uses_a_separate_key_per_target_and_epoch() {
         .expect("a new owner");
     let second = owner(&world);
     world.run_for_ms(1);
-    let told = told(&world, second, Nanos::ZERO);
-    let (_, next) = told.iter().find(|(_, next)| next.inside == notice.inside).unwrap();
+    let announced = announced(&world, second, Nanos::ZERO);
+    let (_, next) = announced.iter().find(|(_, next)| next.inside == notice.inside).unwrap();
     assert!(next.key.is_some(), "any owner can mark at once");
     assert_ne!(next.key, notice.key);
     assert_invariants(&mut world);

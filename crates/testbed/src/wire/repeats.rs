@@ -171,10 +171,10 @@ impl Repeats {
             self.duplicate_ivs += u64::from(repeat.iv);
         }
         // Limit each kind separately, so that many repeated frames cannot crowd out the duplicates.
-        let told = |repeats: &[Repeat]| {
+        let detailed = |repeats: &[Repeat]| {
             repeats.iter().filter(|other| other.is_same_frame() == repeat.is_same_frame()).count()
         };
-        if told(&self.found) < DETAILS_MAX {
+        if detailed(&self.found) < DETAILS_MAX {
             self.found.push(repeat);
         }
     }

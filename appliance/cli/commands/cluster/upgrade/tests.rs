@@ -55,8 +55,9 @@ esac
 fn upgraded(broken: &str, owner: &str, handover: &str) -> (Result<Answer, Fault>, Vec<String>) {
     let files = [("broken", broken), ("owner", owner), ("handover", handover)];
     let (result, log) = upgraded_with("holdfast_1.deb", &files);
-    let told = log.lines().filter(|line| line.contains("apt-get") || line.contains("handover"));
-    (result, told.map(|line| line.split(' ').take(3).collect::<Vec<_>>().join(" ")).collect())
+    let ssh_calls =
+        log.lines().filter(|line| line.contains("apt-get") || line.contains("handover"));
+    (result, ssh_calls.map(|line| line.split(' ').take(3).collect::<Vec<_>>().join(" ")).collect())
 }
 
 /// Creates the directory with the files that control the mock cluster nodes. Node 3 is down once
@@ -173,35 +174,38 @@ fn ssh_command_of_an_upgrade_fails_after_its_timeout() {
 
 #[test]
 fn rolling_upgrade_upgrades_one_member_at_a_time() {
-    let (result, told) = upgraded("nobody", "10.99.0.1", "0");
+    let (result, ssh_calls) = upgraded("nobody", "10.99.0.1", "0");
     assert_eq!(result.unwrap().text, "These members now run holdfast_1.deb: 2, 3, 1.");
     let install = |host: &str| format!("{host} DEBIAN_FRONTEND=noninteractive apt-get");
     let owner = "10.99.0.1 holdfast handover".to_owned();
-    assert_eq!(told, [install("10.99.0.2"), install("10.99.0.3"), owner, install("10.99.0.1")]);
+    assert_eq!(
+        ssh_calls,
+        [install("10.99.0.2"), install("10.99.0.3"), owner, install("10.99.0.1")]
+    );
 }
 
 #[test]
 fn rolling_upgrade_continues_if_the_active_node_changes() {
     // The owner changes after the upgrade order was chosen, and again between the status query and
     // the switchover.
-    let (result, told) = upgraded("nobody", "10.99.0.3", "4");
+    let (result, ssh_calls) = upgraded("nobody", "10.99.0.3", "4");
     assert_eq!(result.unwrap().text, "These members now run holdfast_1.deb: 2, 3, 1.");
-    assert_eq!(told[1], "10.99.0.3 holdfast handover");
-    assert_eq!(told.len(), 4, "{told:?}");
+    assert_eq!(ssh_calls[1], "10.99.0.3 holdfast handover");
+    assert_eq!(ssh_calls.len(), 4, "{ssh_calls:?}");
 }
 
 #[test]
 fn a_refused_switchover_aborts_the_upgrade() {
-    let (result, told) = upgraded("nobody", "10.99.0.1", "3");
+    let (result, ssh_calls) = upgraded("nobody", "10.99.0.1", "3");
     assert!(result.unwrap_err().message.contains("members upgraded so far: 2, 3"));
-    assert_eq!(told.len(), 3, "{told:?}");
+    assert_eq!(ssh_calls.len(), 3, "{ssh_calls:?}");
 }
 
 #[test]
 fn the_upgrade_stops_at_the_first_member_that_fails() {
-    let (result, told) = upgraded("10.99.0.3", "10.99.0.1", "0");
+    let (result, ssh_calls) = upgraded("10.99.0.3", "10.99.0.1", "0");
     let fault = result.unwrap_err();
     assert!(fault.message.starts_with("member 3: "), "{}", fault.message);
     assert!(fault.message.contains("no room; members upgraded so far: 2"), "{}", fault.message);
-    assert_eq!(told.len(), 2, "the owner was not touched: {told:?}");
+    assert_eq!(ssh_calls.len(), 2, "the owner was not touched: {ssh_calls:?}");
 }

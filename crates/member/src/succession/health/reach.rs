@@ -116,7 +116,7 @@ impl Reach {
     }
 
     pub(super) fn note_worked_before(&mut self, scopes: [bool; 3]) {
-        self.worked_before.iter_mut().zip(scopes).for_each(|(known, told)| *known |= told);
+        self.worked_before.iter_mut().zip(scopes).for_each(|(known, reported)| *known |= reported);
     }
 
     pub(super) fn take_reply(&mut self, path: Path, number: Option<u32>) {

@@ -24,7 +24,7 @@ fn notices(marked: bool, follows_load: bool) -> Announcements {
 }
 
 /// Returns the times, in milliseconds, of all owner announcements to a target up to `end`.
-fn told_until(notices: &mut Announcements, end: Nanos) -> Vec<u64> {
+fn sent_until(notices: &mut Announcements, end: Nanos) -> Vec<u64> {
     let mut moments = Vec::new();
     while let Some(due) = notices.due().filter(|due| *due <= end) {
         if !notices.due_notices(due).is_empty() {
@@ -40,11 +40,11 @@ fn owner_announcement_is_retried_with_backoff_until_acknowledged() {
     let mut notices = notices(false, false);
     notices.record_event(Nanos::ZERO, TARGET, TargetEvent::Joined);
     notices.begin(Nanos::ZERO, FIVE);
-    let told = told_until(&mut notices, Nanos::from_secs(3));
-    assert_eq!(told, [0, 50, 150, 350, 750, 1_550, 2_550]);
+    let sent_ms = sent_until(&mut notices, Nanos::from_secs(3));
+    assert_eq!(sent_ms, [0, 50, 150, 350, 750, 1_550, 2_550]);
     let stale = TargetEvent::Acknowledged { epoch: Epoch(4) };
     notices.record_event(Nanos::from_secs(3), TARGET, stale);
-    assert_eq!(told_until(&mut notices, Nanos::from_secs(5)), [3_550, 4_550]);
+    assert_eq!(sent_until(&mut notices, Nanos::from_secs(5)), [3_550, 4_550]);
     notices.record_event(Nanos::from_secs(5), TARGET, TargetEvent::Acknowledged { epoch: FIVE });
     assert_eq!(notices.due(), None);
     let news = notices.status(Nanos::from_secs(5), TARGET).unwrap();
@@ -55,7 +55,7 @@ fn owner_announcement_is_retried_with_backoff_until_acknowledged() {
 fn owner_is_announced_immediately_each_time_a_target_connects() {
     let mut notices = notices(false, false);
     notices.begin(Nanos::ZERO, FIVE);
-    assert_eq!(told_until(&mut notices, Nanos::from_secs(9)), Vec::<u64>::new());
+    assert_eq!(sent_until(&mut notices, Nanos::from_secs(9)), Vec::<u64>::new());
     let now = Nanos::from_secs(10);
     notices.record_event(now, TARGET, TargetEvent::Joined);
     assert_eq!(notices.due_notices(now), [TARGET]);
@@ -88,10 +88,10 @@ fn gue_target_that_never_acknowledges_the_owner_is_overdue_and_gets_no_new_flows
         notices.record_event(Nanos::ZERO, TARGET, TargetEvent::Joined);
         notices.begin(Nanos::ZERO, FIVE);
         let timeout = Nanos::from_ms(limits::ANNOUNCEMENT_TIMEOUT_MS);
-        told_until(&mut notices, Nanos::from_ms(limits::ANNOUNCEMENT_TIMEOUT_MS - 1));
+        sent_until(&mut notices, Nanos::from_ms(limits::ANNOUNCEMENT_TIMEOUT_MS - 1));
         assert!(notices.eligibility(TARGET).is_open(), "placement must not change in a takeover");
         assert!(!notices.status(Nanos::from_ms(1), TARGET).unwrap().overdue);
-        told_until(&mut notices, timeout);
+        sent_until(&mut notices, timeout);
         assert_eq!(notices.eligibility(TARGET).is_open(), open);
         assert!(notices.status(timeout, TARGET).unwrap().overdue);
         notices.record_event(timeout, TARGET, TargetEvent::Acknowledged { epoch: FIVE });
