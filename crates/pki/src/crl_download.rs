@@ -56,6 +56,9 @@ pub enum CrlRefusal {
         "the CRL of {0:?} has another issuer or scope than the CRL that this URL served before"
     )]
     OtherScope(String),
+    /// The CRL, which has this issuer name, is that of another key than the CRL in use.
+    #[error("the CRL of {0:?} is signed by another key than the CRL that this URL served before")]
+    OtherKey(String),
     /// The CRL has an earlier date or a lower number than the CRL in use.
     #[error("the CRL is older than the CRL in use")]
     Older,
@@ -71,6 +74,9 @@ impl CrlRefusal {
             }
             Self::Signature(_) => {
                 "correct crl_url, or add the certificate of the CRL's issuer to certificate_file in the same [[ca]] section"
+            }
+            Self::OtherKey(_) => {
+                "give each key of the CA its own URL; if this URL now belongs to the new key, put the old key's last CRL into crl_file, then remove the URL from crl_url and add it again"
             }
             Self::OtherScope(_) | Self::Older => {
                 "publish the CA's current CRL at this URL; to accept the CRL anyway, remove the URL from crl_url and add it again"
@@ -139,8 +145,11 @@ impl DownloadedCrl {
         if !(is_same_key || new.hint.has_name_of(&old.hint)) || new.scope != old.scope {
             return Err(CrlRefusal::OtherScope(new.issuer.clone()));
         }
-        // A CA with a new key may start its numbers again.
-        let numbers = new.number.as_ref().zip(old.number.as_ref()).filter(|_| is_same_key);
+        // A URL holds one CRL, so the first key would lose its CRL and with it its revocations.
+        if !is_same_key {
+            return Err(CrlRefusal::OtherKey(new.issuer.clone()));
+        }
+        let numbers = new.number.as_ref().zip(old.number.as_ref());
         // The number decides (RFC 5280, 5.2.3), so that one CRL with a date in the future does not
         // block its successors.
         let order = numbers.map_or(std::cmp::Ordering::Equal, |(new, old)| new.cmp(old));

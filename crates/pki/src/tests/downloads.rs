@@ -89,3 +89,14 @@ fn downloaded_crl_must_be_signed_by_the_ca_and_must_not_undo_revocations() {
     let elsewhere = store.verify_download("http://other.example.org/", pem.as_bytes(), None);
     assert!(matches!(elsewhere, Err(CrlRefusal::Signature(_))));
 }
+
+#[test]
+fn crl_of_another_key_of_the_same_ca_does_not_replace_the_downloaded_crl() {
+    let [old, new] = [(); 2].map(|()| TestCa::root(ca_parameters("root")));
+    let store = store(&[&old, &new], &[], true);
+    let in_use = download(&store, &crl(&old, &[7]));
+    let later = List { month: 6, ..List::of(&new, &[]) }.signed(&new);
+    let outcome = store.verify_download(URL, later.as_bytes(), Some(&in_use));
+    assert_eq!(outcome.err(), Some(CrlRefusal::OtherKey("O=Example, CN=root".into())));
+    assert_ne!(download(&store, &later).signer(), in_use.signer(), "a first download is accepted");
+}
