@@ -7,10 +7,11 @@ use holdfast_packet::MacAddr;
 use memmap2::{Mmap, MmapMut};
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
+use socket2::{MsgHdr, SockAddr, SockRef};
 use std::fs::File;
-use std::io;
-use std::net::{Ipv4Addr, UdpSocket};
-use std::os::fd::AsRawFd;
+use std::io::{self, IoSlice};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -93,11 +94,69 @@ pub fn open_tun(name: &str) -> io::Result<File> {
 pub fn allow_zero_udp6_checksum(socket: &impl AsRawFd) -> io::Result<()> {
     /// `UDP_NO_CHECK6_RX` of `linux/udp.h`.
     const NO_CHECKSUM_NEEDED: libc::c_int = 102;
+    enable_option(socket, libc::SOL_UDP, NO_CHECKSUM_NEEDED)
+}
+
+fn enable_option(socket: &impl AsRawFd, level: libc::c_int, name: libc::c_int) -> io::Result<()> {
     let (yes, length) = (1 as libc::c_int, size_of::<libc::c_int>() as libc::socklen_t);
     let (fd, value) = (socket.as_raw_fd(), (&raw const yes).cast());
     // SAFETY: the option is read from `yes`, which has the given length and outlives the call.
-    let outcome = unsafe { libc::setsockopt(fd, libc::SOL_UDP, NO_CHECKSUM_NEEDED, value, length) };
+    let outcome = unsafe { libc::setsockopt(fd, level, name, value, length) };
     if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Makes a UDP socket record the destination of each datagram, for [`peek_destination`].
+pub(crate) fn record_destinations(socket: &impl AsRawFd, is_v6: bool) -> io::Result<()> {
+    match is_v6 {
+        true => enable_option(socket, libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO),
+        false => enable_option(socket, libc::IPPROTO_IP, libc::IP_PKTINFO),
+    }
+}
+
+/// Returns the local address at which the next datagram arrived, and leaves the datagram queued.
+/// The socket must have no other control messages than that of [`record_destinations`].
+pub(crate) fn peek_destination(socket: &impl AsRawFd, is_v6: bool) -> io::Result<IpAddr> {
+    /// A control message with an `in6_pktinfo`, or with the shorter `in_pktinfo`.
+    #[repr(C)]
+    struct Control {
+        _header: libc::cmsghdr,
+        info: [u8; size_of::<libc::in6_pktinfo>()],
+    }
+    // SAFETY: both are plain data, for which all zeroes is a valid value.
+    let (mut message, mut control): (libc::msghdr, Control) = unsafe { std::mem::zeroed() };
+    message.msg_control = (&raw mut control).cast();
+    message.msg_controllen = size_of::<Control>();
+    // SAFETY: the only buffer in `message` is `control`, which has the given length and is alive.
+    if unsafe { libc::recvmsg(socket.as_raw_fd(), &raw mut message, libc::MSG_PEEK) } < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // An IPv6 address precedes the interface index, and an IPv4 address follows it.
+    let [v6 @ .., _, _, _, _] = control.info;
+    let [_, _, _, _, a, b, c, d, ..] = control.info;
+    Ok(if is_v6 { IpAddr::from(v6) } else { IpAddr::from([a, b, c, d]) })
+}
+
+/// Sends a datagram from the local address `source`, on a UDP socket with a wildcard address.
+pub(crate) fn send_from(
+    socket: &impl AsFd,
+    source: IpAddr,
+    to: SocketAddr,
+    payload: &[u8],
+) -> io::Result<usize> {
+    // The interface index is 0, which leaves the route to the kernel.
+    let (level, kind, info) = match source {
+        IpAddr::V4(source) => {
+            (libc::IPPROTO_IP, libc::IP_PKTINFO, [[0; 4], source.octets(), [0; 4]].concat())
+        }
+        IpAddr::V6(source) => {
+            (libc::IPPROTO_IPV6, libc::IPV6_PKTINFO, [&source.octets()[..], &[0; 4]].concat())
+        }
+    };
+    let length = size_of::<libc::cmsghdr>().saturating_add(info.len()).to_ne_bytes();
+    let control = [&length[..], &level.to_ne_bytes(), &kind.to_ne_bytes(), &info].concat();
+    let (to, buffers) = (SockAddr::from(to), [IoSlice::new(payload)]);
+    let message = MsgHdr::new().with_addr(&to).with_buffers(&buffers).with_control(&control);
+    SockRef::from(socket).sendmsg(&message, 0)
 }
 
 /// Creates a TUN or TAP interface, depending on `kind`, and returns its non-blocking file.

@@ -8,7 +8,7 @@
 //! Only authenticated requests reach the controller, and [`DisconnectServer`] limits their number,
 //! which also bounds both channels.
 
-use crate::common::{clock, log};
+use crate::common::{clock, log, os};
 use crossbeam::channel::{Receiver, Sender, TryRecvError, unbounded};
 use holdfast_api::Problem;
 use holdfast_eap::radius::{
@@ -230,9 +230,11 @@ impl Listening {
         let mut buffer = [0; PACKET_BYTES_MAX];
         for _ in 0..DATAGRAMS_PER_TURN {
             let Some(socket) = self.sockets.get(&local) else { return true };
-            match socket.recv_from(&mut buffer) {
-                Ok((length, from)) => {
-                    self.handle(local.port(), from, buffer.get(..length).unwrap_or_default());
+            let destination = os::peek_destination(socket, local.is_ipv6());
+            match destination.and_then(|to| Ok((to, socket.recv_from(&mut buffer)?))) {
+                Ok((to, (length, from))) => {
+                    let to = SocketAddr::new(to, local.port());
+                    self.handle(to, from, buffer.get(..length).unwrap_or_default());
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(_) => return true,
@@ -241,9 +243,9 @@ impl Listening {
         false
     }
 
-    fn handle(&mut self, port: u16, from: SocketAddr, payload: &[u8]) {
+    fn handle(&mut self, local: SocketAddr, from: SocketAddr, payload: &[u8]) {
         let (now, server) = (clock::now(), from.ip());
-        match self.server.handle_datagram(now, clock::unix_ms() / 1_000, port, from, payload) {
+        match self.server.handle_datagram(now, clock::unix_ms() / 1_000, local, from, payload) {
             Disposition::Disconnect(ticket, filter) => {
                 self.pending.insert(ticket, (server, filter.to_string()));
                 (self.report)(Report::Request(ticket, filter));
@@ -281,10 +283,11 @@ impl Listening {
         }
     }
 
-    fn send(&self, response: &Response) {
-        if let Some(socket) = self.sockets.get(&wildcard(response.to.ip(), response.port)) {
+    /// Sends a response from the address of its request, because a server ignores any other.
+    fn send(&self, Response { local, to, payload }: &Response) {
+        if let Some(socket) = self.sockets.get(&wildcard(to.ip(), local.port())) {
             // The server retransmits its request if the response is lost.
-            let _sent = socket.send_to(&response.payload, response.to);
+            let _sent = os::send_from(socket, local.ip(), *to, payload);
         }
     }
 }
@@ -304,6 +307,7 @@ fn open(poll: &Poll, local: SocketAddr) -> io::Result<UdpSocket> {
         socket.set_only_v6(true)?;
     }
     socket.set_nonblocking(true)?;
+    os::record_destinations(&socket, local.is_ipv6())?;
     socket.bind(&local.into())?;
     let mut socket = UdpSocket::from_std(socket.into());
     poll.registry().register(&mut socket, Token(1), Interest::READABLE)?;
@@ -314,9 +318,11 @@ fn open(poll: &Poll, local: SocketAddr) -> io::Result<UdpSocket> {
 mod tests {
     use super::*;
     use holdfast_crypto::SecretBytes;
+    use openssl::hash::{MessageDigest, hash};
 
-    #[test]
-    fn radius_disconnect_port_that_is_in_use_is_a_problem_until_it_can_be_opened() {
+    /// Starts a listener whose port is at first in use, and waits until the port is open. Returns
+    /// the listener, its wake-ups, the port and the problem that it had reported.
+    fn listen() -> (DisconnectListener, Receiver<()>, u16, String) {
         let other = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let port = other.local_addr().unwrap().port();
         let server = Server::new(([127, 0, 0, 1], 1812).into(), SecretBytes::new(vec![7; 16]));
@@ -326,11 +332,42 @@ mod tests {
         let mut listener = DisconnectListener::start("gateway", servers.clone(), wake).unwrap();
         woken.recv().unwrap();
         assert!(listener.poll().is_none());
-        assert!(listener.problems()[0].what.contains(&format!("0.0.0.0:{port}: Address already")));
+        let problem = listener.problems()[0].what.clone();
         drop(other);
         listener.set_servers(servers);
         woken.recv().unwrap();
         assert!(listener.poll().is_none() && listener.problems().is_empty());
+        (listener, woken, port, problem)
+    }
+
+    #[test]
+    fn radius_disconnect_port_that_is_in_use_is_a_problem_until_it_can_be_opened() {
+        let (_listener, _woken, port, problem) = listen();
+        assert!(problem.contains(&format!("0.0.0.0:{port}: Address already")), "{problem}");
         assert!(std::net::UdpSocket::bind(("127.0.0.1", port)).is_err(), "the port is open");
+    }
+
+    #[test]
+    fn radius_disconnect_ack_and_nak_come_from_the_address_that_the_request_was_sent_to() {
+        let (mut listener, woken, port, _) = listen();
+        let server = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        server.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        // A request with a User-Name gets an ACK (41), and one without attributes a NAK (42).
+        for (host, attributes, code) in [(2, &b"\x01\x05eve"[..], 41), (3, &[][..], 42)] {
+            let header = [40, host, 0, 20 + u8::try_from(attributes.len()).unwrap()];
+            let signed = [&header[..], &[0; 16], attributes, &[7; 16]].concat();
+            let authenticator = hash(MessageDigest::md5(), &signed).unwrap();
+            let member = SocketAddr::from(([127, 0, 0, host], port));
+            let request = [&header[..], &authenticator[..], attributes].concat();
+            server.send_to(&request, member).unwrap();
+            if !attributes.is_empty() {
+                woken.recv_timeout(Duration::from_secs(20)).unwrap();
+                let Some(Input::Disconnect { ticket, .. }) = listener.poll() else { panic!() };
+                listener.conclude(ticket, Ok(()));
+            }
+            let mut response = [0; PACKET_BYTES_MAX];
+            let (_, source) = server.recv_from(&mut response).unwrap();
+            assert_eq!((source, response[0]), (member, code));
+        }
     }
 }

@@ -180,7 +180,7 @@ fn radclient(command: &str, attributes: &str) -> (Option<String>, String) {
     let (len, from) = socket.recv_from(&mut buffer).expect("a request");
     let unix_s = UNIX_EPOCH.elapsed().expect("a clock").as_secs();
     let (selection, response) =
-        match receiver.handle_datagram(Nanos::ZERO, unix_s, local.port(), from, &buffer[..len]) {
+        match receiver.handle_datagram(Nanos::ZERO, unix_s, local, from, &buffer[..len]) {
             Disposition::Disconnect(ticket, filter) => {
                 (Some(filter.to_string()), receiver.conclude(ticket, Ok(())).expect("an ACK"))
             }

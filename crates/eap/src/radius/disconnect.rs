@@ -128,8 +128,8 @@ impl fmt::Display for Dropped {
 /// A response to a Disconnect-Request or a CoA-Request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// The local port at which the request arrived, and from which the response must be sent.
-    pub port: u16,
+    /// The local address at which the request arrived, and from which the response must be sent.
+    pub local: SocketAddr,
     /// The source of the request.
     pub to: SocketAddr,
     /// The RADIUS packet.
@@ -165,7 +165,7 @@ struct History {
 /// An authenticated request, with everything that its response depends on.
 #[derive(Debug)]
 struct Request {
-    port: u16,
+    local: SocketAddr,
     from: SocketAddr,
     code: u8,
     key: RequestKey,
@@ -198,16 +198,16 @@ impl DisconnectServer {
         self.servers = servers;
     }
 
-    /// Handles a datagram that arrived at the local `port`. `unix_s` is the current Unix time.
+    /// Handles a datagram that arrived at `local`. `unix_s` is the current Unix time.
     pub fn handle_datagram(
         &mut self,
         now: Nanos,
         unix_s: u64,
-        port: u16,
+        local: SocketAddr,
         from: SocketAddr,
         payload: &[u8],
     ) -> Disposition {
-        let (packet, request) = match self.authenticate(unix_s, port, from, payload) {
+        let (packet, request) = match self.authenticate(unix_s, local, from, payload) {
             Ok(authentic) => authentic,
             Err(reason) => return Disposition::Drop(reason),
         };
@@ -254,12 +254,12 @@ impl DisconnectServer {
     fn authenticate<'a>(
         &self,
         unix_s: u64,
-        port: u16,
+        local: SocketAddr,
         from: SocketAddr,
         payload: &'a [u8],
     ) -> Result<(Packet<'a>, Request), Dropped> {
         let is_sender =
-            |it: &&Server| it.access.ip() == from.ip() && it.disconnect_port == Some(port);
+            |it: &&Server| it.access.ip() == from.ip() && it.disconnect_port == Some(local.port());
         let mut senders = self.servers.iter().filter(is_sender).peekable();
         senders.peek().ok_or(Dropped::UnknownSource)?;
         let packet = Packet::parse(payload).map_err(|_| Dropped::Malformed)?;
@@ -284,7 +284,7 @@ impl DisconnectServer {
         }
         let proxy_states = packet.attributes().filter(|(kind, _)| *kind == PROXY_STATE);
         let request = Request {
-            port,
+            local,
             from,
             code: packet.code,
             key: (from.port(), packet.identifier, *authenticator),
@@ -337,6 +337,6 @@ impl Request {
             builder.put(PROXY_STATE, state);
         }
         let payload = builder.finish_response(&self.secret).ok()?;
-        Some(Response { port: self.port, to: self.from, payload })
+        Some(Response { local: self.local, to: self.from, payload })
     }
 }

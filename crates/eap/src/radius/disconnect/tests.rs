@@ -35,7 +35,13 @@ fn request(host: u8, code: u8, attributes: &[(u8, &[u8])]) -> Vec<u8> {
 
 fn send(receiver: &mut DisconnectServer, s: u64, host: u8, payload: &[u8]) -> Disposition {
     let from = ([192, 0, 2, host], 40_000).into();
-    receiver.handle_datagram(Nanos::from_secs(s), UNIX_S, PORT, from, payload)
+    receiver.handle_datagram(
+        Nanos::from_secs(s),
+        UNIX_S,
+        ([10, 99, 0, 1], PORT).into(),
+        from,
+        payload,
+    )
 }
 
 fn disconnect(attributes: &[(u8, &[u8])]) -> Disposition {
