@@ -35,6 +35,8 @@ pub struct Session<'a> {
     pub normal_name: String,
     /// The user's current outer address.
     pub peer: IpAddr,
+    /// The user's outer address at the login, if it was recorded.
+    pub login_peer: Option<IpAddr>,
     /// The user's pool addresses.
     pub addresses: &'a [IpAddr],
 }
@@ -93,10 +95,15 @@ impl SessionFilter {
                 IpAddr::V4(_) => None,
             })
         };
+        let has_id = || self.terms.contains(&Term::SessionId(session.id));
         self.terms.iter().all(|term| match term {
             Term::UserName(name) => *name == session.normal_name,
             Term::SessionId(id) => *id == session.id,
-            Term::CallingStation(peer) => *peer == session.peer,
+            // A server knows a roaming user by the address of the login or of some interim update.
+            // The addresses in between are not recorded, but a session ID leaves no doubt.
+            Term::CallingStation(peer) => {
+                *peer == session.peer || Some(*peer) == session.login_peer || has_id()
+            }
             Term::Address(address) => session.addresses.contains(address),
             Term::Prefix(prefix, length) => v6().any(|address| {
                 (address.to_bits() ^ prefix.to_bits()).leading_zeros() >= u32::from(*length)

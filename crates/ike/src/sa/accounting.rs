@@ -200,6 +200,7 @@ impl IkeSa {
             id: self.account.as_ref()?.session.0,
             normal_name: normal_name(&self.authenticated.account_name()),
             peer: self.path.remote.ip(),
+            login_peer: self.authenticated.login.as_ref().and_then(|login| login.from),
             addresses: &self.lease,
         })
     }

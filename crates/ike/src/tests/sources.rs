@@ -2,10 +2,12 @@
 
 use std::net::Ipv4Addr;
 
+use holdfast_eap::radius::SessionFilter;
 use holdfast_ipsec::TrafficSelector;
 
 use super::access::{KINDS, connection_of, gateway, log_in, log_in_at, peer_for, verdict};
-use super::user_groups::refusal;
+use super::logins::{Directory, Scene, bob, device};
+use super::user_groups::{finished, refusal};
 use super::{CLIENT, client, the_child, the_ike_sa};
 use crate::testing::{ClientConfig, Pair};
 use crate::{IkeConfig, RecordFormat, Refusal, Verdict};
@@ -128,4 +130,22 @@ fn update_sa_addresses_is_ignored_unless_mobike_was_negotiated() {
     pair.client.update_sa_addresses(pair.now);
     pair.run_ms(200);
     assert_eq!(peer_address(&pair), CLIENT);
+}
+
+#[test]
+fn calling_station_id_of_the_login_selects_a_radius_user_who_has_roamed_also_after_a_failover() {
+    let phone = ClientConfig { mobike: true, ..device(bob()) };
+    let mut pair = finished(Scene::new(gateway(&["radius"]), phone, Directory::ProposesMschapv2));
+    pair.translate(ELSEWHERE);
+    pair.client.update_sa_addresses(pair.now);
+    pair.run_ms(200);
+    assert_eq!(peer_address(&pair), ELSEWHERE);
+    pair.take_over();
+    let session = pair.gateway.open_radius_session(the_ike_sa(&pair)).unwrap();
+    let selects = |address: Ipv4Addr| {
+        let text = address.to_string();
+        let header = [31, u8::try_from(text.len() + 2).unwrap()];
+        SessionFilter::parse(&[&header[..], text.as_bytes()].concat()).unwrap().matches(&session)
+    };
+    assert_eq!([CLIENT, ELSEWHERE, NEXT_DOOR].map(selects), [true, true, false]);
 }

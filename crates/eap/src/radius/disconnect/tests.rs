@@ -101,7 +101,9 @@ fn disconnect_request_matches_a_session_only_if_all_its_attributes_do() {
     let v6: std::net::Ipv6Addr = "fd00:1::9".parse().unwrap();
     let addresses: [IpAddr; 2] = [[10, 0, 0, 9].into(), v6.into()];
     let peer = [198, 51, 100, 7].into();
-    let session = Session { id: 0x5e55, normal_name: "eve".into(), peer, addresses: &addresses };
+    let login_peer = Some([203, 0, 113, 1].into());
+    let session =
+        Session { id: 0x5e55, normal_name: "eve".into(), peer, login_peer, addresses: &addresses };
     let matches = |attributes: &[(u8, &[u8])]| match disconnect(attributes) {
         Disposition::Disconnect(_, filter) => {
             assert_eq!(SessionFilter::parse(filter.attributes()).as_ref(), Ok(&filter));
@@ -123,6 +125,10 @@ fn disconnect_request_matches_a_session_only_if_all_its_attributes_do() {
         assert!(matches(&[(kind, right)]) && !matches(&[EVE, (kind, wrong)]), "attribute {kind}");
     }
     assert!(matches(&[EVE, (NAS_IDENTIFIER, b"gateway"), (NAS_IP_ADDRESS, &[10, 99, 0, 3])]));
+    assert!(matches(&[EVE, (CALLING_STATION_ID, b"203.0.113.1")]), "the address of the login");
+    let in_between: Attribute = (CALLING_STATION_ID, b"203.0.113.2");
+    assert!(matches(&[in_between, (ACCT_SESSION_ID, b"0000000000005e55")]));
+    assert!(!matches(&[in_between, (ACCT_SESSION_ID, b"0000000000005e56")]));
 }
 
 #[test]
