@@ -75,31 +75,64 @@ pub(super) fn read_authorization(packet: &Packet<'_>) -> Authorization {
     }
 }
 
-/// Returns the groups that an attribute names. A Filter-Id is one name. A Class is a list of names
-/// that are separated by semicolons or line breaks, each of which may be written as `OU=name`. A binary Class,
-/// with which Microsoft NPS identifies a session, names no group.
+/// Returns the groups that an attribute names. A Filter-Id is one name. A Class is a list of
+/// entries that are separated by semicolons or line breaks. A binary Class, with which Microsoft
+/// NPS identifies a session, names no group.
 fn groups_in(kind: u8, value: &[u8]) -> Vec<String> {
     // Some servers include the terminator of a C string.
     let text = str::from_utf8(value).unwrap_or_default().trim_end_matches('\0');
-    let names = match kind {
+    let names: Vec<String> = match kind {
         _ if text.contains(|it: char| it.is_control() && !matches!(it, '\r' | '\n')) => Vec::new(),
-        FILTER_ID => text.lines().map(str::trim).collect(),
+        FILTER_ID => text.lines().map(|line| line.trim().to_owned()).collect(),
         CLASS => {
-            text.split([';', '\r', '\n']).map(|part| without_unit_prefix(part.trim())).collect()
+            let entries = text.split(['\r', '\n']).flat_map(|line| split_unescaped(line, ';'));
+            entries.flat_map(|entry| names_in(entry.trim())).collect()
         }
         _ => Vec::new(),
     };
-    names.into_iter().filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    names.into_iter().filter(|name| !name.is_empty()).collect()
 }
 
-/// Returns the name in `OU=name`. A whole distinguished name stays as it is.
-fn without_unit_prefix(text: &str) -> &str {
-    match text.split_once('=') {
-        Some((prefix, name)) if prefix.eq_ignore_ascii_case("OU") && !name.contains('=') => {
-            name.trim()
+/// Returns the groups that one entry of a Class names. An entry that starts with `CN=name` names
+/// two groups, so that a connection can tell groups in different parts of a directory apart.
+fn names_in(entry: &str) -> Vec<String> {
+    match entry.split_once('=').map(|(kind, rest)| (kind.trim(), rest)) {
+        Some((kind, name)) if kind.eq_ignore_ascii_case("OU") && !name.contains('=') => {
+            vec![name.trim().to_owned()]
         }
-        _ => text,
+        Some((kind, rest)) if kind.eq_ignore_ascii_case("CN") => {
+            let name = split_unescaped(rest, ',').next().and_then(unescaped);
+            name.into_iter().chain([entry.to_owned()]).collect()
+        }
+        _ => vec![entry.to_owned()],
     }
+}
+
+/// Splits `text` at each `separator` that no backslash escapes.
+fn split_unescaped(text: &str, separator: char) -> impl Iterator<Item = &str> {
+    let mut is_escaped = false;
+    text.split(move |it: char| {
+        let is_cut = it == separator && !is_escaped;
+        is_escaped = it == '\\' && !is_escaped;
+        is_cut
+    })
+}
+
+/// Decodes a value of a distinguished name (RFC 4514 section 2.4), unless it is not printable text.
+fn unescaped(value: &str) -> Option<String> {
+    let (mut bytes, mut rest) = (Vec::new(), value.as_bytes());
+    while let Some(&byte) = rest.split_off_first() {
+        if byte != b'\\' {
+            bytes.push(byte);
+        } else if let Some(decoded) = rest.get(..2).and_then(|digits| hex::decode(digits).ok()) {
+            bytes.extend(decoded);
+            rest = rest.get(2..)?;
+        } else {
+            bytes.push(*rest.split_off_first()?);
+        }
+    }
+    let text = str::from_utf8(&bytes).ok().filter(|it| !it.contains(char::is_control))?;
+    Some(text.trim().to_owned())
 }
 
 /// Returns the address from a Framed-IPv6-Prefix: either a /128 prefix, or a prefix of at most 64
@@ -141,5 +174,23 @@ mod tests {
         ] {
             assert_eq!(groups_in(kind, value), wanted, "{}", value.escape_ascii());
         }
+    }
+
+    #[test]
+    fn radius_class_that_starts_with_a_cn_names_that_group_and_the_whole_name() {
+        for (class, name) in [
+            ("CN=admins", "admins"),
+            ("cn = Domain Admins, OU=Groups", "Domain Admins"),
+            ("CN=admins,OU=Groups,DC=example,DC=org", "admins"),
+            (r"CN=admins\, former,CN=Users", "admins, former"),
+            (r"CN=a\;admins\;b\\,DC=org", r"a;admins;b\"),
+            (r"CN=B\C3\BCro\2c 2,DC=org", "Büro, 2"),
+        ] {
+            assert_eq!(groups_in(CLASS, class.as_bytes()), [name, class]);
+        }
+        for class in [r"CN=admins\0A,DC=org", r"CN=admins\", "CN=", "UID=eve,CN=admins"] {
+            assert_eq!(groups_in(CLASS, class.as_bytes()), [class]);
+        }
+        assert_eq!(groups_in(CLASS, b"CN=a;CN=b;"), ["a", "CN=a", "b", "CN=b"]);
     }
 }
