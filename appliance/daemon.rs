@@ -10,4 +10,5 @@ pub mod platform;
 pub mod resolver;
 pub mod settings;
 pub mod start;
+mod tls_signatures;
 pub mod worker;

@@ -1,17 +1,16 @@
 //! The rustls configuration for EAP-TLS: the gateway's certificates and keys, and the verification
 //! of client certificates.
 
+use crate::daemon::tls_signatures::signature_methods;
 use holdfast_ike::Identity;
 use holdfast_pki::{Credential, Name, PkiError, Trust};
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, Signer, SigningKey};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
-    SignatureAlgorithm, SignatureScheme,
+    CertificateError, DistinguishedName, Error, ServerConfig, SignatureAlgorithm, SignatureScheme,
 };
 use std::sync::Arc;
 
@@ -141,29 +140,7 @@ impl ClientCertVerifier for ClientVerifier {
         name.map(|_| ClientCertVerified::assertion()).map_err(to_tls_error)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let known = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signature, known)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let known = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, known)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
+    signature_methods!();
 }
 
 /// Converts a certificate error to the rustls error that determines the alert sent to the peer.
