@@ -73,7 +73,27 @@ impl Ike {
     /// IKE SAs for `None`.
     pub fn sas_after(&self, spi: Option<IkeSpi>) -> impl Iterator<Item = IkeSaSummary> + '_ {
         let first = spi.map_or(Bound::Unbounded, Bound::Excluded);
-        self.sas.by_spi.range((first, Bound::Unbounded)).map(|(_, sa)| IkeSaSummary {
+        self.sas_within((first, Bound::Unbounded))
+    }
+
+    /// Returns the IKE SA with this local SPI.
+    #[must_use]
+    pub fn summary_of(&self, spi: IkeSpi) -> Option<IkeSaSummary> {
+        self.sas_within((Bound::Included(spi), Bound::Included(spi))).next()
+    }
+
+    /// Returns the last second, in Unix time, in which the certificate path of an IKE SA's peer is
+    /// valid. Returns `None` if the peer has no certificate, or logged in below cluster level 17.
+    #[must_use]
+    pub fn certificate_expiry_of(&self, spi: IkeSpi) -> Option<u64> {
+        self.sas.by_spi.get(&spi)?.authenticated.expiry_unix_s()
+    }
+
+    fn sas_within(
+        &self,
+        spis: (Bound<IkeSpi>, Bound<IkeSpi>),
+    ) -> impl Iterator<Item = IkeSaSummary> + '_ {
+        self.sas.by_spi.range(spis).map(|(_, sa)| IkeSaSummary {
             spi: sa.local_spi,
             spi_i: sa.spi_i(),
             spi_r: sa.spi_r(),

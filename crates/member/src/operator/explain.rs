@@ -1,6 +1,7 @@
 //! Implements `holdfast explain`: asks a worker how it handles a flow, and adds names and context.
 
 mod journey;
+mod peer;
 
 use crate::config::ServiceConfig;
 use crate::context::{Context, Outputs};
@@ -11,9 +12,10 @@ use crate::operator::Operations;
 use crate::operator::sa_list::child_sa;
 use crate::operator::status::readiness;
 use crate::operator::targets::TargetReply;
-use holdfast_api::{ChildSa, ExplainRequest, Failure, FailureKind, ResponseKind};
+use holdfast_api::{ChildSa, ExplainRequest, Failure, FailureKind, ResponseKind, Step};
 use holdfast_cluster::TargetId;
 use holdfast_datapath::{Explanation, WorkerCommand};
+use holdfast_ike::IkeSpi;
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6, Nanos, ipv4, ipv6};
 use std::net::IpAddr;
 
@@ -99,6 +101,8 @@ struct Findings {
     explanation: Explanation,
     /// The SA that the flow's policy selects.
     child: Option<ChildSa>,
+    /// The steps that describe the peer of that SA.
+    peer: Vec<Step>,
     /// The name of the flow's service.
     service: Option<String>,
     /// The flow's service, unless that is the default service.
@@ -249,6 +253,7 @@ impl Member {
             length,
             worker,
             child,
+            peer: record.map(|it| self.peer_steps(now, IkeSpi(it.ike.0))).unwrap_or_default(),
             service: explanation.service.map(|id| config.service_name(id).to_owned()),
             named: named.cloned(),
             local: target.as_ref().is_some_and(|target| target.member == Some(self.cx.config.id)),

@@ -99,6 +99,7 @@ fn access_rules_apply_to_an_established_tunnel_at_once_and_after_failovers() {
     assert_eq!(explain(&mut world, client, SERVICE).drop_reason, "access_denied");
     let allowed = explain(&mut world, client, HOST);
     assert_eq!(step(&allowed, "access"), "allowed by the entry for 192.0.2.53 in `allow`");
+    assert!(step(&allowed, "peer").ends_with(", on connection peers"));
     set(&mut world, "connection.peers", "10.77.0.0/16");
     assert_eq!(reach(&mut world), [true; 3]);
     assert_invariants(&mut world);

@@ -24,7 +24,7 @@ const SPREAD_MS: u64 = 10_000;
 const RECHECK_MS: u64 = 3_600_000;
 
 impl Authenticated {
-    fn expiry_unix_s(&self) -> Option<u64> {
+    pub(crate) fn expiry_unix_s(&self) -> Option<u64> {
         self.login.as_ref()?.evidence.holder().map(Holder::expiry_unix_s)
     }
 

@@ -34,13 +34,14 @@ pub(super) fn explanation(findings: Findings) -> Explanation {
     }
 }
 
-fn step(what: &str, found: impl Into<String>) -> Step {
+pub(super) fn step(what: &str, found: impl Into<String>) -> Step {
     Step { what: what.to_owned(), found: found.into() }
 }
 
 fn to_target(findings: &Findings) -> Journey {
     let end = &findings.explanation.to_target;
     let mut steps: Vec<Step> = findings.child.iter().flat_map(sa_steps).collect();
+    steps.extend_from_slice(&findings.peer);
     if let Some(pair) = findings.explanation.pair.as_ref() {
         let found = format!(
             "{} accepted, {} rejected; the highest sequence number so far is {}, and numbers up to {} (the horizon) can be accepted until the next commit",
@@ -273,7 +274,7 @@ const fn remedy(reason: DropReason) -> &'static str {
             "run `holdfast status` and check that a majority of the members is connected"
         }
         DropReason::SelectorMismatch | DropReason::NoPolicy => {
-            "run `holdfast sa list --wide` and check that the peer is connected and that its traffic selectors cover this flow"
+            "run `holdfast sa list --wide` and check that the peer is connected and that its traffic selectors cover this flow; `holdfast refusals` shows why a login failed, such as a revoked certificate or a missing group"
         }
         DropReason::UnknownSpi | DropReason::NoSa => {
             "run `holdfast status` to see whether SAs are still being loaded after a failover; if not, reconnect the peer"
