@@ -297,7 +297,7 @@ pub(super) fn format_plan(plan: &SettingsPlan) -> String {
             (_, "service") if all_wait => "takes effect when each member restarts",
             (true, _) => "takes effect when each member restarts",
             (_, "connection") if sign == '~' => {
-                "takes effect now, and for connected peers when they next rekey or reconnect"
+                "takes effect now; connected peers get new access rules and mapped prefixes at once, and new SA parameters when they next rekey or reconnect"
             }
             _ => "takes effect now",
         };

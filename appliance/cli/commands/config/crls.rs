@@ -16,7 +16,7 @@ use toml::Table;
 /// A reload and a rollback need this, because only the daemon knows their new configuration in
 /// advance.
 pub(super) fn warnings_since(socket: &Path, before: &SettingMap) -> Vec<String> {
-    if crls(before).next().is_none() {
+    if crls(before).next().is_none() && entries(before).all(|(_, it)| urls(&it).is_empty()) {
         return Vec::new();
     }
     compare(socket, |now| warnings(before, now))
@@ -43,7 +43,7 @@ pub(super) fn cannot_compare(fault: &Fault) -> Vec<String> {
 }
 
 /// Returns a warning for each `[[authority]]` whose CRL `desired` removes or replaces by an older
-/// one.
+/// one, and for each `crl_url` that it removes.
 fn warnings(in_force: &SettingMap, desired: &SettingMap) -> Vec<String> {
     let texts: Vec<String> = crls(desired).map(|(_, _, text)| text).collect();
     let new = NewCrls::new(&texts);
@@ -61,7 +61,27 @@ fn warnings(in_force: &SettingMap, desired: &SettingMap) -> Vec<String> {
         };
         Some(format!("warning: CA \"{}\": {what}", escape(name)))
     });
-    found.collect()
+    let kept_urls: BTreeSet<_> = entries(desired).flat_map(|(_, entry)| urls(&entry)).collect();
+    let mut found: Vec<String> = found.collect();
+    for (name, entry) in entries(in_force) {
+        for url in urls(&entry).into_iter().filter(|url| !kept_urls.contains(url)) {
+            if ca_keys(&entry).iter().any(|key| kept.contains(key)) {
+                found.push(format!(
+                    "warning: CA \"{}\": the URL {} is removed, so the revocations in its downloaded CRL no longer apply",
+                    escape(name),
+                    escape(&url)
+                ));
+            }
+        }
+    }
+    found
+}
+
+/// Returns the `crl_url` option of an `[[authority]]` section, which is one URL or a list.
+fn urls(entry: &Table) -> Vec<String> {
+    let Some(value) = entry.get("crl_url") else { return Vec::new() };
+    let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    values.iter().filter_map(toml::Value::as_str).map(str::to_owned).collect()
 }
 
 /// Returns the name and the options of each `[[authority]]` (CA) section of the configuration.
@@ -138,5 +158,21 @@ mod tests {
         ] {
             assert_eq!(warnings(in_force, desired).join("\n"), "");
         }
+    }
+
+    #[test]
+    fn cli_warns_if_a_config_change_removes_a_crl_url_and_keeps_its_ca() {
+        let settings = |urls: &str| {
+            let text = format!("[[authority]]\nname = 'company'\ncertificate = {CA:?}\n{urls}\n");
+            Document::parse(&text, Path::new("/")).unwrap().settings().clone()
+        };
+        let [none, one, two] = ["", "crl_url = 'http://a'", "crl_url = ['http://a', 'http://b']"];
+        for (in_force, desired, url) in [(one, none, "http://a"), (two, one, "http://b")] {
+            let found = warnings(&settings(in_force), &settings(desired));
+            let expected = format!("warning: CA \"company\": the URL {url} is removed");
+            assert!(matches!(&found[..], [only] if only.starts_with(&expected)), "{found:?}");
+        }
+        assert_eq!(warnings(&settings(one), &settings(two)), [""; 0]);
+        assert_eq!(warnings(&settings(one), &SettingMap::new()), [""; 0]);
     }
 }
