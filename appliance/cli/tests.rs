@@ -444,6 +444,8 @@ fn cli_json_flag_works_before_and_after_the_command_and_gives_stable_field_names
             "commits",
             "commits_us",
             "common_address",
+            "connections",
+            "connections_unresolved",
             "crls",
             "disconnects_acknowledged",
             "disconnects_dropped",
@@ -464,6 +466,7 @@ fn cli_json_flag_works_before_and_after_the_command_and_gives_stable_field_names
             "role",
             "started_unix_ms",
             "targets",
+            "users",
             "version",
         ]
     );

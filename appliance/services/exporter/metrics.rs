@@ -78,6 +78,8 @@ mod tests {
     fn prometheus_scrape_includes_ike_connections_that_are_down_and_escapes_names() {
         let mut sample = Sample { status: Status::default(), ..Sample::default() };
         sample.status.role = Role::Owner.into();
+        (sample.status.connections, sample.status.users) = (2, 5);
+        sample.status.connections_unresolved = 1;
         sample.connections.insert("a \"b\"\\\n".into(), Connection::default());
         let up = Connection { peers: 2, bytes_in: 7, ..Connection::default() };
         sample.connections.insert("road".into(), up);
@@ -95,6 +97,9 @@ mod tests {
         for line in [
             "holdfast_up 1.0",
             "holdfast_owner 1.0",
+            "holdfast_configured_connections 2.0",
+            "holdfast_configured_users 5.0",
+            "holdfast_unresolved_connections 1.0",
             "holdfast_connection_peers{connection=\"a \\\"b\\\"\\\\\\n\"} 0.0",
             "holdfast_connection_peers{connection=\"road\"} 2.0",
             "holdfast_connection_bytes_total{connection=\"road\",direction=\"in\"} 7.0",

@@ -106,6 +106,15 @@ pub struct Status {
     /// The additional common addresses (cluster VIPs).
     #[prost(string, repeated, tag = "155")]
     pub further_common_addresses: Vec<String>,
+    /// The number of configured connections.
+    #[prost(uint64, tag = "220")]
+    pub connections: u64,
+    /// The number of connections whose peer's DNS name did not resolve; 0 except on the owner.
+    #[prost(uint64, tag = "221")]
+    pub connections_unresolved: u64,
+    /// The number of configured local users.
+    #[prost(uint64, tag = "222")]
+    pub users: u64,
 }
 
 impl Status {

@@ -255,11 +255,7 @@ impl Initiator {
     /// Reports the peers whose names cannot be resolved, and the connections that keep duplicate
     /// IKE SAs.
     pub(crate) fn problems(&self, cx: &Context, add: &mut impl FnMut(String, &str)) {
-        // Nothing would clear the failure of a connection that only an operator starts.
-        let automatic =
-            self.connections.iter().filter(|(_, it)| cx.is_owner() && it.start != Start::Never);
-        let mut failures = automatic
-            .filter_map(|(name, entry)| Some((name, entry.names.failures.first_key_value()?)));
+        let mut failures = self.unresolved(cx);
         if let Some((name, (host, reason))) = failures.next() {
             let more = match failures.count() {
                 0 => String::new(),
@@ -280,6 +276,18 @@ impl Initiator {
                 );
             }
         }
+    }
+
+    /// Returns each connection with a DNS name that did not resolve, with the name and the reason.
+    pub(crate) fn unresolved(
+        &self,
+        cx: &Context,
+    ) -> impl Iterator<Item = (&String, (&String, &String))> {
+        let is_owner = cx.is_owner();
+        // Nothing would clear the failure of a connection that only an operator starts.
+        let automatic =
+            self.connections.iter().filter(move |(_, it)| is_owner && it.start != Start::Never);
+        automatic.filter_map(|(name, entry)| Some((name, entry.names.failures.first_key_value()?)))
     }
 
     /// Triggers the on-demand connections that match a packet from a target for which no SA exists.

@@ -128,6 +128,18 @@ pub(super) const FAMILIES: &[Family] = &[
         |it| by_crl(it, |crl| it.is_owner().then_some(f64::from(crl.failures))),
     )
     .labels(&["ca", "url"]),
+    gauge("configured_connections", "Number of connections in the configuration.", |it| {
+        single(it.status.connections as f64)
+    }),
+    gauge("configured_users", "Number of local users in the configuration.", |it| {
+        single(it.status.users as f64)
+    }),
+    gauge(
+        "unresolved_connections",
+        "Number of connections that start automatically and have a DNS name in remote_addresses \
+         that did not resolve. It is 0 except on the owner.",
+        |it| single(it.status.connections_unresolved as f64),
+    ),
     gauge("ike_sas", "Number of IKE SAs.", |it| single(f64::from(it.status.ike_sas))),
     gauge(
         "child_sas",

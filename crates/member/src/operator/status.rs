@@ -50,6 +50,12 @@ pub struct StatusReply {
     pub cluster: ClusterStatusReply,
     /// The state of each downloaded CRL.
     pub crls: Vec<holdfast_api::Crl>,
+    /// The number of configured connections.
+    pub connections: usize,
+    /// The number of connections whose peer's DNS name did not resolve; 0 except on the owner.
+    pub connections_unresolved: usize,
+    /// The number of configured local users.
+    pub users: usize,
     /// The number of IKE SAs in the cluster.
     pub ike_sas: usize,
     /// The Child SAs, at most [`crate::limits::STATUS_CHILDREN_MAX`] of them.
@@ -171,6 +177,9 @@ impl Member {
             problems: self.problems(now),
             cluster: self.cluster_status(now),
             crls: self.crls.replies(&self.cx, now, self.ike.unix_s(now)),
+            connections: self.cx.config.connections().len(),
+            connections_unresolved: self.initiator.unresolved(&self.cx).count(),
+            users: self.cx.config.traffic.as_ref().map_or(0, |traffic| traffic.ike.users.len()),
             ike_sas: state.ike_sas().len(),
             child_sas: state
                 .children()

@@ -101,6 +101,9 @@ fn peer_name_that_does_not_resolve_is_reported_and_delays_no_other_connection() 
     world.run_for_ms(LOOKUP_TIMEOUT_MS);
     let silent = "cannot resolve site0.example, the peer of connection site0: the resolver did not answer in time";
     assert_eq!(dns_problems(&mut world), [silent]);
+    let at = owner(&world);
+    let reply = status(&mut world, at);
+    assert_eq!((reply.connections, reply.connections_unresolved), (2, 1));
     let started = world.now();
     for count in 2..5 {
         await_lookup(&mut world, count);
