@@ -170,6 +170,9 @@ impl SaTable {
                 self.add_claims(spi, connection, &selectors);
             }
         }
+        // A removed connection may come back before its SAs have moved or ended.
+        previous.retain(|name, _| self.established_of(name).next().is_some());
+        self.claims.maps.extend(previous);
     }
 
     /// Records the inner addresses that the Child SAs of an IKE SA hold exclusively for their peer.

@@ -320,18 +320,40 @@ fn partners_with_different_prefix_maps_hold_the_same_inner_address() {
     }
 }
 
+/// Returns each `n` for which a peer holds the address 10.`n`.0.5.
+fn claimed_networks(crowd: &Crowd) -> Vec<u8> {
+    let is_held = |it: &u8| crowd.gateway.sas.claimant_of([10, *it, 0, 5].into()).is_some();
+    [77, 201, 202].into_iter().filter(is_held).collect()
+}
+
+#[test]
+fn claimed_inner_address_follows_a_connection_that_is_renamed_and_mapped_at_once() {
+    let mut crowd =
+        Crowd::new(crate::IkeConfig { connections: vec![partner(1, 16, None)], ..config() });
+    connect_partner(&mut crowd, 1, inner(5));
+    let spi = *crowd.gateway.sas.by_spi.keys().next().unwrap();
+    let named = |name: &str, to| vec![Connection { name: name.to_owned(), ..partner(1, 16, to) }];
+    for (name, to) in [("a", Some(201)), ("b", None), ("c", Some(201)), ("d", Some(202))] {
+        crowd.gateway.set_connections(named(name, to));
+        let verdict = crowd.gateway.review(spi, false);
+        assert_eq!(verdict, crate::Verdict::Moves(name.to_owned()));
+        crowd.gateway.enforce(crowd.now, spi, verdict);
+        assert_eq!(claimed_networks(&crowd), [to.unwrap_or(77)], "{name}");
+    }
+    // The name returns, without a prefix map, before the SA has moved.
+    crowd.gateway.set_connections(named("e", None));
+    crowd.gateway.set_connections(named("d", None));
+    assert_eq!(claimed_networks(&crowd), [77]);
+}
+
 #[test]
 fn claimed_inner_address_follows_changes_of_the_prefix_map_and_ends_with_the_sa() {
     let mut crowd =
         Crowd::new(crate::IkeConfig { connections: vec![partner(1, 16, None)], ..config() });
     connect_partner(&mut crowd, 1, inner(5));
-    let held = |crowd: &Crowd| {
-        let is_held = |it: &u8| crowd.gateway.sas.claimant_of([10, *it, 0, 5].into()).is_some();
-        [77, 201, 202].into_iter().filter(is_held).collect::<Vec<u8>>()
-    };
     for to in [Some(201), Some(201), None, Some(201), Some(202)] {
         crowd.gateway.set_connections(vec![partner(1, 16, to)]);
-        assert_eq!(held(&crowd), [to.unwrap_or(77)]);
+        assert_eq!(claimed_networks(&crowd), [to.unwrap_or(77)]);
     }
     crowd.log_out(1);
     assert_eq!(crowd.gateway.sas.held_up_to([10, 202, 0, 5].into()), None);

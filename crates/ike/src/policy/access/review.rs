@@ -235,7 +235,11 @@ impl IkeSa {
     pub(crate) fn enforce(&mut self, cx: &mut SaContext<'_>, verdict: Verdict) {
         match verdict {
             Verdict::Stays => {}
-            Verdict::Moves(connection) => cx.sas.change_connection(self, connection),
+            Verdict::Moves(connection) => {
+                cx.sas.change_connection(self, connection);
+                // The claims depend on the connection's `remote_ts` and prefix maps.
+                cx.sas.add_all_claims(cx.settings, self);
+            }
             Verdict::Loses(children) => {
                 children.into_iter().for_each(|child| self.withdraw_child(cx.out, cx.sas, child));
             }
