@@ -355,7 +355,12 @@ impl<P: Port> Nodes<P> {
     fn drop_unassigned<K: Inner>(&mut self, context: &Context<'_>, buf: &P::Buf, connection: &K) {
         let reason = context.tables.refusal_of(&connection.into_flow());
         if reason == DropReason::NoService && self.unreachable_limiter.allow(context.now) {
-            self.report_to_peer(context, buf.bytes(), IcmpErrorKind::PortUnreachable);
+            self.report_translated(
+                context,
+                buf.bytes(),
+                connection,
+                IcmpErrorKind::PortUnreachable,
+            );
         }
         context.drop_packet(reason);
     }
@@ -377,7 +382,12 @@ impl<P: Port> Nodes<P> {
         let mac = if is_local { None } else { Some(self.mac_of(context, target)?) };
         let largest = self.largest_to::<K>(target);
         if buf.bytes().len() > largest {
-            self.report_to_peer(context, buf.bytes(), IcmpErrorKind::TooBig(largest));
+            self.report_translated(
+                context,
+                buf.bytes(),
+                connection,
+                IcmpErrorKind::TooBig(largest),
+            );
             // In IPv6, only the sender fragments (RFC 8200, 5). Transport mode packets were already
             // fragmented.
             let fragment_destination =

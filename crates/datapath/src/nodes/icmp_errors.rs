@@ -7,8 +7,10 @@
 
 use crate::control::counters::Metric;
 use crate::control::tables::Tables;
+use crate::nodes::inner::Inner;
+use crate::nodes::outbound::OutboundBurst;
 use crate::worker::{Context, Nodes, Origin};
-use arrayvec::ArrayVec;
+use holdfast_packet::port_translation::{End, change_port};
 use holdfast_packet::{
     MacAddr, PacketBuf, Port, Side, ethernet, icmp, icmpv6, ipv4, ipv6, ipv6::PROTOCOL_ICMPV6,
 };
@@ -110,8 +112,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Sends an ICMP error about a packet from a peer, if an error is allowed. The error goes
-    /// through the tunnel like a target's reply.
+    /// Sends an ICMP error about a packet from a peer, if an error is allowed. The packet has the
+    /// ports that the peer used.
     #[cold]
     pub(crate) fn report_to_peer(
         &mut self,
@@ -119,9 +121,45 @@ impl<P: Port> Nodes<P> {
         packet: &[u8],
         error_kind: IcmpErrorKind,
     ) {
+        self.report_with_port(context, packet, None, error_kind);
+    }
+
+    /// Sends an ICMP error about a packet of `connection`, whose destination port may have been
+    /// translated. The error quotes the port that the peer used.
+    #[cold]
+    pub(crate) fn report_translated<K: Inner>(
+        &mut self,
+        context: &Context<'_>,
+        packet: &[u8],
+        connection: &K,
+        error_kind: IcmpErrorKind,
+    ) {
+        let (_, peers_port) = connection.into_flow().ports();
+        self.report_with_port(context, packet, Some(peers_port), error_kind);
+    }
+
+    /// Sends an error through the tunnel like a target's reply, but without the port translation of
+    /// replies. That would also change the quote of a packet that was sent to a target port.
+    fn report_with_port(
+        &mut self,
+        context: &Context<'_>,
+        packet: &[u8],
+        peers_port: Option<u16>,
+        error_kind: IcmpErrorKind,
+    ) {
         let own = context.tables.inside_mac;
-        if let Some(error) = self.error(context, Side::Outside, own, packet, error_kind) {
-            self.inside(context, &mut ArrayVec::from_iter([error]), Origin::Port);
+        let Some(mut error) = self.error(context, Side::Outside, own, packet, error_kind) else {
+            return;
+        };
+        let message = error.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
+        change_port(message, End::Source, |_, _, _| peers_port);
+        let (mut outgoing, mut outgoing_v6) = (OutboundBurst::new(), OutboundBurst::new());
+        self.other_from_inside(context, error, &mut outgoing, &mut outgoing_v6);
+        if !outgoing.is_empty() {
+            self.outbound(context, &mut outgoing, Origin::Port);
+        }
+        if !outgoing_v6.is_empty() {
+            self.outbound(context, &mut outgoing_v6, Origin::Port);
         }
     }
 

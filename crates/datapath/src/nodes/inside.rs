@@ -60,7 +60,7 @@ impl<P: Port> Nodes<P> {
     /// Classifies a frame that missed the fast path. Adds a packet to be encrypted to `outgoing` or
     /// `outgoing_v6`, and handles any other frame here.
     #[inline(never)]
-    fn other_from_inside(
+    pub(crate) fn other_from_inside(
         &mut self,
         context: &Context<'_>,
         mut buf: P::Buf,

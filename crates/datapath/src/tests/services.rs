@@ -1,9 +1,11 @@
 //! Tests of named services: classification, balancing, target ports and failover.
 
+use super::access_rules::{allow, udp_port};
 use super::bench::*;
 use super::ipv6 as v6;
 use crate::{
-    Affinity, DropReason, Keeps, Metric, Placement, ServiceDefinition, ServiceMap, Services,
+    Affinity, DropReason, Keeps, MappedPort, Metric, Placement, ServiceDefinition, ServiceMap,
+    Services,
 };
 use holdfast_ipsec::ServiceId;
 use holdfast_packet::ipv4::{PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP};
@@ -220,10 +222,14 @@ fn ipv6_address_of_a_named_service_is_served_and_its_other_ports_are_rejected() 
     let left = bench.outbound(&[frame::udp_packet_v6(address, 8_080, v6::CLIENT, 7, b"answer")]);
     assert_eq!(bench.peer.open(&left[0]).unwrap()[40..42], 80_u16.to_be_bytes());
 
-    let sealed = bench.peer.seal(&request(81));
-    assert!(bench.inbound(&[sealed]).is_empty());
-    let error = bench.sent(Side::Outside).remove(0);
-    assert_eq!(bench.peer.open(&error).unwrap()[40..42], [1, 4]);
+    for port in [81, 8_080] {
+        let sealed = bench.peer.seal(&request(port));
+        assert!(bench.inbound(&[sealed]).is_empty());
+        let error = bench.sent(Side::Outside).remove(0);
+        let error = bench.peer.open(&error).unwrap();
+        assert_eq!(error[40..42], [1, 4]);
+        assert_eq!(error[90..92], port.to_be_bytes(), "the quoted destination port");
+    }
 }
 
 #[test]
@@ -248,6 +254,38 @@ fn target_port_cannot_be_reached_through_the_default_service() {
     let sealed = bench.peer.seal(&segment(7, 8_080, tcp::FLAG_SYN));
     assert!(bench.inbound(&[sealed]).is_empty());
     assert_eq!(bench.dropped(DropReason::NoService), 1);
+}
+
+/// Sends a packet that the worker rejects, and returns the protocol and the destination port that
+/// the ICMP error quotes.
+fn rejection(bench: &mut Bench, packet: &[u8]) -> (u8, u16) {
+    let sealed = bench.peer.seal(packet);
+    assert!(bench.inbound(&[sealed]).is_empty());
+    let error = bench.sent(Side::Outside).remove(0);
+    let error = bench.peer.open(&error).unwrap();
+    let error = icmp::View::parse(&error[ipv4::HEADER_LEN..]).expect("a valid checksum");
+    (error.data()[9], u16::from_be_bytes([error.data()[22], error.data()[23]]))
+}
+
+#[test]
+fn icmp_rejection_quotes_the_port_that_the_peer_used() {
+    let mut bench = Bench::new();
+    bench.tables.mapped_ports = [MappedPort { service: None, port: 443, served: 8_443 }].into();
+    let definition = ServiceDefinition { target_port: Some(8_080), ..service(80, &[1]) };
+    configure(&mut bench, vec![definition], &[]);
+    for reason in [DropReason::NoService, DropReason::AccessDenied] {
+        for port in [8_080, 443, 8_443] {
+            assert_eq!(rejection(&mut bench, &datagram(7, port)), (PROTOCOL_UDP, port));
+            let syn = segment(7, port, tcp::FLAG_SYN);
+            assert_eq!(rejection(&mut bench, &syn), (PROTOCOL_TCP, port));
+        }
+        assert_eq!(bench.dropped(reason), 6);
+        allow(&mut bench, &[udp_port(COMMON, 80)]);
+    }
+    // This packet already has the target port when it turns out to be too long.
+    let header = ipv4::Repr { dont_fragment: true, ..ipv4::Repr::new(CLIENT, COMMON, 17, 0) };
+    let long = frame::ipv4_packet(&header, &long_request(1_501)[ipv4::HEADER_LEN..]);
+    assert_eq!(rejection(&mut bench, &long), (PROTOCOL_UDP, 80));
 }
 
 #[test]
