@@ -143,6 +143,7 @@ pub struct ServiceMap {
     backends: WordMap<u64, (usize, usize)>,
     /// One bit for each port, which is set if the port is a target port. Empty if there is none.
     target_ports: Vec<u64>,
+    default_addresses: Vec<IpAddr>,
     lacks_default: bool,
     digest: u64,
 }
@@ -154,6 +155,7 @@ impl ServiceMap {
     #[must_use]
     pub fn new(definitions: Vec<ServiceDefinition>, default_addresses: &[IpAddr]) -> Self {
         let mut map = Self {
+            default_addresses: default_addresses.to_vec(),
             lacks_default: !definitions.is_empty() && default_addresses.is_empty(),
             digest: Self::digest_of(&definitions, default_addresses),
             ..Self::default()
@@ -243,6 +245,18 @@ impl ServiceMap {
             Flow::V6(flow) => (self.v6.get(&flow.dst.to_bits())?, ipv6::PROTOCOL_ICMPV6),
         };
         services.find(flow.protocol(), flow.ports().1, flow.protocol() == icmp)
+    }
+
+    /// Returns the addresses of the default service, or none if that service has no targets.
+    #[must_use]
+    pub fn default_addresses(&self) -> &[IpAddr] {
+        &self.default_addresses
+    }
+
+    /// Returns whether an address belongs to named services, and not to the default service.
+    #[must_use]
+    pub fn is_only_named(&self, address: IpAddr) -> bool {
+        self.has_address(address) && !self.default_addresses.contains(&address)
     }
 
     /// Returns whether named services have taken all targets from the default service.

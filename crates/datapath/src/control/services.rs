@@ -213,7 +213,10 @@ impl Tables {
             return services.balance(service, flow, self.flow_seed, &self.identities);
         }
         let (_, destination) = flow.addresses();
-        let is_default = self.is_default_address(destination) || !self.serves(destination);
+        // The services of a previous owner may have had other default addresses.
+        let is_default = self.is_default_address(destination)
+            || services.map.default_addresses().contains(&destination)
+            || !self.serves(destination);
         let hash = || self.tunnel.spread.hash(flow, self.flow_seed, &self.identities);
         if is_default { table.lookup(hash()) } else { None }
     }

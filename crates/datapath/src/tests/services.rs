@@ -164,6 +164,26 @@ fn new_owner_places_segments_by_the_previous_owners_services() {
 }
 
 #[test]
+fn new_owner_continues_connections_to_an_address_that_has_just_left_the_default_service() {
+    let mut previous = Bench::new();
+    configure(&mut previous, Vec::new(), &[1, 2]);
+    let before = receivers(&mut previous, |port| segment(port, 22, tcp::FLAG_SYN));
+    let (table, services) = (previous.tables.targets.table.clone(), &previous.tables.services);
+    let placement = Placement::new(table, Vec::new()).with_services(services.clone());
+
+    let mut bench = Bench::new();
+    bench.tables.service = OTHER_ADDRESS;
+    bench.tables.targets.inherited = Some(Arc::new(placement));
+    let map = ServiceMap::new(vec![service(80, &[3])], &[OTHER_ADDRESS.into()]);
+    bench.tables.services = Services::with_weights(Arc::new(map), |_| 1);
+    bench.publish();
+    assert_eq!(receivers(&mut bench, |port| segment(port, 22, ACK)), before);
+    let sealed = bench.peer.seal(&segment(100, 22, tcp::FLAG_SYN));
+    assert!(bench.inbound(&[sealed]).is_empty());
+    assert_eq!(bench.dropped(DropReason::NoService), 1);
+}
+
+#[test]
 fn target_port_is_translated_in_both_directions_for_the_services_protocol_only() {
     let mut bench = Bench::new();
     let (protocols, target_port) = (vec![PROTOCOL_UDP], Some(5_353));

@@ -275,6 +275,7 @@ impl TablesKeeper {
         let (services, identities) = (self.balancer.services(), self.identities.policies());
         match services.map.find(flow) {
             Some(service) => services.balance(service, flow, config.flow_seed, identities),
+            None if services.map.is_only_named(flow.addresses().1) => None,
             None => self.balancer.maglev().lookup(self.affinity_hash(config, flow)),
         }
     }

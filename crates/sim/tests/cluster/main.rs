@@ -42,6 +42,7 @@ mod per_worker;
 mod placement;
 mod policies;
 mod readiness;
+mod reassignments;
 mod records;
 mod restored;
 mod sa_changes;

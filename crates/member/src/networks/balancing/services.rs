@@ -75,7 +75,10 @@ impl NamedServices {
         let default = config.addresses().filter(|_| has_default);
         let default: Vec<IpAddr> = default.into_iter().flat_map(Addresses::services).collect();
         let definitions: Vec<_> = config.services().iter().map(definition).collect();
-        if ServiceMap::digest_of(&definitions, &default) != self.published.map.digest() {
+        // Without named services, the digest does not cover the default addresses.
+        if ServiceMap::digest_of(&definitions, &default) != self.published.map.digest()
+            || default != self.published.map.default_addresses()
+        {
             let map = Arc::new(ServiceMap::new(definitions, &default));
             self.published = Services::with_weights(map, |_| 0);
         }
