@@ -486,6 +486,7 @@ impl<P: Port> Nodes<P> {
                 self.sad.redirect(id, remote, encapsulation);
                 None
             }
+            WorkerCommand::Limit { id, limiters } => Some(self.sad.limit(id, limiters)),
             WorkerCommand::Clear => {
                 self.handover.cancel_report();
                 self.sad.begin_clear();

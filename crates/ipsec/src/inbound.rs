@@ -184,7 +184,12 @@ impl InboundSa {
 
     /// Sets the rate limits for traffic from the peer and resets the recorded usage.
     pub fn limit(&mut self, limits: Limits) {
-        self.limiter = (!limits.is_unlimited()).then(|| Box::new(Limiter::new(limits)));
+        self.swap_limiter(&mut limits.limiter());
+    }
+
+    /// Exchanges the rate limiter for traffic from the peer, without allocating or freeing memory.
+    pub fn swap_limiter(&mut self, other: &mut Option<Box<Limiter>>) {
+        std::mem::swap(&mut self.limiter, other);
         self.path = ProcessingPath::of(&self.key, self.mode, self.limiter.is_some());
     }
 

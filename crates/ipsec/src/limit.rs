@@ -25,6 +25,12 @@ impl Limits {
     pub const fn is_unlimited(&self) -> bool {
         self.bytes_per_s == 0 && self.share_percent == 0
     }
+
+    /// Creates the rate limiter for one direction of an SA, unless the SA is unlimited.
+    #[must_use]
+    pub fn limiter(self) -> Option<Box<Limiter>> {
+        (!self.is_unlimited()).then(|| Box::new(Limiter::new(self)))
+    }
 }
 
 /// The rate limits of one SA in one direction, and the current usage.

@@ -4,6 +4,7 @@ use crate::context::Context;
 use crate::event::{LossCause, MemberEvent};
 use crate::io::{Discarded, Output};
 use crate::member::Member;
+use crate::sas::Sas;
 use holdfast_cluster::{Command, Effect, RecordName, Refusal};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -110,9 +111,14 @@ impl Member {
             Effect::IkeChanged(spi) => {
                 tables.note_ike_sa(spi, true);
                 let state = cx.replica.state();
-                state.children_of(spi).for_each(|child| tables.review_access(child, state));
+                let children = state.children_of(spi);
+                let changed = children.filter(|child| tables.review_access(*child, state));
+                let changed: Vec<Spi> = changed.collect();
                 sas.note_record(now, RecordName::Ike(spi), None);
                 if ours {
+                    for child in changed {
+                        Sas::update_limits(cx, tables, child);
+                    }
                     self.settings.check_login(cx, &self.ike, spi);
                     self.disconnects.check_recorded(&self.ike, holdfast_ike::IkeSpi(spi.0));
                 }
@@ -124,7 +130,9 @@ impl Member {
                 self.initiator.review_soon(now);
             }
             Effect::ChildMoved { spi, .. } => {
-                tables.review_access(spi, cx.replica.state());
+                if tables.review_access(spi, cx.replica.state()) && ours {
+                    Sas::update_limits(cx, tables, spi);
+                }
                 sas.note_record(now, RecordName::Child(spi), None);
             }
             Effect::RecordsAdopted { from, records } => {

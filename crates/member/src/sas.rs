@@ -32,6 +32,7 @@ use crate::event::MemberEvent;
 use crate::limits;
 use crate::member::Member;
 use crate::networks::Networks;
+use crate::networks::access::connection_of;
 use crate::networks::tables::TablesKeeper;
 use crate::sas::accounting::Accounts;
 use crate::sas::activity::Activity;
@@ -289,7 +290,7 @@ impl Sas {
             return LifetimeState::Valid;
         };
         let esn = child.parameters.esn;
-        let life = cx.config.volume_lifetime(&child.parameters.connection);
+        let life = cx.config.volume_lifetime(connection_of(child, cx.replica.state()));
         // Sequence numbers start at 1, and the end of a range is exclusive.
         let granted = child.outbound_high.saturating_sub(1);
         let used = next.saturating_sub(1);
@@ -324,14 +325,14 @@ impl Sas {
             self.renewals.ambiguous(spi, right_edge);
             return LifetimeState::Valid;
         }
-        let life = cx.config.volume_lifetime(&child.parameters.connection);
+        let connection = connection_of(child, cx.replica.state());
+        let life = cx.config.volume_lifetime(connection);
         let carried = self.volumes.usage(child, Direction::Inbound, right_edge.min(horizon), bytes);
         let carried = carried.with_ahead(right_edge, waiting.into());
         let usual_ms = self.horizon_ahead_ms(cx);
         let stretched =
             (self.grants.demand.doublings(now), usual_ms.max(self.grants.step_for_commits_ms()));
-        let is_strict =
-            || cx.config.takeover_policy(&child.parameters.connection) == TakeoverPolicy::Strict;
+        let is_strict = || cx.config.takeover_policy(connection) == TakeoverPolicy::Strict;
         let (doublings, ahead_ms) =
             if stretched != (0, usual_ms) && is_strict() { (0, usual_ms) } else { stretched };
         let step = Step { rate_pps, doublings, level: cx.level() };

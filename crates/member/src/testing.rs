@@ -131,7 +131,7 @@ pub(crate) fn disk_with_children(
             [
                 StateChange::PutIkeSa {
                     spi: ike,
-                    connection: "peers".into(),
+                    connection: parameters.connection.as_str().into(),
                     state,
                     login_revision: 0,
                     unknown_fields: UnknownFields::NONE,

@@ -4,6 +4,7 @@
 mod digests;
 mod held_back;
 mod listing;
+mod moved_sessions;
 mod sa_changes;
 mod scale;
 mod service_commands;

@@ -5,7 +5,7 @@ use crate::control::explain::Explanation;
 use crate::control::tables::PortMacs;
 use crate::state::flows::{FLOWS_LISTED_MAX, FlowInfo};
 use holdfast_ipsec::{
-    DropReason, Encapsulation, InboundSa, OutboundSa, ReplaySnapshot, SequenceRange, Spi,
+    DropReason, Encapsulation, InboundSa, Limiter, OutboundSa, ReplaySnapshot, SequenceRange, Spi,
 };
 use holdfast_packet::{Flow, Nanos, Side};
 use std::net::{IpAddr, SocketAddr};
@@ -49,6 +49,14 @@ pub enum WorkerCommand {
         remote: IpAddr,
         /// The ESP encapsulation to use for the new address.
         encapsulation: Encapsulation,
+    },
+    /// Replace the rate limiters of an SA pair. The previous limiters are returned as
+    /// [`Retired::Limiters`].
+    Limit {
+        /// The inbound SPI of the SA pair whose limits change.
+        id: Spi,
+        /// The limiters of the inbound and the outbound SA; `None` for no limit.
+        limiters: [Option<Box<Limiter>>; 2],
     },
     /// Remove all SAs and flows, because this member has stopped being the owner (active node) or
     /// is becoming the owner again.
@@ -335,6 +343,8 @@ pub enum Retired {
     Frame(Box<[u8]>),
     /// The worker's end of a packet capture that was stopped or replaced.
     Tap(Box<Tap>),
+    /// The replaced rate limiters of an SA pair, or the new ones if the pair is not installed.
+    Limiters([Option<Box<Limiter>>; 2]),
 }
 
 /// The traffic counters of an SA pair since it was installed on its worker.

@@ -7,7 +7,9 @@ use crate::control::events::EventSink;
 use crate::nodes::outer::Outer;
 use crate::state::rate::{RateMeter, RequestBackoff};
 use crate::state::spi_table::{Place, SpiTable};
-use holdfast_ipsec::{DropReason, Encapsulation, InboundSa, OutboundSa, SequenceRange, Spi};
+use holdfast_ipsec::{
+    DropReason, Encapsulation, InboundSa, Limiter, OutboundSa, SequenceRange, Spi,
+};
 use holdfast_packet::Nanos;
 use std::mem::{offset_of, size_of};
 use std::net::{IpAddr, SocketAddr};
@@ -492,6 +494,20 @@ impl Sad {
             outbound.sa.redirect(remote, encapsulation);
             outbound.outer = Outer::unknown(id, &outbound.sa);
         }
+    }
+
+    /// Replaces the inbound and outbound rate limiters of an SA pair, and returns the previous ones.
+    pub(crate) fn limit(&mut self, id: Spi, mut limiters: [Option<Box<Limiter>>; 2]) -> Retired {
+        let [from_peer, to_peer] = &mut limiters;
+        if let Some(inbound) = self.inbound.get_mut(id) {
+            inbound.sa.swap_limiter(from_peer);
+        }
+        if let Some(outbound) = self.outbound.get_mut(id) {
+            outbound.sa.swap_limiter(to_peer);
+            // The SA learns again whether it has mapped prefixes when its headers are rebuilt.
+            outbound.outer = Outer::unknown(id, &outbound.sa);
+        }
+        Retired::Limiters(limiters)
     }
 
     /// Makes all SAs invisible to lookups at once. [`Sad::clear_step`] then removes them one by

@@ -55,6 +55,17 @@ fn sa_rate_limit_applies_in_both_directions() {
 }
 
 #[test]
+fn limits_of_an_installed_sa_can_be_added_and_removed() {
+    let mut bench = Bench::new();
+    let half = Limits { share_percent: 50, ..Limits::default() };
+    for (limits, expected) in [(half, BURST / 2), (Limits::default(), BURST)] {
+        let limiters = [limits; 2].map(Limits::limiter);
+        bench.command(WorkerCommand::Limit { id: bench.spi(), limiters });
+        assert_eq!(passed(&mut bench), [expected; 2]);
+    }
+}
+
+#[test]
 fn limit_on_a_peers_share_of_a_worker_applies_only_while_the_worker_is_busy() {
     let mut bench = limited(Limits { share_percent: 50, ..Limits::default() });
     assert_eq!(passed(&mut bench), [BURST / 2; 2]);

@@ -3,7 +3,7 @@
 use super::access_rules::{udp_port, with_separate_integrity};
 use super::bench::*;
 use super::ipv6::{self as v6, OWN};
-use crate::{AccessTable, DropReason, Handoff, Mapping, SaException, SaRef};
+use crate::{AccessTable, DropReason, Handoff, Mapping, SaException, SaRef, WorkerCommand};
 use holdfast_ipsec::{
     AccessRule, AddressRange, ChildSaParameters, ConnectionId, Encapsulation, PrefixMap, RuleBook,
     Selectors, Spd, TrafficSelector, mapped_selectors,
@@ -91,6 +91,14 @@ fn partners_with_the_same_network_are_told_apart_before_and_after_a_new_mapping(
     let lost = [HOST, mapped(0)].map(|to| frame::udp_packet(COMMON, 80, to, 1, b"?"));
     assert!(bench.outbound(&lost).is_empty());
     assert_eq!(bench.drops(), [(DropReason::NoPolicy, 2)].into());
+}
+
+#[test]
+fn mapped_prefix_is_still_translated_after_the_limits_of_its_sa_are_replaced() {
+    let (mut bench, [sa, _], [mut peer, _]) = two_partners();
+    assert_round_trip(&mut bench, &mut peer, mapped(0));
+    bench.command(WorkerCommand::Limit { id: sa.inbound_spi, limiters: [None, None] });
+    assert_round_trip(&mut bench, &mut peer, mapped(0));
 }
 
 #[test]

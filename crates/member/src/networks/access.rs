@@ -1,8 +1,9 @@
 //! Keeps the workers' table of access rules and mapped prefixes in line with the configuration and
 //! the replicated records.
 //!
-//! The rules of a Child SA are those of its IKE SA's connection. The Child SA's own record keeps
-//! the name under which it was negotiated, even if the IKE SA moves to another connection.
+//! The rules and options of a Child SA are those of its IKE SA's connection. The Child SA's own
+//! record keeps the name under which it was negotiated, even if the IKE SA moves to another
+//! connection.
 
 use holdfast_cluster::{ChildRecord, Setting, Settings, State};
 use holdfast_datapath::{AccessTable, Mapping, SaException};

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
 use crate::networks::Networks;
-use crate::networks::access::Access;
+use crate::networks::access::{Access, connection_of};
 use crate::networks::balancing::Balancer;
 use crate::networks::identities::Identities;
 use crate::succession::Succession;
@@ -160,13 +160,11 @@ impl TablesKeeper {
     /// Starts to move the policies of the connections whose metric has changed. A sweep
     /// that is under way starts again and keeps its connections.
     fn begin_reordering(&mut self, state: &State) {
-        let metrics = &self.configured.metrics;
         let mut connections = self.reordering.take().map(|it| it.connections).unwrap_or_default();
         connections.extend(self.configured.new_metrics.iter().cloned());
         for held in &mut self.held_back {
             if let Some(child) = state.child(held.sa.spi) {
-                held.metric =
-                    metrics.get(&child.parameters.connection).copied().unwrap_or_default();
+                held.metric = self.configured.metric(connection_of(child, state));
             }
         }
         self.reordering = Some(Reordering { connections, next: Bound::Unbounded });
@@ -180,14 +178,9 @@ impl TablesKeeper {
         let mut rest = self.selectors.range((next, Bound::Unbounded));
         for (spi, selectors) in rest.by_ref().take(limits::REVIEW_POLICIES_PER_ROUND) {
             let child =
-                state.child(*spi).filter(|it| connections.contains(&it.parameters.connection));
+                state.child(*spi).filter(|it| connections.contains(connection_of(it, state)));
             let Some(child) = child else { continue };
-            let metric = self
-                .configured
-                .metrics
-                .get(&child.parameters.connection)
-                .copied()
-                .unwrap_or_default();
+            let metric = self.configured.metric(connection_of(child, state));
             let mut sa = None;
             self.policies.remove(selectors, |known| {
                 let is_found = known.spi == *spi;
@@ -311,11 +304,11 @@ impl TablesKeeper {
         let age = age_of(child);
         self.note_nested(child, state);
         self.identities.add(child, age, &selectors, state);
-        if self.configured.per_worker.contains(&child.parameters.connection) {
+        let connection = connection_of(child, state);
+        if self.configured.per_worker.contains(connection) {
             self.spread.insert(spi, (age, sa));
         }
-        let metric =
-            self.configured.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
+        let metric = self.configured.metric(connection);
         match child.replaces.filter(|_| !state.is_known_to_peer(child)) {
             Some(replaces) => self.held_back.push(HeldBack { replaces, sa, metric, selectors }),
             None => self.install_policy(sa, metric, Some(age), selectors),

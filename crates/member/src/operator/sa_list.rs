@@ -4,6 +4,7 @@
 use crate::context::{Context, Outputs};
 use crate::ike::Exchanges;
 use crate::limits;
+use crate::networks::access::connection_of;
 use crate::operator::Operations;
 use crate::operator::status::{TakeoverReadiness, readiness};
 use crate::sas::Sas;
@@ -238,7 +239,7 @@ pub(super) fn child_sa(
     child: &ChildRecord,
     readiness: &TakeoverReadiness,
 ) -> ChildSa {
-    let parameters = &child.parameters;
+    let (parameters, connection) = (&child.parameters, connection_of(child, cx.replica.state()));
     let esn = if parameters.esn { ", ESN" } else { "" };
     let encapsulation = match parameters.encapsulation {
         Encapsulation::Esp => "",
@@ -249,7 +250,7 @@ pub(super) fn child_sa(
         inbound_spi: parameters.inbound_spi.get(),
         outbound_spi: parameters.outbound_spi.get(),
         ike_spi: child.ike.0,
-        connection: parameters.connection.clone(),
+        connection: connection.to_owned(),
         peer: parameters.remote.to_string(),
         suite: format!("{}{esn}{encapsulation}", name_of(parameters.inbound_key.algorithm())),
         mode: parameters.mode.name().to_owned(),
@@ -260,7 +261,7 @@ pub(super) fn child_sa(
         inbound_horizon: child.horizon,
         takeover_ready: readiness.ready,
         takeover_reason: readiness.reason.clone(),
-        policy: cx.config.takeover_policy(&parameters.connection).name().to_owned(),
+        policy: cx.config.takeover_policy(connection).name().to_owned(),
         continuity: continuity.to_owned(),
         traffic: None,
     }

@@ -2,6 +2,7 @@
 //! their owners and states.
 
 use crate::context::Context;
+use crate::networks::access::connection_of;
 use crate::operator::sa_list::{SaQuery, first};
 use crate::operator::status::readiness;
 use crate::operator::{Operations, OperatorReply};
@@ -48,7 +49,7 @@ impl Operations {
                 kind: RecordKind::Relation.into(),
                 inbound_spi: parameters.inbound_spi.get(),
                 peer: parameters.remote.to_string(),
-                ..record(state, child.ike, &parameters.connection, &child.ownership)
+                ..record(state, child.ike, connection_of(child, state), &child.ownership)
             };
             let (kind, mode) = (RecordKind::ChildSa.into(), parameters.mode.name().to_owned());
             records.extend([StoreRecord { kind, mode, ..relation.clone() }, relation]);

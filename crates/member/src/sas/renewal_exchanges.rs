@@ -5,6 +5,7 @@ use crate::event::MemberEvent;
 use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
+use crate::networks::access::connection_of;
 use crate::sas::Sas;
 use crate::sas::dpd::query_inbound_counts;
 use crate::sas::renewals::{Continuity, Renewals, Subject};
@@ -265,7 +266,7 @@ fn initiate_params(cx: &Context, ike: IkeSpi) -> Option<InitiateParams> {
         Encapsulation::Udp { local_port, remote_port } => (local_port, remote_port),
     };
     Some(InitiateParams {
-        connection: parameters.connection.clone(),
+        connection: connection_of(child, state).to_owned(),
         local: cx.config.additional_common(parameters.local),
         local_port,
         peer: SocketAddr::new(parameters.remote, port),

@@ -15,7 +15,7 @@ use crate::sas::renewals::{Inherited, Renewals};
 use holdfast_cluster::{ChildRecord, Mutation, mutated};
 use holdfast_datapath::WorkerCommand;
 use holdfast_ike::{Ike, IkeError, TakeoverPolicy};
-use holdfast_ipsec::{ConnectionId, InboundSa, Spi, TrafficSelector};
+use holdfast_ipsec::{ConnectionId, InboundSa, Limits, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
 use std::net::Ipv4Addr;
 
@@ -158,7 +158,7 @@ impl Sas {
             if child.floor == 0 || child.edge.right_edge > child.floor {
                 continue;
             }
-            let policy = cx.config.takeover_policy(&child.parameters.connection);
+            let policy = cx.config.takeover_policy(connection_of(child, state));
             // An SA with retired keys carries no traffic, so it is renewed at once under any
             // policy.
             let spent = child.has_retired_keys();
@@ -183,7 +183,8 @@ impl Sas {
         let pairs = cx.replica.state().children().len();
         let (mut inbound, mut outbound) = self.warming.take(child, horizon, pairs);
         outbound.set_reserve(child.outbound_reserve);
-        if let Some(limits) = tables.limits(&child.parameters.connection) {
+        let connection = connection_of(child, cx.replica.state());
+        if let Some(limits) = tables.limits(connection) {
             inbound.limit(limits);
             outbound.limit(limits);
         }
@@ -194,9 +195,18 @@ impl Sas {
             let resumed = InboundSa::resume(&parameters, child.floor, &child.edge, horizon);
             *inbound = resumed;
         }
-        inbound.set_connection(ConnectionId::of(connection_of(child, cx.replica.state())));
+        inbound.set_connection(ConnectionId::of(connection));
         cx.out.command(worker, WorkerCommand::InstallInbound(inbound));
         cx.out.command(worker, WorkerCommand::InstallOutbound { id: spi, sa: outbound });
+    }
+
+    /// Gives an installed Child SA the limits of the connection that it belongs to now.
+    pub(crate) fn update_limits(cx: &mut Context, tables: &TablesKeeper, spi: Spi) {
+        let state = cx.replica.state();
+        let limits = state.child(spi).and_then(|child| tables.limits(connection_of(child, state)));
+        let limiters = [limits.unwrap_or_default(); 2].map(Limits::limiter);
+        let worker = spi.worker(cx.config.spi_mask());
+        cx.out.command(worker, WorkerCommand::Limit { id: spi, limiters });
     }
 
     /// Discards all per-SA state.

@@ -2,9 +2,12 @@
 
 use super::settings::{change, configured, edit};
 use super::*;
-use holdfast_api::{FlowListRequest, RequestKind, ResponseKind};
+use holdfast_api::{FlowListRequest, RequestKind, ResponseKind, SaListRequest};
+use holdfast_ike::Connection;
+use holdfast_ipsec::{DropReason, Limits};
+use holdfast_member::MemberConfig;
 use holdfast_member::limits::FIRST_FLOW_SCAN_MS;
-use holdfast_sim::world::SERVICE;
+use holdfast_sim::world::{SERVICE, settings_of, traffic_of};
 use std::collections::BTreeMap;
 
 /// Sets or removes one setting, and gives the cluster time to act on the change.
@@ -45,4 +48,56 @@ fn flows_survive_failovers_after_their_address_is_left_to_a_named_service() {
         world.run_for_ms(FIRST_FLOW_SCAN_MS + 500);
         assert_eq!(flows(&mut world), before);
     }
+}
+
+/// Adds the connection `guests`, which admits the same peers with a rate limit and another policy.
+fn add_guests(config: &mut MemberConfig) {
+    let connections = &mut traffic_of(config).ike.connections;
+    let guests = Connection {
+        name: "guests".to_owned(),
+        limits: Limits { bytes_per_s: 2_000, burst_bytes: 2_000, share_percent: 0 },
+        policy: TakeoverPolicy::Strict,
+        ..connections[0].clone()
+    };
+    connections.push(guests);
+    config.file_settings = settings_of(config);
+}
+
+/// Returns the SPI of the only Child SA, its connection and policy, and whether the owner drops
+/// packets for a rate limit.
+fn child_sa(world: &mut World) -> (u32, String, bool) {
+    let dropped = |world: &World| {
+        let workers = world.node(owner(world)).unwrap().counters();
+        workers.map(|counters| counters.dropped(DropReason::OverLimit)).sum::<u64>()
+    };
+    let before = dropped(world);
+    world.run_for_ms(300);
+    let is_limited = dropped(world) > before;
+    let request = OperatorRequest::Api(RequestKind::SaList(SaListRequest::default()));
+    let reply = ask(world, owner(world), request);
+    let OperatorReply::Response(ResponseKind::SaList(list)) = reply else { panic!("{reply:?}") };
+    let [sa] = &list.child_sas[..] else { panic!("{list:?}") };
+    (sa.inbound_spi, format!("{} {}", sa.connection, sa.policy), is_limited)
+}
+
+#[test]
+fn child_sa_of_a_moved_session_gets_the_new_connections_options_without_a_rekey() {
+    let mut world = world(Setup { shared_settings: true, ..Setup::default() });
+    for id in [1, 2, 3].map(MemberId) {
+        world.edit(id, add_guests);
+        world.restart(id, false).expect("a restart");
+    }
+    let mut world = connect(world);
+    let (spi, options, is_limited) = child_sa(&mut world);
+    assert_eq!((options.as_str(), is_limited), ("peers renew", false));
+
+    set(&mut world, "connection.peers", None);
+    let as_guest = (spi, "guests strict".to_owned(), true);
+    assert_eq!(child_sa(&mut world), as_guest);
+    // The policy `strict` does not rekey, so the new owner installs the same SA.
+    let previous = owner(&world);
+    world.kill(previous);
+    takeover_ms(&mut world, previous);
+    world.run_for_ms(1_000);
+    assert_eq!(child_sa(&mut world), as_guest);
 }

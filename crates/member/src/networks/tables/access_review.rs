@@ -1,10 +1,11 @@
-//! Applies changes of access rules and mapped prefixes to the policies of established Child SAs.
+//! Applies changes of access rules and mapped prefixes, and moves to another connection, to the
+//! policies of established Child SAs.
 
 use super::{TablesKeeper, age_of, place};
 use crate::limits;
-use crate::networks::access::Change;
+use crate::networks::access::{Change, connection_of};
 use holdfast_cluster::{ChildRecord, State};
-use holdfast_ipsec::{RuleBook, Spi};
+use holdfast_ipsec::{RuleBook, Selectors, Spi};
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -32,48 +33,55 @@ impl TablesKeeper {
         let mut rest = self.selectors.range((next, Bound::Unbounded)).map(|(spi, _)| *spi);
         let batch: Vec<Spi> = rest.by_ref().take(limits::REVIEW_POLICIES_PER_ROUND).collect();
         self.access.sweep = rest.next().map(Bound::Included);
-        batch.into_iter().for_each(|spi| self.review_access(spi, state));
+        for spi in batch {
+            self.review_access(spi, state);
+        }
         self.dirty |= self.access.sweep.is_none();
     }
 
-    /// Gives a Child SA the rules of the connection that its IKE SA belongs to now.
-    pub(crate) fn review_access(&mut self, spi: Spi, state: &State) {
+    /// Gives a Child SA the rules, the metric and the `per_worker` option of the connection that
+    /// its IKE SA belongs to now. Returns whether its connection or its mapped prefixes changed.
+    pub(crate) fn review_access(&mut self, spi: Spi, state: &State) -> bool {
         let is_held = || self.held_back.iter().any(|held| held.sa.spi == spi);
         let is_added = self.selectors.contains_key(&spi) || is_held();
-        let Some(child) = state.child(spi).filter(|_| is_added) else { return };
+        let Some(child) = state.child(spi).filter(|_| is_added) else { return false };
         let change = self.access.update(child, state);
-        if change == Change::Mapping {
-            self.replace_selectors(child, state);
+        if change == Change::Nothing {
+            return false;
         }
-        self.dirty |= change != Change::Nothing;
+        let selectors = self.access.shared_selectors(child);
+        if change == Change::Mapping {
+            self.identities.add(child, age_of(child), &selectors, state);
+            self.nested.remove(&BTreeSet::from([spi]));
+            self.note_nested(child, state);
+        }
+        self.replace_policy(child, connection_of(child, state), selectors);
+        self.dirty = true;
+        true
     }
 
-    /// Moves everything that is found by a Child SA's remote addresses to its new mapped prefixes.
-    fn replace_selectors(&mut self, child: &ChildRecord, state: &State) {
+    /// Replaces a Child SA's policy by one with these selectors and the options of `connection`.
+    fn replace_policy(&mut self, child: &ChildRecord, connection: &str, selectors: Arc<Selectors>) {
         let (spi, age) = (child.parameters.inbound_spi, age_of(child));
-        let selectors = self.access.shared_selectors(child);
-        self.identities.add(child, age, &selectors, state);
-        self.nested.remove(&BTreeSet::from([spi]));
-        self.note_nested(child, state);
-        for held in self.held_back.iter_mut().filter(|held| held.sa.spi == spi) {
-            held.selectors = Arc::clone(&selectors);
-        }
-        let Some(known) = self.selectors.get_mut(&spi) else { return };
-        let before = std::mem::replace(known, Arc::clone(&selectors));
+        let metric = self.configured.metric(connection);
         let mut sa = None;
-        self.policies.remove(&before, |known| {
-            let is_found = known.spi == spi;
-            sa = sa.or(is_found.then_some(*known));
-            is_found
-        });
-        if let Some(sa) = sa {
-            let metric = self
-                .configured
-                .metrics
-                .get(&child.parameters.connection)
-                .copied()
-                .unwrap_or_default();
-            self.policies.insert_with_priority(place(metric, age), selectors, sa);
+        if let Some(held) = self.held_back.iter_mut().find(|held| held.sa.spi == spi) {
+            (held.selectors, held.metric) = (selectors, metric);
+            sa = Some(held.sa);
+        } else if let Some(known) = self.selectors.get_mut(&spi) {
+            let before = std::mem::replace(known, Arc::clone(&selectors));
+            self.policies.remove(&before, |known| {
+                let is_found = known.spi == spi;
+                sa = sa.or(is_found.then_some(*known));
+                is_found
+            });
+            if let Some(sa) = sa {
+                self.policies.insert_with_priority(place(metric, age), selectors, sa);
+            }
         }
+        match sa.filter(|_| self.configured.per_worker.contains(connection)) {
+            Some(sa) => self.spread.insert(spi, (age, sa)),
+            None => self.spread.remove(&spi),
+        };
     }
 }

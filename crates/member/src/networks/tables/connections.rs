@@ -3,7 +3,7 @@
 
 use crate::networks::access::rule_book;
 use holdfast_ike::{Connection, Start};
-use holdfast_ipsec::{Limits, RuleBook, Selectors, Spd, mapped_selectors};
+use holdfast_ipsec::{ConnectionId, Limits, RuleBook, Selectors, Spd, mapped_selectors};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -54,10 +54,17 @@ impl ConnectionTables {
         }
     }
 
+    /// Returns the routing metric of a connection.
+    pub(super) fn metric(&self, connection: &str) -> u8 {
+        self.metrics.get(connection).copied().unwrap_or_default()
+    }
+
     /// Notes the differences from the tables that these tables will replace.
     pub(crate) fn compare_with(&mut self, before: &Self) {
         let names = before.metrics.keys().chain(self.metrics.keys());
         let changed = names.filter(|name| before.metrics.get(*name) != self.metrics.get(*name));
+        // The SAs of a renamed or removed connection keep their metric until they move or end.
+        let changed = changed.filter(|name| self.rules.get(ConnectionId::of(name)).is_some());
         self.new_metrics = Arc::new(changed.cloned().collect());
         self._previous_rules = Some(Arc::clone(&before.rules));
     }

@@ -1,0 +1,65 @@
+//! The policies of Child SAs whose IKE SA moves to another connection.
+
+use super::*;
+use crate::testing::FIRST_SPI;
+use holdfast_cluster::{Command, IkeSpi, State, StateChange, UnknownFields};
+use holdfast_crypto::SecretBytes;
+use holdfast_datapath::SaRef;
+use holdfast_ike::Connection;
+use holdfast_packet::{Flow, FlowKey};
+
+/// Returns a member with two Child SAs for the same traffic on different workers, and a copy of its
+/// state. The Child SAs belong to the connection `peers`, and to one or two IKE SAs.
+fn two_sas(ike_sas: u32) -> (Member, State) {
+    let connection = |name: &str| Connection::new(name, SecretBytes::new(vec![1; 32]));
+    let mut config = config();
+    config.traffic.as_mut().unwrap().ike.connections = vec![
+        connection("peers"),
+        Connection { metric: 1, ..connection("backup") },
+        Connection { per_worker: true, ..connection("spread") },
+    ];
+    let children = [child(0), ChildSaParameters { selectors: child(0).selectors, ..child(1) }];
+    let disk = disk_with_children(ike_sas, children.into_iter());
+    let member = Member::new(config, disk, [3; 32], Nanos::from_secs(1)).unwrap();
+    let state = member.state().clone();
+    (member, state)
+}
+
+/// Moves an IKE SA to `connection`, and returns the SA that then carries the replies.
+fn move_to(member: &mut Member, state: &mut State, spi: IkeSpi, connection: &str) -> SaRef {
+    let change = StateChange::PutIkeSa {
+        spi,
+        connection: connection.into(),
+        state: SecretBytes::new(b"unreadable".to_vec()),
+        login_revision: 0,
+        unknown_fields: UnknownFields::NONE,
+    };
+    let command = Command::Ike { owner: state.owner().unwrap(), changes: vec![change] };
+    state.apply(state.applied() + 1, &command);
+    for child in state.children_of(spi) {
+        assert!(member.tables.review_access(child, state));
+        assert!(!member.tables.review_access(child, state), "the move is noticed only once");
+    }
+    let dst = Ipv4Addr::new(10, 0, 0, 0);
+    let reply = FlowKey { src: COMMON, dst, protocol: 17, src_port: 7, dst_port: 7 };
+    member.tables.policy(&Flow::V4(reply)).unwrap()
+}
+
+#[test]
+fn child_sa_of_a_moved_session_gets_the_metric_of_its_new_connection() {
+    let (mut member, mut state) = two_sas(2);
+    // With equal metrics, the newer SA carries the traffic.
+    for (connection, used) in [("backup", FIRST_SPI), ("peers", FIRST_SPI + 1)] {
+        let sa = move_to(&mut member, &mut state, IkeSpi(2), connection);
+        assert_eq!(sa.spi.get(), used, "{connection}");
+    }
+}
+
+#[test]
+fn child_sas_of_a_moved_session_follow_per_worker_of_their_new_connection() {
+    let (mut member, mut state) = two_sas(1);
+    for (connection, workers) in [("spread", 2), ("peers", 1)] {
+        let sa = move_to(&mut member, &mut state, IkeSpi(1), connection);
+        assert_eq!(member.tables.workers_of(&state, sa).len(), workers, "{connection}");
+    }
+}
