@@ -496,7 +496,7 @@ impl Sad {
         }
     }
 
-    /// Replaces the inbound and outbound rate limiters of an SA pair, and returns the previous ones.
+    /// Replaces the inbound and outbound rate limiters of an SA pair, and returns the old ones.
     pub(crate) fn limit(&mut self, id: Spi, mut limiters: [Option<Box<Limiter>>; 2]) -> Retired {
         let [from_peer, to_peer] = &mut limiters;
         if let Some(inbound) = self.inbound.get_mut(id) {

@@ -3,6 +3,7 @@
 use super::access_rules::{udp_port, with_separate_integrity};
 use super::bench::*;
 use super::ipv6::{self as v6, OWN};
+use super::tunnel::{segment_size, syn};
 use crate::{AccessTable, DropReason, Handoff, Mapping, SaException, SaRef, WorkerCommand};
 use holdfast_ipsec::{
     AccessRule, AddressRange, ChildSaParameters, ConnectionId, Encapsulation, PrefixMap, RuleBook,
@@ -124,6 +125,25 @@ fn mapped_partner_with_wide_selectors_cannot_use_another_partners_prefix() {
     let forged = Peer::new(&wide).seal(&frame::udp_packet(mapped(1), 1, COMMON, 80, b"?"));
     assert!(bench.inbound(&[forged]).is_empty());
     assert_eq!(bench.drops(), [(DropReason::SelectorMismatch, 1)].into());
+}
+
+#[test]
+fn tcp_mss_of_a_mapped_prefix_is_clamped_to_its_own_tunnel_in_both_directions() {
+    let (mut bench, _, mut peers) = two_partners();
+    // A SYN whose SA is not found would be clamped as if for ESP in UDP.
+    let sizes = [0_u8, 1].map(|n| {
+        let peer = &mut peers[usize::from(n)];
+        let arrived = bench.inbound(&[peer.seal(&syn((HOST, 4000), (COMMON, 80), 0x02))]);
+        let arrived = packet_of(&arrived[0]);
+        assert_eq!(arrived[12..16], mapped(n).octets());
+        let left = bench.outbound(&[syn((COMMON, 80), (mapped(n), 4000), 0x12)]);
+        let left = peer.open(&left[0]).unwrap();
+        assert_eq!(left[16..20], HOST.octets());
+        assert_eq!(segment_size(&arrived), segment_size(&left));
+        segment_size(&left)
+    });
+    assert_eq!(sizes[0], (1500 - 20 - 16 - 16) / 4 * 4 - 2 - 40);
+    assert!(sizes[1] < sizes[0], "{sizes:?}");
 }
 
 #[test]

@@ -3,9 +3,10 @@
 use super::access_rules::{allow, udp_port};
 use super::bench::*;
 use super::ipv6 as v6;
+use super::targets::{HOST_MAC, LOCAL_MAC, from_host, local_port, marker, only_target};
 use crate::{
     Affinity, DropReason, Keeps, MappedPort, Metric, Placement, ServiceDefinition, ServiceMap,
-    Services,
+    Services, TargetDelivery, open_mark,
 };
 use holdfast_ipsec::ServiceId;
 use holdfast_packet::ipv4::{PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP};
@@ -331,4 +332,62 @@ fn syn_goes_to_its_present_service_although_its_ports_were_used_in_another() {
     configure(&mut bench, vec![service(80, &[2])], &[1]);
     assert_eq!(ids(&receivers(&mut bench, |port| segment(port, 80, ACK))), [1]);
     assert_eq!(ids(&receivers(&mut bench, |port| segment(port, 80, tcp::FLAG_SYN))), [2]);
+}
+
+/// Publishes a service that leads from port 80 to port 8080 of target 1, and no default service.
+fn deliver_to_target_port(bench: &mut Bench, delivery: TargetDelivery) {
+    only_target(bench, delivery);
+    let definition = ServiceDefinition { target_port: Some(8_080), ..service(80, &[1]) };
+    configure(bench, vec![definition], &[]);
+}
+
+#[test]
+fn gue_target_of_a_named_service_gets_whole_and_fragmented_packets_at_its_target_port() {
+    let mut bench = Bench::new();
+    deliver_to_target_port(&mut bench, TargetDelivery::Marked(marker()));
+    let decapsulated = |frame: &Vec<u8>| {
+        assert_eq!(destination(frame), target_mac(1));
+        let outer = packet_of(frame);
+        let datagram = udp::View::parse(&outer[ipv4::HEADER_LEN..]).unwrap();
+        from_target(open_mark(datagram.payload(), 5, &marker().key).unwrap())
+    };
+    for (len, count) in [(10, 1), (10, 1), (1_472, 2)] {
+        let packet = |port| frame::udp_packet(CLIENT, 7, COMMON, port, &vec![9; len]);
+        let sealed = bench.peer.seal(&packet(80));
+        let pieces: Vec<_> = bench.inbound(&[sealed]).iter().map(decapsulated).collect();
+        assert_eq!(pieces.len(), count);
+        assert_eq!(packet_of(&reassemble_frames(&pieces)), with_ttl_decremented(&packet(8_080)));
+    }
+}
+
+#[test]
+fn local_target_of_a_named_service_is_served_at_its_target_port() {
+    let mut bench = Bench::new();
+    bench.add_local(LOCAL_MAC, HOST_MAC);
+    deliver_to_target_port(&mut bench, TargetDelivery::Local);
+    let answer = |port| frame::udp_packet(COMMON, port, CLIENT, 7, b"answer");
+    for _ in 0..2 {
+        let sealed = bench.peer.seal(&datagram(7, 80));
+        assert!(bench.inbound(&[sealed]).is_empty());
+        let delivered = local_port(&mut bench).take_sent().remove(0);
+        assert_eq!(packet_of(&delivered), with_ttl_decremented(&datagram(7, 8_080)));
+        assert!(local_port(&mut bench).deliver(&from_host(&answer(8_080))));
+        let left = bench.outbound(&[]);
+        assert_eq!(bench.peer.open(&left[0]), Ok(with_ttl_decremented(&answer(80))));
+    }
+}
+
+#[test]
+fn reply_with_a_priority_tag_is_translated_from_the_target_port() {
+    let mut bench = Bench::new();
+    deliver_to_target_port(&mut bench, TargetDelivery::Clear);
+    let answer = |port| frame::udp_packet(COMMON, port, CLIENT, 7, b"answer");
+    let frame = from_target(&answer(8_080));
+    // The priority is at the place of the IP version in an untagged frame.
+    for priority in 0..8_u8 {
+        let tagged = [&frame[..12], &[0x81, 0, priority << 5, 0], &frame[12..]].concat();
+        bench.receive(Side::Inside, &tagged);
+        let left = bench.outbound(&[]);
+        assert_eq!(bench.peer.open(&left[0]), Ok(with_ttl_decremented(&answer(80))), "{priority}");
+    }
 }

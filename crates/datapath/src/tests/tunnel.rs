@@ -46,7 +46,7 @@ fn dscp_ecn_and_df_are_copied_to_the_outer_header_unless_overridden() {
 }
 
 /// Returns a TCP segment with an MSS option of 1460. `flags` is SYN or SYN-ACK.
-fn syn(from: (Ipv4Addr, u16), to: (Ipv4Addr, u16), flags: u8) -> Vec<u8> {
+pub(super) fn syn(from: (Ipv4Addr, u16), to: (Ipv4Addr, u16), flags: u8) -> Vec<u8> {
     let mut tcp = [from.1.to_be_bytes(), to.1.to_be_bytes()].concat();
     tcp.extend_from_slice(&[0, 0, 0, 1, 0, 0, 0, 0, 0x60, flags, 255, 255, 0, 0, 0, 0]);
     tcp.extend_from_slice(&[2, 4, 5, 180]);
@@ -54,7 +54,7 @@ fn syn(from: (Ipv4Addr, u16), to: (Ipv4Addr, u16), flags: u8) -> Vec<u8> {
     frame::ipv4_packet(&header, &tcp)
 }
 
-fn segment_size(packet: &[u8]) -> u16 {
+pub(super) fn segment_size(packet: &[u8]) -> u16 {
     u16::from_be_bytes([packet[42], packet[43]])
 }
 

@@ -1,10 +1,10 @@
 //! Operator commands that list and drain services, and the effects of changed services on drains
-//! and on the targets' agents.
+//! and on the targets' agents, and the weights of the services' targets.
 
 use super::*;
 use crate::{
     Backend, Check, Delivery, OperatorReply, OperatorRequest, ServiceConfig, TargetConfig,
-    TargetEvent,
+    TargetEvent, TargetReport,
 };
 use holdfast_api::{
     BalancedService, RequestKind, ResponseKind, ServiceDrain, ServiceList, ServiceListRequest,
@@ -48,6 +48,10 @@ fn service(id: u16, targets: &[u64]) -> ServiceConfig {
 
 impl Owner {
     fn new(services: Vec<ServiceConfig>) -> Self {
+        Self::with_targets(services, |_| {})
+    }
+
+    fn with_targets(services: Vec<ServiceConfig>, edit: fn(&mut TargetConfig)) -> Self {
         let mut config = MemberConfig { level_max: level::LEVEL, ..config() };
         let traffic = config.traffic.as_mut().unwrap();
         traffic.services = services;
@@ -65,6 +69,7 @@ impl Owner {
             check: None,
             slow_start_ms: 0,
         }));
+        traffic.targets.iter_mut().for_each(edit);
         let now = Nanos::from_secs(1);
         let member = Member::new(config, Default::default(), [3; 32], now).unwrap();
         let mut owner = Self { member, now, announced: Vec::new() };
@@ -178,6 +183,12 @@ impl Owner {
         self.run_for_ms(1_000);
     }
 
+    /// Returns the weights that the workers have for the backends of all named services.
+    fn weights(&self) -> Vec<u32> {
+        let services = self.member.tables.balancer.services().backends.iter();
+        services.flat_map(|backends| backends.iter().map(|backend| backend.weight)).collect()
+    }
+
     fn problems(&self) -> Vec<String> {
         let problems = self.member.status(self.now).problems.into_iter().map(|it| it.what);
         problems.filter(|what| what.contains("target") || what.contains("service")).collect()
@@ -254,4 +265,50 @@ fn new_service_address_is_announced_only_to_the_agents_of_that_service() {
     let added = ServiceConfig { addresses: vec![second, common], ..service(2, &[2]) };
     owner.set_services(vec![service(1, &[1]), added]);
     assert_eq!(owner.announced, [(1, vec![common, first]), (2, vec![common, second])]);
+}
+
+#[test]
+fn slow_start_applies_only_in_the_service_in_which_a_target_recovers_or_is_new() {
+    let services = vec![service(1, &[1, 2]), service(2, &[1])];
+    let mut owner = Owner::with_targets(services, |target| target.slow_start_ms = 6_000);
+    owner.run_for_ms(7_000);
+    assert_eq!(owner.weights(), [8, 8, 8]);
+    owner.tell(backend(1, 1), TargetEvent::Checked { serves: false });
+    assert_eq!(owner.weights(), [0, 8, 8]);
+    owner.tell(backend(1, 1), TargetEvent::Checked { serves: true });
+    for weight in [2, 4, 6, 8] {
+        assert_eq!(owner.weights(), [weight, 8, 8]);
+        owner.run_for_ms(2_000);
+    }
+    owner.set_services(vec![service(1, &[1, 2]), service(2, &[1, 2])]);
+    for weight in [2, 4, 6, 8] {
+        assert_eq!(owner.weights(), [8, 8, 8, weight]);
+        owner.run_for_ms(2_000);
+    }
+}
+
+#[test]
+fn reported_load_lowers_a_targets_weight_in_all_its_services_until_the_report_expires() {
+    let services = vec![service(1, &[1, 2]), service(2, &[2, 1])];
+    let mut owner = Owner::with_targets(services, |target| target.follows_load = true);
+    for (load_percent, weight) in [(85, 4), (10, 8), (100, 2)] {
+        let report = TargetReport { healthy: true, load_percent, ..TargetReport::default() };
+        owner.tell(TargetId(1), TargetEvent::Report(report));
+        assert_eq!(owner.weights(), [weight, 8, 8, weight], "{load_percent} %");
+    }
+    owner.run_for_ms(limits::REPORT_LIFETIME_MS);
+    assert_eq!(owner.weights(), [8; 4]);
+}
+
+#[test]
+fn gue_target_that_follows_another_owner_gets_no_new_flows_of_its_services() {
+    let services = vec![service(1, &[1, 2])];
+    let mut owner = Owner::with_targets(services, |target| target.delivery = Delivery::Marked);
+    owner.tell(TargetId(1), TargetEvent::Joined);
+    owner.tell(TargetId(2), TargetEvent::Joined);
+    assert_eq!(owner.weights(), [8, 8]);
+    let epoch = owner.member.state().owner().unwrap().epoch;
+    let known = holdfast_cluster::Epoch(epoch.0 + 1);
+    owner.tell(TargetId(1), TargetEvent::Refused { epoch, known });
+    assert_eq!(owner.weights(), [0, 8]);
 }
