@@ -1,4 +1,4 @@
-use crate::shared::{Document, text_of};
+use crate::shared::{Document, Reader, text_of};
 use crate::{Config, Problem};
 use holdfast_ike::testing::certificates::{CA, CLIENT, CLIENT_RSA, GATEWAY, GATEWAY_RSA, OTHER_CA};
 use holdfast_ike::{LocalAuth, RemoteAuth};
@@ -235,6 +235,24 @@ fn all_eap_tls_connections_must_trust_the_same_cas() {
     let without = users.replace("[[credential]]", "[[target]]");
     let said = problems(&without, folder.path()).join("\n");
     assert!(said.contains("but no certificate is configured"), "{said}");
+}
+
+#[test]
+fn eap_tls_connection_with_other_cas_is_also_refused_when_added_to_a_large_configuration() {
+    let folder = folder();
+    let mut text = example().replace("auth = \"certificate\"", "auth = \"eap-tls\"");
+    text += "\n[[ca]]\nname = 'other'\ncertificate_file = 'company.pem'\n";
+    text.extend((0..600).map(|n| format!("[[user]]\nname = 'u{n}'\npassword = 'hush'\n")));
+    let document = Document::parse(&text, folder.path()).unwrap();
+    let mut settings = document.settings().clone();
+    let mut reader = Reader::new(document, None);
+    reader.config(&settings).unwrap();
+    let guests = "name = 'guests'\nauth = 'eap-tls'\ncas = ['other']\n\
+                  remote_id = 'guest.example.org'\nremote_ts = ['10.79.0.0/16']\n";
+    let guests = holdfast_cluster::Setting::new(u64::MAX, guests.as_bytes().into());
+    settings.insert("connection.guests".to_owned(), guests);
+    let problems = reader.config(&settings).err().unwrap_or_default();
+    assert!(problems.iter().any(|it| it.what.contains("trusts different CAs")), "{problems:?}");
 }
 
 /// Returns the warnings and faults of a configuration file that a member starts with.

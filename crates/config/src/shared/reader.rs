@@ -9,7 +9,7 @@ use crate::sections::{self, Offsets, Origin};
 use crate::{CONNECTIONS_MAX, Config, Problem, Traffic, USERS_MAX, check};
 use holdfast_cluster::SettingMap;
 use holdfast_eap::normal_name;
-use holdfast_ike::Connection;
+use holdfast_ike::{Connection, RemoteAuth};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use toml::Table;
@@ -97,8 +97,12 @@ impl Reader {
         let parsed = settings.iter().filter(|(name, _)| !is_peer(name) || changed.contains(name));
         let parsed: SettingMap = parsed.map(|(name, it)| (name.clone(), it.clone())).collect();
         let own = Zeroizing::new(toml::to_string(&self.document.own).ok()?);
-        let text =
-            Zeroizing::new([own.as_str(), "\n", render_as_stored(&parsed).as_str()].concat());
+        let with_own = |settings: &SettingMap| {
+            Zeroizing::new([own.as_str(), "\n", render_as_stored(settings).as_str()].concat())
+        };
+        // A member that restarts has to parse the whole text.
+        crate::text::check_size(&with_own(settings)).ok()?;
+        let text = with_own(&parsed);
         let mut is_complete = false;
         let origin = Origin::new(&self.document.directory);
         let config = sections::parse_with(&text, origin, |config, places, problems| {
@@ -170,13 +174,17 @@ fn add_users(new: &mut Traffic, known: &Traffic, changed: &BTreeSet<&String>) ->
 }
 
 /// Adds the connections that did not change, and puts all connections in the order of `settings`.
-/// Returns `None` if a full parse would report a problem.
+/// Returns `None` if a full parse might report a problem.
 fn add_connections(
     new: &mut Traffic,
     known: &Traffic,
     settings: &SettingMap,
     places: &mut Offsets,
 ) -> Option<()> {
+    // Only a full parse compares the names of the CAs, which all EAP-TLS connections must share.
+    if new.connections.iter().any(|it| matches!(it.remote_auth, RemoteAuth::EapTls(_))) {
+        return None;
+    }
     new.cas = Arc::clone(&known.cas);
     for parsed in &mut new.connections {
         // Connections with the same CAs share one copy of them and of their CRLs.
@@ -257,6 +265,16 @@ mod tests {
             let (proposed, activated) = (reader.config(&settings), reader.config(&settings));
             assert!(Arc::ptr_eq(&proposed.unwrap(), &activated.unwrap()), "{name}");
         }
+    }
+
+    #[test]
+    fn change_that_makes_the_whole_text_too_large_to_parse_is_parsed_in_full() {
+        let (mut reader, settings) = reader();
+        // This entry stands for the lists of all unchanged entries.
+        let settings = with(&settings, "user.u1", Some("[]".repeat(400_000)));
+        reader.last.as_mut().unwrap().0 = settings.clone();
+        let changed = with(&settings, "user.new", Some(user("new", "first")));
+        assert!(reader.reusing_last(&changed).is_none());
     }
 
     #[test]
