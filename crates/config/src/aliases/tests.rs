@@ -234,14 +234,28 @@ fn option_aliases_in_control_socket_requests_are_converted_to_their_original_nam
     ];
     to_released_spelling(&mut request).unwrap();
     let expected = [
-        setting("authority.a", "name = 'a'\n"),
+        setting("authority.a", "name = \"a\"\n"),
         setting("tunnel.spread_by", "spread_by = \"connection\"\n"),
         setting("connection.a", "former_psk = \"b\"\npsk_octets = \"61\"\n"),
-        setting("connection.b", "psk='b'\nliveness_s=1\n"),
+        setting("connection.b", "liveness_s = 1\npsk = \"b\"\n"),
     ];
     assert_eq!(request, expected);
     let error = to_released_spelling(&mut [setting("ca.a", ""), setting("authority.a", "")]);
     assert!(error.unwrap_err().contains("both ca.a and authority.a"));
+}
+
+#[test]
+fn settings_in_control_socket_requests_are_stored_with_one_plain_option_on_each_line() {
+    let stored = |name: &str, text: &str| {
+        let mut request = [Setting { name: name.to_owned(), rank: 0, text: Some(text.to_owned()) }];
+        to_released_spelling(&mut request).map(|()| request[0].text.clone().unwrap())
+    };
+    for text in ["allow=['a']", "\t'allow'  = [\n'a', # b\n]\r\n", r#""\u0061llow" = ['a']"#] {
+        assert_eq!(stored("connection.a", text).unwrap(), "allow = [\"a\"]\n", "{text}");
+    }
+    assert_eq!(stored("user.a", " password='hush'").unwrap(), "password = \"hush\"\n");
+    let error = stored("connection.a", "name = 'b'").unwrap_err();
+    assert_eq!(error, "connection.a: the option name must be \"a\"");
 }
 
 #[test]

@@ -124,10 +124,33 @@ pub fn set_options(
     Ok(())
 }
 
-/// Gives the settings in a request the released spelling, whichever program sent them.
+/// Returns the text of the setting `name` as it is stored. A text that is not TOML gives `None`,
+/// and the parser reports it.
+fn as_stored(name: &str, text: &str) -> Result<Option<String>, String> {
+    let parsed = text::check_size(text).ok().and_then(|()| toml::from_str::<Table>(text).ok());
+    let Some(mut options) = parsed else { return Ok(None) };
+    let (section, entry) = name.split_once('.').unwrap_or((name, ""));
+    // A new owner finds the connections with access rules by the names of their settings.
+    let is_misnamed =
+        section == "connection" && options.get("name").is_some_and(|it| it.as_str() != Some(entry));
+    let outcome = match is_misnamed {
+        true => Err(format!("the option name must be {entry:?}")),
+        false => respell(section, &mut options, Spelling::Released),
+    };
+    if let Err(error) = outcome {
+        wipe_table(&mut options);
+        return Err(error);
+    }
+    Ok(Some(text_of(&setting(0, options)).to_owned()))
+}
+
+/// Gives the settings in a request the form in which they are stored, whichever program sent them:
+/// the released spelling, and one `option = value` on each line. Secrets, access rules and options
+/// of a later feature level are recognized by how their lines begin.
 ///
 /// # Errors
-/// Returns a message if the request has both names of a setting or of an option.
+/// Returns a message if the request has both names of a setting or of an option, or if a
+/// connection has another name than its setting.
 pub fn to_released_spelling(settings: &mut [Setting]) -> Result<(), String> {
     let mut written = BTreeMap::new();
     for Setting { name, text, .. } in settings {
@@ -140,11 +163,10 @@ pub fn to_released_spelling(settings: &mut [Setting]) -> Result<(), String> {
             ));
         }
         if let Some(text) = text {
-            let section = released.split('.').next().unwrap_or_default();
-            let new = respelled(section, text, Spelling::Released);
-            if let Some(mut new) = new.map_err(|error| format!("{name}: {error}"))? {
+            let new = as_stored(&released, text);
+            if let Some(new) = new.map_err(|error| format!("{name}: {error}"))? {
                 text.zeroize();
-                *text = std::mem::take(&mut *new);
+                *text = new;
             }
         }
         *name = released;

@@ -172,7 +172,7 @@ impl Access {
 
 /// Returns the connections that have access rules or mapped prefixes in the active revision, and
 /// that may have been edited after revision `used`. A member that has not parsed the active
-/// revision knows only its text.
+/// revision knows only its text, which is stored with one `option = value` on each line.
 fn outdated_connections(used: u64, settings: &Settings) -> BTreeSet<ConnectionId> {
     if used >= settings.generation() {
         return BTreeSet::new();
@@ -187,7 +187,8 @@ fn outdated_connections(used: u64, settings: &Settings) -> BTreeSet<ConnectionId
     };
     let later = || settings.revisions().filter(|revision| revision.generation > used);
     if later().any(|revision| revision.generation - 1 == used) {
-        later().flat_map(|it| it.undo.keys()).filter_map(restricted).collect()
+        let edited = later().flat_map(|it| it.undo.with_prefix("connection."));
+        edited.map(|(name, _)| name).filter_map(restricted).collect()
     } else {
         settings
             .active()
