@@ -714,6 +714,8 @@ impl Controller {
     /// log writes.
     fn execute_outputs(&mut self) -> Result<(), ControllerError> {
         self.commits.end(clock::now(), self.parts.member.state().applied());
+        // This comes before the parsing of a new revision, which can outlast a short trial.
+        self.parts.settings.prepare_rollback(self.parts.member.state().settings());
         while let Some(output) = self.parts.member.poll_output() {
             match output {
                 Output::Lease(end) => self.set_lease(end),

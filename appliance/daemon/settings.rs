@@ -28,7 +28,7 @@ use crate::daemon::auth::eap_tls::TlsServer;
 use crate::daemon::start::{open_store, shared_config};
 use applied_file::AppliedFile;
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded, unbounded};
-use holdfast_cluster::SettingMap;
+use holdfast_cluster::{SettingMap, Settings};
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::Connection;
 use holdfast_member::{Basis, PreparedConfig, ReadingPurpose, SharedConfig, connection_digests};
@@ -62,6 +62,8 @@ pub type Names = BTreeSet<String>;
 pub enum Task {
     /// Parse and validate a set of cluster-wide configuration settings.
     Read(ReadingPurpose, SettingMap, Box<Basis>),
+    /// Compute the automatic rollback of the active revision in advance.
+    PrepareRollback(Arc<Settings>),
     /// Find the edits in the member's configuration file since it was last applied.
     FindFileEdits(Removals),
     /// The edits that were found in this version of the configuration file have been applied by the
@@ -124,6 +126,8 @@ pub struct SettingsReader {
     results: Receiver<TaskResult>,
     /// The error results of configuration tasks that did not fit into the parser thread's queue.
     overruns: VecDeque<TaskResult>,
+    /// The last revision whose automatic rollback the thread was asked to prepare.
+    prepared_rollback: u64,
     /// The thread that hides secrets in the configuration that operators see, and restores the
     /// secrets in their changes.
     pub translator: SecretRedactor,
@@ -199,7 +203,7 @@ impl SettingsReader {
         thread.spawn(move || file.work(&file_received, &send_findings))?;
         let thread = Builder::new().name("holdfast-settings".into());
         thread.spawn(move || parser.work(&received, &file_tasks, &send))?;
-        Ok(Self { tasks, results, overruns: VecDeque::new(), translator })
+        Ok(Self { tasks, results, overruns: VecDeque::new(), prepared_rollback: 0, translator })
     }
 
     /// Queues a task for the thread that parses and validates the configuration. Never blocks.
@@ -211,7 +215,17 @@ impl SettingsReader {
             Task::FindFileEdits(_) => Some(TaskResult::File(Err(why))),
             // The next read of the file finds that its edits are in force, and records that then.
             Task::FileApplied(_) => None,
+            // The member computes the rollback itself if it is needed.
+            Task::PrepareRollback(_) => None,
         });
+    }
+
+    /// Has the rollback of each unconfirmed revision computed in advance, on a witness too.
+    pub fn prepare_rollback(&mut self, settings: &Arc<Settings>) {
+        if self.prepared_rollback != settings.generation() && settings.on_trial_s().is_some() {
+            self.prepared_rollback = settings.generation();
+            self.submit(Task::PrepareRollback(Arc::clone(settings)));
+        }
     }
 
     /// Returns the next result of the thread that parses and validates the configuration, if there
@@ -289,6 +303,10 @@ impl Parser {
         for task in tasks {
             let (purpose, settings, basis) = match task {
                 Task::Read(purpose, settings, basis) => (purpose, settings, basis),
+                Task::PrepareRollback(settings) => {
+                    settings.prepare_rollback();
+                    continue;
+                }
                 Task::FindFileEdits(allowed) => {
                     pass_on(FileTask::FindEdits(allowed));
                     continue;

@@ -23,6 +23,7 @@ mod codec;
 mod edits;
 mod map;
 mod revocations;
+mod rollback;
 
 use crate::State;
 use crate::digest::{Mixer, sha256_words};
@@ -31,6 +32,7 @@ use crate::limits::{self, SettingsLimits};
 use holdfast_crypto::SecretBytes;
 use map::{SharedMap, Weighed, Weight};
 use revocations::Revocations;
+use rollback::PreparedRollback;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -186,6 +188,9 @@ impl Outcome {
                 false => Some(before.generation.saturating_add(1)),
             };
             self.revocations.set(user.to_owned(), revision);
+            // Otherwise the activation might have to forget tens of thousands at once. The limit
+            // must not depend on the feature level, which can rise between two parts.
+            self.revocations.trim(limits::REVOCATIONS_MAX);
         }
     }
 }
@@ -213,6 +218,7 @@ pub struct Settings {
     /// The unconfirmed revisions before the latest one, which are rolled back together with it.
     earlier_trial: Option<EarlierTrial>,
     revocations: Revocations,
+    rollback: PreparedRollback,
 }
 
 /// The unconfirmed configuration revisions that are rolled back together with the latest one. They
@@ -401,6 +407,7 @@ impl Settings {
             SettingsCommand::Confirm(generation) => {
                 self.latest_on_trial(*generation)?;
                 (self.is_on_trial, self.earlier_trial) = (false, None);
+                self.rollback = PreparedRollback::default();
                 Ok(vec![Effect::SettingsConfirmed])
             }
             SettingsCommand::Revert { generation, unix_s } => {
@@ -477,7 +484,7 @@ impl Settings {
         most: &SettingsLimits,
     ) -> Result<Vec<Effect>, Refusal> {
         let latest = self.latest_on_trial(generation)?;
-        let (undo, is_tracked) = (self.trial_rollback_edits(latest), latest.metadata.is_tracked);
+        let (outcome, is_tracked) = (self.rollback_outcome(latest), latest.metadata.is_tracked);
         // The note is part of the replicated state, so every release must write the same text.
         let note = match &self.earlier_trial {
             Some(earlier) => {
@@ -488,28 +495,8 @@ impl Settings {
         // A pending proposal was based on the revision that is rolled back, so discard it.
         self.proposal = None;
         let metadata = ChangeMetadata { note, unix_s, is_tracked, ..ChangeMetadata::default() };
-        let mut outcome = Outcome::of(self);
-        undo.iter().for_each(|(name, to)| outcome.add(self, name, to.as_ref()));
         self.adopt(outcome, metadata, most);
         Ok(vec![Effect::SettingsChanged])
-    }
-
-    /// Returns the edits that roll back all unconfirmed configuration revisions up to `latest`.
-    fn trial_rollback_edits(&self, latest: &Revision) -> Undo {
-        let Some(EarlierTrial { undo: earlier, .. }) = &self.earlier_trial else {
-            return latest.undo.clone();
-        };
-        // Only the smaller of the two lists is visited.
-        let (larger, smaller) = match earlier.len() > latest.undo.len() {
-            true => (earlier, &latest.undo),
-            false => (&latest.undo, earlier),
-        };
-        let mut all = larger.clone();
-        for (name, own) in smaller {
-            let to = earlier.get(name).unwrap_or(own);
-            all.set(name, (self.active.get(name) != to.as_ref()).then(|| to.clone()));
-        }
-        all
     }
 
     /// Returns the unconfirmed revisions that are rolled back together with a configuration change
@@ -527,6 +514,7 @@ impl Settings {
     fn adopt(&mut self, outcome: Outcome, metadata: ChangeMetadata, most: &SettingsLimits) {
         let Outcome { active, undo, revocations } = outcome;
         self.earlier_trial = self.trial_extended_by(&metadata);
+        self.rollback = PreparedRollback::default();
         self.active = active;
         self.generation = self.generation.saturating_add(1);
         self.is_on_trial = metadata.confirm_within_s > 0;

@@ -245,6 +245,48 @@ fn consecutive_unconfirmed_config_changes_are_reverted_together() {
 }
 
 #[test]
+fn prepared_config_rollback_is_used_and_equals_the_rollback_of_an_unprepared_member() {
+    let run = |prepares: bool| {
+        let mut log = Log::new();
+        log.change(vec![to("user.ann", "1"), to("user.bob", "1")], 0);
+        let changes = [
+            vec![to("user.ann", "2"), to("user.eve", "2")],
+            vec![to("user.ann", "1"), without("user.bob")],
+            vec![to("user.joe", "4")],
+        ];
+        for edits in changes {
+            log.change(edits, 60);
+            // The other thread has its own copy of the settings.
+            let copy = Settings::clone(log.state.settings());
+            if prepares {
+                copy.prepare_rollback();
+            }
+        }
+        let before = Arc::clone(log.state.settings());
+        let known = before.rollback_outcome(before.revisions.back().unwrap());
+        log.apply(SettingsCommand::Revert { generation: 4, unix_s: 9 });
+        let after = log.state.settings().active();
+        assert_eq!(std::ptr::eq(&after["user.bob"], &known.active["user.bob"]), prepares);
+        assert_eq!(log.texts(), pairs(&[("user.ann", "1"), ("user.bob", "1")]));
+        log.state
+    };
+    assert_eq!(run(true), run(false));
+}
+
+#[test]
+fn proposal_forgets_the_oldest_login_revocations_before_its_activation() {
+    let mut log = Log::new();
+    log.change(vec![to("user.ann", "1")], 0);
+    let mut settings = Settings::clone(log.state.settings());
+    for number in 0..limits::REVOCATIONS_MAX {
+        settings.revocations.set(format!("{number:06}"), Some(1));
+    }
+    let (edits, metadata) = ([without("user.ann")], ChangeMetadata::default());
+    let kept = settings.extended_proposal(2, &edits, None, metadata).outcome.revocations.by_user;
+    assert_eq!((kept.len(), kept.get("ann")), (limits::REVOCATIONS_MAX, Some(&2)));
+}
+
+#[test]
 fn config_revert_stops_at_a_confirmation_or_a_change_by_an_older_release() {
     let endings: [fn(&mut Log); 4] = [
         |log| drop(log.apply(SettingsCommand::Confirm(2))),
