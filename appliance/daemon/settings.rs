@@ -104,6 +104,8 @@ pub struct Findings {
     pub edits: Edits,
     /// The settings among `edits` that are removed or lose options.
     pub removals: Names,
+    /// A short list of the settings whose removal waits for an operator, if there are any.
+    pub held: Option<String>,
     /// The version of the configuration file in which the edits were found.
     pub version: Version,
     /// The member-specific sections of the configuration file whose edits need a restart.
@@ -116,7 +118,7 @@ pub struct Version {
     settings: SettingMap,
     /// The settings that the configuration file lacks, wholly or in part, and whose removal waits
     /// for an operator.
-    pub held: Names,
+    held: Names,
 }
 
 /// The controller's handle to the thread that parses and validates the configuration.
@@ -428,7 +430,9 @@ fn find_file_edits(
         note(applied.mark_applied(file, in_force, &held));
     }
     let version = Version { settings: file.clone(), held };
-    Ok(Findings { edits, removals, version, at_next_start })
+    let held = &version.held;
+    let held = (!held.is_empty()).then(|| in_one_line(held.iter().map(String::as_str)));
+    Ok(Findings { edits, removals, held, version, at_next_start })
 }
 
 fn note(outcome: io::Result<()>) {

@@ -12,9 +12,9 @@ use crate::common::clock;
 use crate::common::log;
 use crate::common::plural::counted;
 use crate::daemon::api::refusal;
-use crate::daemon::settings::{Findings, Names, Removals, Task, Version, in_one_line};
+use crate::daemon::settings::{Findings, Names, Removals, Task, Version};
 use holdfast_api::{Done, Failure, FailureKind, Problem, ResponseKind};
-use holdfast_member::{OperatorReply, RequestedSettings, SettingsRequest};
+use holdfast_member::{Discarded, OperatorReply, RequestedSettings, SettingsRequest};
 use holdfast_packet::Nanos;
 
 /// The request ID with which the daemon submits edits of its configuration file to the cluster. The
@@ -86,9 +86,9 @@ pub(super) struct FileEdits {
     waiters: Vec<Waiter>,
     /// The reason why the member's configuration file, or its edits, were refused.
     refusal: Option<Problem>,
-    /// The settings that the configuration file lacks, and that are removed only when an operator
-    /// asks for a reload.
-    held: Names,
+    /// A short list of the settings that the configuration file lacks, and that are removed only
+    /// when an operator asks for a reload.
+    held: Option<String>,
     /// The member-specific sections of the configuration file whose edits need a restart.
     pub(super) at_next_start: Vec<String>,
     /// The problems found in the active cluster-wide configuration.
@@ -139,7 +139,7 @@ impl Controller {
     /// configuration has changed.
     pub(super) fn review_file(&mut self) {
         let FileEdits { stage, refusal, held, .. } = &self.file_edits;
-        if refusal.is_some() || !held.is_empty() || matches!(stage, Stage::Reading(_)) {
+        if refusal.is_some() || held.is_some() || matches!(stage, Stage::Reading(_)) {
             self.read_file(Some(Purpose::Review));
         }
     }
@@ -189,7 +189,7 @@ impl Controller {
                     log::error!(event = "configuration", "{what}");
                 }
                 let next_action = "correct the file, then run `holdfast config reload`".to_owned();
-                self.file_edits.held.clear();
+                self.file_edits.held = None;
                 self.finish_reload(Err(Problem { what, next_action }));
             }
         }
@@ -197,12 +197,12 @@ impl Controller {
     }
 
     fn submit_edits(&mut self, purpose: Purpose, findings: Findings) {
-        let Findings { edits, removals, version, at_next_start } = findings;
+        let Findings { edits, removals, held, version, at_next_start } = findings;
         let file = &mut self.file_edits;
-        if !version.held.is_empty() && version.held != file.held {
-            log::warn!(event = "configuration", "{}", held_removals(&version.held).what);
+        if let Some(held) = held.as_deref().filter(|_| held != file.held) {
+            log::warn!(event = "configuration", "{}", held_removals(held).what);
         }
-        (file.held, file.at_next_start) = (version.held.clone(), at_next_start);
+        (file.held, file.at_next_start) = (held, at_next_start);
         if purpose == Purpose::Reload {
             file.reloaded = Some(removals);
         }
@@ -211,10 +211,12 @@ impl Controller {
             let text = "the configuration file has no changes to the cluster-wide configuration"
                 .to_owned();
             self.finish_reload(Ok(Done { operation, text }));
-            return;
         }
-        if purpose == Purpose::Review {
-            return;
+        if edits.is_empty() || purpose == Purpose::Review {
+            return self
+                .parts
+                .storage
+                .discard(Discarded::new("a file's settings", (edits, version)));
         }
         file.stage = Stage::Submitted(version);
         log::info!(
@@ -241,7 +243,10 @@ impl Controller {
                 self.parts.settings.submit(Task::FileApplied(version));
                 self.finish_reload(Ok(done.clone()));
             }
-            OperatorReply::Refused(refused) => self.handle_file_refusal(refused),
+            OperatorReply::Refused(refused) => {
+                self.parts.storage.discard(Discarded::new("a file's settings", version));
+                self.handle_file_refusal(refused);
+            }
             _ => {}
         }
         self.read_file(None);
@@ -298,7 +303,7 @@ impl Controller {
     pub(super) fn file_problems(&self) -> impl Iterator<Item = Problem> {
         let FileEdits { refusal, held, at_next_start, faults, .. } = &self.file_edits;
         let is_shared = self.parts.member.state().settings().generation() > 0;
-        let held = (is_shared && !held.is_empty()).then(|| held_removals(held));
+        let held = held.as_deref().filter(|_| is_shared).map(held_removals);
         let certificates = self.certificates.problem.as_ref().map(|problem| Problem {
             what: format!("this member's certificate files were rejected, and the previous certificates stay in use: {problem}"),
             next_action: "correct the certificate and key files named in [cluster], then run `holdfast config reload`".to_owned(),
@@ -308,11 +313,10 @@ impl Controller {
     }
 }
 
-fn held_removals(held: &Names) -> Problem {
+fn held_removals(held: &str) -> Problem {
     Problem {
         what: format!(
-            "this member's configuration file lacks all or part of these settings, which remain in effect: {}",
-            in_one_line(held.iter().map(String::as_str))
+            "this member's configuration file lacks all or part of these settings, which remain in effect: {held}"
         ),
         next_action: "if the file is incomplete, restore it first; then run `holdfast config reload` (or \
                       `holdfast config apply FILE`), which deletes the settings that are still missing from the file on all members"

@@ -8,6 +8,7 @@
 mod connection;
 mod duplicates;
 mod names;
+mod problems;
 
 use crate::config::MemberConfig;
 use crate::context::{Context, Outputs};
@@ -15,7 +16,6 @@ use crate::event::MemberEvent;
 use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::operator::OperatorReply;
-use crate::plural::counted;
 use crate::sas::renewals::mix;
 use connection::ConnectionInitiator;
 pub use connection::InitiatorState;
@@ -25,6 +25,7 @@ use holdfast_ike::{Connection, Ike, PeerAddress, Refusal, Start};
 use holdfast_ipsec::{AddressRange, Selectors, TrafficSelector};
 use holdfast_packet::Nanos;
 pub use names::LOOKUP_TIMEOUT_MS;
+use problems::Problems;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::Bound;
@@ -58,6 +59,7 @@ struct StartRequest {
 #[derive(Debug, Default)]
 pub(crate) struct Initiator {
     connections: BTreeMap<String, ConnectionInitiator>,
+    problems: Problems,
     waiting: Vec<StartRequest>,
     /// The connections that wait for the lookup of each DNS name.
     lookups: BTreeMap<String, BTreeSet<String>>,
@@ -84,7 +86,9 @@ impl Initiator {
     /// the change may have fixed them. A large configuration is applied over several rounds.
     pub(crate) fn follow(&mut self, now: Nanos, config: &MemberConfig) {
         if self.connections.len() <= limits::INITIATORS_PER_ROUND {
-            self.connections.retain(|name, _| config.connection(name).is_some());
+            let removed =
+                self.connections.extract_if(.., |name, _| config.connection(name).is_none());
+            removed.for_each(|(name, _)| self.problems.note(&name, None));
         }
         self.outdated_from = Some(0);
         self.update_some(now, config);
@@ -113,6 +117,7 @@ impl Initiator {
         if let Some(entry) = ConnectionInitiator::of(now, connection, mix(self.seed, hash)) {
             self.connections.insert(name.clone(), entry.with_state_of(before.as_ref()));
         }
+        self.problems.note(name, self.connections.get(name));
     }
 
     /// Returns the time at which the IKE initiator next has work to do, or `None` if it has none.
@@ -183,6 +188,7 @@ impl Initiator {
         for (name, entry) in rest.by_ref().take(limits::INITIATORS_PER_ROUND) {
             last = Some(name);
             if cx.config.connection(name).is_none() {
+                self.problems.note(name, None);
                 removed.push(name.clone());
                 continue;
             }
@@ -209,6 +215,7 @@ impl Initiator {
                 }
             }
             resolve_duplicates(ike, now, name, entry);
+            self.problems.note(name, Some(entry));
             if let Some(spi) = seen.ike {
                 if entry.should_request_children(now, seen) {
                     // If the IKE SA is being rekeyed, the next review finds its replacement.
@@ -247,47 +254,10 @@ impl Initiator {
                 let found = outcome.as_ref().map_err(String::clone);
                 let usable = found.and_then(|found| names::usable_addresses(traffic, known, found));
                 end_lookup(&mut cx.out, now, &name, entry, usable);
+                self.problems.note(&name, Some(entry));
             }
         }
         self.review_soon(now);
-    }
-
-    /// Reports the peers whose names cannot be resolved, and the connections that keep duplicate
-    /// IKE SAs.
-    pub(crate) fn problems(&self, cx: &Context, add: &mut impl FnMut(String, &str)) {
-        let mut failures = self.unresolved(cx);
-        if let Some((name, (host, reason))) = failures.next() {
-            let more = match failures.count() {
-                0 => String::new(),
-                more => format!(" (and the names of {})", counted(more, "more connection")),
-            };
-            add(
-                format!("cannot resolve {host}, the peer of connection {name}{more}: {reason}"),
-                "check the name in `remote_addresses`, and run `getent ahosts NAME` on this member",
-            );
-        }
-        for (name, entry) in self.connections.iter().filter(|_| cx.is_owner()) {
-            if let Some(count) = entry.duplicates.kept() {
-                add(
-                    format!(
-                        "connection {name} keeps {count} IKE SAs instead of one, because its peer initiates again whenever the gateway closes a duplicate"
-                    ),
-                    "traffic is not affected; to have one IKE SA, stop the peer from initiating after a Delete (strongSwan: close_action) and close one with `holdfast sa close`",
-                );
-            }
-        }
-    }
-
-    /// Returns each connection with a DNS name that did not resolve, with the name and the reason.
-    pub(crate) fn unresolved(
-        &self,
-        cx: &Context,
-    ) -> impl Iterator<Item = (&String, (&String, &String))> {
-        let is_owner = cx.is_owner();
-        // Nothing would clear the failure of a connection that only an operator starts.
-        let automatic =
-            self.connections.iter().filter(move |(_, it)| is_owner && it.start != Start::Never);
-        automatic.filter_map(|(name, entry)| Some((name, entry.names.failures.first_key_value()?)))
     }
 
     /// Triggers the on-demand connections that match a packet from a target for which no SA exists.
@@ -408,7 +378,9 @@ impl Initiator {
                 "set `remote_addresses` in the connection",
             );
         }
-        let names: Vec<&str> = self.connections.keys().map(String::as_str).collect();
+        let names = self.connections.keys().map(String::as_str);
+        let mut names: Vec<&str> = names.take(limits::INITIATORS_SHOWN).collect();
+        names.extend((self.connections.len() > names.len()).then_some("..."));
         let next_action = match names.as_slice() {
             [] => "see `holdfast connection list`; only a connection with `remote_addresses` can be initiated".to_owned(),
             names => format!("these connections can be initiated: {}", names.join(", ")),

@@ -602,6 +602,9 @@ pub const INITIATE_PAUSE_MS: u64 = 10;
 /// in one round. That takes a fraction of a millisecond.
 pub const INITIATORS_PER_ROUND: usize = 512;
 
+/// The maximum number of initiated connections that an error message or `holdfast status` names.
+pub const INITIATORS_SHOWN: usize = 20;
+
 /// The longest delay before initiating again after the first failure. It doubles with each further
 /// failure.
 pub const INITIATE_RETRY_MS: u64 = 1_000;

@@ -4,9 +4,8 @@
 use crate::config::{MemberConfig, Traffic};
 use crate::limits;
 use crate::plural::counted;
-use holdfast_ike::{Identity, RemoteAuth};
+use holdfast_ike::Identity;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 const DAY_S: u64 = 24 * 3_600;
 const EXPIRED: &str = "has expired";
@@ -20,7 +19,7 @@ pub(super) fn certificate_problems(
     now: u64,
     add: &mut impl FnMut(String, &str),
 ) {
-    let Some(Traffic { ike, .. }) = &config.traffic else { return };
+    let Some(Traffic { ike, lookups, .. }) = &config.traffic else { return };
     for credential in &ike.credentials {
         let (_, end) = credential.validity();
         if let Some(left) = ending(now, end) {
@@ -32,19 +31,10 @@ pub(super) fn certificate_problems(
             );
         }
     }
-    let (mut reported, mut seen, mut crl_problems) =
-        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for connection in &ike.connections {
-        let (RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust)) = &connection.remote_auth
-        else {
-            continue;
-        };
-        // Connections with the same CAs share one value.
-        if !seen.insert(Arc::as_ptr(trust)) {
-            continue;
-        }
+    let (mut reported, mut crl_problems) = (BTreeSet::new(), BTreeSet::new());
+    for (connection, trust) in &lookups.trusts {
         for problem in trust.problems().into_iter().filter(|it| crl_problems.insert(it.clone())) {
-            add(format!("connection {}: {problem}", connection.name), problem.remedy());
+            add(format!("connection {connection}: {problem}"), problem.remedy());
         }
         let (ca, crl) = trust.expiry_times();
         // Warn only after expiry, because a new CRL is normally issued shortly before.
@@ -55,7 +45,7 @@ pub(super) fn certificate_problems(
         ];
         for (what, left, next_action) in ends {
             if let Some(left) = left.filter(|left| reported.insert((what, left.clone()))) {
-                add(format!("{what} of connection {} {left}", connection.name), next_action);
+                add(format!("{what} of connection {connection} {left}"), next_action);
             }
         }
     }

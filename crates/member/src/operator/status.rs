@@ -178,7 +178,7 @@ impl Member {
             cluster: self.cluster_status(now),
             crls: self.crls.replies(&self.cx, now, self.ike.unix_s(now)),
             connections: self.cx.config.connections().len(),
-            connections_unresolved: self.initiator.unresolved(&self.cx).count(),
+            connections_unresolved: self.initiator.unresolved_count(&self.cx),
             users: self.cx.config.traffic.as_ref().map_or(0, |traffic| traffic.ike.users.len()),
             ike_sas: state.ike_sas().len(),
             child_sas: state

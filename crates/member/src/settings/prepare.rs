@@ -21,8 +21,8 @@ use holdfast_eap::PasswordHash;
 use holdfast_ike::{
     AccessPolicy, Connection, Identity, PreparedConnections, PreparedUsers, RemoteAuth, Start,
 };
-use holdfast_pki::CaStore;
-use std::collections::BTreeMap;
+use holdfast_pki::{CaStore, Trust};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The tables that a member derives from its connections and users. They never change, so other
@@ -38,6 +38,8 @@ pub struct Lookups {
     pub(crate) tables: ConnectionTables,
     /// The distinct stores of the CAs that the connections trust.
     pub(crate) ca_stores: Vec<Arc<CaStore>>,
+    /// The distinct sets of trusted CAs, each with the name of the first connection that uses it.
+    pub(crate) trusts: Vec<(String, Arc<Trust>)>,
 }
 
 impl Lookups {
@@ -50,16 +52,22 @@ impl Lookups {
         let on_demand = connections.iter().enumerate();
         let on_demand = on_demand.filter(|(_, it)| it.start == Start::OnTraffic);
         let mut ca_stores: Vec<Arc<CaStore>> = Vec::new();
+        let (mut trusts, mut seen) = (Vec::new(), BTreeSet::new());
         for connection in connections {
+            // Connections with the same CAs share one value.
             if let RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust) =
                 &connection.remote_auth
-                && !ca_stores.iter().any(|known| Arc::ptr_eq(known, trust.shared_store()))
+                && seen.insert(Arc::as_ptr(trust))
             {
-                ca_stores.push(Arc::clone(trust.shared_store()));
+                trusts.push((connection.name.clone(), Arc::clone(trust)));
+                if !ca_stores.iter().any(|known| Arc::ptr_eq(known, trust.shared_store())) {
+                    ca_stores.push(Arc::clone(trust.shared_store()));
+                }
             }
         }
         Self {
             ca_stores,
+            trusts,
             connections: connections.to_vec(),
             users: users.clone(),
             index: Index::of(connections),

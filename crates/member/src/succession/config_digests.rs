@@ -110,8 +110,18 @@ pub(crate) struct ConfigDigests {
 pub(crate) struct ConfigComparison {
     own: ConfigDigests,
     others: BTreeMap<MemberId, ConfigDigests>,
+    /// The result for each other member. It is kept because comparing long lists takes
+    /// milliseconds, and every status needs it.
+    compared: BTreeMap<MemberId, Compared>,
     /// The time at which each member was last sent this member's connection and target digests.
     entries_sent_at: BTreeMap<MemberId, Nanos>,
+}
+
+/// The result of comparing another member's configuration with this member's.
+#[derive(Debug, Clone)]
+struct Compared {
+    differences: Vec<String>,
+    lacking: Option<Vec<String>>,
 }
 
 impl ConfigComparison {
@@ -122,7 +132,14 @@ impl ConfigComparison {
     /// Recomputes this member's digests after a configuration change, and returns the previous
     /// digests.
     pub(crate) fn update(&mut self, config: &MemberConfig, peers: &PeerDigests) -> ConfigDigests {
-        std::mem::replace(&mut self.own, ConfigDigests::of(config, Some(peers.clone())))
+        let previous =
+            std::mem::replace(&mut self.own, ConfigDigests::of(config, Some(peers.clone())));
+        self.compared = self.others.keys().map(|id| (*id, self.compare_with(*id))).collect();
+        previous
+    }
+
+    fn compare_with(&self, id: MemberId) -> Compared {
+        Compared { differences: self.differences(id), lacking: self.lacking(id) }
     }
 
     /// Returns the entries of this member's configuration that member `id` lacks. Returns `None` if
@@ -158,8 +175,12 @@ impl ConfigComparison {
         digests: Digests,
         entries_max: usize,
     ) -> Vec<(u64, Entries)> {
-        let other = self.others.entry(from).or_default();
-        other.sections = digests;
+        let known = &mut self.others.entry(from).or_default().sections;
+        if *known != digests {
+            *known = digests;
+            self.compared.insert(from, self.compare_with(from));
+        }
+        let Some(other) = self.others.get(&from) else { return Vec::new() };
         let lists = [Section::Connections, Section::Targets].map(Section::number);
         let lists = lists.into_iter().filter(|section| self.own.differs_from(other, *section));
         let lists = lists.filter_map(|section| self.own.list(section));
@@ -184,7 +205,9 @@ impl ConfigComparison {
         if other.lists.len() >= limits::LISTS_KEPT {
             other.lists.retain(|digest, _| other.sections.values().any(|it| it == digest));
         }
-        other.lists.insert(digest, Arc::new(entries));
+        if other.lists.insert(digest, Arc::new(entries)).is_none() {
+            self.compared.insert(from, self.compare_with(from));
+        }
     }
 
     /// Returns whether a section of another member's configuration differs from this member's.
@@ -344,23 +367,22 @@ impl ConfigDigests {
             Some(service) => format!("service {service}"),
             None => format!("{entry} {name}"),
         };
+        let is_missing = format!("is missing from the configuration of member {id}");
+        let is_extra = format!("is configured on member {id} but not on this member");
+        let differs = format!("differs between member {id} and this member");
         let lacks = here.keys().filter(|name| !there.contains_key(*name));
-        let lacks = lacks.map(|name| {
-            format!("{} is missing from the configuration of member {id}", named(name))
-        });
         let more = there.keys().filter(|name| !here.contains_key(*name));
-        let more = more.map(|name| {
-            format!("{} is configured on member {id} but not on this member", named(name))
-        });
         let other =
             here.iter().filter(|(name, it)| there.get(*name).is_some_and(|there| there != *it));
-        let other = other.map(|(name, _)| {
-            format!("{} differs between member {id} and this member", named(name))
-        });
-        let mut all: Vec<String> = lacks.chain(more).chain(other).collect();
-        let further = all.len().saturating_sub(limits::DIFFERENCES_SHOWN);
+        let mut found = lacks
+            .map(|name| (name, &is_missing))
+            .chain(more.map(|name| (name, &is_extra)))
+            .chain(other.map(|(name, _)| (name, &differs)));
+        let shown = found.by_ref().take(limits::DIFFERENCES_SHOWN);
+        let mut all: Vec<String> =
+            shown.map(|(name, how)| format!("{} {how}", named(name))).collect();
+        let further = found.count();
         if further > 0 {
-            all.truncate(limits::DIFFERENCES_SHOWN);
             let further = counted(further, "more difference");
             all.push(format!("member {id} has {further} in {}", section.name()));
         }
@@ -387,7 +409,7 @@ impl Succession {
         let others = others.filter(|id| *id != cx.config.id && !cx.replica.is_witness(*id));
         let lacking = others.map(|id| {
             self.fitness_of(now, id)?;
-            self.configs.lacking(id)
+            self.configs.compared.get(&id)?.lacking.clone()
         });
         let lacking: Option<Vec<Vec<String>>> = lacking.collect();
         lacking.map(|all| all.concat())
@@ -397,6 +419,7 @@ impl Succession {
     pub(crate) fn configuration_problems(&self, cx: &Context, now: Nanos) -> Vec<String> {
         let members = cx.replica.configuration().members().into_iter();
         let heard = members.filter(|id| self.others.round_trip_ns(now, *id).is_some());
-        heard.flat_map(|id| self.configs.differences(id)).collect()
+        let compared = heard.filter_map(|id| self.configs.compared.get(&id));
+        compared.flat_map(|it| it.differences.iter().cloned()).collect()
     }
 }
