@@ -14,6 +14,7 @@ pub(super) fn next(answer: &mut ResponseKind) -> Option<RequestKind> {
         ResponseKind::FlowList(list) => list.next.take().map(RequestKind::FlowList),
         ResponseKind::StoreList(list) => list.next.take().map(RequestKind::StoreList),
         ResponseKind::ServiceList(list) => list.next.take().map(RequestKind::ServiceList),
+        ResponseKind::Dials(list) => list.next.take().map(RequestKind::Dials),
         ResponseKind::Events(page) if page.more => {
             let after = page.events.last()?.number;
             // Later pages contain only later events, so they need no time filter.
@@ -49,6 +50,11 @@ pub(super) fn append(list: ResponseKind, page: ResponseKind) -> Option<ResponseK
             list.services.append(&mut page.services);
             page.services = list.services;
             Some(ResponseKind::ServiceList(page))
+        }
+        (ResponseKind::Dials(mut list), ResponseKind::Dials(mut page)) => {
+            list.dials.append(&mut page.dials);
+            page.dials = list.dials;
+            Some(ResponseKind::Dials(page))
         }
         (ResponseKind::Events(mut list), ResponseKind::Events(mut page)) => {
             list.events.append(&mut page.events);

@@ -196,7 +196,7 @@ fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     }
     // Ignore errors, because a daemon of an earlier release does not initiate tunnels.
     if let Ok(ResponseKind::Dials(dials)) =
-        DaemonClient::connect(socket)?.ask(RequestKind::Dials(DialsRequest {}))
+        call(socket, RequestKind::Dials(DialsRequest::default()))
     {
         for dial in &dials.dials {
             row_of(&dial.connection, &|row| {

@@ -17,7 +17,7 @@ fn cli_connection_start_sends_the_name_to_the_daemon_and_prints_the_tunnel_state
         ..Dial::default()
     };
     let slow = Dial { state: "dialling".to_owned(), ..dial.clone() };
-    let answer = |dial: &Dial| ResponseKind::Dials(Dials { dials: vec![dial.clone()] });
+    let answer = |dial: &Dial| ResponseKind::Dials(Dials { dials: vec![dial.clone()], next: None });
     let words = ["connection", "start", "site"];
     let (ran, asked) = against(answer(&dial), &words);
     let order = StartConnection { name: "site".to_owned() };

@@ -5,7 +5,11 @@ use serde::Serialize;
 
 /// A request for the state of the IKE connections that the cluster can initiate ([`Dials`]).
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct DialsRequest {}
+pub struct DialsRequest {
+    /// The name of the connection after which the page begins; `None` for the first page.
+    #[prost(string, optional, tag = "1")]
+    pub after: Option<String>,
+}
 
 /// A command to initiate a connection now. The response is a [`Dials`] with only this connection,
 /// sent once the connection is up or has taken too long. If the connection cannot be initiated, the
@@ -24,6 +28,10 @@ pub struct Dials {
     /// One entry for each IKE connection that the cluster can initiate.
     #[prost(message, repeated, tag = "1")]
     pub dials: Vec<Dial>,
+    /// The request for the next page, if this page is full.
+    #[prost(message, optional, tag = "2")]
+    #[serde(skip)]
+    pub next: Option<DialsRequest>,
 }
 
 /// The state of an IKE connection that the cluster can initiate.

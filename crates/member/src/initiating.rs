@@ -134,11 +134,13 @@ impl Initiator {
         }
     }
 
-    /// Returns the status of the connections that can be initiated. The list is empty except on the
-    /// owner.
-    pub(crate) fn replies(&self, cx: &Context) -> Vec<InitiatorStatus> {
-        let all = self.connections.iter().filter(|_| cx.is_owner());
-        all.map(|(name, entry)| reply_of(name, entry)).collect()
+    /// Returns the status of one page of the connections that can be initiated. The list is empty
+    /// except on the owner.
+    pub(crate) fn replies(&self, cx: &Context, after: Option<String>) -> Vec<InitiatorStatus> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let most = if cx.is_owner() { limits::INITIATOR_LIST_MAX } else { 0 };
+        let page = self.connections.range((from, Bound::Unbounded)).take(most);
+        page.map(|(name, entry)| reply_of(name, entry)).collect()
     }
 
     /// Resets the initiator state when this member becomes the owner.

@@ -605,6 +605,10 @@ pub const INITIATORS_PER_ROUND: usize = 512;
 /// The maximum number of initiated connections that an error message or `holdfast status` names.
 pub const INITIATORS_SHOWN: usize = 20;
 
+/// The number of initiated connections per page of their list. Programs of earlier releases fetch
+/// only one page, and knew no more connections.
+pub const INITIATOR_LIST_MAX: usize = 1_024;
+
 /// The longest delay before initiating again after the first failure. It doubles with each further
 /// failure.
 pub const INITIATE_RETRY_MS: u64 = 1_000;

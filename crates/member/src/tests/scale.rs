@@ -516,6 +516,29 @@ fn adopting_sa_records_after_failover_does_not_delay_sequence_number_grants() {
 }
 
 #[test]
+fn initiated_connections_are_listed_in_pages_and_named_only_up_to_a_limit() {
+    let mut now = Nanos::from_secs(1);
+    let mut member = new_owner(&mut now);
+    let connection = |number: usize| Connection {
+        remote_addresses: vec![std::net::IpAddr::from([203, 0, 113, 9]).into()],
+        ..Connection::new(&format!("site{number:04}"), SecretBytes::from(&b"key"[..]))
+    };
+    let connections = (0..=limits::INITIATOR_LIST_MAX).map(connection).collect();
+    let shared = crate::SharedConfig { connections, ..settings::empty() };
+    let purpose = crate::ReadingPurpose::InForce(1);
+    let mut prepared = crate::Basis::of(&member.cx).unwrap().prepare(purpose, shared);
+    member.use_settings(now, 1, &mut prepared);
+    for _ in 0..limits::INITIATOR_LIST_MAX / limits::INITIATORS_PER_ROUND {
+        member.initiator.advance(&mut member.cx, &mut member.ike, now, false);
+    }
+    let first = member.initiator.replies(&member.cx, None);
+    let rest = member.initiator.replies(&member.cx, first.last().map(|it| it.connection.clone()));
+    assert_eq!((first.len(), rest.len()), (limits::INITIATOR_LIST_MAX, 1));
+    let unknown = member.initiator.start_connection(&member.cx, now, 1, "other".to_owned());
+    assert!(unknown.unwrap_err().next_action.ends_with("site0018, site0019, ..."));
+}
+
+#[test]
 fn changed_connection_metric_reorders_security_policies_in_batches() {
     // Each client has a newer SA of the connection "backup", which carries its traffic while the
     // metrics are equal.

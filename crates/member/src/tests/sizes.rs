@@ -148,10 +148,12 @@ fn initiator_follows_a_large_configuration_over_several_rounds() {
     let count = 3 * limits::INITIATORS_PER_ROUND;
     let mut shell = Shell::new(count as u64, 0);
     shell.change(one("connection.999", None));
-    let dials = shell.member.initiator.replies(&shell.member.cx);
-    assert_eq!(dials.len(), count - 1);
+    let page = |after| shell.member.initiator.replies(&shell.member.cx, after);
+    let mut initiators = page(None);
+    initiators.extend(page(initiators.last().map(|it| it.connection.clone())));
+    assert_eq!(initiators.len(), count - 1);
     assert!(
-        dials
+        initiators
             .iter()
             .all(|it| it.connection != "999" && it.state == InitiatorState::Down { next: None })
     );
