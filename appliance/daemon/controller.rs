@@ -27,6 +27,7 @@ mod intake;
 mod kernel_ports;
 mod reload;
 mod reporting;
+mod requests;
 mod resources;
 mod services;
 mod settings;
@@ -42,11 +43,11 @@ use crate::common::log::{self, Control};
 use crate::common::os::{CONTROLLER_PRIORITY, set_realtime_priority};
 use crate::common::signals::Signals;
 use crate::common::store::{StorageReport, StorageThread};
-use crate::common::transport::{RedundantTransport, Refusal, TransportEvent};
+use crate::common::transport::{RedundantTransport, TransportEvent};
 use crate::common::vm_rollback::RollbackDetector;
 use crate::config::Config;
 use crate::daemon::agent_listener::AgentListener;
-use crate::daemon::api::{Context, Server, parse_capture, reply};
+use crate::daemon::api::Server;
 use crate::daemon::auth::public_key::PublicKeyThreads;
 use crate::daemon::auth::radius::RadiusSockets;
 use crate::daemon::auth::radius_disconnect::DisconnectListener;
@@ -62,7 +63,6 @@ use commits::CommitLatency;
 pub use error::ControllerError;
 pub use event_loop::EventLoop;
 use events::EventLog;
-use holdfast_api::{Failure, RequestKind, ResponseKind, Service};
 use holdfast_cluster::MemberId;
 use holdfast_datapath::{COUNTERS_LEN, CountersView, LeaseCell, Metric, TablesPublisher};
 use holdfast_member::{
@@ -72,7 +72,7 @@ use holdfast_packet::{Nanos, Side};
 use intake::Intake;
 pub use kernel_ports::KernelPorts;
 use mio::{Events, Token};
-use reload::{FILE_EDITS_REQUEST, FileEdits};
+use reload::FileEdits;
 use resources::ResourceWatch;
 use services::ServiceReports;
 use std::collections::{BTreeMap, BTreeSet};
@@ -529,53 +529,6 @@ impl Controller {
         Ok(())
     }
 
-    fn handle_requests(&mut self) -> Result<(), ControllerError> {
-        while let Some((id, request)) = self.parts.server.poll_request() {
-            match request {
-                RequestKind::Capture(request) => {
-                    let answer = match parse_capture(&request) {
-                        Ok(params) => self.start_capture(id, params),
-                        Err(message) => ResponseKind::Failure(Failure::invalid(message)),
-                    };
-                    self.parts.server.answer(clock::now(), id, answer);
-                }
-                RequestKind::ChangeSettings(change) => self.change_settings(id, change),
-                RequestKind::ReloadSettings(_) => self.reload_file(Some(id)),
-                RequestKind::TakeCertificates(_) => self.reload_certificates(Some(id)),
-                RequestKind::CaptureNext(_) => {
-                    let answer = self.next_captured(id);
-                    self.parts.server.answer(clock::now(), id, answer);
-                }
-                RequestKind::Events(filter) => {
-                    self.record_events();
-                    let page = self.history.page(&filter, self.started_unix_ms);
-                    self.parts.server.answer(clock::now(), id, ResponseKind::Events(page));
-                }
-                RequestKind::ServiceReport(report) => {
-                    let answer = self.reports.store(clock::now(), report);
-                    self.parts.server.answer(clock::now(), id, answer);
-                }
-                RequestKind::SetLogLevel(level) => {
-                    let answer = self.set_log_level(&level);
-                    self.parts.server.answer(clock::now(), id, answer);
-                }
-                RequestKind::DropReasons(_) => {
-                    let now = clock::now();
-                    self.sum_counters();
-                    let answer = self.context(now).drop_reasons();
-                    self.parts.server.answer(now, id, answer);
-                }
-                request => {
-                    self.handle(Input::Operator { id, request: OperatorRequest::Api(request) })?
-                }
-            }
-        }
-        while let Some((id, bytes)) = self.parts.server.poll_large_request() {
-            self.decode_large_request(id, bytes);
-        }
-        Ok(())
-    }
-
     fn is_member_due(&self, now: Nanos) -> bool {
         self.parts.member.next_deadline().is_some_and(|due| due <= now)
     }
@@ -736,28 +689,10 @@ impl Controller {
                     }
                 }
                 Output::PublishTables(tables) => self.backlog.push(PendingCommand::Tables(tables)),
-                Output::Operator { id: SHUTDOWN_REQUEST, reply } => {
-                    self.handle_shutdown_reply(&reply)
-                }
-                Output::Operator { id: FILE_EDITS_REQUEST, reply } => {
-                    self.handle_file_reply(&reply)
-                }
                 Output::ReadSettings { purpose, settings, basis } => {
                     self.parts.settings.submit(Task::Read(purpose, settings, basis));
                 }
-                Output::Operator { id, reply: OperatorReply::Settings { reply, with_keys } } => {
-                    self.show_settings(id, reply, with_keys);
-                }
-                Output::Operator { id, reply: mut answer } => {
-                    if let OperatorReply::Status(status) = &mut answer {
-                        status.problems.extend(self.file_problems());
-                        status.problems.extend_from_slice(self.parts.disconnects.problems());
-                    }
-                    let now = clock::now();
-                    self.sum_counters();
-                    let answer = reply(answer, &self.context(now));
-                    self.parts.server.answer(now, id, answer);
-                }
+                Output::Operator { id, reply } => self.handle_reply(id, reply),
                 Output::AskServer { ike, peer, question } => {
                     let now = clock::now();
                     match question.is_for_tls {
@@ -880,54 +815,6 @@ impl Controller {
             for (sum, count) in self.counters.iter_mut().zip(counters.snapshot()) {
                 *sum = sum.wrapping_add(count);
             }
-        }
-    }
-
-    /// Returns the numbers of refused connections from members and targets, by reason.
-    fn refusals(&self) -> Vec<(Refusal, u64)> {
-        let of_targets = self.parts.agents.iter().flat_map(|n| n.refusals().iter());
-        let mut sums: BTreeMap<Refusal, u64> = BTreeMap::new();
-        for (refusal, count) in self.parts.transport.refusals().chain(of_targets) {
-            let sum = sums.entry(refusal).or_default();
-            *sum = sum.saturating_add(count);
-        }
-        sums.into_iter().collect()
-    }
-
-    /// Returns the members and targets that still present a certificate from the CA that is being
-    /// replaced.
-    fn holders_of_previous_ca(&self) -> Vec<String> {
-        let transport = &self.parts.transport;
-        let members = transport.members_with_previous_ca().into_iter();
-        let members = members.map(|member| format!("member {member}"));
-        let targets = self.parts.agents.iter();
-        let targets = targets.flat_map(|it| it.targets_with_previous_ca(transport.credentials()));
-        members.chain(targets.map(|target| format!("target {target}"))).collect()
-    }
-
-    fn context(&self, now: Nanos) -> Context<'_> {
-        let (transport, now_unix_ms) = (&self.parts.transport, clock::unix_ms());
-        let ca_days_left = transport.credentials().ca_days_left(now_unix_ms);
-        Context {
-            config: &self.parts.config,
-            now,
-            calendar: self.unix_time,
-            started_unix_ms: self.started_unix_ms,
-            refusals: self.refusals(),
-            certificate_days: (transport.certificate_days(now_unix_ms), ca_days_left),
-            using_previous_ca: self.holders_of_previous_ca(),
-            connected: transport.connected_members(),
-            failed_links: transport.failed_links(),
-            guardians: transport.guardians(),
-            own_guardian: self.reports.problems(now, Service::Guardian),
-            failing_hooks: self.reports.problems(now, Service::Hooks).unwrap_or_default(),
-            counters: &self.counters,
-            shortage: self.disk_shortage.as_deref(),
-            disk: &self.parts.storage.metrics,
-            commits: self.commits.totals(),
-            disconnects: self.parts.disconnects.counts(),
-            workers: &self.parts.workers,
-            ike: self.parts.member.ike_counters(),
         }
     }
 }

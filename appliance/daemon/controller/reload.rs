@@ -213,12 +213,10 @@ impl Controller {
             self.finish_reload(Ok(Done { operation, text }));
         }
         if edits.is_empty() || purpose == Purpose::Review {
-            return self
-                .parts
-                .storage
-                .discard(Discarded::new("a file's settings", (edits, version)));
+            let unused = Discarded::new("a file's settings", (edits, version));
+            return self.parts.storage.discard(unused);
         }
-        file.stage = Stage::Submitted(version);
+        self.file_edits.stage = Stage::Submitted(version);
         log::info!(
             event = "configuration",
             edits = edits.len(),

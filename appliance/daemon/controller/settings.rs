@@ -5,7 +5,7 @@ use super::{Controller, ControllerError};
 use crate::common::clock;
 use crate::daemon::api::{Access, refusal};
 use crate::daemon::settings::{Job, TaskResult, Translated};
-use holdfast_api::{ChangeSettings, FailureKind};
+use holdfast_api::{ChangeSettings, FailureKind, SettingsPlan};
 use holdfast_member::{Input, OperatorRequest, ReadingPurpose, SettingsReply, SettingsRequest};
 use std::sync::Arc;
 
@@ -98,6 +98,11 @@ impl Controller {
     ) {
         reply.at_next_start.extend_from_slice(&self.file_edits.at_next_start);
         self.translate(id, Job::Show { reply, with_keys });
+    }
+
+    /// Answers an operator with a preview that is too large to encode on this thread.
+    pub(super) fn show_large_plan(&mut self, id: u64, plan: SettingsPlan) {
+        self.translate(id, Job::ShowPlan(plan));
     }
 
     fn translate(&mut self, id: u64, job: Job) {

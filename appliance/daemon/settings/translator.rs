@@ -39,6 +39,8 @@ pub enum Job {
         /// Whether secrets are shown in clear text instead of as digests.
         with_keys: bool,
     },
+    /// Encode the preview of a large change.
+    ShowPlan(api::SettingsPlan),
     /// Parse a configuration change, and replace its digests by the matching secrets from these
     /// settings.
     Change(api::ChangeSettings, Arc<Settings>),
@@ -52,7 +54,7 @@ pub enum Job {
 /// configuration.
 #[derive(Debug)]
 pub enum Translated {
-    /// The cluster-wide configuration as it is shown to the operator, as an encoded response.
+    /// The cluster-wide configuration or the preview of a change, as an encoded response.
     Shown(Vec<u8>),
 
     /// The operator's configuration change with its secrets restored, or the reason why the request
@@ -155,6 +157,7 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
             let size = shown.settings.len();
             (Translated::Shown(frame(api::ResponseKind::Settings(Box::new(shown)))), size)
         }
+        Job::ShowPlan(plan) => (Translated::Shown(frame(api::ResponseKind::SettingsPlan(plan))), 0),
         Job::Change(mut change, settings) => {
             let size = change.settings.len();
             let released = to_released_spelling(&mut change.settings);

@@ -61,6 +61,11 @@ impl FrameReader {
         if length > FRAME_BYTES_MAX {
             return Err(FrameError::TooLong(length));
         }
+        // A copy of a whole configuration would keep the daemon's controller busy for milliseconds.
+        if self.consumed == 0 && self.bytes.len() == PREFIX_BYTES + length {
+            self.bytes.drain(..PREFIX_BYTES);
+            return Ok(Some(std::mem::take(&mut self.bytes)));
+        }
         let message = self.unread().get(PREFIX_BYTES..PREFIX_BYTES + length).map(<[u8]>::to_vec);
         if message.is_some() {
             self.skip_message();
@@ -118,6 +123,15 @@ mod tests {
         let message = reader.next_message().unwrap().unwrap();
         assert_eq!(Request::decode(message.as_slice()).unwrap(), request());
         assert_eq!(reader.next_message(), Ok(None));
+    }
+
+    #[test]
+    fn only_api_frame_in_the_buffer_is_returned_without_a_copy() {
+        let mut reader = FrameReader::default();
+        reader.push(&[0, 0, 0, 2, 8, 9]);
+        let buffer = reader.bytes.as_ptr();
+        let message = reader.next_message().unwrap().unwrap();
+        assert_eq!((message.as_ptr(), &message[..]), (buffer, &[8, 9][..]));
     }
 
     #[test]

@@ -127,6 +127,16 @@ struct Change {
     parts: Option<Parts>,
 }
 
+impl Change {
+    /// Answers the requester, and frees the remaining edits outside the time-critical thread.
+    fn end(self, out: &mut Outputs, outcome: Result<Done, Failure>) {
+        if let Some(parts) = self.parts {
+            parts.discard(out);
+        }
+        self.requester.answer(out, outcome);
+    }
+}
+
 /// This member's non-replicated state about the shared configuration.
 #[derive(Debug, Default)]
 pub(crate) struct Keeper {
@@ -501,20 +511,27 @@ impl Keeper {
         requester: Requester,
         mut parts: Parts,
     ) {
-        if cx.ownership.owner().is_none() {
-            return requester
-                .answer(&mut cx.out, Err(Failure::temporary("this member is not the owner")));
+        if let Err(failure) = self.check_change(cx, &parts) {
+            parts.discard(&mut cx.out);
+            return requester.answer(&mut cx.out, Err(failure));
         }
         let generation = parts.generation;
+        parts.metadata.is_tracked = cx.level() >= level::SAFE_OPERATIONS;
+        self.change = Some(Change { requester, generation, reason: None, parts: Some(parts) });
+        self.propose_part(cx, now);
+    }
+
+    /// Checks that this member can propose a configuration change now.
+    fn check_change(&self, cx: &Context, parts: &Parts) -> Result<(), Failure> {
+        if cx.ownership.owner().is_none() {
+            return Err(Failure::temporary("this member is not the owner"));
+        }
         let settings = cx.replica.state().settings();
         if settings.proposal().is_some() || self.change.is_some() {
-            return requester.answer(
-                &mut cx.out,
-                Err(Failure::temporary("another configuration change is in progress")),
-            );
+            return Err(Failure::temporary("another configuration change is in progress"));
         }
-        if settings.generation().saturating_add(1) != generation {
-            return requester.answer(&mut cx.out, Err(Failure::temporary(OVERTAKEN)));
+        if settings.generation().saturating_add(1) != parts.generation {
+            return Err(Failure::temporary(OVERTAKEN));
         }
         // A member that is away gives no verdict, and could not parse the option when it comes
         // back.
@@ -526,16 +543,13 @@ impl Keeper {
         if let Some((name, needed)) = written.next() {
             // The replicated text keeps the released name of the section.
             let name = name.replace("authority.", "ca.");
-            let refused = Failure {
+            return Err(Failure {
                 kind: FailureKind::Degraded.into(),
                 message: format!("{name} needs feature level {needed}, and the cluster is at feature level {level}"),
                 next_action: "finish the upgrade of all members (see `holdfast cluster status`), or leave the option out".to_owned(),
-            };
-            return requester.answer(&mut cx.out, Err(refused));
+            });
         }
-        parts.metadata.is_tracked = level >= level::SAFE_OPERATIONS;
-        self.change = Some(Change { requester, generation, reason: None, parts: Some(parts) });
-        self.propose_part(cx, now);
+        Ok(())
     }
 
     /// Proposes the next part of the change in progress once the previous part is applied, so that a
@@ -600,7 +614,7 @@ impl Keeper {
         refusal: Option<String>,
     ) {
         let Some(change) = &self.change else { return };
-        let (requester, generation) = (change.requester.clone(), change.generation);
+        let generation = change.generation;
         let outcome = match (command, refusal) {
             (SettingsCommand::Activate(it), None) if *it == generation => Ok(Done {
                 operation: generation,
@@ -630,8 +644,9 @@ impl Keeper {
             )),
             _ => return,
         };
-        self.change = None;
-        requester.answer(&mut cx.out, outcome);
+        if let Some(change) = self.change.take() {
+            change.end(&mut cx.out, outcome);
+        }
     }
 
     /// Fails the pending change when this member loses ownership. The next owner decides the
@@ -645,7 +660,7 @@ impl Keeper {
                 next_action: "run `holdfast config log` to see whether the change took effect"
                     .to_owned(),
             };
-            change.requester.answer(&mut cx.out, Err(refused));
+            change.end(&mut cx.out, Err(refused));
         }
     }
 

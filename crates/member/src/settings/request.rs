@@ -334,7 +334,10 @@ impl Keeper {
             return;
         }
         // Discard the parts of an earlier request, which will time out at its sender.
-        let begun = partial.remove(&from).filter(|it| it.number == number);
+        let mut begun = partial.remove(&from);
+        if let Some(earlier) = begun.take_if(|it| it.number != number) {
+            cx.out.push(Output::Discard(Discarded::new("configuration edits", earlier)));
+        }
         let until = now.plus_ms(limits::SETTINGS_REQUEST_TIMEOUT_MS);
         let mut partial =
             begun.unwrap_or(Partial { number, pieces: BTreeMap::new(), last: None, until });
@@ -378,7 +381,9 @@ impl Keeper {
     pub(super) fn expire_forwarded(&mut self, cx: &mut Context, now: Nanos) {
         let known = cx.replica.state().settings().generation();
         let forwarded = &mut self.forwarded;
-        forwarded.partial.retain(|_, partial| now < partial.until);
+        for expired in forwarded.partial.extract_if(.., |_, partial| partial.until <= now) {
+            cx.out.push(Output::Discard(Discarded::new("configuration edits", expired)));
+        }
         let over = forwarded.waiting.extract_if(.., |_, waiting| {
             let is_here = waiting.done.as_ref().is_some_and(|done| done.operation <= known);
             is_here || waiting.until <= now

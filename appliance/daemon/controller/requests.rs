@@ -1,0 +1,138 @@
+//! Routes the requests from the control sockets, and completes the member's replies.
+
+use super::reload::FILE_EDITS_REQUEST;
+use super::{Controller, ControllerError, SHUTDOWN_REQUEST};
+use crate::common::clock;
+use crate::common::transport::Refusal;
+use crate::daemon::api::{Context, parse_capture, reply};
+use holdfast_api::{Failure, RequestKind, ResponseKind, Service};
+use holdfast_member::{Input, OperatorReply, OperatorRequest};
+use holdfast_packet::Nanos;
+use std::collections::BTreeMap;
+
+/// The number of lines in the preview of a change from which it is encoded on another thread. The
+/// preview of a whole file can have more than a hundred thousand.
+const LARGE_PLAN_LINES: usize = 1_024;
+
+impl Controller {
+    pub(super) fn handle_requests(&mut self) -> Result<(), ControllerError> {
+        while let Some((id, request)) = self.parts.server.poll_request() {
+            match request {
+                RequestKind::Capture(request) => {
+                    let answer = match parse_capture(&request) {
+                        Ok(params) => self.start_capture(id, params),
+                        Err(message) => ResponseKind::Failure(Failure::invalid(message)),
+                    };
+                    self.parts.server.answer(clock::now(), id, answer);
+                }
+                RequestKind::ChangeSettings(change) => self.change_settings(id, change),
+                RequestKind::ReloadSettings(_) => self.reload_file(Some(id)),
+                RequestKind::TakeCertificates(_) => self.reload_certificates(Some(id)),
+                RequestKind::CaptureNext(_) => {
+                    let answer = self.next_captured(id);
+                    self.parts.server.answer(clock::now(), id, answer);
+                }
+                RequestKind::Events(filter) => {
+                    self.record_events();
+                    let page = self.history.page(&filter, self.started_unix_ms);
+                    self.parts.server.answer(clock::now(), id, ResponseKind::Events(page));
+                }
+                RequestKind::ServiceReport(report) => {
+                    let answer = self.reports.store(clock::now(), report);
+                    self.parts.server.answer(clock::now(), id, answer);
+                }
+                RequestKind::SetLogLevel(level) => {
+                    let answer = self.set_log_level(&level);
+                    self.parts.server.answer(clock::now(), id, answer);
+                }
+                RequestKind::DropReasons(_) => {
+                    let now = clock::now();
+                    self.sum_counters();
+                    let answer = self.context(now).drop_reasons();
+                    self.parts.server.answer(now, id, answer);
+                }
+                request => {
+                    self.handle(Input::Operator { id, request: OperatorRequest::Api(request) })?
+                }
+            }
+        }
+        while let Some((id, bytes)) = self.parts.server.poll_large_request() {
+            self.decode_large_request(id, bytes);
+        }
+        Ok(())
+    }
+
+    /// Passes the member's reply on to whoever made the request `id`.
+    pub(super) fn handle_reply(&mut self, id: u64, answer: OperatorReply) {
+        match answer {
+            _ if id == SHUTDOWN_REQUEST => self.handle_shutdown_reply(&answer),
+            _ if id == FILE_EDITS_REQUEST => self.handle_file_reply(&answer),
+            OperatorReply::Settings { reply, with_keys } => {
+                self.show_settings(id, reply, with_keys)
+            }
+            OperatorReply::Response(ResponseKind::SettingsPlan(plan))
+                if plan.changes.len() + plan.ends.len() >= LARGE_PLAN_LINES =>
+            {
+                self.show_large_plan(id, plan);
+            }
+            mut answer => {
+                if let OperatorReply::Status(status) = &mut answer {
+                    status.problems.extend(self.file_problems());
+                    status.problems.extend_from_slice(self.parts.disconnects.problems());
+                }
+                let now = clock::now();
+                self.sum_counters();
+                let answer = reply(answer, &self.context(now));
+                self.parts.server.answer(now, id, answer);
+            }
+        }
+    }
+
+    /// Returns the numbers of refused connections from members and targets, by reason.
+    fn refusals(&self) -> Vec<(Refusal, u64)> {
+        let of_targets = self.parts.agents.iter().flat_map(|n| n.refusals().iter());
+        let mut sums: BTreeMap<Refusal, u64> = BTreeMap::new();
+        for (refusal, count) in self.parts.transport.refusals().chain(of_targets) {
+            let sum = sums.entry(refusal).or_default();
+            *sum = sum.saturating_add(count);
+        }
+        sums.into_iter().collect()
+    }
+
+    /// Returns the members and targets that still present a certificate from the CA that is being
+    /// replaced.
+    fn holders_of_previous_ca(&self) -> Vec<String> {
+        let transport = &self.parts.transport;
+        let members = transport.members_with_previous_ca().into_iter();
+        let members = members.map(|member| format!("member {member}"));
+        let targets = self.parts.agents.iter();
+        let targets = targets.flat_map(|it| it.targets_with_previous_ca(transport.credentials()));
+        members.chain(targets.map(|target| format!("target {target}"))).collect()
+    }
+
+    fn context(&self, now: Nanos) -> Context<'_> {
+        let (transport, now_unix_ms) = (&self.parts.transport, clock::unix_ms());
+        let ca_days_left = transport.credentials().ca_days_left(now_unix_ms);
+        Context {
+            config: &self.parts.config,
+            now,
+            calendar: self.unix_time,
+            started_unix_ms: self.started_unix_ms,
+            refusals: self.refusals(),
+            certificate_days: (transport.certificate_days(now_unix_ms), ca_days_left),
+            using_previous_ca: self.holders_of_previous_ca(),
+            connected: transport.connected_members(),
+            failed_links: transport.failed_links(),
+            guardians: transport.guardians(),
+            own_guardian: self.reports.problems(now, Service::Guardian),
+            failing_hooks: self.reports.problems(now, Service::Hooks).unwrap_or_default(),
+            counters: &self.counters,
+            shortage: self.disk_shortage.as_deref(),
+            disk: &self.parts.storage.metrics,
+            commits: self.commits.totals(),
+            disconnects: self.parts.disconnects.counts(),
+            workers: &self.parts.workers,
+            ike: self.parts.member.ike_counters(),
+        }
+    }
+}
