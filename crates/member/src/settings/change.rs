@@ -192,6 +192,15 @@ mod tests {
     }
 
     #[test]
+    fn added_services_are_appended_to_their_list() {
+        let service = |name: &str| (name.to_owned(), Some(b"text"[..].into()));
+        let change = RequestedSettings::Some(vec![service("service.web"), service("service.dns")]);
+        let prepared = PreparedChange::of(change, "", &Settings::default());
+        let result = &prepared.edited.as_ref().unwrap().result;
+        assert!(result["service.web"].rank() < result["service.dns"].rank());
+    }
+
+    #[test]
     fn config_change_of_60000_settings_is_handed_out_in_bounded_parts() {
         let all = list("user", 60_000).edits;
         let mut parts = Parts::new(1, Arc::clone(&all), ChangeMetadata::default());

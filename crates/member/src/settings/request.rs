@@ -19,8 +19,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The name prefixes of the settings that are entries of ordered lists.
-const LISTS: [&str; 8] =
-    ["pool.", "credential.", "authority.", "connection.", "user.", "group.", "radius.", "target."];
+const LISTS: [&str; 9] = [
+    "pool.",
+    "credential.",
+    "authority.",
+    "connection.",
+    "user.",
+    "group.",
+    "radius.",
+    "target.",
+    "service.",
+];
 
 /// Returns whether a setting is an entry of an ordered list.
 pub(super) fn is_list_entry(name: &str) -> bool {
