@@ -1,8 +1,8 @@
 //! The framing of management API messages on a stream socket: each message has a length prefix.
 
 /// The maximum size of a message that either side accepts, which is enough for the largest
-/// configuration with its history.
-pub const FRAME_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// configuration (21 MiB with digests for its secrets) and the names in its history (32 MiB).
+pub const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 const PREFIX_BYTES: usize = 4;
 

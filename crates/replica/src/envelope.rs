@@ -16,7 +16,7 @@ use crate::MessageBytes;
 use crate::crash_reports::Death;
 use crate::output::Lane;
 use bytes::Bytes;
-use holdfast_cluster::{Incarnation, MemberId, ProcessIdentity};
+use holdfast_cluster::{Incarnation, MemberId, ProcessIdentity, limits};
 use holdfast_packet::Nanos;
 use prost::Message as _;
 use prost::encoding::encode_varint;
@@ -47,7 +47,23 @@ const SNAPSHOT_DATA_KEY: u8 = 1 << 3 | 2;
 
 /// The maximum size of a Raft message between members in bytes, which is that of a snapshot with
 /// its header.
-pub const ENVELOPE_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub const ENVELOPE_BYTES_MAX: usize = 512 * 1024 * 1024;
+
+/// The room in a snapshot for the parts without a limit in bytes: the Child SAs with their
+/// selectors, the revoked logins and the framing.
+const OTHER_RECORDS_BYTES: usize = 192 * 1024 * 1024;
+
+// A snapshot has the active settings, a proposal that removes them and adds as many, the rollback
+// data of earlier unconfirmed revisions, the history, and the CRLs with an incomplete one.
+const _: () = assert!(
+    limits::IKE_STATE_BYTES_TOTAL_MAX
+        + 5 * limits::SETTINGS_BYTES_MAX
+        + 2 * limits::REVISIONS_BYTES_MAX
+        + limits::CRLS_BYTES_MAX
+        + limits::CRL_BYTES_MAX
+        + OTHER_RECORDS_BYTES
+        <= ENVELOPE_BYTES_MAX
+);
 
 /// The size from which a message is parsed without copying its content. Appends are always smaller,
 /// which matters because their entries would otherwise keep one shared buffer alive.
