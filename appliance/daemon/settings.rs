@@ -332,9 +332,12 @@ impl Parser {
                     let for_tls = shared.connections.iter().filter(|it| TlsServer::serves(it));
                     send(TaskResult::Tls(for_tls.cloned().collect(), shared.credentials.clone()));
                 }
-                pass_on(FileTask::Follow(settings));
             }
             send(TaskResult::Read(purpose, outcome.map(|shared| basis.prepare(purpose, shared))));
+            // Reading a large file would compete with the preparation for the CPU.
+            if let ReadingPurpose::InForce(_) = purpose {
+                pass_on(FileTask::Follow(settings));
+            }
         }
     }
 
@@ -481,7 +484,7 @@ fn read(
 }
 
 /// Returns the first few items of a list in one line, with the number of the others.
-pub(crate) fn in_one_line<'a>(mut items: impl Iterator<Item = &'a str>) -> String {
+fn in_one_line<'a>(mut items: impl Iterator<Item = &'a str>) -> String {
     let mut shown: Vec<String> = items.by_ref().take(PROBLEMS_SHOWN).map(str::to_owned).collect();
     let more = items.count();
     if more > 0 {

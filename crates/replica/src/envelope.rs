@@ -49,19 +49,16 @@ const SNAPSHOT_DATA_KEY: u8 = 1 << 3 | 2;
 /// its header.
 pub const ENVELOPE_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// The room in a snapshot for the parts without a limit in bytes: the Child SAs with their
-/// selectors, the revoked logins and the framing.
-const OTHER_RECORDS_BYTES: usize = 192 * 1024 * 1024;
-
 // A snapshot has the active settings, a proposal that removes them and adds as many, the rollback
-// data of earlier unconfirmed revisions, the history, and the CRLs with an incomplete one.
+// data of earlier unconfirmed revisions, the history, and the CRLs with an incomplete one. The last
+// term is the room for the Child SAs, the revoked logins and the framing.
 const _: () = assert!(
     limits::IKE_STATE_BYTES_TOTAL_MAX
         + 5 * limits::SETTINGS_BYTES_MAX
         + 2 * limits::REVISIONS_BYTES_MAX
         + limits::CRLS_BYTES_MAX
         + limits::CRL_BYTES_MAX
-        + OTHER_RECORDS_BYTES
+        + 192 * 1024 * 1024
         <= ENVELOPE_BYTES_MAX
 );
 
