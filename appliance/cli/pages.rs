@@ -14,7 +14,7 @@ pub(super) fn next(answer: &mut ResponseKind) -> Option<RequestKind> {
         ResponseKind::FlowList(list) => list.next.take().map(RequestKind::FlowList),
         ResponseKind::StoreList(list) => list.next.take().map(RequestKind::StoreList),
         ResponseKind::ServiceList(list) => list.next.take().map(RequestKind::ServiceList),
-        ResponseKind::Dials(list) => list.next.take().map(RequestKind::Dials),
+        ResponseKind::Dials(list) => list.next.take().map(RequestKind::MoreDials),
         ResponseKind::Events(page) if page.more => {
             let after = page.events.last()?.number;
             // Later pages contain only later events, so they need no time filter.

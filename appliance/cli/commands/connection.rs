@@ -195,9 +195,7 @@ fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
         }
     }
     // Ignore errors, because a daemon of an earlier release does not initiate tunnels.
-    if let Ok(ResponseKind::Dials(dials)) =
-        call(socket, RequestKind::Dials(DialsRequest::default()))
-    {
+    if let Ok(ResponseKind::Dials(dials)) = call(socket, RequestKind::Dials(DialsRequest {})) {
         for dial in &dials.dials {
             row_of(&dial.connection, &|row| {
                 row.start.clone_from(&dial.start);

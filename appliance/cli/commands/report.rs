@@ -83,7 +83,7 @@ fn ask_all(socket: &Path) -> (Option<ClusterStatus>, Value) {
         ("configuration", RequestKind::Settings(SettingsRequest { with_keys: false })),
         ("events", RequestKind::Events(EventsRequest::default())),
         ("refusals", RequestKind::Refusals(RefusalsRequest {})),
-        ("dials", RequestKind::Dials(DialsRequest::default())),
+        ("dials", RequestKind::Dials(DialsRequest {})),
         ("targets", RequestKind::TargetList(TargetListRequest {})),
         ("services", RequestKind::ServiceList(ServiceListRequest::default())),
         ("drops", RequestKind::DropReasons(DropReasonsRequest {})),

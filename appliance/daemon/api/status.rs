@@ -101,7 +101,7 @@ pub fn reply(reply: OperatorReply, context: &Context<'_>) -> ResponseKind {
         OperatorReply::Initiators(dials) => ResponseKind::Dials(api::Dials {
             next: dials
                 .get(holdfast_member::limits::INITIATOR_LIST_MAX - 1)
-                .map(|last| api::DialsRequest { after: Some(last.connection.clone()) }),
+                .map(|last| api::MoreDialsRequest { after: last.connection.clone() }),
             dials: dials.into_iter().map(|it| initiator_status(it, context)).collect(),
         }),
         OperatorReply::RefusedPeers(peers) => ResponseKind::Refusals(api::Refusals {

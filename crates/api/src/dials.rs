@@ -5,10 +5,14 @@ use serde::Serialize;
 
 /// A request for the state of the IKE connections that the cluster can initiate ([`Dials`]).
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct DialsRequest {
-    /// The name of the connection after which the page begins; `None` for the first page.
-    #[prost(string, optional, tag = "1")]
-    pub after: Option<String>,
+pub struct DialsRequest {}
+
+/// A request for a later page of [`Dials`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct MoreDialsRequest {
+    /// The name of the connection after which the page begins.
+    #[prost(string, tag = "1")]
+    pub after: String,
 }
 
 /// A command to initiate a connection now. The response is a [`Dials`] with only this connection,
@@ -31,7 +35,7 @@ pub struct Dials {
     /// The request for the next page, if this page is full.
     #[prost(message, optional, tag = "2")]
     #[serde(skip)]
-    pub next: Option<DialsRequest>,
+    pub next: Option<MoreDialsRequest>,
 }
 
 /// The state of an IKE connection that the cluster can initiate.

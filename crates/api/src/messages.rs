@@ -29,7 +29,7 @@ pub struct Request {
     /// know.
     #[prost(
         oneof = "RequestKind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 50, 51, 70, 71, 72, 90, 100, 101, 102, 103, 110, 120, 130, 131, 132, 140, 150, 160, 170, 171, 190, 191, 210"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 50, 51, 70, 71, 72, 90, 100, 101, 102, 103, 110, 120, 130, 131, 132, 133, 140, 150, 160, 170, 171, 190, 191, 210"
     )]
     pub kind: Option<RequestKind>,
 }
@@ -106,6 +106,9 @@ pub enum RequestKind {
     /// Lists the IKE connections that the cluster can initiate.
     #[prost(message, tag = "130")]
     Dials(DialsRequest),
+    /// Continues the list of the IKE connections that the cluster can initiate.
+    #[prost(message, tag = "133")]
+    MoreDials(crate::MoreDialsRequest),
     /// Initiates a configured IKE connection to its peer.
     #[prost(message, tag = "131")]
     StartConnection(StartConnection),
@@ -167,6 +170,7 @@ impl RequestKind {
             | Self::Explain(_)
             | Self::Refusals(_)
             | Self::Dials(_)
+            | Self::MoreDials(_)
             | Self::Events(_)
             | Self::FindSettings(_)
             | Self::Settings(SettingsRequest { with_keys: false }) => AccessLevel::Read,

@@ -121,8 +121,9 @@ impl Member {
                 ResponseKind::ServiceList(self.list_services(now, &request)),
             ),
             RequestKind::Refusals(_) => OperatorReply::RefusedPeers(self.exchanges.refused_peers()),
-            RequestKind::Dials(request) => {
-                OperatorReply::Initiators(self.initiator.replies(cx, request.after))
+            RequestKind::Dials(_) => OperatorReply::Initiators(self.initiator.replies(cx, None)),
+            RequestKind::MoreDials(request) => {
+                OperatorReply::Initiators(self.initiator.replies(cx, Some(request.after)))
             }
             RequestKind::StoreList(request) => operations.list_records(cx, &request)?,
             RequestKind::Settings(request) => {

@@ -13,7 +13,7 @@ impl OperatorRequest {
     /// The request of `holdfast target list`.
     pub const TARGET_LIST: Self = Self::Api(RequestKind::TargetList(api::TargetListRequest {}));
     /// The request of `holdfast connection list`.
-    pub const INITIATORS: Self = Self::Api(RequestKind::Dials(api::DialsRequest { after: None }));
+    pub const INITIATORS: Self = Self::Api(RequestKind::Dials(api::DialsRequest {}));
     /// The request of `holdfast cluster finalize`.
     pub const FINALIZE: Self = Self::Api(RequestKind::Finalize(api::Finalize {}));
     /// The request of `holdfast cluster cancel`.
