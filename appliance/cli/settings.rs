@@ -102,7 +102,7 @@ pub(super) fn put(
     trial: &ChangeOptions,
 ) -> Outcome {
     let name = format!("{list}.{name}");
-    let request = single_setting(name.clone(), Some(to_toml(&entry)?));
+    let request = single_setting(name.clone(), Some(to_toml(&entry)));
     change(socket, request, trial, &name)
 }
 
@@ -113,14 +113,13 @@ pub(super) fn is_applied(
     name: &str,
     entry: &Table,
 ) -> Result<bool, Fault> {
-    let request = single_setting(format!("{list}.{name}"), Some(to_toml(entry)?));
+    let request = single_setting(format!("{list}.{name}"), Some(to_toml(entry)));
     Ok(preview(socket, request)?.changes.is_empty())
 }
 
-pub(super) fn to_toml(entry: &Table) -> Result<String, Fault> {
-    toml::to_string(entry).map_err(|error| {
-        Fault::failure(format_args!("cannot format the entry as TOML: {error}"), "")
-    })
+/// Returns the text of an entry as the cluster-wide configuration stores it.
+pub(super) fn to_toml(entry: &Table) -> String {
+    shared::text_of(&shared::setting(0, entry.clone())).to_owned()
 }
 
 pub(super) fn remove(socket: &Path, list: &str, name: &str, trial: &ChangeOptions) -> Outcome {

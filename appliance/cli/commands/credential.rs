@@ -71,7 +71,7 @@ pub(super) fn run(socket: &Path, command: &CredentialCommand) -> Outcome {
     }
     // The entry is built as from a member's file, so that a file which names the same certificate
     // and key counts as unchanged.
-    let document = Document::parse(&as_file(arguments)?, Path::new(".")).map_err(|problem| {
+    let document = Document::parse(&as_file(arguments), Path::new(".")).map_err(|problem| {
         Fault::failure(problem.what, "check the paths and permissions; nothing was changed")
     })?;
     let setting = format!("{LIST}.{name}");
@@ -88,7 +88,7 @@ pub(super) fn run(socket: &Path, command: &CredentialCommand) -> Outcome {
 }
 
 /// Returns a configuration file that has only the new `[[credential]]`.
-fn as_file(arguments: &ReplaceArguments) -> Result<String, Fault> {
+fn as_file(arguments: &ReplaceArguments) -> String {
     let mut entry = Table::from_iter([("name".to_owned(), Value::from(arguments.name.as_str()))]);
     for (option, path) in [
         ("certificate_file", Some(&arguments.certificate_file)),
@@ -97,7 +97,7 @@ fn as_file(arguments: &ReplaceArguments) -> Result<String, Fault> {
     ] {
         entry.extend(path.map(|it| (option.to_owned(), Value::from(&*it.to_string_lossy()))));
     }
-    Ok(format!("[[{LIST}]]\n{}", to_toml(&entry)?))
+    format!("[[{LIST}]]\n{}", to_toml(&entry))
 }
 
 /// Returns whether the certificate of a credential has an RSA key, and the size of an ECDSA key.

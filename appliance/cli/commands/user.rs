@@ -93,7 +93,7 @@ impl Devices {
     ) -> Outcome {
         let setting = format!("{LIST}.{name}");
         let note = if entry.is_some() { setting.clone() } else { format!("remove {setting}") };
-        let request = single_setting(setting, entry.map(to_toml).transpose()?);
+        let request = single_setting(setting, entry.map(to_toml));
         let request = ChangeSettings { spares_users: self.keep_connected, ..request };
         change(socket, request, trial, &note)
     }

@@ -341,7 +341,10 @@ pub fn text_of(setting: &Setting) -> &str {
     std::str::from_utf8(setting.text().as_bytes()).unwrap_or_default()
 }
 
-fn setting(rank: u64, lines: Table) -> Setting {
+/// Returns a setting with these options. Each option is on one line, because a table header would
+/// start a section of the file in which the setting is rendered.
+#[must_use]
+pub fn setting(rank: u64, lines: Table) -> Setting {
     let lines: Vec<Zeroizing<String>> =
         lines.into_iter().map(|(key, value)| line(key, value)).collect();
     // Allocate the full size at once, because a growing buffer would leave copies of secrets

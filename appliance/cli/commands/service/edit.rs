@@ -47,9 +47,12 @@ pub(in crate::cli::commands) struct NewService {
     /// Set any `[[service]]` option to a TOML value. May be repeated.
     #[arg(long = "set", value_name = "OPTION=VALUE")]
     others: Vec<String>,
-    /// Return an option to its default. May be repeated.
+    /// Return an option to its default, or remove all backup targets with `backup`. May be
+    /// repeated.
     #[arg(long, value_name = "OPTION")]
-    #[arg(value_parser = ["addresses", "protocols", "ports", "target_port", "check", "affinity"])]
+    #[arg(value_parser = [
+        "addresses", "protocols", "ports", "target_port", "check", "affinity", "backup",
+    ])]
     unset: Vec<String>,
     /// Keep the listed targets in the default service, by setting their option `default_service`.
     #[arg(long, conflicts_with = "leave_default")]
@@ -78,14 +81,14 @@ pub(super) fn add(settings: &Settings, new: &NewService) -> Result<Edit, Fault> 
     let entry = services.entry(new.name.clone()).or_default();
     new.write_to(entry)?;
     let summary = format!("service.{}", new.name);
-    let mut request = single_setting(summary.clone(), Some(to_toml(entry)?));
+    let mut request = single_setting(summary.clone(), Some(to_toml(entry)));
     let mut after = default_targets(&targets, &services);
     if new.keep_in_default {
         for (name, target) in &targets {
             if before.contains(name) && after.insert(name) {
                 let mut target = target.clone();
                 target.insert("default_service".to_owned(), true.into());
-                let (name, text) = (format!("target.{name}"), Some(to_toml(&target)?));
+                let (name, text) = (format!("target.{name}"), Some(to_toml(&target)));
                 request.settings.push(Setting { name, rank: 0, text });
             }
         }
@@ -181,7 +184,8 @@ impl NewService {
         entry.extend(options.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))));
         let mut targets = items(entry, "targets").to_vec();
         for (words, is_backup) in [(&self.targets, false), (&self.backups, true)] {
-            if words.is_empty() {
+            let is_unset = is_backup && self.unset.iter().any(|unset| unset == "backup");
+            if words.is_empty() && !is_unset {
                 continue;
             }
             let given: Vec<Value> = words.iter().map(|word| item(word, is_backup)).collect();

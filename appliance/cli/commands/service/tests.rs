@@ -3,8 +3,11 @@
 use super::edit::{self, Edit, NewService};
 use super::references::require_unlisted_target;
 use crate::cli::answer::Fault;
+use crate::config::shared;
 use clap::Parser;
 use holdfast_api::{Setting, Settings};
+use holdfast_cluster::SettingMap;
+use holdfast_crypto::SecretBytes;
 use toml::Table;
 
 #[derive(Debug, Parser)]
@@ -60,6 +63,7 @@ fn service_add_updates_only_the_given_options_and_roles() {
             "web --unset check --target web2",
             "targets = [{ name = 'spare', backup = true }, 'web2']",
         ),
+        ("web --unset check --unset backup", "targets = ['web1', 'web2']"),
         (
             "web --check udp:9 --backup web2",
             "check = 'udp:9'\ntargets = ['web1', { name = 'web2', backup = true }]",
@@ -110,4 +114,18 @@ fn service_and_target_cannot_be_removed_while_something_refers_to_them() {
         [Setting { name: "service.mail".into(), rank: 0, text: None }]
     );
     assert!(removal.notes[0].contains("in the default service: web3;"), "{:?}", removal.notes);
+}
+
+#[test]
+fn service_whose_targets_all_have_options_keeps_them_in_the_rendered_configuration() {
+    let line = "web --port 80 --target web1=2 --backup web2 --leave-default";
+    let text = add(&settings(&[]), line).unwrap().request.settings.remove(0).text.unwrap();
+    let mut stored = SettingMap::new();
+    let setting = holdfast_cluster::Setting::new(0, SecretBytes::new(text.into_bytes()));
+    stored.insert("service.web".to_owned(), setting);
+    let file = format!("[targets]\nlisten = '127.0.0.1:1'\n{}", shared::render(&stored).as_str());
+    let file: Table = toml::from_str(&file).unwrap();
+    let targets = &file["service"][0]["targets"];
+    assert_eq!(targets[0]["weight"].as_integer(), Some(2));
+    assert_eq!(targets[1]["backup"].as_bool(), Some(true));
 }
