@@ -109,6 +109,7 @@ fn tables(load: &Load) -> Tables {
         address: Ipv4Addr::new(203, 0, 113, id as u8).into(),
         mac: Some(OTHER_MAC),
         draining: false,
+        in_default_service: true,
         keeps: Keeps::All,
         delivery: TargetDelivery::Clear,
         connections: ConnectionCount::default(),

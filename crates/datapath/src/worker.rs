@@ -10,6 +10,7 @@ use crate::control::mutation::{Mutation, mutated};
 use crate::control::ring::RingReceiver;
 use crate::control::tables::{RateLimit, Tables, TablesReader};
 use crate::nodes::backlog::Backlog;
+use crate::nodes::flow_review::FlowReview;
 use crate::nodes::fragmentation::SetAside;
 use crate::nodes::horizon_queue::HorizonQueue;
 use crate::nodes::icmp_errors::ReportsLeft;
@@ -110,7 +111,8 @@ impl<P: Port> fmt::Debug for WorkerParts<P> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PollResult {
     /// The amount of work done; 0 means idle. Counts packets from the ports and from other workers,
-    /// and commands, plus one while a handover is reporting SAs or processing held frames.
+    /// and commands, plus one while a handover is reporting SAs or processing held frames, and one
+    /// while the flow tables are being reviewed.
     pub packets: usize,
     /// Whether the controller should check its event ring.
     pub events_pushed: bool,
@@ -186,6 +188,7 @@ pub(crate) struct Nodes<P: Port> {
     /// The flow and fragment tables for IPv4; `v6` is the same for IPv6.
     pub(crate) v4: Connections<P::Buf, PackedFlow>,
     pub(crate) v6: Connections<P::Buf, PackedFlowV6>,
+    pub(crate) flow_review: FlowReview,
     /// Fragments that wait for reassembly.
     pub(crate) reassembly: Reassembly<P::Buf>,
     pub(crate) handoff: Handoff<P::Buf>,
@@ -228,6 +231,7 @@ impl<P: Port> Worker<P> {
                 postponed: None,
                 v4: Connections::new(parts.limits.flows),
                 v6: Connections::new(parts.limits.flows / FLOWS_PER_FLOW_V6),
+                flow_review: FlowReview::default(),
                 reassembly: Reassembly::new(),
                 handoff: parts.handoff,
                 load: Load::default(),
@@ -280,6 +284,10 @@ impl<P: Port> Worker<P> {
             if is_commanded { self.follow_controller(now, has_new_tables) } else { 0 };
         let Self { lease, tables, counters, nodes, .. } = self;
         let mut context = context_at(now, lease, tables.current(), counters);
+        if nodes.flow_review.is_due(context.tables.services.map.digest()) {
+            nodes.review_flows(&context);
+            packets += usize::from(nodes.flow_review.is_running());
+        }
         packets += nodes.process_above_horizon(&context);
         nodes.apply_handover_state(&mut context);
         nodes.expire_reassembly(&context);
@@ -370,6 +378,7 @@ impl<P: Port> Worker<P> {
             || !self.nodes.handoff.is_empty()
             || self.nodes.handover.is_busy()
             || self.nodes.above_horizon.is_releasing()
+            || self.nodes.flow_review.is_running()
             || self.nodes.io.is_retrying()
             || self.nodes.postponed.is_some()
     }

@@ -39,8 +39,8 @@ impl Tables {
     }
 }
 
-/// Gives a packet from a peer the target port of its flow's service. Flows that began before the
-/// service existed belong to another backend, and so keep their port.
+/// Gives a packet from a peer the target port of its flow's service. TCP connections that began
+/// before the service existed belong to another backend, and so keep their port.
 pub(crate) fn use_target_port(packet: &mut [u8], target_port: u16) {
     change_port(packet, End::Destination, |_, _, _| Some(target_port));
 }

@@ -114,6 +114,12 @@ impl Chosen<'_> {
     /// Counts a flow that was assigned to the backend.
     pub(crate) fn count_flow(&self) {
         self.target.connections.add_one();
+        self.count_in_service();
+    }
+
+    /// Counts a flow that the backend's target has counted already.
+    #[inline]
+    pub(crate) fn count_in_service(&self) {
         if let Some(state) = self.state {
             state.connections.add_one();
         }
@@ -189,7 +195,12 @@ impl Tables {
         // A new connection must not follow an earlier flow with its ports into another service.
         let is_syn = arrival.opens && flow.protocol() == holdfast_packet::ipv4::PROTOCOL_TCP;
         let kept = had.and_then(|id| self.backend(id));
-        let kept = kept.filter(|backend| !is_syn || self.service_of(flow) == Some(backend.service));
+        let kept = kept.and_then(|backend| match known {
+            _ if is_syn => (self.service_of(flow) == Some(backend.service)).then_some(backend),
+            // The worker reviews its flow table whenever the services change.
+            Some(_) => Some(backend),
+            None => self.continued(backend, flow),
+        });
         kept.filter(|backend| backend.keeps().includes(flow.protocol())).or_else(|| {
             if self.is_for_target_port(flow) {
                 return None;
@@ -197,6 +208,35 @@ impl Tables {
             let id = self.balance(&self.targets.table, &self.services, arrival)?;
             self.backend(id).filter(|backend| backend.keeps() != Keeps::Nothing)
         })
+    }
+
+    /// Returns the backend with which a flow continues that got `backend` under earlier services,
+    /// or `None` if the flow must be treated as new.
+    #[inline(never)]
+    pub(crate) fn continued<'a>(&'a self, backend: Chosen<'a>, flow: &Flow) -> Option<Chosen<'a>> {
+        let service = self.service_of(flow);
+        if service == Some(backend.service) {
+            return Some(backend);
+        }
+        let protocol = flow.protocol();
+        if protocol == holdfast_packet::ipv4::PROTOCOL_TCP || service.is_none() {
+            // Replies are translated by address and port alone, so those from a target port would
+            // reach the peer from a port that the flow does not have.
+            let gets_replies = backend.target_port.is_none() && !self.is_for_target_port(flow);
+            return gets_replies.then_some(backend);
+        }
+        // A sender with a fixed port never ends its flow, so the flow has to join its new service.
+        let map = &self.services.map;
+        let host = match map.position(backend.id) {
+            Some((service, position)) => map.definitions().get(service)?.backends.get(position)?.1,
+            None => backend.id,
+        };
+        let id = match map.find(flow).and_then(|service| map.definitions().get(service)) {
+            Some(new) => new.backends.iter().find(|(_, target)| *target == host)?.0,
+            None => backend.target.in_default_service.then_some(host)?,
+        };
+        let keeps = |backend: &Chosen<'_>| backend.keeps().includes(protocol);
+        self.backend(id).filter(|new| keeps(&backend) && keeps(new))
     }
 
     /// Returns the ID of the backend that `services`, or else the default service with the Maglev

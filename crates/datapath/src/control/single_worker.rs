@@ -82,6 +82,7 @@ impl Tables {
             address: target.into(),
             mac: Some(mac_address),
             draining: false,
+            in_default_service: true,
             keeps: Keeps::All,
             delivery: TargetDelivery::Clear,
             connections: ConnectionCount::default(),

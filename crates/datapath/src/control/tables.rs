@@ -46,6 +46,8 @@ pub struct TargetEntry {
     pub mac: Option<MacAddr>,
     /// Whether the target is draining: it keeps its flows but gets no new ones.
     pub draining: bool,
+    /// Whether the target belongs to the default service.
+    pub in_default_service: bool,
     /// The kinds of existing flows that stay with this target instead of being load-balanced again.
     pub keeps: Keeps,
     /// The method of delivering packets to the target (backend).

@@ -55,6 +55,8 @@ const CLOSE_TICKS_LOG: u32 = 12;
 const LISTED_SETS: usize = 128;
 /// The maximum number of flows listed per request.
 pub const FLOWS_LISTED_MAX: usize = LISTED_SETS * WAYS;
+/// The number of flow table sets that one call of [`FlowTable::review`] covers.
+pub(crate) const REVIEWED_SETS: usize = 32;
 
 const fn ticks(now: Nanos) -> u32 {
     (now.0 >> TICK_NS_LOG) as u32 | REPEATED
@@ -422,6 +424,40 @@ impl<K: Key> FlowTable<K> {
         {
             *target = number;
         }
+    }
+
+    /// Gives each unexpired flow of [`REVIEWED_SETS`] sets, starting at set `from`, the target that
+    /// `target_of` returns, or removes the flow if there is none. Returns whether more sets follow.
+    pub(crate) fn review(
+        &mut self,
+        from: usize,
+        now: Nanos,
+        target_of: impl Fn(&FlowInfo) -> Option<u64>,
+    ) -> bool {
+        if self.targets.is_empty() {
+            return false;
+        }
+        let next = from.saturating_add(REVIEWED_SETS).min(self.sets.len());
+        for (at, way) in (from..next).flat_map(|at| (0..WAYS).map(move |way| (at, way))) {
+            let Some(flow) = self.sets.get(at).and_then(|set| self.info(set, way, now)) else {
+                continue;
+            };
+            let target = target_of(&flow);
+            if target == Some(flow.target) {
+                continue;
+            }
+            let number = target.map(|target| self.number_of(target));
+            let Some(set) = self.sets.get_mut(at) else { continue };
+            if let Some((number, slot)) = number.zip(set.targets.get_mut(way)) {
+                *slot = number;
+            } else if let Some(tag) = set.tags.get_mut(way)
+                && let Some(peer) = self.peers.get(at).and_then(|peers| peers.get(way))
+            {
+                *tag = 0;
+                self.shares.release(*peer);
+            }
+        }
+        next < self.sets.len()
     }
 
     /// Records a SYN, FIN or RST of a known connection. Returns false for a SYN after the end of

@@ -64,6 +64,7 @@ pub(super) fn target(id: u64) -> TargetEntry {
         address: target_address(id).into(),
         mac: Some(target_mac(id)),
         draining: false,
+        in_default_service: true,
         keeps: crate::Keeps::All,
         delivery: TargetDelivery::Clear,
         connections: crate::ConnectionCount::default(),

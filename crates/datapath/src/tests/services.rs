@@ -38,7 +38,16 @@ pub(super) fn configure(bench: &mut Bench, definitions: Vec<ServiceDefinition>, 
     let map = Arc::new(ServiceMap::new(definitions, &addresses));
     bench.tables.services = Services::with_weights(map, |_| 1);
     bench.tables.targets.table = targets(default).table;
+    for (id, target) in &mut bench.tables.targets.by_id {
+        target.in_default_service = default.contains(id);
+    }
     bench.publish();
+}
+
+/// Publishes services like [`configure`], and lets the worker review all its flows.
+fn reconfigure(bench: &mut Bench, definitions: Vec<ServiceDefinition>, default: &[u64]) {
+    configure(bench, definitions, default);
+    while bench.poll().packets > 0 {}
 }
 
 fn datagram(from: u16, to: u16) -> Vec<u8> {
@@ -114,13 +123,13 @@ fn each_service_balances_over_its_own_targets_with_its_own_affinity() {
 }
 
 #[test]
-fn flows_stay_when_services_are_added_and_leave_a_removed_backend() {
+fn connections_stay_when_services_are_added_and_flows_leave_a_removed_backend() {
     let mut bench = Bench::new();
-    let before = receivers(&mut bench, |port| datagram(port, 53));
+    let before = receivers(&mut bench, |port| segment(port, 53, ACK));
     let with_target_port = ServiceDefinition { target_port: Some(5_353), ..service(53, &[2]) };
-    configure(&mut bench, vec![with_target_port, service(80, &[1, 2])], &[]);
-    assert_eq!(receivers(&mut bench, |port| datagram(port, 53)), before);
-    assert_eq!(forwarded(&mut bench, &datagram(1, 53))[36..38], 53_u16.to_be_bytes());
+    reconfigure(&mut bench, vec![with_target_port, service(80, &[1, 2])], &[]);
+    assert_eq!(receivers(&mut bench, |port| segment(port, 53, ACK)), before);
+    assert_eq!(forwarded(&mut bench, &segment(1, 53, ACK))[36..38], 53_u16.to_be_bytes());
 
     let web = receivers(&mut bench, |port| datagram(port, 80));
     configure(&mut bench, vec![service(80, &[3, 2, 1])], &[]);
@@ -128,6 +137,62 @@ fn flows_stay_when_services_are_added_and_leave_a_removed_backend() {
     assert_eq!(bench.metric(Metric::FlowsMoved), 0);
     configure(&mut bench, vec![service(80, &[2])], &[]);
     assert_eq!(ids(&receivers(&mut bench, |port| datagram(port, 80))), [2]);
+}
+
+#[test]
+fn older_udp_flows_join_a_new_service_on_the_same_host_also_after_a_failover() {
+    let mut bench = Bench::new();
+    let before = receivers(&mut bench, |port| datagram(port, 514));
+    assert_eq!(ids(&before), [1, 2, 3]);
+    let listed = (1..).zip(&before).map(|(src_port, mac)| {
+        let protocol = PROTOCOL_UDP;
+        let flow = FlowKey { src: CLIENT, dst: COMMON, protocol, src_port, dst_port: 514 };
+        (Flow::V4(flow), u64::from(mac.0[5]))
+    });
+    let mut successor = Bench::new();
+    let placement = Placement::new(bench.tables.targets.table.clone(), listed.collect());
+    successor.tables.targets.inherited = Some(Arc::new(placement));
+
+    let [after, after_failover] = [&mut bench, &mut successor].map(|bench| {
+        let syslog = ServiceDefinition { target_port: Some(5_514), ..service(514, &[2, 3]) };
+        reconfigure(bench, vec![syslog], &[1, 2, 3]);
+        for port in 1..=30 {
+            assert_eq!(forwarded(bench, &datagram(port, 514))[36..38], 5_514_u16.to_be_bytes());
+        }
+        receivers(bench, |port| datagram(port, 514))
+    });
+    assert_eq!(ids(&after), [2, 3]);
+    assert!(before.iter().zip(&after).all(|(old, new)| old == new || *old == target_mac(1)));
+    assert_eq!(after_failover, after);
+}
+
+#[test]
+fn udp_flows_to_a_port_that_leaves_its_service_join_the_default_service() {
+    let mut bench = Bench::new();
+    configure(&mut bench, vec![service(53, &[1, 2])], &[2, 3]);
+    let before = receivers(&mut bench, |port| datagram(port, 53));
+    let moved = ServiceDefinition { ports: vec![(54, 54)], ..service(53, &[1, 2]) };
+    reconfigure(&mut bench, vec![moved], &[2, 3]);
+    let after = receivers(&mut bench, |port| datagram(port, 53));
+    assert_eq!(ids(&after), [2, 3]);
+    assert!(before.iter().zip(&after).all(|(old, new)| old == new || *old == target_mac(1)));
+}
+
+#[test]
+fn flows_whose_replies_would_get_another_port_are_rejected() {
+    let mut bench = Bench::new();
+    let web = ServiceDefinition { target_port: Some(8_443), ..service(443, &[1]) };
+    let moved = ServiceDefinition { ports: vec![(444, 444)], ..web.clone() };
+    for (port, definition) in [(8_443, web), (443, moved)] {
+        let packets = [datagram(7, port), segment(7, port, ACK)];
+        for packet in &packets {
+            forwarded(&mut bench, packet);
+        }
+        reconfigure(&mut bench, vec![definition], &[]);
+        let rejections = packets.map(|packet| rejection(&mut bench, &packet));
+        assert_eq!(rejections, [(PROTOCOL_UDP, port), (PROTOCOL_TCP, port)]);
+    }
+    assert_eq!(bench.dropped(DropReason::NoService), 4);
 }
 
 #[test]

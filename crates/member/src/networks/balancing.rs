@@ -325,6 +325,7 @@ impl Balancer {
                 address: target.address,
                 mac: inside.mac(target.hop()),
                 draining: condition.draining,
+                in_default_service: target.in_default_service,
                 keeps: self.retention.keeps(target.id),
                 delivery: self.delivery_method(config, state, target, owner),
                 connections: self.connections.entry(target.id).or_default().clone(),

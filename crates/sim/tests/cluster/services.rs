@@ -92,14 +92,18 @@ fn service_balances_by_weight_through_its_target_port_before_and_after_a_failove
 }
 
 #[test]
-fn new_service_moves_no_flow_of_the_default_service_even_at_a_failover() {
+fn udp_flows_join_a_new_service_on_their_hosts_and_stay_there_at_a_failover() {
     let mut world = serving(Setup::default(), &[]);
     let before = flows(&mut world);
     set(&mut world, "service.echo", "7 t1 t2");
     world.run_for_ms(ALL_PORTS_MS);
-    assert_eq!(flows(&mut world), before);
+    let joined = flows(&mut world);
+    assert_eq!(backends(joined.values()), "echo/t1 echo/t2");
+    for (source, backend) in before.iter().filter(|(_, it)| *it != "default/t3") {
+        assert_eq!(joined[source], backend.replace("default", "echo"));
+    }
     take_over(&mut world);
-    assert_eq!(flows(&mut world), before);
+    assert_eq!(flows(&mut world), joined);
     assert_eq!(open_flows(&mut world), "echo/t1 echo/t2");
     assert_invariants(&mut world);
 }
