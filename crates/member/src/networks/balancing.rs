@@ -167,8 +167,7 @@ impl Balancer {
         self.named.review_all();
     }
 
-    /// Records the result of a named service's health check. Returns whether the backend's health
-    /// has changed.
+    /// Records the result of a named service's health check. Returns whether the result is new.
     pub(crate) fn record_check(
         &mut self,
         config: &MemberConfig,

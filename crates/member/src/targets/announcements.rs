@@ -477,13 +477,17 @@ impl Targets {
         event: TargetEvent,
     ) {
         if !self.notices.record_event(now, target, event) {
+            let before = tables.balancer.backend_status(target).and_then(|it| it.passes_check);
             if let TargetEvent::Checked { serves: passes } = event
                 && tables.balancer.record_check(&cx.config, target, passes)
                 && let Some((target, Some(service))) = cx.config.backend(target)
             {
                 tables.mark_changed();
-                let (service, target) = (service.name.clone(), target.name.clone());
-                cx.out.event(MemberEvent::BackendChecked { service, target, passes });
+                // A first pass is not logged, or every start would log one for each backend.
+                if before.is_some() || !passes {
+                    let (service, target) = (service.name.clone(), target.name.clone());
+                    cx.out.event(MemberEvent::BackendChecked { service, target, passes });
+                }
             }
             return;
         }

@@ -271,11 +271,13 @@ fn new_service_address_is_announced_only_to_the_agents_of_that_service() {
 fn slow_start_applies_only_in_the_service_in_which_a_target_recovers_or_is_new() {
     let services = vec![service(1, &[1, 2]), service(2, &[1])];
     let mut owner = Owner::with_targets(services, |target| target.slow_start_ms = 6_000);
+    owner.send_event(backend(1, 2), TargetEvent::Checked { serves: true });
+    owner.send_event(backend(1, 1), TargetEvent::Checked { serves: true });
     owner.run_for_ms(7_000);
     assert_eq!(owner.weights(), [8, 8, 8]);
-    owner.tell(backend(1, 1), TargetEvent::Checked { serves: false });
+    owner.send_event(backend(1, 1), TargetEvent::Checked { serves: false });
     assert_eq!(owner.weights(), [0, 8, 8]);
-    owner.tell(backend(1, 1), TargetEvent::Checked { serves: true });
+    owner.send_event(backend(1, 1), TargetEvent::Checked { serves: true });
     for weight in [2, 4, 6, 8] {
         assert_eq!(owner.weights(), [weight, 8, 8]);
         owner.run_for_ms(2_000);
@@ -293,7 +295,7 @@ fn reported_load_lowers_a_targets_weight_in_all_its_services_until_the_report_ex
     let mut owner = Owner::with_targets(services, |target| target.follows_load = true);
     for (load_percent, weight) in [(85, 4), (10, 8), (100, 2)] {
         let report = TargetReport { healthy: true, load_percent, ..TargetReport::default() };
-        owner.tell(TargetId(1), TargetEvent::Report(report));
+        owner.send_event(TargetId(1), TargetEvent::Report(report));
         assert_eq!(owner.weights(), [weight, 8, 8, weight], "{load_percent} %");
     }
     owner.run_for_ms(limits::REPORT_LIFETIME_MS);
@@ -304,11 +306,24 @@ fn reported_load_lowers_a_targets_weight_in_all_its_services_until_the_report_ex
 fn gue_target_that_follows_another_owner_gets_no_new_flows_of_its_services() {
     let services = vec![service(1, &[1, 2])];
     let mut owner = Owner::with_targets(services, |target| target.delivery = Delivery::Marked);
-    owner.tell(TargetId(1), TargetEvent::Joined);
-    owner.tell(TargetId(2), TargetEvent::Joined);
+    owner.send_event(TargetId(1), TargetEvent::Joined);
+    owner.send_event(TargetId(2), TargetEvent::Joined);
     assert_eq!(owner.weights(), [8, 8]);
     let epoch = owner.member.state().owner().unwrap().epoch;
     let known = holdfast_cluster::Epoch(epoch.0 + 1);
-    owner.tell(TargetId(1), TargetEvent::Refused { epoch, known });
+    owner.send_event(TargetId(1), TargetEvent::Refused { epoch, known });
     assert_eq!(owner.weights(), [0, 8]);
+}
+
+#[test]
+fn target_without_a_check_result_gets_no_new_flows_while_another_has_passed() {
+    let mut owner = Owner::new(vec![service(1, &[1]), service(2, &[4])]);
+    owner.send_event(backend(1, 1), TargetEvent::Checked { serves: true });
+    owner.send_event(backend(2, 4), TargetEvent::Checked { serves: true });
+    owner.set_services(vec![service(1, &[1, 2]), service(2, &[2, 4])]);
+    assert_eq!(owner.weights(), [8, 0, 0, 8]);
+    owner.send_event(backend(2, 2), TargetEvent::Checked { serves: true });
+    assert_eq!(owner.weights(), [8, 0, 8, 0]);
+    owner.drain(["s1", "t1"], true, None);
+    assert_eq!(owner.weights(), [0, 8, 8, 0]);
 }

@@ -142,6 +142,19 @@ fn backup_target_gets_new_flows_only_while_no_regular_target_passes_the_services
 }
 
 #[test]
+fn new_owner_that_lacks_a_check_result_keeps_using_the_previous_owners_targets() {
+    let mut world = serving(Setup::default(), &[("service.echo", "7 t1 t2")]);
+    let (first, backend) = (owner(&world), Backend::id_of(service_id("echo"), TargetId(2)));
+    world.target_event(first, backend, TargetEvent::Checked { serves: true });
+    set_check(&mut world, "echo", 1, true);
+    set(&mut world, "service.echo", "7 t1 t2 t3");
+    assert_eq!(open_flows(&mut world), "echo/t1 echo/t2");
+    take_over(&mut world);
+    world.run_for_ms(holdfast_member::limits::TARGETS_TRUSTED_MS);
+    assert_eq!(open_flows(&mut world), "echo/t1 echo/t2");
+}
+
+#[test]
 fn drain_deadline_of_a_target_applies_in_its_services() {
     let mut world = serving(Setup::default(), &[("service.echo", "7 t1 t2")]);
     let (before, first) = (flows(&mut world), owner(&world));

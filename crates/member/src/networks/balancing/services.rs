@@ -23,6 +23,9 @@ use std::sync::Arc;
 struct Service {
     /// The latest result of the service's health check for each backend.
     checks: BTreeMap<TargetId, bool>,
+    /// The backends that got new flows under the previous owner. Without a result they count as
+    /// having passed, or their flows would move to the backends that this member checks first.
+    vouched: BTreeSet<TargetId>,
     connections: BTreeMap<TargetId, ConnectionCount>,
     retention: Retention,
     slow_start: SlowStart,
@@ -65,6 +68,7 @@ impl NamedServices {
             let mut service = before.remove(&configured.id).unwrap_or_default();
             let ids: BTreeSet<TargetId> = configured.backends.iter().map(|it| it.id).collect();
             service.checks.retain(|id, _| configured.check.is_some() && ids.contains(id));
+            service.vouched.retain(|id| ids.contains(id));
             service.connections.retain(|id, _| ids.contains(id));
             service.slow_start.opened.retain(|id, _| ids.contains(id));
             self.services.push((configured.id, service));
@@ -107,6 +111,7 @@ impl NamedServices {
                 (weight > 0).then_some((TargetId(*id), weight))
             });
             service.inherited = weights.collect();
+            service.vouched = service.inherited.keys().copied().collect();
             service.slow_start.inherit(service.inherited.keys().copied());
             service.trusted_until = now.plus_ms(limits::TARGETS_TRUSTED_MS);
             service.connections.clear();
@@ -115,7 +120,7 @@ impl NamedServices {
         }
     }
 
-    /// Records the result of a backend's health check. Returns whether its health has changed.
+    /// Records the result of a backend's health check. Returns whether the result is new.
     pub(super) fn record_check(
         &mut self,
         config: &MemberConfig,
@@ -128,7 +133,7 @@ impl NamedServices {
         let Some((_, service)) = self.services.get_mut(at).filter(|_| is_checked) else {
             return false;
         };
-        let has_changed = service.checks.insert(backend, passes).unwrap_or(true) != passes;
+        let has_changed = service.checks.insert(backend, passes) != Some(passes);
         if has_changed {
             service.due = Nanos::ZERO;
         }
@@ -256,7 +261,15 @@ impl Service {
         }));
 
         let fails_open = self.retention.fails_open();
-        let is_open = |it: &Condition| if fails_open { it.is_eligible() } else { it.serves() };
+        let is_known = |it: &Condition| {
+            service.check.is_none()
+                || self.checks.contains_key(&it.id)
+                || self.vouched.contains(&it.id)
+        };
+        // A backend without a result may be dead, so it is used only for want of a better one.
+        let has_proven = conditions.iter().any(|it| it.serves() && is_known(it));
+        let serves = |it: &Condition| it.serves() && (is_known(it) || !has_proven);
+        let is_open = |it: &Condition| if fails_open { it.is_eligible() } else { serves(it) };
         let backends = || service.backends.iter().zip(&conditions);
         let uses_backups = !backends().any(|(backend, it)| !backend.is_backup && is_open(it));
         let mut inherited =
