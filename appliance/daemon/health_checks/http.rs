@@ -2,7 +2,7 @@
 
 use arrayvec::ArrayVec;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::SocketAddr;
 
 /// The number of bytes of an HTTP response up to the end of its status code.
 const STATUS_LEN: usize = 12;
@@ -11,7 +11,9 @@ const RESPONSE_BYTES_MAX: usize = 64 * 1_024;
 
 /// Returns the whole request. It must be sent in one write: a server may answer the first segment
 /// and close, and further segments would then reset the connection.
-pub(super) fn request(host: Ipv4Addr, path: &str) -> Vec<u8> {
+pub(super) fn request(target: SocketAddr, path: &str) -> Vec<u8> {
+    // Only the scheme's default port may be omitted (RFC 9110 sections 4.2.1 and 7.2).
+    let host = if target.port() == 80 { target.ip().to_string() } else { target.to_string() };
     format!(
         "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: holdfast\r\nConnection: close\r\n\r\n"
     )

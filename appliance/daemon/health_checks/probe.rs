@@ -105,8 +105,7 @@ impl Probe {
         let mut transport = match &check.check {
             Check::Tcp { port } => Transport::connect(own, to(port), Exchange::Nothing)?,
             Check::Http { port, path } => {
-                let (unsent, parser) =
-                    (http::request(check.address, path), StatusParser::default());
+                let (unsent, parser) = (http::request(to(port), path), StatusParser::default());
                 Transport::connect(own, to(port), Exchange::Http { unsent, parser })?
             }
             Check::Tls { port, name } => {
@@ -198,6 +197,11 @@ fn open(kind: Type, own: Ipv4Addr, target: SocketAddr) -> Result<Socket, Failure
         Some(Errno::INPROGRESS) => Ok(socket),
         // A target on this host can refuse at once.
         Some(Errno::CONNREFUSED) => Err(Failure::Target(error)),
+        Some(Errno::NETUNREACH) => {
+            let address = target.ip();
+            let what = format!("send to {target} (add a route to {address} through inside.kernel)");
+            Err(local(what)(error))
+        }
         _ => Err(local(format!("send to {target}"))(error)),
     }
 }

@@ -99,6 +99,14 @@ fn tls_health_check_passes_only_if_the_certificate_matches_the_name() {
 }
 
 #[test]
+fn http_health_check_names_every_port_but_80_in_its_host_header() {
+    for (port, host) in [(80, "127.0.0.1"), (443, "127.0.0.1:443"), (8_080, "127.0.0.1:8080")] {
+        let request = String::from_utf8(http::request((HERE, port).into(), "/")).unwrap();
+        assert!(request.contains(&format!("\r\nHost: {host}\r\n")), "{request}");
+    }
+}
+
+#[test]
 fn http_health_check_passes_only_on_a_final_2xx_or_3xx_status() {
     for (answer, is_healthy) in [
         ("HTTP/1.1 200 OK\r\n\r\n", true),

@@ -83,7 +83,9 @@ impl Fault {
                 "check the member's replication link for delay, loss and a wrong MTU"
             }
             Self::Bgp => "check the routing daemon on the member and on its router",
-            Self::Checks => "look for event=\"check\" in the member's log, and check its firewall",
+            Self::Checks => {
+                "look for event=\"check\" in the member's log, and check its firewall and its routes to the targets (a target behind a router needs one)"
+            }
             Self::Descriptors => "raise the member's limit on open files (LimitNOFILE)",
         }
     }
@@ -112,7 +114,9 @@ impl fmt::Display for Fault {
             Self::Commits => f.write_str("its log entries did not reach the other members"),
             Self::Lease => f.write_str("its replication link was too slow or lossy for a lease"),
             Self::Bgp => f.write_str("its BGP session is down"),
-            Self::Checks => f.write_str("target health checks fail only on this member"),
+            Self::Checks => f.write_str(
+                "it cannot run a target health check, or the checks fail only on this member",
+            ),
             Self::Descriptors => f.write_str("it has run out of file descriptors"),
         }
     }
