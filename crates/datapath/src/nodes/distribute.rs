@@ -275,7 +275,7 @@ impl<P: Port> Nodes<P> {
 
     /// Sends packets to a known target as long as they need only an Ethernet header, and adds them
     /// to `count`. Returns the first packet that needs more processing, unchanged.
-    #[inline]
+    #[inline(always)]
     fn hop<K: Inner>(
         &mut self,
         known: Option<TargetNumber>,
