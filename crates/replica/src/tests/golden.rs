@@ -3,9 +3,16 @@
 //! Each directory in `golden/` was written by the commit in its name, which ran a cluster in its
 //! own `testing::Network`. Never regenerate these files; add a directory for each new release.
 //!
-//! Each cluster created and deleted SAs, granted sequence numbers, switched over to member 2 and
-//! added a witness. `entries/` is the disk of a member that still has this history as log entries.
+//! `entries/` is the disk of a member that still has the cluster's history as log entries.
 //! `snapshot/` is the disk of a member that has compacted it. Both must give the same state.
+//!
+//! The clusters in `5a55c69/` and `afe1ae7/` created and deleted SAs, granted sequence numbers,
+//! switched over to member 2 and added a witness.
+//!
+//! The clusters in `afe1ae7-level-N/` were held at level N with `Conditions::level_max`. Each
+//! created an IKE SA with a Child SA and grants before and after a takeover by member 2, and used
+//! the features of levels 7 to N. Levels 10 and 12 changed only IKE records, which are opaque here,
+//! so a setting for an address pool and one for a RADIUS server stand for them.
 
 use super::{ONE, THREE, TWO};
 use crate::testing::WAL_KEY;
@@ -13,6 +20,7 @@ use crate::wal::{NamedBytes, WalKey, recover};
 use crate::{Config, Output, Replica, Timing};
 use holdfast_cluster::{
     Configuration, Hold, HoldKind, IkeSpi, Incarnation, MemberId, SettingMap, State, TargetId,
+    level,
 };
 use holdfast_crypto::{AeadAlgorithm, BlockMode, Composition, IntegrityAlgorithm};
 use holdfast_ipsec::{
@@ -21,6 +29,11 @@ use holdfast_ipsec::{
 };
 use holdfast_packet::Nanos;
 use std::net::Ipv6Addr;
+
+const CBC_WITH_SHA1: AeadAlgorithm = AeadAlgorithm::Composed(Composition {
+    mode: BlockMode::Cbc128,
+    integrity: IntegrityAlgorithm::HmacSha1_96,
+});
 
 macro_rules! files {
     ($directory:literal: $($name:literal),+) => {
@@ -82,8 +95,7 @@ fn transport_over_ipv6() -> ChildSaParameters {
     }
 }
 
-/// Checks the part of the replicated state that is the same in the stored data directories of both
-/// earlier releases.
+/// Checks the part of the replicated state that is the same in `5a55c69/` and `afe1ae7/`.
 fn assert_common_content(state: &State) {
     let owner = state.owner().unwrap();
     assert_eq!((owner.member, owner.incarnation), (TWO, Incarnation(1)));
@@ -131,6 +143,126 @@ fn data_directory_of_feature_level_6_is_read_in_full() {
 }
 
 #[test]
+fn data_directories_of_feature_levels_7_to_12_are_read_in_full() {
+    // The level, the last applied index, the hash that the old release computed, and the files.
+    let directories = [
+        (
+            7,
+            12,
+            0xac9e_04eb_a244_5f1e,
+            files!("afe1ae7-level-7/entries": "log-0000000000000002.hfl", "snapshot-0000000000000004.hfs"),
+            files!("afe1ae7-level-7/snapshot": "log-0000000000000003.hfl", "snapshot-000000000000000c.hfs"),
+        ),
+        (
+            8,
+            13,
+            0xca39_31b8_dbc4_a8a6,
+            files!("afe1ae7-level-8/entries": "log-0000000000000002.hfl", "snapshot-0000000000000004.hfs"),
+            files!("afe1ae7-level-8/snapshot": "log-0000000000000003.hfl", "snapshot-000000000000000d.hfs"),
+        ),
+        (
+            9,
+            23,
+            0xe575_0b2a_f151_a431,
+            files!("afe1ae7-level-9/entries": "log-0000000000000002.hfl", "snapshot-0000000000000004.hfs"),
+            files!("afe1ae7-level-9/snapshot": "log-0000000000000003.hfl", "snapshot-0000000000000017.hfs"),
+        ),
+        (
+            10,
+            23,
+            0x43ec_3102_1a7a_eaff,
+            files!("afe1ae7-level-10/entries": "log-0000000000000002.hfl", "snapshot-0000000000000004.hfs"),
+            files!("afe1ae7-level-10/snapshot": "log-0000000000000003.hfl", "snapshot-0000000000000017.hfs"),
+        ),
+        (
+            11,
+            23,
+            0x3592_3540_1163_9685,
+            files!("afe1ae7-level-11/entries": "log-0000000000000002.hfl", "snapshot-0000000000000004.hfs"),
+            files!("afe1ae7-level-11/snapshot": "log-0000000000000003.hfl", "snapshot-0000000000000017.hfs"),
+        ),
+        (
+            12,
+            23,
+            0x9a92_fd65_c705_7edc,
+            files!("afe1ae7-level-12/entries": "log-0000000000000002.hfl", "snapshot-0000000000000004.hfs"),
+            files!("afe1ae7-level-12/snapshot": "log-0000000000000003.hfl", "snapshot-0000000000000017.hfs"),
+        ),
+    ];
+    for (level, applied, hash, entries, snapshot) in directories {
+        for state in [restart(ONE, &entries), restart(TWO, &snapshot)] {
+            assert_eq!((state.membership().level(), state.applied()), (level, applied));
+            assert_takeover_at(level, &state);
+            assert_redirected_sa_at(level, &state);
+            assert_settings_at(level, &state);
+            assert_eq!(state.hash(), hash, "level {level}");
+        }
+    }
+}
+
+/// Checks the SAs from before the takeover, which retired their keys where the level allowed it.
+fn assert_takeover_at(level: u32, state: &State) {
+    let retired = level >= level::CONTINUITY;
+    assert_eq!(state.owner().unwrap().member, TWO, "level {level}");
+    let process = state.membership().process(THREE).map(|it| it.process);
+    assert_eq!(process, retired.then_some(1), "level {level}");
+    let ike = state.ike_sa(IkeSpi(0xa)).unwrap();
+    assert_eq!(ike.state.as_bytes(), b"IKE SA a", "level {level}");
+    let child = state.child(spi(0x1000)).unwrap();
+    assert_eq!(*child.parameters, tunnel(0x1000, AeadAlgorithm::Aes256Gcm16), "level {level}");
+    assert_eq!((ike.may_be_stale, child.has_retired_keys()), (retired, retired), "level {level}");
+    if !retired {
+        assert_eq!((child.outbound_start, child.floor), (14_097, 1_128), "level {level}");
+    }
+}
+
+/// Checks the SAs from after the takeover, whose peer then moved to another address and port.
+fn assert_redirected_sa_at(level: u32, state: &State) {
+    let ike = state.ike_sa(IkeSpi(0xb)).unwrap();
+    let expected = (&b"IKE SA b"[..], false);
+    assert_eq!((ike.state.as_bytes(), ike.may_be_stale), expected, "level {level}");
+    let cipher = if level >= level::CLIENTS { CBC_WITH_SHA1 } else { AeadAlgorithm::Aes256Gcm16 };
+    let expected = ChildSaParameters {
+        remote: [203, 0, 113, 9].into(),
+        encapsulation: Encapsulation::Udp { local_port: 4500, remote_port: 61_001 },
+        ..tunnel(0x2000, cipher)
+    };
+    let child = state.child(spi(0x2000)).unwrap();
+    assert_eq!((&*child.parameters, child.ike), (&expected, IkeSpi(0xb)), "level {level}");
+    assert_eq!((child.outbound_high, child.horizon), (14_097, 1_128), "level {level}");
+    assert_eq!((child.inbound_bytes, child.outbound_bytes), (50_000, 700_000), "level {level}");
+}
+
+/// Checks the settings after four changes. The first was confirmed, the second was reverted and
+/// the third was withdrawn. The fourth was proposed in two parts and is not active yet.
+fn assert_settings_at(level: u32, state: &State) {
+    let settings = state.settings();
+    let all = [
+        (level::SETTINGS, r#"connection.branch 1 name = "branch""#),
+        (level::ADDRESS_POOLS, r#"pool.phones 2 name = "phones""#),
+        (level::RADIUS_ACCOUNTING, r#"radius.directory 3 name = "directory""#),
+    ];
+    let active = Vec::from_iter(all.iter().filter(|it| it.0 <= level).map(|it| it.1));
+    assert_eq!(lines(settings.active()), active, "level {level}");
+    if level < level::SETTINGS {
+        assert_eq!((settings.generation(), settings.proposal()), (0, None), "level {level}");
+        return;
+    }
+    assert_eq!((settings.generation(), settings.on_trial_s()), (3, None), "level {level}");
+    let history = settings.revisions().map(|it| &it.metadata);
+    let history = history.map(|it| (it.note.as_str(), it.unix_s, it.keep_connected));
+    let expected = [
+        ("confirmed", 1_001, true),
+        ("reverted", 1_002, false),
+        ("revision 2 was not confirmed", 1_062, false),
+    ];
+    assert_eq!(Vec::from_iter(history), expected, "level {level}");
+    // The proposal removes the connection and adds a target.
+    let proposed = [&active[1..], &[r#"target.web3 6 name = "web3""#][..]].concat();
+    assert_eq!(lines(&settings.proposed().unwrap()), proposed, "level {level}");
+}
+
+#[test]
 fn data_directory_of_feature_level_13_is_read_in_full() {
     let entries =
         files!("afe1ae7/entries": "log-0000000000000002.hfl", "snapshot-0000000000000004.hfs");
@@ -144,11 +276,10 @@ fn data_directory_of_feature_level_13_is_read_in_full() {
 
         // The peer created this Child SA by a rekey, and then moved to another address.
         let moved = state.child(spi(0x4000)).unwrap();
-        let (mode, integrity) = (BlockMode::Cbc128, IntegrityAlgorithm::HmacSha1_96);
         let expected = ChildSaParameters {
             remote: [203, 0, 113, 9].into(),
             encapsulation: Encapsulation::Esp,
-            ..tunnel(0x4000, AeadAlgorithm::Composed(Composition { mode, integrity }))
+            ..tunnel(0x4000, CBC_WITH_SHA1)
         };
         assert_eq!((&*moved.parameters, moved.replaces), (&expected, Some(spi(0x1000))));
 
