@@ -277,17 +277,15 @@ impl<P: Port> Worker<P> {
     pub fn poll(&mut self, now: Nanos) -> PollResult {
         let has_new_tables = self.tables.refresh();
         self.nodes.begin(now);
-        let is_commanded = !self.commands.is_empty()
+        let is_commanded = has_new_tables
+            || !self.commands.is_empty()
             || self.nodes.sad.is_clearing()
+            || self.nodes.flow_review.is_running()
             || self.nodes.postponed.is_some();
         let mut packets =
             if is_commanded { self.follow_controller(now, has_new_tables) } else { 0 };
         let Self { lease, tables, counters, nodes, .. } = self;
         let mut context = context_at(now, lease, tables.current(), counters);
-        if nodes.flow_review.is_due(context.tables.services.map.digest()) {
-            nodes.review_flows(&context);
-            packets += usize::from(nodes.flow_review.is_running());
-        }
         packets += nodes.process_above_horizon(&context);
         nodes.apply_handover_state(&mut context);
         nodes.expire_reassembly(&context);
@@ -317,7 +315,8 @@ impl<P: Port> Worker<P> {
         PollResult { packets, events_pushed, punts_pushed, is_active }
     }
 
-    /// Executes commands so that the SAs match the tables, and returns the number of commands.
+    /// Executes commands and reviews flows, so that the SAs and the flows match the tables. Returns
+    /// the amount of work done.
     ///
     /// The controller installs an SA before it publishes tables that refer to the SA, and removes
     /// an SA after it has published tables without it. New tables therefore need the commands
@@ -335,7 +334,10 @@ impl<P: Port> Worker<P> {
                 break;
             }
         }
-        taken
+        if nodes.flow_review.is_due(tables.current().services.map.digest()) {
+            nodes.review_flows(&context_at(now, lease, tables.current(), counters));
+        }
+        taken + usize::from(nodes.flow_review.is_running())
     }
 
     /// Returns the time at which the last poll sent its last burst under the lease, if it sent any.

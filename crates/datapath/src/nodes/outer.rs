@@ -240,10 +240,9 @@ impl Outer {
         [*l0, *l1, *c0, *c1] = [0; 4];
         let [p0, p1, ..] = pattern(self.id).to_be_bytes();
         [*i0, *i1] = [p0, p1];
-        let whole = link.bytes().into_iter().chain(ip).chain(udp);
-        for (to, from) in self.bytes.iter_mut().zip(whole) {
-            *to = from;
-        }
+        self.bytes[..ethernet::HEADER_LEN].copy_from_slice(&link.bytes());
+        self.bytes[ethernet::HEADER_LEN..LEN].copy_from_slice(&ip);
+        self.bytes[LEN..LEN_MAX].copy_from_slice(&udp);
         let constant = ip.get(checksum::FRONT_LEN..).unwrap_or_default();
         self.sum = (!checksum::checksum(constant)).to_be_bytes();
     }
