@@ -61,7 +61,7 @@ pub(crate) struct Initiator {
     connections: BTreeMap<String, ConnectionInitiator>,
     problems: Problems,
     waiting: Vec<StartRequest>,
-    /// The connections that wait for the lookup of each DNS name.
+    /// The connections that have asked for each DNS name and have had no answer yet.
     lookups: BTreeMap<String, BTreeSet<String>>,
     /// The time at which the gateway next checks which IKE connections to initiate.
     due: Nanos,
@@ -239,7 +239,8 @@ impl Initiator {
         self.answer_starts(&mut cx.out, now);
     }
 
-    /// Passes the result of a lookup to the connections that still wait for it.
+    /// Passes the result of a lookup to the connections that asked for it, even if they have
+    /// stopped waiting.
     pub(crate) fn on_resolved(
         &mut self,
         cx: &mut Context,
@@ -249,13 +250,16 @@ impl Initiator {
     ) {
         for name in self.lookups.remove(host).unwrap_or_default() {
             if let Some(entry) = self.connections.get_mut(&name)
-                && entry.names.pending.as_ref().is_some_and(|(pending, _)| pending == host)
                 && let (Some(traffic), Some(known)) =
                     (&cx.config.traffic, cx.config.connection(&name))
             {
                 let found = outcome.as_ref().map_err(String::clone);
                 let usable = found.and_then(|found| names::usable_addresses(traffic, known, found));
-                end_lookup(&mut cx.out, now, &name, entry, usable);
+                if entry.names.pending.as_ref().is_some_and(|(pending, _)| pending == host) {
+                    end_lookup(&mut cx.out, now, &name, entry, usable);
+                } else if let Ok(addresses) = usable {
+                    entry.use_late_answer(now, host, addresses);
+                }
                 self.problems.note(&name, Some(entry));
             }
         }

@@ -281,6 +281,34 @@ impl ConnectionInitiator {
         }
     }
 
+    /// Uses the addresses from a lookup of `host` that was given up. They are tried at once, or
+    /// after the address that is being tried. A resolver that is always slow would otherwise keep
+    /// the connection down for ever.
+    pub(super) fn use_late_answer(&mut self, now: Nanos, host: &str, addresses: Vec<IpAddr>) {
+        if self.names.failures.remove(host).is_some() {
+            // The timeout used up an attempt that traffic or an operator may have requested.
+            self.requested_attempts = self.requested_attempts.max(1);
+        }
+        let is_configured = self.addresses.contains(&PeerAddress::Name(host.to_owned()));
+        if !is_configured || !self.is_wanted() {
+            return;
+        }
+        match self.state {
+            InitiatorState::Up { .. } => return,
+            InitiatorState::Initiating { .. } if self.names.pending.is_none() => {
+                // The queue begins with the address of the current attempt.
+                if self.names.addresses.is_empty()
+                    && let Some(PeerAddress::Ip(current)) = self.address()
+                {
+                    self.names.addresses.push_back(current);
+                }
+            }
+            _ => self.state = InitiatorState::Down { next: Some(now) },
+        }
+        (self.names.pending, self.names.last_failed) = (None, None);
+        self.names.addresses.extend(addresses);
+    }
+
     /// Records a failed attempt to initiate the connection. Returns whether the reason changed and
     /// should be logged.
     pub(super) fn failed(&mut self, now: Nanos, reason: Refusal) -> bool {
@@ -421,6 +449,22 @@ mod tests {
         on_traffic.note_traffic();
         assert!(!on_traffic.review(Nanos::ZERO, NOTHING), "not sooner than after the pause");
         assert!(on_traffic.review(Nanos::from_secs(1), NOTHING));
+    }
+
+    #[test]
+    fn late_dns_answer_is_tried_after_the_current_address_also_for_a_manual_connection() {
+        let (now, host) = (Nanos::ZERO, "peer.example");
+        let mut initiator = initiator(Start::Never, 1);
+        initiator.addresses.insert(0, PeerAddress::Name(host.to_owned()));
+        initiator.request_start(now);
+        initiator.begin_lookup(now, host.to_owned());
+        initiator.end_lookup(now, Err("too slow".to_owned()));
+        assert!(initiator.review(now, NOTHING));
+        initiator.begun(now);
+        initiator.use_late_answer(now, host, vec![IpAddr::from([192, 0, 2, 9])]);
+        assert_eq!(initiator.address(), Some(IpAddr::from([192, 0, 2, 1]).into()));
+        initiator.failed(now, Refusal::PeerUnresponsive);
+        assert_eq!(attempts(&mut initiator, 9), [(9, 0)]);
     }
 
     #[test]

@@ -123,3 +123,17 @@ fn peer_name_that_does_not_resolve_is_reported_and_delays_no_other_connection() 
     await_tunnel(&mut world, 0, 1_000);
     assert_eq!(dns_problems(&mut world), [""; 0]);
 }
+
+#[test]
+fn dns_answer_that_arrives_after_the_lookup_timeout_is_used_at_once() {
+    let mut world = named_peers(1);
+    await_lookup(&mut world, 1);
+    let has_failed =
+        |world: &World| count(world, |it| matches!(it, MemberEvent::InitiationFailed { .. })) > 0;
+    world.run_until(SLOW_MS, has_failed).expect("a timeout");
+    assert_eq!(dns_problems(&mut world).len(), 1);
+    resolve(&mut world, NAME, &[PEER]);
+    assert_eq!(dns_problems(&mut world), [""; 0]);
+    await_tunnel(&mut world, 0, 1_000);
+    assert_eq!(world.node(owner(&world)).unwrap().lookups().len(), 1);
+}
