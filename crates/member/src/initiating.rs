@@ -205,7 +205,7 @@ impl Initiator {
                 match entry.address() {
                     Some(PeerAddress::Ip(address)) => {
                         entry.duplicates.note_initiation();
-                        initiate(&mut cx.out, ike, now, name, entry, address);
+                        initiate(cx, ike, now, name, entry, address);
                     }
                     Some(PeerAddress::Name(host)) => {
                         let has_failed = entry.names.failures.contains_key(&host);
@@ -419,7 +419,14 @@ impl Initiator {
                     None => entry.refusal().map_or("unknown", Refusal::name).replace('_', " "),
                 };
                 let message = format!("could not initiate connection {connection}: {reason}");
-                let next_action = "check the peer's log; docs/peers.md lists the options that must match on both sides";
+                let next_action = match entry.refusal() {
+                    Some(Refusal::SourceForbidden) => {
+                        "add the peer's address to `allowed_sources`, or correct `remote_addresses`"
+                    }
+                    _ => {
+                        "check the peer's log; docs/peers.md lists the options that must match on both sides"
+                    }
+                };
                 out.refuse(*operator, FailureKind::Failed, &message, next_action);
             } else {
                 self.due = self.due.min(*until);
@@ -440,26 +447,28 @@ fn reply_of(name: &str, entry: &ConnectionInitiator) -> InitiatorStatus {
     }
 }
 
+/// Begins an attempt at `address`. An address outside `allowed_sources` gets no packet, because IKE
+/// would refuse it only after sending it the AUTH payload.
 fn initiate(
-    out: &mut Outputs,
+    cx: &mut Context,
     ike: &mut Ike,
     now: Nanos,
     name: &str,
     entry: &mut ConnectionInitiator,
     address: IpAddr,
 ) {
-    match ike.initiate_connection(now, name, address) {
-        Ok(()) => entry.begun(now),
-        Err(error) => {
-            if entry.failed(now, Refusal::SaLimit) {
-                let (connection, reason) = (name.to_owned(), error.to_string());
-                out.event(MemberEvent::InitiationFailed {
-                    connection,
-                    address: address.into(),
-                    reason,
-                });
-            }
-        }
+    let known = cx.config.connection(name);
+    let (refusal, reason) = if known.is_some_and(|it| !it.admission.allows_source(address)) {
+        (Refusal::SourceForbidden, "the address is not in `allowed_sources`".to_owned())
+    } else if let Err(error) = ike.initiate_connection(now, name, address) {
+        (Refusal::SaLimit, error.to_string())
+    } else {
+        entry.begun(now);
+        return;
+    };
+    if entry.failed(now, refusal) {
+        let (connection, address) = (name.to_owned(), address.into());
+        cx.out.event(MemberEvent::InitiationFailed { connection, address, reason });
     }
 }
 

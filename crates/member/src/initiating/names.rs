@@ -48,17 +48,24 @@ pub(super) fn usable_addresses(
         Some(common) => common.is_ipv4() == address.is_ipv4(),
         None => shared.common_towards(address).is_some(),
     };
-    let mut usable = Vec::new();
+    let (mut usable, mut forbidden) = (Vec::new(), None);
     for address in found.iter().map(IpAddr::to_canonical) {
         let is_new = usable.len() < ADDRESSES_PER_NAME_MAX && !usable.contains(&address);
         if is_new && is_remote_unicast(address) && has_source(address) && !is_own(address) {
-            usable.push(address);
+            if connection.admission.allows_source(address) {
+                usable.push(address);
+            } else {
+                forbidden = forbidden.or(Some(address));
+            }
         }
     }
-    match (usable.is_empty(), found.first()) {
-        (false, _) => Ok(usable),
-        (true, None) => Err("the name has no address".to_owned()),
-        (true, Some(first)) => Err(format!(
+    match (usable.is_empty(), forbidden, found.first()) {
+        (false, ..) => Ok(usable),
+        (true, Some(address), _) => {
+            Err(format!("the name has the address {address}, which is not in `allowed_sources`"))
+        }
+        (true, None, None) => Err("the name has no address".to_owned()),
+        (true, None, Some(first)) => Err(format!(
             "the name has only addresses that cannot be used for a peer, such as {first}"
         )),
     }

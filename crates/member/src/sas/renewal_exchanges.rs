@@ -63,12 +63,14 @@ impl Renewals {
     /// Initiates a new IKE SA to replace an old one, even if the old one's record is unreadable.
     fn reestablish(&mut self, cx: &mut Context, engine: &mut Ike, now: Nanos, ike: IkeSpi) {
         let old = holdfast_ike::IkeSpi(ike.0);
-        let begun = match engine.reestablish(now, old) {
-            Err(IkeError::NoIkeSa(_)) => match initiate_params(cx, ike) {
-                Some(params) => engine.initiate(now, params),
+        let begun = match engine.summary_of(old) {
+            Some(sa) => check_source(cx, &sa.connection, sa.peer)
+                .and_then(|()| engine.reestablish(now, old)),
+            None => match initiate_params(cx, ike) {
+                Some(params) => check_source(cx, &params.connection, params.peer)
+                    .and_then(|()| engine.initiate(now, params)),
                 None => return self.finished(Subject::Ike(ike)),
             },
-            begun => begun,
         };
         match begun {
             Ok(()) => cx.out.event(MemberEvent::IkeReestablishing { ike }),
@@ -253,6 +255,15 @@ impl Member {
             self.sas.renewals.finished(Subject::Child(spi));
         }
     }
+}
+
+/// Fails if `allowed_sources` no longer has the address of a peer, which then must not get a new
+/// AUTH payload. The sweep may not have reached the peer's IKE SA yet.
+fn check_source(cx: &Context, connection: &str, peer: SocketAddr) -> Result<(), IkeError> {
+    if cx.config.connection(connection).is_some_and(|it| !it.admission.allows_source(peer.ip())) {
+        return Err(IkeError::CannotBegin("the peer's address is not in `allowed_sources`"));
+    }
+    Ok(())
 }
 
 /// Derives the parameters for initiating to a peer from its Child SA records. This is used when

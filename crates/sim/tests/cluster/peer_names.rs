@@ -1,8 +1,9 @@
 //! Connections that the cluster initiates to a DNS name. The tests act as the resolver.
 
 use super::*;
-use holdfast_ike::{PeerAddress, Start};
-use holdfast_member::{Input, LOOKUP_TIMEOUT_MS};
+use holdfast_ike::{Connection, PeerAddress, Refusal, Start};
+use holdfast_ipsec::AddressRange;
+use holdfast_member::{Input, LOOKUP_TIMEOUT_MS, MemberConfig};
 use std::net::IpAddr;
 
 const NAME: &str = "site0.example";
@@ -14,15 +15,22 @@ const SLOW_MS: u64 = 120_000;
 
 /// Returns a cluster that knows the peer of each connection only by a name.
 fn named_peers(peers: u8) -> World {
+    edited_world(peers, |config| connections(config).for_each(use_name))
+}
+
+fn connections(config: &mut MemberConfig) -> impl Iterator<Item = &mut Connection> {
+    config.traffic.iter_mut().flat_map(|it| &mut it.ike.connections)
+}
+
+fn use_name(connection: &mut Connection) {
+    connection.remote_addresses = vec![PeerAddress::Name(format!("{}.example", connection.name))];
+    connection.liveness_s = Some(1);
+}
+
+fn edited_world(peers: u8, edit: fn(&mut MemberConfig)) -> World {
     let mut world = world(Setup { start: Some(Start::Now), peers, ..Setup::default() });
     for id in world.nodes().map(|(id, _)| id).collect::<Vec<_>>() {
-        world.edit(id, |config| {
-            for connection in config.traffic.iter_mut().flat_map(|it| &mut it.ike.connections) {
-                let name = format!("{}.example", connection.name);
-                connection.remote_addresses = vec![PeerAddress::Name(name)];
-                connection.liveness_s = Some(1);
-            }
-        });
+        world.edit(id, edit);
         world.restart(id, false).unwrap();
     }
     world
@@ -136,4 +144,28 @@ fn dns_answer_that_arrives_after_the_lookup_timeout_is_used_at_once() {
     assert_eq!(dns_problems(&mut world), [""; 0]);
     await_tunnel(&mut world, 0, 1_000);
     assert_eq!(world.node(owner(&world)).unwrap().lookups().len(), 1);
+}
+
+#[test]
+fn nothing_is_sent_to_a_resolved_or_literal_address_outside_allowed_sources() {
+    let mut world = edited_world(1, |config| {
+        for connection in connections(config) {
+            use_name(connection);
+            connection.remote_addresses.push(PeerAddress::Ip(PEER.parse().unwrap()));
+            let allowed: IpAddr = NOBODY.parse().unwrap();
+            connection.admission.allowed_sources = vec![AddressRange::only(allowed)];
+        }
+    });
+    await_lookup(&mut world, 1);
+    resolve(&mut world, NAME, &[PEER]);
+    let found = dns_problems(&mut world);
+    assert!(found[0].ends_with("198.51.100.10, which is not in `allowed_sources`"), "{found:?}");
+
+    await_lookup(&mut world, 2);
+    let at = owner(&world);
+    let OperatorReply::Initiators(dials) = ask(&mut world, at, OperatorRequest::INITIATORS) else {
+        panic!()
+    };
+    assert_eq!(dials[0].refusal, Some(Refusal::SourceForbidden));
+    assert_eq!(world.node(at).unwrap().member().ike_counters().begun, 0);
 }
