@@ -16,12 +16,14 @@ use std::sync::Arc;
 use std::thread::Builder;
 use std::time::Duration;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
-use ureq::{Agent, Error};
+use ureq::{Agent, Error, Timeout};
 
 /// The time limit for a whole download. The largest CRL needs about 2.5 Mbit/s.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time limit for resolving a name and for connecting, so that a dead server delays the other
-/// URLs only briefly.
+/// The time limit for resolving a name. The system's resolver needs more than 15 s if a DNS server
+/// drops AAAA queries, and longer if another DNS server is dead.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(45);
+/// The time limit for connecting, so that a dead server delays the other URLs only briefly.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of redirects. Content delivery networks use one or two.
 const REDIRECTS_MAX: u32 = 5;
@@ -84,14 +86,22 @@ fn fetch(request: &CrlRequest<'_>, timeout: Duration) -> Result<Vec<u8>, String>
         .proxy(None)
         .user_agent("holdfast")
         .max_redirects(REDIRECTS_MAX)
-        .timeout_resolve(Some(CONNECT_TIMEOUT))
+        .timeout_resolve(Some(RESOLVE_TIMEOUT))
         .timeout_connect(Some(CONNECT_TIMEOUT))
         .timeout_global(Some(timeout));
     let response = config.build().new_agent().get(request.url).call();
     let body = response
         .and_then(|it| it.into_body().into_with_config().limit(RESPONSE_BYTES_MAX).read_to_vec());
-    body.map_err(|error| match error {
+    body.map_err(reason_of)
+}
+
+/// Returns the reason for a failed download, for the operator.
+fn reason_of(error: Error) -> String {
+    match error {
         Error::StatusCode(status) => format!("the server answered with HTTP status {status}"),
+        Error::Timeout(Timeout::Resolve) => {
+            "DNS lookup failed: the resolver did not answer in time".to_owned()
+        }
         Error::Timeout(_) => "the server did not answer in time".to_owned(),
         Error::HostNotFound => "the server's name cannot be resolved".to_owned(),
         Error::TooManyRedirects => format!("the server redirected more than {REDIRECTS_MAX} times"),
@@ -100,7 +110,7 @@ fn fetch(request: &CrlRequest<'_>, timeout: Duration) -> Result<Vec<u8>, String>
         }
         Error::Io(error) => error.to_string(),
         error => error.to_string(),
-    })
+    }
 }
 
 /// Returns a TLS configuration that trusts the host's CAs and the CA whose CRL is requested.
@@ -167,6 +177,12 @@ mod tests {
         let request = CrlRequest { url: &url, ca_certificates: Vec::new() };
         let outcome = fetch(&request, Duration::from_millis(20));
         assert_eq!(outcome, Err("the server did not answer in time".to_owned()));
+    }
+
+    #[test]
+    fn crl_download_blames_dns_and_not_the_server_for_a_slow_lookup() {
+        assert!(reason_of(Error::Timeout(Timeout::Resolve)).starts_with("DNS lookup failed"));
+        assert!(reason_of(Error::Timeout(Timeout::Connect)).starts_with("the server"));
     }
 
     #[test]

@@ -129,7 +129,7 @@ impl CrlJob {
         unix_s: u64,
         fetch: impl FnOnce(&CrlRequest<'_>) -> Result<Vec<u8>, String>,
     ) -> CrlJobResult {
-        const UNREACHABLE: &str = "check crl_url, and that every member can reach the server from its host; then run `holdfast crl refresh`";
+        const UNREACHABLE: &str = "check crl_url, and that every member can resolve and reach the server from its host; then run `holdfast crl refresh`";
         let (url, cas, in_use) = match self.0 {
             Work::Parse { known, crls } => {
                 return CrlJobResult(Outcome::Parsed(known.update(&crls)));
