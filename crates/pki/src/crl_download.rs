@@ -222,7 +222,7 @@ impl CaStore {
         response: &[u8],
         in_use: Option<&DownloadedCrl>,
     ) -> Result<Option<DownloadedCrl>, CrlRefusal> {
-        let ders = crate::crl::ders(response).map_err(CrlRefusal::Unusable)?;
+        let ders = crate::formats::downloaded_crls(response).map_err(CrlRefusal::Unusable)?;
         let [der] = <[_; 1]>::try_from(ders).map_err(|_| CrlRefusal::Several)?;
         if in_use.is_some_and(|it| it.der() == der) {
             return Ok(None);

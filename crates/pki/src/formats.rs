@@ -90,15 +90,8 @@ pub fn plain_pem(
     let plain = strict(&text, ItemKind::Certificates).unwrap_or_default();
     let has_plain_ca = wanted == ItemKind::Certificates
         && plain.iter().any(|der| Certificate::parse(der).is_ok_and(|it| it.is_ca));
-    let (items, crls) = (Vec::new(), Vec::new());
-    let mut found = Found { wanted, passphrase, items, crls, has_plain_ca, has_rejected: false };
-    if text.contains(BEGIN) {
-        found.add_mixed(bytes)?;
-    } else if is_der(bytes) {
-        found.add_der(bytes)?;
-    } else if let Some(der) = decoded(&text).filter(|der| is_der(der)) {
-        found.add_der(&der)?;
-    }
+    let mut found = Found { passphrase, has_plain_ca, ..Found::new(wanted) };
+    found.add_file(bytes, &text)?;
     if has_plain_ca {
         found.items = plain.into_iter().map(|der| (CERTIFICATE.to_owned(), der)).collect();
     }
@@ -114,6 +107,17 @@ pub fn plain_pem(
     let mut pem = Zeroizing::new(String::with_capacity(size));
     found.items.iter().for_each(|(label, der)| write_pem(&mut pem, label, "", der));
     Ok(pem)
+}
+
+/// Returns the CRLs in a server's response as DER, without parsing them. The response may be
+/// encoded like a file.
+pub(crate) fn downloaded_crls(bytes: &[u8]) -> Result<Vec<Vec<u8>>, PkiError> {
+    let mut found = Found { is_download: true, ..Found::new(ItemKind::Crls) };
+    found.add_file(bytes, &String::from_utf8_lossy(bytes))?;
+    if found.items.is_empty() {
+        return Err(PkiError::Crl);
+    }
+    Ok(found.items.into_iter().map(|(_, mut der)| std::mem::take(&mut *der)).collect())
 }
 
 /// Returns the certificates, keys or CRLs of this kind that a strict PEM parser finds, or `None` if
@@ -157,9 +161,35 @@ struct Found<'a> {
     has_plain_ca: bool,
     /// Whether a TRUSTED CERTIFICATE was left out because it is marked as rejected.
     has_rejected: bool,
+    /// Whether every DER value is taken for a CRL. A server must not make the gateway open a
+    /// PKCS#12 bundle, whose key derivation can take any time.
+    is_download: bool,
 }
 
 impl Found<'_> {
+    const fn new(wanted: ItemKind) -> Self {
+        Self {
+            wanted,
+            passphrase: None,
+            items: Vec::new(),
+            crls: Vec::new(),
+            has_plain_ca: false,
+            has_rejected: false,
+            is_download: false,
+        }
+    }
+
+    /// Extracts the items of a whole file, which is given both as bytes and as text.
+    fn add_file(&mut self, bytes: &[u8], text: &str) -> Result<(), PkiError> {
+        if text.contains(BEGIN) {
+            self.add_mixed(bytes)
+        } else if is_der(bytes) {
+            self.add_der(bytes)
+        } else {
+            decoded(text).filter(|der| is_der(der)).map_or(Ok(()), |der| self.add_der(&der))
+        }
+    }
+
     fn add(&mut self, label: &str, der: &[u8]) -> Result<(), PkiError> {
         if self.wanted.takes(label) {
             self.items.push((label.to_owned(), Zeroizing::new(der.to_vec())));
@@ -279,6 +309,9 @@ impl Found<'_> {
     }
 
     fn add_value(&mut self, der: &[u8]) -> Result<(), PkiError> {
+        if self.is_download {
+            return self.add(CRL, der);
+        }
         if X509Certificate::from_der(der).is_ok() {
             return self.add(CERTIFICATE, der);
         }

@@ -100,3 +100,18 @@ fn crl_of_another_key_of_the_same_ca_does_not_replace_the_downloaded_crl() {
     assert_eq!(outcome.err(), Some(CrlRefusal::OtherKey("O=Example, CN=root".into())));
     assert_ne!(download(&store, &later).signer(), in_use.signer(), "a first download is accepted");
 }
+
+#[test]
+fn downloaded_crl_may_be_encoded_like_a_crl_file() {
+    let ca = TestCa::root(ca_parameters("root"));
+    let (store, pem) = (store(&[&ca], &[], false), crl(&ca, &[7]));
+    let der = download(&store, &pem).der().to_vec();
+    for response in [
+        format!("\u{feff}{pem}").into_bytes(),
+        pem.replace('\n', "\r\n  ").into_bytes(),
+        [der.as_slice(), b"\r\n".as_slice()].concat(),
+    ] {
+        let found = store.verify_download(URL, &response, None).unwrap().unwrap();
+        assert_eq!(found.der(), der);
+    }
+}
