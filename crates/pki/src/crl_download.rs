@@ -48,6 +48,14 @@ pub enum CrlRefusal {
     /// The response holds more than one CRL.
     #[error("the response contains more than one CRL")]
     Several,
+    /// The CRL exceeds the size limit for one CRL.
+    #[error("the CRL has {bytes} bytes as DER, but one CRL may have at most {mib_max} MiB")]
+    TooLarge {
+        /// The size of the CRL as DER.
+        bytes: usize,
+        /// The limit in MiB.
+        mib_max: usize,
+    },
     /// No certificate of the `[[ca]]` section has signed the CRL, which has this issuer name.
     #[error("the CRL of {0:?} is not signed by any certificate of this CA")]
     Signature(String),
@@ -71,6 +79,9 @@ impl CrlRefusal {
         match self {
             Self::Unusable(_) | Self::Several => {
                 "set crl_url to a URL that serves one complete CRL, as DER or PEM"
+            }
+            Self::TooLarge { .. } => {
+                "have the CA leave expired certificates out of its CRL, or partition the CRL and list each part in crl_url"
             }
             Self::Signature(_) => {
                 "correct crl_url, or add the certificate of the CRL's issuer to certificate_file in the same [[ca]] section"
@@ -212,7 +223,8 @@ impl CaStore {
     }
 
     /// Parses and verifies the response from `url`, in DER or PEM. Returns `None` if the response
-    /// is the CRL `in_use`. This takes about a second for the largest CRLs.
+    /// is the CRL `in_use`. This takes about a second for the largest CRLs. A CRL of more than
+    /// `bytes_max` bytes as DER is refused before it is parsed.
     ///
     /// # Errors
     /// Returns the reason why the response must not replace the CRL in use.
@@ -221,9 +233,13 @@ impl CaStore {
         url: &str,
         response: &[u8],
         in_use: Option<&DownloadedCrl>,
+        bytes_max: usize,
     ) -> Result<Option<DownloadedCrl>, CrlRefusal> {
         let ders = crate::formats::downloaded_crls(response).map_err(CrlRefusal::Unusable)?;
         let [der] = <[_; 1]>::try_from(ders).map_err(|_| CrlRefusal::Several)?;
+        if der.len() > bytes_max {
+            return Err(CrlRefusal::TooLarge { bytes: der.len(), mib_max: bytes_max >> 20 });
+        }
         if in_use.is_some_and(|it| it.der() == der) {
             return Ok(None);
         }

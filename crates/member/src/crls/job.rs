@@ -1,6 +1,6 @@
 //! The slow work on CRLs, which the I/O shell runs outside the time-critical thread.
 
-use holdfast_cluster::limits::CRLS_BYTES_MAX;
+use holdfast_cluster::limits::{CRL_BYTES_MAX, CRLS_BYTES_MAX};
 use holdfast_cluster::{CrlOrigin, Crls, StoredCrl};
 use holdfast_pki::{CaStore, DownloadedCrl};
 use std::collections::BTreeMap;
@@ -139,7 +139,7 @@ impl CrlJob {
         let request = CrlRequest { url: &url, ca_certificates: cas.certificates_of_url(&url) };
         let body = fetch(&request).map_err(|reason| DownloadFailure::new(&reason, UNREACHABLE));
         let new = body.and_then(|body| {
-            cas.verify_download(&url, &body, in_use.as_ref())
+            cas.verify_download(&url, &body, in_use.as_ref(), CRL_BYTES_MAX)
                 .map_err(|refusal| DownloadFailure::new(&refusal.to_string(), refusal.remedy()))
         });
         CrlJobResult(Outcome::Downloaded(new.map(|new| Download {

@@ -6,6 +6,7 @@ use crate::{CaEntry, CaStore, CrlRefusal, CrlUrls, DownloadedCrl};
 use std::sync::Arc;
 
 const URL: &str = "http://ca.example.org/ca.crl";
+const BYTES_MAX: usize = 1 << 20;
 
 fn store(cas: &[&TestCa], crls: &[&[u8]], allow_missing_crl: bool) -> Arc<CaStore> {
     let cas: String = cas.iter().map(|ca| ca.pem.as_str()).collect();
@@ -15,7 +16,7 @@ fn store(cas: &[&TestCa], crls: &[&[u8]], allow_missing_crl: bool) -> Arc<CaStor
 }
 
 fn download(store: &CaStore, pem: &str) -> DownloadedCrl {
-    store.verify_download(URL, pem.as_bytes(), None).unwrap().unwrap()
+    store.verify_download(URL, pem.as_bytes(), None, BYTES_MAX).unwrap().unwrap()
 }
 
 fn verdict(trust: &Trust, ca: &TestCa, serial: u64) -> Result<(), PkiError> {
@@ -70,7 +71,7 @@ fn downloaded_crl_must_be_signed_by_the_ca_and_must_not_undo_revocations() {
     let pem = issued(5, 5);
     let in_use = download(&store, &pem);
     let outcome = |response: &[u8]| {
-        store.verify_download(URL, response, Some(&in_use)).map(|new| new.is_some())
+        store.verify_download(URL, response, Some(&in_use), BYTES_MAX).map(|new| new.is_some())
     };
     assert_eq!([outcome(pem.as_bytes()), outcome(in_use.der())], [Ok(false), Ok(false)]);
     for (response, expected) in [
@@ -86,7 +87,8 @@ fn downloaded_crl_must_be_signed_by_the_ca_and_must_not_undo_revocations() {
     ] {
         assert_eq!(outcome(response.as_bytes()), expected);
     }
-    let elsewhere = store.verify_download("http://other.example.org/", pem.as_bytes(), None);
+    let elsewhere =
+        store.verify_download("http://other.example.org/", pem.as_bytes(), None, BYTES_MAX);
     assert!(matches!(elsewhere, Err(CrlRefusal::Signature(_))));
 }
 
@@ -96,7 +98,7 @@ fn crl_of_another_key_of_the_same_ca_does_not_replace_the_downloaded_crl() {
     let store = store(&[&old, &new], &[], true);
     let in_use = download(&store, &crl(&old, &[7]));
     let later = List { month: 6, ..List::of(&new, &[]) }.signed(&new);
-    let outcome = store.verify_download(URL, later.as_bytes(), Some(&in_use));
+    let outcome = store.verify_download(URL, later.as_bytes(), Some(&in_use), BYTES_MAX);
     assert_eq!(outcome.err(), Some(CrlRefusal::OtherKey("O=Example, CN=root".into())));
     assert_ne!(download(&store, &later).signer(), in_use.signer(), "a first download is accepted");
 }
@@ -111,7 +113,17 @@ fn downloaded_crl_may_be_encoded_like_a_crl_file() {
         pem.replace('\n', "\r\n  ").into_bytes(),
         [der.as_slice(), b"\r\n".as_slice()].concat(),
     ] {
-        let found = store.verify_download(URL, &response, None).unwrap().unwrap();
+        let found = store.verify_download(URL, &response, None, BYTES_MAX).unwrap().unwrap();
         assert_eq!(found.der(), der);
     }
+}
+
+#[test]
+fn downloaded_crl_above_the_size_limit_is_refused_before_it_is_parsed() {
+    let store = store(&[&TestCa::root(ca_parameters("root"))], &[], false);
+    let mut response = vec![0x30, 0x83, 0x10, 0, 0];
+    response.resize(BYTES_MAX + 5, 0);
+    let refusal = store.verify_download(URL, &response, None, BYTES_MAX).unwrap_err();
+    let expected = "the CRL has 1048581 bytes as DER, but one CRL may have at most 1 MiB";
+    assert_eq!(refusal.to_string(), expected);
 }
