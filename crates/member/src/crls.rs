@@ -51,6 +51,8 @@ pub(crate) struct CrlKeeper {
     parsed: Arc<ParsedLists>,
     is_parsing: bool,
     is_owner: bool,
+    /// Whether this member is the owner and has parsed the lists that earlier owners stored.
+    has_caught_up: bool,
     transfer: Transfer,
     /// The log index of the last proposed command. The next command waits until that command is
     /// applied, so that a grant never queues behind more than one part.
@@ -110,6 +112,13 @@ impl CrlKeeper {
         self.parsed.version != cx.replica.state().crls().version()
     }
 
+    /// Returns whether new logins must wait, because this new owner would admit peers that the
+    /// previous owner refused as revoked. The owner's own downloads hold no logins, because such a
+    /// CRL has not been in force yet.
+    pub(crate) fn holds_logins(&self, cx: &Context) -> bool {
+        !self.has_caught_up && self.is_behind(cx)
+    }
+
     fn has_work(&self) -> bool {
         !self.urls.is_empty() || !self.parsed.lists.is_empty()
     }
@@ -127,6 +136,7 @@ impl CrlKeeper {
             let job = CrlJob::parse(Arc::clone(&self.parsed), cx.replica.state().crls().clone());
             cx.out.push(Output::RunCrlJob(job));
         }
+        self.has_caught_up = cx.is_owner() && !self.holds_logins(cx);
         if std::mem::replace(&mut self.is_owner, cx.is_owner()) != cx.is_owner() {
             self.urls.values_mut().for_each(Schedule::restart);
             (self.proposed, self.check_at) = (0, Nanos::ZERO);

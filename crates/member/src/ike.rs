@@ -159,7 +159,7 @@ impl Member {
     /// Passes a datagram that came from the MAC address `host` to IKE, if IKE may handle it now.
     pub(crate) fn on_ike(&mut self, now: Nanos, datagram: &Datagram, host: MacAddr) {
         let known =
-            self.ike_is_complete() || self.exchanges.ike_runs() && self.ike.knows_sa_of(datagram);
+            self.takes_logins() || self.exchanges.ike_runs() && self.ike.knows_sa_of(datagram);
         if !self.cx.is_active_owner(now)
             || !known
             || waits_for_members(&self.cx, &self.ike, now, datagram)
@@ -276,6 +276,11 @@ impl Member {
     /// Returns whether IKE is consistent with the replicated records and has loaded all of them.
     pub(crate) fn ike_is_complete(&self) -> bool {
         self.sas.are_loaded() && self.exchanges.ike_runs()
+    }
+
+    /// Returns whether IKE knows all SAs and revocations, as it must to judge a new peer.
+    pub(crate) fn takes_logins(&self) -> bool {
+        self.ike_is_complete() && !self.crls.holds_logins(&self.cx)
     }
 
     /// Returns whether IKE may start or answer exchanges on its SAs, which it must not do during a

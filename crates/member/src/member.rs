@@ -354,7 +354,7 @@ impl Member {
             self.advance_handover(now);
             self.begin_renewals(now);
             if self.initiator.is_due(&self.cx, now) {
-                let is_ike_ready = self.may_begin_exchange(now) && self.ike_is_complete();
+                let is_ike_ready = self.may_begin_exchange(now) && self.takes_logins();
                 self.initiator.advance(&mut self.cx, &mut self.ike, now, is_ike_ready);
             }
             self.advance_crls(now);

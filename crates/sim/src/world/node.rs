@@ -132,7 +132,7 @@ pub struct Node {
     paused: Option<Nanos>,
     /// The events that the simulated member has not processed yet.
     inbox: VecDeque<Input>,
-    /// The parsed configurations that are held back, while the parser is stalled.
+    /// The parsed configurations and CRLs that are held back, while the parser is stalled.
     unparsed: Option<Vec<Input>>,
     events: Vec<(Nanos, MemberEvent)>,
     notices: Vec<(Nanos, TargetId, OwnerAnnouncement)>,
@@ -353,7 +353,15 @@ impl Node {
         self.replies.remove(&id)
     }
 
-    /// Stalls or resumes the parsing of configurations, and returns the results that were held back.
+    /// Queues the result of parsing for the member, or holds it back while the parser is stalled.
+    fn on_parsed(&mut self, input: Input) {
+        match &mut self.unparsed {
+            Some(unparsed) => unparsed.push(input),
+            None => self.inbox.push_back(input),
+        }
+    }
+
+    /// Stalls or resumes parsing, and returns the results that were held back.
     pub(super) fn stall_parser(&mut self, stalled: bool) -> Vec<Input> {
         std::mem::replace(&mut self.unparsed, stalled.then(Vec::new)).unwrap_or_default()
     }
@@ -611,11 +619,7 @@ impl Node {
                 Output::ReadSettings { purpose, settings, basis } => {
                     let outcome = super::settings::read(&self.config, &settings);
                     let outcome = outcome.map(|shared| basis.prepare(purpose, shared));
-                    let input = Input::SettingsRead { purpose, outcome };
-                    match &mut self.unparsed {
-                        Some(unparsed) => unparsed.push(input),
-                        None => self.inbox.push_back(input),
-                    }
+                    self.on_parsed(Input::SettingsRead { purpose, outcome });
                 }
                 Output::Others { .. } | Output::Discard(_) => {}
                 Output::AskServer { ike, question, .. } => {
@@ -624,7 +628,7 @@ impl Node {
                 }
                 Output::RunCrlJob(job) if job.is_download() => self.crl_download = Some(job),
                 Output::RunCrlJob(job) => {
-                    self.inbox.push_back(Input::CrlJobDone(job.run(0, |_| Err(String::new()))));
+                    self.on_parsed(Input::CrlJobDone(job.run(0, |_| Err(String::new()))));
                 }
                 Output::RunJob(job) => self.inbox.push_back(Input::JobDone(job.run())),
                 Output::Disconnected { ticket, outcome } => {

@@ -185,7 +185,7 @@ impl World {
         self.checks.expect_mapping(map);
     }
 
-    /// Holds back or releases the configurations that a member asks to have parsed.
+    /// Holds back or releases the configurations and CRLs that a member asks to have parsed.
     pub fn stall_parser(&mut self, id: MemberId, stalled: bool) {
         let released = self.nodes.get_mut(&id).map(|node| node.stall_parser(stalled));
         released.into_iter().flatten().for_each(|input| self.input(id, input));

@@ -162,3 +162,35 @@ fn unchanged_or_failed_crl_download_keeps_the_list_also_after_a_restart_of_all_m
     let found = problems(&mut world, second);
     assert!(found.iter().all(|(what, _)| !what.contains("CRL")), "{found:?}");
 }
+
+#[test]
+fn new_owner_keeps_tunnels_but_holds_logins_until_it_has_parsed_the_replicated_crl() {
+    for (serials, is_revoked) in [(PEER_SERIAL..4, true), (2..5, false)] {
+        let mut world = with_first_crl();
+        world.peers_mut()[0].set_ignoring_requests(false);
+        let first = owner(&world);
+        let others: Vec<_> = MEMBERS.into_iter().filter(|id| *id != first).collect();
+        others.iter().for_each(|id| world.stall_parser(*id, true));
+        refresh(&mut world, Ok(&crl(2, serials)));
+        world.run_for_ms(500);
+        assert_eq!(owner_state(&world).children().len() == 0, is_revoked);
+        world.kill(first);
+        world.run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|it| it != first)).unwrap();
+        let since = world.now();
+        world.run_for_ms(3_000);
+        assert_eq!(world.peers()[0].was_answered_since(since), !is_revoked);
+
+        let logins =
+            |world: &World| world.node(owner(world)).unwrap().member().ike_counters().established;
+        let (before, now) = (logins(&world), world.now());
+        world.peers_mut()[0].set_traffic(now, None);
+        world.peers_mut()[0].forget();
+        world.peers_mut()[0].connect(now);
+        world.run_for_ms(1_000);
+        assert_eq!(logins(&world), before, "a peer was judged by an outdated CRL");
+
+        others.iter().for_each(|id| world.stall_parser(*id, false));
+        world.run_for_ms(20_000);
+        assert_eq!(logins(&world) > before, !is_revoked);
+    }
+}
