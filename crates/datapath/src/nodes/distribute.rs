@@ -284,10 +284,12 @@ impl<P: Port> Nodes<P> {
         count: &mut u64,
     ) -> Option<P::Buf> {
         let Parts { connections, io, .. } = K::parts(self);
-        let header = known.and_then(|target| connections.hops.get(target));
+        let Some(&header) = known.and_then(|target| connections.hops.get(target)) else {
+            return packets.next();
+        };
         let mtu = io.mtu(Side::Inside);
         for mut buf in packets {
-            let (Some(header), packet) = (header, buf.bytes()) else { return Some(buf) };
+            let packet = buf.bytes();
             let (len, start) = (packet.len(), buf.headroom().checked_sub(ethernet::HEADER_LEN));
             if len > mtu || is_tcp && K::may_open_or_close(packet) {
                 return Some(buf);
@@ -295,7 +297,7 @@ impl<P: Port> Nodes<P> {
             let frame = start.map(|start| buf.reframe(start, ethernet::HEADER_LEN + len));
             let Some(Ok(frame)) = frame else { return Some(buf) };
             if let Some(front) = frame.first_chunk_mut() {
-                *front = *header;
+                *front = header;
             }
             io.send(Side::Inside, buf);
             *count += 1;
