@@ -18,7 +18,7 @@ use holdfast_datapath::{
 use holdfast_maglev::Table;
 use holdfast_packet::{MacAddr, Nanos};
 use services::NamedServices;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The state of one target in one service, as this member sees it.
@@ -123,6 +123,13 @@ impl Balancer {
         self.markers.clear();
         self.named.follow(config);
         self.changed_in = None;
+        // The previous owner's table must not send new flows to a target that has left the default
+        // service.
+        let targets = config.targets().iter().filter(|target| target.in_default_service);
+        let ids: BTreeSet<u64> = targets.map(|target| target.id.0).collect();
+        if !self.distributed.iter().all(|(id, _)| ids.contains(id)) {
+            self.trusted_until = Nanos::ZERO;
+        }
     }
 
     /// Resets the flow counters and installs the `inherited` flow placements when this member

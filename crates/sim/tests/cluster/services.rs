@@ -109,6 +109,16 @@ fn udp_flows_join_a_new_service_on_their_hosts_and_stay_there_at_a_failover() {
 }
 
 #[test]
+fn target_that_leaves_the_default_service_just_after_a_failover_gets_none_of_its_new_flows() {
+    let mut world = serving(Setup::default(), &[]);
+    let first = owner(&world);
+    world.kill(first);
+    takeover_ms(&mut world, first);
+    set(&mut world, "service.other", "9 t1 t2");
+    assert_eq!(open_flows(&mut world), "default/t3");
+}
+
+#[test]
 fn failover_soon_after_a_service_changed_moves_only_the_flows_of_a_removed_target() {
     let mut world = serving(Setup::default(), &[("service.echo", "7 t1 t2")]);
     let before = flows(&mut world);
