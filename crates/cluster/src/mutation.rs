@@ -123,12 +123,21 @@ pub enum Mutation {
     /// A bug injected in simulations: a peer whose access is revoked is only asked to delete its
     /// SAs.
     WithdrawalOnlyAsks,
+    /// A bug injected in simulations: a tunnel that moves to another connection keeps the access
+    /// rules of its first connection.
+    MoveKeepsRules,
+    /// A bug injected in simulations: a new owner that has not parsed the latest revision forwards
+    /// packets by its outdated access rules.
+    OutdatedRulesUsed,
+    /// A bug injected in simulations: the owner does not tell the standbys which flows are on
+    /// another target than a new flow would get.
+    PlacementsUnlisted,
 }
 
 impl Mutation {
     /// All deliberate bugs that a simulation can inject.
     #[cfg(any(test, feature = "testing"))]
-    pub const ALL: [Self; 43] = [
+    pub const ALL: [Self; 46] = [
         Self::LeaseIgnored,
         Self::PromiseIgnored,
         Self::QuarantineSkipped,
@@ -172,6 +181,9 @@ impl Mutation {
         Self::SilenceUnconfirmed,
         Self::TakeoverUnreviewed,
         Self::WithdrawalOnlyAsks,
+        Self::MoveKeepsRules,
+        Self::OutdatedRulesUsed,
+        Self::PlacementsUnlisted,
     ];
 }
 

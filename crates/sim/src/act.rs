@@ -2,7 +2,7 @@
 
 use crate::plan::{Action, Difference, Fault};
 use crate::run::Run;
-use crate::world::{DiskHealth, RunState, Weather, World, traffic_of};
+use crate::world::{DiskHealth, Peer, RunState, Weather, World, traffic_of};
 use holdfast_cluster::{MemberId, MemberRecord};
 use holdfast_crypto::SecretBytes;
 use holdfast_member::{MemberConfig, OperatorRequest};
@@ -108,6 +108,10 @@ impl Run<'_> {
             (Action::Configure(member, change), _) => {
                 self.request_change(*member, *change, fault.number);
             }
+            (Action::Set(settings), _) => self.request_settings(settings, fault.number),
+            (Action::NewFlows, _) => world.peers_mut().iter_mut().for_each(Peer::new_flows),
+            (Action::FailChecks(targets), _) => world.set_checks("echo", targets, false),
+            (Action::StallParser(id), _) => world.stall_parser(*id, true),
             (Action::TargetOff(number), _) => {
                 if let Some(target) = world.target_mut(*number) {
                     target.on = false;
@@ -162,6 +166,8 @@ impl Run<'_> {
             }
             (Action::PortDown(id, side), _) => world.set_port(*id, *side, true),
             (Action::Disk(id, _), _) => world.set_disk(*id, DiskHealth::Good),
+            (Action::FailChecks(targets), _) => world.set_checks("echo", targets, true),
+            (Action::StallParser(id), _) => world.stall_parser(*id, false),
             (Action::TargetOff(number), _) => {
                 if let Some(target) = world.target_mut(*number) {
                     target.on = true;
@@ -323,6 +329,8 @@ pub(crate) fn ends(action: &Action) -> bool {
             | Action::Remap(_)
             | Action::Spoof(_)
             | Action::Configure(..)
+            | Action::Set(_)
+            | Action::NewFlows
     )
 }
 

@@ -3,6 +3,7 @@
 use crate::outage::Outage;
 use crate::plan::Plan;
 use crate::run::{Outcome, run};
+use crate::world::ServiceCounts;
 use holdfast_cluster::Mutation;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,6 +43,8 @@ pub struct Report {
     pub takeovers: u64,
     /// The failover outages in simulated time, as defined in the crate documentation.
     pub outages: Vec<Outage>,
+    /// The total amount of work that the checks of services and access rules have done.
+    pub services: ServiceCounts,
 }
 
 impl Report {
@@ -50,6 +53,7 @@ impl Report {
         self.steps += outcome.steps;
         self.takeovers += outcome.takeovers;
         self.outages.extend(outcome.outages);
+        self.services.add(&outcome.services);
         if let Some(first) = outcome.failures.into_iter().next() {
             self.failures += 1;
             if self.failed.len() < FAILED_MAX {

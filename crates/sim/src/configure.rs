@@ -9,6 +9,8 @@
 //! * The next change succeeds.
 
 use crate::run::{LIVENESS_MS, Run};
+use crate::services::Settings;
+use crate::world::FIRST_LIST_MS;
 use holdfast_cluster::MemberId;
 use holdfast_member::{OperatorReply, OperatorRequest, RequestedSettings, SettingsRequest};
 
@@ -18,6 +20,9 @@ const LOOK_MS: u64 = 10;
 /// The number of the first configuration change after all simulated faults are healed, which is
 /// above the number of any fault.
 const LAST_CHANGES: usize = 1_000;
+
+/// The number of the change that sets up a plan's services, which no fault has either.
+const FIRST_SETTINGS: usize = LAST_CHANGES - 1;
 
 /// The highest load-balancing weight that a simulated configuration change gives a target.
 const WEIGHTS: usize = 90;
@@ -82,6 +87,36 @@ impl Run<'_> {
         let request = OperatorRequest::ChangeSettings(Box::new(change.wish(number)));
         let question = self.world.ask(member, request);
         self.changes.asked.push((member, question, number));
+    }
+
+    /// Asks the owner, if there is one, to replace the services, the access rules and the groups.
+    pub(crate) fn request_settings(&mut self, settings: &Settings, number: usize) {
+        let Some(owner) = self.world.owner() else { return };
+        let texts = settings.0.iter();
+        let texts =
+            texts.map(|(name, text)| (name.clone(), text.as_ref().map(|it| it.as_bytes().into())));
+        let request = SettingsRequest {
+            change: RequestedSettings::Some(texts.collect()),
+            note: note(number),
+            confirm_within_s: 0,
+            spares_users: false,
+            is_plan: false,
+        };
+        let question = self.world.ask(owner, OperatorRequest::ChangeSettings(Box::new(request)));
+        self.changes.asked.push((owner, question, number));
+    }
+
+    /// Gives the cluster the plan's first services, if it has any, and waits until the owner shares
+    /// its flows with the standbys. Returns false if the settings do not take effect.
+    pub(crate) fn set_up_services(&mut self, limit_ms: u64) -> bool {
+        if !self.plan.setup.services {
+            return true;
+        }
+        if self.wait_for_first_revision(limit_ms) {
+            self.request_settings(&self.plan.settings, FIRST_SETTINGS);
+            self.world.run_for_ms(FIRST_LIST_MS);
+        }
+        self.world.run_until(limit_ms, |world| world.revision() == Some(2)).is_some()
     }
 
     /// Collects the members' replies to configuration requests, which a member would lose in a

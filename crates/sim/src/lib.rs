@@ -60,6 +60,11 @@
 //! done must be a revision, a change that one member cannot use must be rejected, and the next
 //! change must succeed.
 //!
+//! In one plan in five, the cluster has named services, access rules and groups, and an operator
+//! changes them during the faults. Each packet that the owner forwards must be allowed by the rules
+//! and go to a target of its service, and no flow may move to another target without a
+//! [`Cause`](world::Cause).
+//!
 //! Nearly every seed also runs a [`Drill`] on a separate cluster. For one seed in four, the drill
 //! is a lasting partial failure of a port, a replication link or a disk, and checks that an owner
 //! that cannot serve steps down (invariant 4). For one seed in five, it changes access rights while
@@ -113,6 +118,7 @@ mod outage;
 mod plan;
 mod run;
 mod series;
+mod services;
 mod shrink;
 pub mod world;
 
@@ -122,4 +128,5 @@ pub use drill::{AccessChange, Drill, PartialFailure};
 pub use outage::Outage;
 pub use plan::{Action, Difference, Fault, Plan};
 pub use run::{LIVENESS_MS, Outcome, QUIET_MS, run, run_verbose};
+pub use services::Settings;
 pub use shrink::shrink;

@@ -5,6 +5,7 @@
 
 use clap::Parser;
 use holdfast_sim::line_rate::{DISKS_US, ManySas, OneTunnel, Row};
+use holdfast_sim::world::ServiceCounts;
 use holdfast_sim::{Campaign, Mutation, Plan, Report, campaign, first_catch, run_verbose, shrink};
 use serde::Serialize;
 use std::path::PathBuf;
@@ -71,6 +72,9 @@ struct Json {
     virtual_outages: usize,
     /// The failover outages of simulated clusters with crash monitors.
     virtual_guarded_outage_ms: Option<OutageMs>,
+    forbidden_packets: u64,
+    flows_across_changes: u64,
+    flows_across_failovers: u64,
 }
 
 #[derive(Serialize)]
@@ -132,6 +136,9 @@ fn one(seed: u64, arguments: &Arguments) -> ExitCode {
         plan = plan.keep(numbers);
     }
     println!("{:?}", plan.setup);
+    if plan.setup.services {
+        println!("{:?}", plan.settings);
+    }
     plan.faults.iter().for_each(|fault| println!("{fault}"));
     plan.drill.iter().for_each(|drill| println!("then the drill {drill:?}"));
     let outcome = run_verbose(&plan);
@@ -141,6 +148,7 @@ fn one(seed: u64, arguments: &Arguments) -> ExitCode {
         outcome.trace_hash, outcome.steps, outcome.takeovers
     );
     outcome.outages.iter().for_each(|outage| println!("outage: {:?} ns", outage.parts()));
+    show_services(&outcome.services);
     outcome.failures.iter().for_each(|failure| println!("FAILED: {failure}"));
     if outcome.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -167,6 +175,7 @@ fn many(arguments: &Arguments) -> ExitCode {
         "{} seeds, {} failures, {} steps, {} takeovers",
         json.seeds, json.failures, json.steps, json.takeovers
     );
+    show_services(&report.services);
     if let Some(OutageMs { p50, p99, max }) = &json.virtual_outage_ms {
         let count = json.virtual_outages;
         println!("virtual outage of {count} kills: p50 {p50} ms, p99 {p99} ms, max {max} ms");
@@ -186,6 +195,20 @@ fn many(arguments: &Arguments) -> ExitCode {
         return ExitCode::FAILURE;
     }
     if report.failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn show_services(counts: &ServiceCounts) {
+    if counts.revisions == 0 {
+        return;
+    }
+    println!(
+        "services: {} revisions, {} forbidden packets tried, {} flows watched across a change and {} across a failover",
+        counts.revisions,
+        counts.forbidden_packets,
+        counts.flows_across_changes,
+        counts.flows_across_failovers
+    );
+    println!("  flows that moved, by cause: {:?}", counts.moves);
 }
 
 fn show_progress(wanted: Campaign, report: &Report, elapsed: Duration) {
@@ -220,6 +243,9 @@ fn to_json(report: &Report) -> Json {
         virtual_outage_ms: summary(Report::outage_ms),
         virtual_outages: report.outages.iter().filter(|outage| !outage.has_crash_monitor).count(),
         virtual_guarded_outage_ms: summary(Report::guarded_outage_ms),
+        forbidden_packets: report.services.forbidden_packets,
+        flows_across_changes: report.services.flows_across_changes,
+        flows_across_failovers: report.services.flows_across_failovers,
     }
 }
 

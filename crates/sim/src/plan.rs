@@ -6,6 +6,7 @@ use crate::configure::Change;
 use crate::draw::FaultGenerator;
 use crate::drill::Drill;
 use crate::series::series;
+use crate::services::{Settings, add_services};
 use crate::world::{DiskHealth, Login, Network, Setup, Weather};
 use holdfast_cluster::MemberId;
 use holdfast_ike::{SyncSupport, TakeoverPolicy};
@@ -131,6 +132,14 @@ pub enum Action {
     Login(usize, u64),
     /// An operator changes the configuration at a member.
     Configure(MemberId, Change),
+    /// An operator replaces the services, the access rules and the groups at the owner.
+    Set(Settings),
+    /// Each client replaces half of its flows.
+    NewFlows,
+    /// These targets fail the health check of the service `echo` for a while.
+    FailChecks(Vec<u8>),
+    /// A member does not finish parsing the active revision for a while.
+    StallParser(MemberId),
 }
 
 /// A difference between one member's configuration file and the other members' files.
@@ -186,6 +195,8 @@ pub struct Plan {
     pub setup: Setup,
     /// Microseconds between two requests of each peer.
     pub interval_us: u64,
+    /// The services, access rules and groups that the cluster gets before the peers connect.
+    pub settings: Settings,
     /// The faults to inject into the simulation, sorted by start time.
     pub faults: Vec<Fault>,
     /// The scripted failure scenario (drill) that runs afterwards on a separate cluster.
@@ -234,7 +245,10 @@ impl Plan {
             faults.extend(changes);
             faults.sort_by_key(|fault| fault.at_us);
         }
-        Self { seed, setup, interval_us, faults, drill: Drill::of_seed(seed) }
+        let (settings, drill) = (Settings::default(), Drill::of_seed(seed));
+        let mut plan = Self { seed, setup, interval_us, settings, faults, drill };
+        add_services(&mut plan, start_us);
+        plan
     }
 
     /// Returns a copy of this simulation plan with only the faults that have these numbers.

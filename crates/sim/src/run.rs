@@ -5,7 +5,9 @@ use crate::act::ends;
 use crate::configure::Changes;
 use crate::outage::Outage;
 use crate::plan::{Action, Fault, Plan};
-use crate::world::{Disk, DiskHealth, Network, Peer, RunState, Violation, Weather, World};
+use crate::world::{
+    Disk, DiskHealth, Network, Peer, RunState, ServiceCounts, Violation, Weather, World,
+};
 use holdfast_cluster::MemberId;
 use holdfast_ike::TakeoverPolicy;
 use holdfast_member::{MemberEvent, OperatorRequest};
@@ -47,6 +49,8 @@ pub struct Outcome {
     pub takeovers: u64,
     /// Virtual outages of the unplanned takeovers in an otherwise healthy cluster.
     pub outages: Vec<Outage>,
+    /// The amount of work that the checks of services and access rules have done.
+    pub services: ServiceCounts,
     /// The members' events and final states, in human-readable form.
     pub log: Vec<String>,
 }
@@ -148,6 +152,10 @@ impl<'a> Run<'a> {
     }
 
     fn connect(&mut self) -> bool {
+        if !self.set_up_services(CONNECT_MS) {
+            self.failures.push("a healthy cluster does not accept its services".to_owned());
+            return false;
+        }
         let world = &mut self.world;
         let owned = world.run_until(CONNECT_MS, |world| world.owner().is_some());
         let now = world.now();
@@ -219,6 +227,7 @@ impl<'a> Run<'a> {
             && self.plan.setup.timing == Timing::DEFAULT
             && self.plan.setup.loss_per_mille == 0
             && self.plan.setup.load_us == 0
+            && !self.plan.setup.services
             && self.plan.setup.members > 2
             && self.world.owner().is_some()
             && self.world.peers().iter().all(Peer::is_connected)
@@ -309,6 +318,7 @@ impl<'a> Run<'a> {
             steps: self.world.steps(),
             takeovers: takeovers(&self.world),
             outages: self.outages,
+            services: self.world.service_counts(),
             log: if tell || !self.failures.is_empty() { log(&mut self.world) } else { Vec::new() },
             failures: self.failures,
         }

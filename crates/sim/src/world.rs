@@ -46,6 +46,7 @@ mod services;
 mod settings;
 mod setup;
 mod trace;
+mod watch;
 
 pub use checks::{Checks, Violation};
 pub use clock::Clock;
@@ -63,9 +64,12 @@ pub use nic::{Driver, KeyUpdate, Nic, SpiRules, toeplitz};
 pub use node::{Node, RunState};
 pub use peer::Peer;
 pub use radius::INTERIM_S;
+pub(crate) use services::SERVICES_TARGETS;
 pub use services::service_id;
 pub use settings::{setting, settings_of, traffic_of};
 pub use setup::{BEYOND, GATEWAY, HOST, PEERS_MAX, SERVICE, Setup};
+pub use watch::{Cause, Request, ServiceCounts};
+pub(crate) use watch::{FIRST_LIST_MS, GROUP_CONNECTIONS};
 
 use crowd::Crowd;
 use holdfast_cluster::{MemberId, SettingMap};
@@ -81,6 +85,7 @@ use node::{NodeOutputs, SentFrame};
 use setup::{COMMON, INSIDE, address_of, inject_mutation, member_config, peer_setup, targets};
 use std::collections::{BTreeMap, BTreeSet};
 use trace::Trace;
+use watch::Watch;
 
 /// The number of simulation steps between two runs of the expensive invariant checks.
 const INSPECT_STEPS: u64 = 512;
@@ -163,6 +168,8 @@ pub struct World {
     recording: bool,
     recorded: Vec<Vec<u8>>,
     checks: Checks,
+    /// The checks of services and access rules, if the setup has services.
+    watch: Option<Watch>,
     steps: u64,
     livelock: LivelockDetector,
     trace: Trace,
@@ -211,6 +218,7 @@ impl World {
             recording: false,
             recorded: Vec::new(),
             checks: Checks::new([COMMON, INSIDE]),
+            watch: None,
             steps: 0,
             livelock: LivelockDetector::default(),
             trace: Trace::default(),
@@ -223,6 +231,7 @@ impl World {
             leaving: BTreeSet::new(),
             setup,
         };
+        world.watch = world.setup.services.then(|| Watch::new(&world.peers));
         if world.setup.policy == TakeoverPolicy::Sync {
             world.checks.allow_synchronisation();
         }
@@ -456,6 +465,7 @@ impl World {
                 }
                 let ids: Vec<MemberId> = self.nodes.keys().copied().collect();
                 ids.into_iter().for_each(|id| self.run_node(id));
+                self.watch_time();
                 self.schedule(HOUSEKEEPING_US, Event::Housekeeping);
             }
         }
@@ -506,6 +516,9 @@ impl World {
             {
                 self.checks.leads(*at, *term, (id, boots));
             }
+            if let (MemberEvent::HandoverStarted { .. }, Some(watch)) = (event, &mut self.watch) {
+                watch.note_switchover(*at);
+            }
         }
         let sync_us = self.setup.sync_us.saturating_add(node.sync_extra_us());
         for (to, lane, bytes) in outputs.messages {
@@ -517,8 +530,9 @@ impl World {
         for (outbound, pair) in outputs.installed {
             self.checks.outbound_installed(id, outbound, pair);
         }
+        self.watch_member(id, &outputs.frames);
         for sent in outputs.frames {
-            let Some(SentFrame { side, has_lease, frame }) = self.pass_crowd(id, sent) else {
+            let Some(SentFrame { side, has_lease, frame, .. }) = self.pass_crowd(id, sent) else {
                 continue;
             };
             self.checks.sent(self.now, id, side, has_lease, &frame);

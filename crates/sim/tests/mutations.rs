@@ -131,6 +131,11 @@ assert_detected! {
     // Access control follows the replicated state.
     detects_takeover_unreviewed: TakeoverUnreviewed, 12 => ["withdrawn peer"];
     detects_withdrawal_only_asks: WithdrawalOnlyAsks, 7 => ["withdrawn peer"];
+
+    // Services, access rules and groups.
+    detects_move_keeps_rules: MoveKeepsRules, 41 => ["ForbiddenPacket"];
+    detects_outdated_rules_used: OutdatedRulesUsed, 17 => ["ForbiddenPacket"];
+    detects_placements_unlisted: PlacementsUnlisted, 41 => ["FlowMoved"];
 }
 
 assert_detected_as! {

@@ -20,6 +20,10 @@ fn fixed_simulation_seeds_violate_no_invariant() {
     assert_eq!(report.failed, [], "replay with holdfast-sim --seed N");
     assert!(report.takeovers > seeds, "the faults cause failovers");
     assert!(report.outage_ms(500).is_some(), "some outages are measured without other faults");
+    let services = report.services;
+    assert!(services.forbidden_packets > 1_000, "{services:?}");
+    assert!(services.flows_across_changes > 100, "{services:?}");
+    assert!(services.flows_across_failovers > 100, "{services:?}");
     let slow = (1..=SEEDS).filter(|seed| Plan::new(*seed).setup.load_us > 0);
     assert!(slow.count() > 11, "loading SAs takes time in about one plan in four");
 }
@@ -118,7 +122,8 @@ fn sole_holder_of_log_entries_lost_in_a_rollback_adopts_the_majoritys_log() {
 #[test]
 fn simulator_is_deterministic_for_a_given_seed() {
     let mut before = 0;
-    for seed in 1..=8 {
+    let with_services = (1..=SEEDS).find(|seed| Plan::new(*seed).setup.services);
+    for seed in (1..=7).chain([with_services.expect("a plan with services")]) {
         let [first, second] = [(); 2].map(|()| run(&Plan::new(seed)));
         assert_eq!(first, second, "seed {seed}");
         assert_ne!(first.trace_hash, before, "seed {seed}");

@@ -5,7 +5,7 @@
 //! record keeps the name under which it was negotiated, even if the IKE SA moves to another
 //! connection.
 
-use holdfast_cluster::{ChildRecord, Setting, Settings, State};
+use holdfast_cluster::{ChildRecord, Mutation, Setting, Settings, State, mutated};
 use holdfast_datapath::{AccessTable, Mapping, SaException};
 use holdfast_ike::Connection;
 use holdfast_ipsec::{ConnectionId, RuleBook, Selectors, Spi, mapped_selectors};
@@ -22,7 +22,8 @@ pub(crate) fn rule_book(connections: &[Connection]) -> Arc<RuleBook> {
 
 /// Returns the name of the connection that a Child SA belongs to now.
 pub(crate) fn connection_of<'a>(child: &'a ChildRecord, state: &'a State) -> &'a str {
-    state.ike_sa(child.ike).map_or(child.parameters.connection.as_str(), |ike| &*ike.connection)
+    let ike = state.ike_sa(child.ike).filter(|_| !mutated(Mutation::MoveKeepsRules));
+    ike.map_or(child.parameters.connection.as_str(), |ike| &*ike.connection)
 }
 
 /// The effect of reviewing one Child SA.
@@ -174,7 +175,7 @@ impl Access {
 /// that may have been edited after revision `used`. A member that has not parsed the active
 /// revision knows only its text, which is stored with one `option = value` on each line.
 fn outdated_connections(used: u64, settings: &Settings) -> BTreeSet<ConnectionId> {
-    if used >= settings.generation() {
+    if used >= settings.generation() || mutated(Mutation::OutdatedRulesUsed) {
         return BTreeSet::new();
     }
     let has_rules = |setting: &Setting| {

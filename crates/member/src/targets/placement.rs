@@ -33,7 +33,7 @@ use crate::networks::tables::TablesKeeper;
 use crate::succession::Succession;
 use crate::succession::messages::MemberMessage;
 use crate::targets::Targets;
-use holdfast_cluster::{Epoch, MemberId, TargetId};
+use holdfast_cluster::{Epoch, MemberId, Mutation, TargetId, mutated};
 use holdfast_datapath::{FlowInfo, Placement, Services, TCP_IDLE_S, WorkerCommand};
 use holdfast_ike::Ike;
 use holdfast_maglev::Table;
@@ -195,6 +195,7 @@ impl Scan {
 fn stays_elsewhere(tables: &TablesKeeper, config: &MemberConfig, flow: &Flow, target: u64) -> bool {
     tables.backend_of_new_flow(config, flow) != Some(target)
         && tables.balancer.keeps(TargetId(target)).includes(flow.protocol())
+        && !mutated(Mutation::PlacementsUnlisted)
 }
 
 impl Targets {

@@ -135,6 +135,7 @@ impl World {
     pub fn restore_disk(&mut self, id: MemberId, copy: Disk) {
         let acknowledged: Vec<_> = self.peers.iter().flat_map(Peer::acknowledged).collect();
         self.checks.history_forked(acknowledged);
+        self.watch.iter_mut().for_each(|watch| watch.history_forked(self.now));
         if let Some(node) =
             self.nodes.get_mut(&id).filter(|node| node.run_state() == RunState::Dead)
         {

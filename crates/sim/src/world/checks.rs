@@ -2,6 +2,7 @@
 
 use super::dual_stack::v4_of;
 use super::peer::MARKER;
+use super::watch::Request;
 use holdfast_cluster::MemberId;
 use holdfast_ipsec::Spi;
 use holdfast_packet::{MacAddr, Nanos, Side, arp, ethernet, ipv4, ipv6, mld, ndp, udp};
@@ -96,6 +97,35 @@ pub enum Violation {
         member: MemberId,
         /// The inner source address of the packet that its tunnel's selectors do not allow.
         source: Ipv4Addr,
+    },
+    /// A packet reached a target although the access rules of its peer's connection forbid it.
+    ForbiddenPacket {
+        /// The simulation time at which the invariant was violated.
+        at: Nanos,
+        /// The member that forwarded the packet.
+        member: MemberId,
+        /// The packet's flow and its target.
+        request: Request,
+    },
+    /// A packet went to a target or a port that does not belong to its service.
+    OutsideService {
+        /// The simulation time at which the invariant was violated.
+        at: Nanos,
+        /// The member that forwarded the packet.
+        member: MemberId,
+        /// The packet's flow and its target.
+        request: Request,
+    },
+    /// An established flow moved to another target without a cause.
+    FlowMoved {
+        /// The simulation time at which the invariant was violated.
+        at: Nanos,
+        /// The member that forwarded the packet.
+        member: MemberId,
+        /// The packet's flow and its target.
+        request: Request,
+        /// The number of the flow's previous target.
+        from: u8,
     },
     /// The owner does not know a Child SA that the cluster has confirmed to the peer.
     ForgottenSa {

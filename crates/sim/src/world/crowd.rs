@@ -239,7 +239,7 @@ impl Crowd {
         number: u32,
         sent: SentFrame,
     ) -> Option<Violation> {
-        let SentFrame { side, has_lease, frame } = sent;
+        let SentFrame { side, has_lease, frame, .. } = sent;
         if is_relayed(&frame) {
             self.relayed.push((side, sa, frame));
             return None;
@@ -284,7 +284,7 @@ mod tests {
                 MemberId(1),
                 sa,
                 number,
-                SentFrame { side, has_lease, frame },
+                SentFrame { side, has_lease, worker: 0, revision: 0, frame },
             )
         };
         assert_eq!([send(Side::Outside, true), send(Side::Inside, true)], [None, None]);

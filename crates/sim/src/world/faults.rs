@@ -80,6 +80,7 @@ impl World {
             node.run_state() == RunState::Dead || testing::owner(node.member()).is_some();
         if harmless {
             node.jump_clock(ms);
+            self.watch.iter_mut().for_each(|watch| watch.note_clock_jump(self.now, id));
         }
         harmless
     }

@@ -41,6 +41,10 @@ impl Lan {
         }
     }
 
+    pub(super) fn is_all_plugged(&self) -> bool {
+        self.unplugged.is_empty()
+    }
+
     /// Learns the source address of `frame` and returns the devices that receive the frame.
     pub fn forward(&mut self, from: Attachment, frame: &[u8]) -> Vec<Attachment> {
         let Ok(view) = ethernet::View::parse(frame) else { return Vec::new() };

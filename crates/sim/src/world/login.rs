@@ -1,5 +1,6 @@
 //! The peers' authentication methods, and the matching cluster configuration.
 
+use super::GROUP_CONNECTIONS;
 use holdfast_eap::testing::Peer as User;
 use holdfast_eap::{Offer, PasswordHash};
 use holdfast_ike::testing::{ClientConfig, certificates};
@@ -81,5 +82,16 @@ pub(super) fn configure_gateway(
             remote_ts: networks(byte),
             ..all.clone()
         });
+    }
+}
+
+/// Adds a copy of the users' connection for each group that has a connection of its own.
+pub(super) fn add_group_connections(ike: &mut IkeConfig) {
+    let (users, _) = Login::Password.connection();
+    let Some(users) = ike.connections.iter().find(|it| it.name == users).cloned() else { return };
+    for group in GROUP_CONNECTIONS {
+        let mut connection = Connection { name: group.to_owned(), ..users.clone() };
+        connection.admission.groups = vec![group.to_owned()];
+        ike.connections.push(connection);
     }
 }

@@ -21,7 +21,7 @@ use holdfast_ike::testing::certificates;
 use holdfast_ipsec::Spi;
 use holdfast_member::{
     Input, Member, MemberConfig, MemberError, MemberEvent, OperatorReply, Output,
-    OwnerAnnouncement, ThreadState, Traffic, WorkerWatchdog, testing,
+    OwnerAnnouncement, ReadingPurpose, ThreadState, Traffic, WorkerWatchdog, testing,
 };
 use holdfast_packet::testing::Prng;
 use holdfast_packet::{MemoryPort, Nanos, Side};
@@ -162,6 +162,9 @@ impl std::fmt::Debug for Node {
 pub(crate) struct SentFrame {
     pub(crate) side: Side,
     pub(crate) has_lease: bool,
+    pub(crate) worker: u32,
+    /// The revision of the cluster-wide configuration that the member used at that time.
+    pub(crate) revision: u64,
     pub(crate) frame: Vec<u8>,
 }
 
@@ -180,7 +183,8 @@ impl Node {
         let crowd = setup.crowd_sas.div_ceil(setup.workers.max(1)) as usize;
         let limits = WorkerLimits {
             sas: LIMITS.sas + children + crowd,
-            flows: LIMITS.flows + 4 * crowd,
+            // A flow that is evicted from its table may move.
+            flows: LIMITS.flows * if setup.services { 8 } else { 1 } + 4 * crowd,
             held: setup.held_packets / usize::from(setup.frame_packets),
         };
         let mut node = Self::start(config, disk, limits, recovered, random, clock, now)?;
@@ -364,6 +368,14 @@ impl Node {
     /// Stalls or resumes parsing, and returns the results that were held back.
     pub(super) fn stall_parser(&mut self, stalled: bool) -> Vec<Input> {
         std::mem::replace(&mut self.unparsed, stalled.then(Vec::new)).unwrap_or_default()
+    }
+
+    /// Returns whether the disk, the parser and all workers work normally.
+    pub(super) fn is_unimpaired(&self) -> bool {
+        self.disk_health == DiskHealth::Good
+            && !self.disk_failed
+            && self.unparsed.is_none()
+            && self.workers.iter().all(|slot| !slot.stalled)
     }
 
     /// Returns the counters of the node's workers.
@@ -619,7 +631,11 @@ impl Node {
                 Output::ReadSettings { purpose, settings, basis } => {
                     let outcome = super::settings::read(&self.config, &settings);
                     let outcome = outcome.map(|shared| basis.prepare(purpose, shared));
-                    self.on_parsed(Input::SettingsRead { purpose, outcome });
+                    let input = Input::SettingsRead { purpose, outcome };
+                    match purpose {
+                        ReadingPurpose::InForce(_) => self.on_parsed(input),
+                        _ => self.inbox.push_back(input),
+                    }
                 }
                 Output::Others { .. } | Output::Discard(_) => {}
                 Output::AskServer { ike, question, .. } => {
@@ -684,7 +700,7 @@ impl Node {
     /// Polls each worker once and returns whether there is more work.
     fn poll_workers(&mut self, now: Nanos, outputs: &mut NodeOutputs) -> bool {
         let mut busy = false;
-        let has_lease = self.has_lease(now);
+        let (has_lease, revision) = (self.has_lease(now), testing::used_revision(&self.member));
         set_frame_packets(self.aggregation.packets);
         let rests = self.workers.len() >= RESTING_WORKERS_MIN;
         let polling = (0..).zip(&mut self.workers).filter(|(_, slot)| !slot.stalled);
@@ -700,6 +716,8 @@ impl Node {
                 outputs.frames.extend(sent.into_iter().map(|frame| SentFrame {
                     side,
                     has_lease,
+                    worker: number,
+                    revision,
                     frame,
                 }));
             }

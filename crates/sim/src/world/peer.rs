@@ -6,6 +6,7 @@ mod receiving;
 
 use super::dual_stack::{select_v6, v6_of};
 use super::login::Login;
+use super::services::{port_of, source_port_of};
 use super::setup::PASSWORD;
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::testing::Peer as User;
@@ -60,6 +61,8 @@ pub(crate) struct PeerSetup {
     pub(crate) ike_proposal: &'static str,
     /// Whether the peer is behind a NAT.
     pub(crate) nat: bool,
+    /// Whether the client sends to the ports of several services, instead of port 7.
+    pub(crate) has_several_ports: bool,
     /// The subnets behind the peer, each with its own Child SA.
     pub(crate) subnets: Vec<TrafficSelector>,
     /// If set, the peer tunnels everything except traffic to the cluster's address, and its client
@@ -111,7 +114,9 @@ pub struct Peer {
     payload_len: usize,
     next_request: Nanos,
     requests: u64,
-    first_port: u16,
+    /// The number of times that the client has replaced its flows.
+    renewals: u16,
+    has_several_ports: bool,
     /// The send time of each of the simulated client's requests.
     sent: BTreeMap<u64, Nanos>,
     /// The arrival time of each reply to the simulated client.
@@ -244,7 +249,8 @@ impl Peer {
             payload_len: 0,
             next_request: Nanos::ZERO,
             requests: 0,
-            first_port: 1_024,
+            renewals: 0,
+            has_several_ports: setup.has_several_ports,
             sent: BTreeMap::new(),
             answers: BTreeMap::new(),
             answered: Nanos::ZERO,
@@ -354,7 +360,7 @@ impl Peer {
 
     /// Switches to new source ports, which starts new flows.
     pub fn new_flows(&mut self) {
-        self.first_port = self.first_port.wrapping_add(PORTS);
+        self.renewals = self.renewals.wrapping_add(1);
     }
 
     /// Requests another Child SA for the same traffic, as for another CPU.
@@ -661,15 +667,20 @@ impl Peer {
     fn request_as(&mut self, now: Nanos, source: Ipv4Addr) {
         let Some(pair) = self.sending.and_then(|spi| self.pairs.get_mut(&spi)) else { return };
         self.requests = self.requests.saturating_add(1);
-        let nth = u16::try_from(self.requests % u64::from(PORTS)).unwrap_or(0);
-        let port = self.first_port.wrapping_add(nth);
+        let (port, to) = if self.has_several_ports {
+            let port = source_port_of(self.requests, self.renewals);
+            (port, port_of(port))
+        } else {
+            let nth = u16::try_from(self.requests % u64::from(PORTS)).unwrap_or(0);
+            (self.renewals.wrapping_mul(PORTS).wrapping_add(1_024 + nth), 7)
+        };
         let id = self.requests.to_be_bytes();
         let mut payload = [id.as_slice(), &self.client.octets(), MARKER].concat();
         payload.resize(payload.len().max(self.payload_len), 0);
         let inner = if self.ipv6 {
-            frame::udp_packet_v6(v6_of(source), port, v6_of(self.destination), 7, &payload)
+            frame::udp_packet_v6(v6_of(source), port, v6_of(self.destination), to, &payload)
         } else {
-            frame::udp_packet(source, port, self.destination, 7, &payload)
+            frame::udp_packet(source, port, self.destination, to, &payload)
         };
         let mut buf = HeapBuf::from_frame(&inner);
         let sealed = match (pair.outbound.is_transport(), self.ipv6) {

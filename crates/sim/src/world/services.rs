@@ -3,15 +3,56 @@
 //! ```text
 //!   service.NAME        a UDP port and the targets, "7 t1 t2*3 t3?", where "*3" is a weight and "?"
 //!                       marks a backup target. A target port is written as "7>8", and an address
-//!                       other than the first service address as a further word.
+//!                       other than the first service address as a further word. "by-peer" and
+//!                       "by-identity" set the affinity.
 //!   addresses.service   the default service's addresses after the first
 //! ```
 
-use holdfast_cluster::SettingMap;
+use super::World;
+use holdfast_cluster::{MemberId, SettingMap, TargetId};
+use holdfast_datapath::Affinity;
 use holdfast_ipsec::ServiceId;
-use holdfast_member::{Addresses, Backend, Check, ServiceConfig, SharedConfig, Traffic};
+use holdfast_member::{
+    Addresses, Backend, Check, ServiceConfig, SharedConfig, TargetEvent, Traffic,
+};
 use holdfast_packet::ipv4;
 use std::net::IpAddr;
+
+/// The number of targets in a setup with [services](super::Setup::services).
+pub(crate) const SERVICES_TARGETS: u8 = 5;
+
+/// The ports to which the clients send in a setup with services. The last is also a target port.
+pub(super) const CLIENT_PORTS: [u16; 5] = [7, 9, 11, 13, 8007];
+
+/// The number of flows of a client that sends to several ports.
+const FLOWS: u16 = 30;
+
+/// Returns the source port of a request by a client that sends to several ports. Half of the client's
+/// flows last, and it has replaced the other half `renewals` times.
+pub(super) fn source_port_of(request: u64, renewals: u16) -> u16 {
+    let nth = (request % u64::from(FLOWS)) as u16;
+    FLOWS * (200 + if nth < FLOWS / 2 { 0 } else { renewals }) + nth
+}
+
+/// Returns the port to which such a client sends from this source port. A target port hides it from
+/// the targets.
+pub(super) fn port_of(source_port: u16) -> u16 {
+    CLIENT_PORTS[usize::from(source_port) % CLIENT_PORTS.len()]
+}
+
+impl World {
+    /// Tells all members whether these targets pass a service's health check.
+    pub(crate) fn set_checks(&mut self, service: &str, targets: &[u8], serves: bool) {
+        self.watch.iter_mut().for_each(|watch| watch.note_health_change(self.now));
+        let members: Vec<MemberId> = self.nodes.keys().copied().collect();
+        for member in members {
+            for target in targets {
+                let backend = Backend::id_of(service_id(service), TargetId((*target).into()));
+                self.target_event(member, backend, TargetEvent::Checked { serves });
+            }
+        }
+    }
+}
 
 /// Returns the ID of the service with this name.
 #[must_use]
@@ -60,15 +101,21 @@ fn service(
         Some(Backend { id, target, weight: weight.parse().ok()?, is_backup })
     };
     let address = words.split(' ').find_map(|word| word.parse::<IpAddr>().ok());
+    let first = [IpAddr::V4(own.service)].into_iter().chain(own.v6.map(|v6| v6.service.into()));
+    let affinity = words.split(' ').find_map(|word| match word {
+        "by-peer" => Some(Affinity::Peer),
+        "by-identity" => Some(Affinity::Identity),
+        _ => None,
+    });
     Some(ServiceConfig {
         id,
         name: name.to_owned(),
-        addresses: vec![address.unwrap_or(own.service.into())],
+        addresses: address.map_or_else(|| first.collect(), |address| vec![address]),
         protocols: vec![ipv4::PROTOCOL_UDP],
         ports: vec![(port, port)],
         target_port: target_port.parse().ok(),
         backends: words.split(' ').filter_map(backend).collect(),
         check: Some(Check::Tcp { port }),
-        affinity: shared.tunnel.spread,
+        affinity: affinity.unwrap_or(shared.tunnel.spread),
     })
 }

@@ -3,6 +3,7 @@
 //! ```text
 //!   connection.NAME   the peers' network, "10.77.0.0/16", and optionally a start mode,
 //!                     "10.77.0.0/16 now"; further lines may hold "allow = default 192.0.2.0/24"
+//!                     (where "udp:13" is that port of the first service address)
 //!                     and "map_remote = 10.77.0.0/24 -> 10.201.0.0/24"
 //!   renamed.NAME      the new name of a connection
 //!   identity.NAME     the `remote_id` of a connection: an IPv4 address or a name
@@ -18,6 +19,8 @@
 //!   refused.ID        if present, member ID rejects the configuration
 //! ```
 
+use super::dual_stack::select_v6;
+use super::setup::COMMON;
 use super::{RunState, World};
 use holdfast_cluster::{MemberId, Setting, SettingMap};
 use holdfast_datapath::{Affinity, TunnelRules};
@@ -26,6 +29,7 @@ use holdfast_ike::testing::certificates::{self, CA, OTHER_CA};
 use holdfast_ike::{Connection, Identity, RemoteAuth, Start};
 use holdfast_ipsec::{AccessRule, PrefixMap, ServiceId, TrafficSelector};
 use holdfast_member::{MemberConfig, SharedConfig, Traffic, testing};
+use holdfast_packet::ipv4;
 use std::net::Ipv4Addr;
 
 /// The placeholder for a user's initial password.
@@ -158,14 +162,23 @@ fn read_access_option(connection: &mut Connection, line: &str) -> Option<()> {
         Some(TrafficSelector::prefix(address.parse().ok()?, length.parse().ok()?))
     };
     if let Some(rules) = line.strip_prefix("allow =") {
-        let rule = |word| match word {
-            "default" => Some(AccessRule::Service(ServiceId::DEFAULT)),
-            _ if word.starts_with(char::is_alphabetic) => {
-                Some(AccessRule::Service(super::service_id(word)))
+        let mut allow = Vec::new();
+        for word in rules.split_whitespace() {
+            if let Some(port) = word.strip_prefix("udp:") {
+                let (protocol, port) = (ipv4::PROTOCOL_UDP, port.parse().ok()?);
+                let rule = |all| {
+                    AccessRule::Network(TrafficSelector { protocol, ports: (port, port), ..all })
+                };
+                allow.extend([TrafficSelector::host(COMMON), select_v6(COMMON, 32)].map(rule));
+            } else if word == "default" {
+                allow.push(AccessRule::Service(ServiceId::DEFAULT));
+            } else if word.starts_with(char::is_alphabetic) {
+                allow.push(AccessRule::Service(super::service_id(word)));
+            } else {
+                allow.push(AccessRule::Network(network(word)?));
             }
-            _ => network(word).map(AccessRule::Network),
-        };
-        connection.allow = Some(rules.split_whitespace().map(rule).collect::<Option<_>>()?);
+        }
+        connection.allow = Some(allow.into());
     } else {
         let (peer, mapped) = line.strip_prefix("map_remote = ")?.split_once(" -> ")?;
         let (peer, mapped) = (network(peer)?.addresses, network(mapped)?.addresses);
@@ -185,7 +198,8 @@ impl World {
         self.checks.expect_mapping(map);
     }
 
-    /// Holds back or releases the configurations and CRLs that a member asks to have parsed.
+    /// Holds back or releases the active revisions and CRLs that a member wants parsed. It still
+    /// validates proposals.
     pub fn stall_parser(&mut self, id: MemberId, stalled: bool) {
         let released = self.nodes.get_mut(&id).map(|node| node.stall_parser(stalled));
         released.into_iter().flatten().for_each(|input| self.input(id, input));

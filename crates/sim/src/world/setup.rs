@@ -2,7 +2,7 @@
 
 use super::dual_stack::{select_v6, v6_of};
 use super::host::{Target, TargetAddresses};
-use super::login::{Login, configure_gateway};
+use super::login::{Login, add_group_connections, configure_gateway};
 use super::nic::{Driver, Nic};
 use super::peer::PeerSetup;
 use super::settings::settings_of;
@@ -134,6 +134,9 @@ pub struct Setup {
     pub further_common: bool,
     /// Whether the members' files become the cluster-wide configuration, as they do in the daemon.
     pub shared_settings: bool,
+    /// Whether the clients send to several ports, the groups `admins` and `staff` have connections of
+    /// their own, and each forwarded packet is checked against the services and the access rules.
+    pub services: bool,
     /// If set, each peer has its own connection with this start mode. With `None`, only the peers
     /// initiate.
     pub start: Option<Start>,
@@ -201,6 +204,7 @@ impl Default for Setup {
             phones: false,
             further_common: false,
             shared_settings: false,
+            services: false,
             start: None,
             subnets: 0,
             logins: Vec::new(),
@@ -283,6 +287,7 @@ pub(super) fn peer_setup(setup: &Setup, number: u8) -> PeerSetup {
         per_worker: setup.per_worker,
         ike_proposal: setup.ike_proposal,
         nat: setup.nat,
+        has_several_ports: setup.services,
         subnets: subnets(setup),
         calls: (setup.phones.then_some(SERVICE)).or(setup.further_common.then_some(COMMON)),
         user: setup.users.then(|| format!("user{number}")),
@@ -359,6 +364,9 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
     };
     let logins = (0..setup.peers).map(|peer| (login_of(setup, peer), address_of_peer(peer)));
     configure_gateway(&mut ike, &connection, networks, logins);
+    if setup.services {
+        add_group_connections(&mut ike);
+    }
     if setup.users {
         let offer = if setup.by_server { Offer::Relay } else { Offer::Passwords };
         ike.connections.iter_mut().for_each(|it| it.remote_auth = RemoteAuth::Eap(offer));

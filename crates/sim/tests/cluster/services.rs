@@ -4,8 +4,7 @@ use super::*;
 use holdfast_api::{ExplainRequest, FlowListRequest, RequestKind, ResponseKind};
 use holdfast_cluster::TargetId;
 use holdfast_member::{Backend, RequestedSettings, SettingsRequest, TargetEvent};
-use holdfast_packet::testing::Prng;
-use holdfast_sim::world::{Target, service_id};
+use holdfast_sim::world::service_id;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -226,49 +225,4 @@ fn explain_names_the_service_or_the_lack_of_one() {
     assert_eq!((format!("{}/{}", served.service, served.target), served.row), (backend, None));
     assert_eq!(unmatched.service, "");
     assert_eq!(unmatched.to_target.unwrap().drop_reason, "no_service");
-}
-
-#[test]
-fn random_changes_of_services_and_rules_between_kills_leak_no_packet_and_move_no_flow() {
-    let received = |world: &World| world.targets().iter().map(Target::received).sum::<u64>();
-    for seed in 1..=4 {
-        let mut random = Prng::new(seed);
-        let mut world = serving(Setup { seed, ..Setup::default() }, &[("service.echo", "7 t1 t2")]);
-        let mut before = flows(&mut world);
-        let (mut last_targets, mut last_rule) = ("t1 t2", "");
-        for round in 0..5 {
-            let lists = ["t1 t2", "t2*3 t3", "t1 t2 t3*2", "t3 t1*4"];
-            let targets = lists[random.below(4) as usize];
-            let is_allowed = round != seed;
-            let rule = if is_allowed { "echo" } else { "default" };
-            // Setting the same text again would make no revision.
-            if std::mem::replace(&mut last_targets, targets) != targets {
-                set(&mut world, "service.echo", &format!("7 {targets}"));
-            }
-            if std::mem::replace(&mut last_rule, rule) != rule {
-                set(&mut world, "connection.peers", &format!("10.77.0.0/16\nallow = {rule}"));
-            }
-            let count = received(&world);
-            world.run_for_ms(random.between(100, 300));
-            let victim = if random.chance(600) { owner(&world) } else { MemberId(round % 3 + 1) };
-            world.kill(victim);
-            world.run_for_ms(500 + ALL_PORTS_MS);
-            world.restart(victim, false).expect("a member");
-            world.run_for_ms(holdfast_member::limits::FIRST_FLOW_SCAN_MS);
-            let place = format!("seed {seed}, round {round}");
-            assert_eq!(received(&world) > count, is_allowed, "{place}");
-            if !is_allowed {
-                before.clear();
-                continue;
-            }
-            let after = flows(&mut world);
-            let is_listed = |backend: &str| targets.contains(backend.trim_start_matches("echo/"));
-            assert!(after.values().all(|it| is_listed(it)), "{place}: {after:?}");
-            for (source, backend) in before.iter().filter(|(_, it)| is_listed(it)) {
-                assert_eq!(after.get(source), Some(backend), "{place}: {source} moved");
-            }
-            before = after;
-        }
-        assert_invariants(&mut world);
-    }
 }

@@ -1,0 +1,246 @@
+//! The check that no established flow moves to another target without a [`Cause`]
+//! (`docs/services.md`), and that every flow begins at a target of its service.
+//!
+//! ```text
+//!   a change of services or health --> unlearned --undisturbed for a while--> learned
+//!                                          |                                     |
+//!                      a failover may move some flows              a failover moves no flow
+//! ```
+
+use super::policy::{DEFAULT, Policy};
+use super::{Request, ServiceCounts};
+use crate::world::services::{CLIENT_PORTS, SERVICES_TARGETS};
+use holdfast_cluster::MemberId;
+use holdfast_packet::Nanos;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+/// The time in which the standbys of an undisturbed cluster must learn where the flows are after a
+/// change. The manual says "some tens of milliseconds".
+const LEARN_MS: u64 = 100;
+
+/// The time after a disturbance in which a standby must have repeated a lost request for the flows.
+const CATCH_UP_MS: u64 = 300;
+
+/// The time after which a new owner first tells the standbys where its flows are.
+pub(crate) const FIRST_LIST_MS: u64 = 2_000 + LEARN_MS;
+
+/// The time for which a new owner places the flows that it has not seen by the previous owner's
+/// weights, less an allowance for clock drift.
+const TRUSTED_MS: u64 = 990;
+
+/// A reason why an established flow may move to another target. `docs/services.md` names the first
+/// three. The others are further limits of the product, which a campaign counts separately.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cause {
+    /// The flow's target was removed from its service, or the service was removed.
+    TargetRemoved,
+    /// The owner failed soon after a change, and the flow began after that change.
+    BeganAfterChange,
+    /// The owner failed soon after a service was added or removed.
+    ServiceAddedOrRemoved,
+    /// The flow began after a change, and the owner failed within two seconds of taking over.
+    BeganUnderNewOwner,
+    /// The owner failed soon after a change of a service's ports or affinity, or soon after a target
+    /// left the default service.
+    SelectionChanged,
+    /// The new owner had restarted, and had not learned since then where the flows are.
+    SuccessorRestarted,
+    /// The flow was silent for the first second after a failover, and a change was not learned.
+    SilentAfterFailover,
+    /// The flow's packets have arrived at several workers, each with a flow table of its own.
+    SeveralWorkers,
+}
+
+#[derive(Debug)]
+struct Flow {
+    /// The port that the client uses.
+    port: u16,
+    target: u8,
+    /// The services that may have placed the flow. A flow that could move but stays on its target
+    /// does not show whether it was placed again.
+    services: BTreeSet<String>,
+    /// The last time at which the flow may have been placed.
+    placed: Nanos,
+    /// The numbers of failovers and of changes at the flow's last packet.
+    seen: (u64, u64),
+    worker: u32,
+    has_several_workers: bool,
+    /// The reason why the flow's next packet may go to another target.
+    cause: Option<Cause>,
+}
+
+/// The changes that a standby may not have learned yet.
+#[derive(Debug)]
+struct Unlearned {
+    first: Nanos,
+    last: Nanos,
+    /// The ports whose older flows a new owner may place differently too.
+    ports: BTreeMap<u16, Cause>,
+}
+
+/// A packet that went to the wrong place.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Misplaced {
+    /// The flow has left this target without a cause.
+    MovedFrom(u8),
+    /// The target or its port is not that of the flow's service.
+    OutsideService,
+}
+
+/// The target of each flow, and the events that allow flows to move.
+#[derive(Debug, Default)]
+pub(super) struct Flows {
+    flows: BTreeMap<(Ipv4Addr, u16), Flow>,
+    failovers: u64,
+    changes: u64,
+    owner_since: Nanos,
+    trusted_until: Nanos,
+    unlearned: Option<Unlearned>,
+    /// The members that may know nothing about the flows.
+    uninformed: BTreeSet<MemberId>,
+}
+
+impl Flows {
+    /// Records a change of the targets' weights or health that lasts until `until`.
+    pub(super) fn note_change(&mut self, now: Nanos, until: Nanos) {
+        let fresh = || Unlearned { first: now, last: until, ports: BTreeMap::new() };
+        let unlearned = self.unlearned.get_or_insert_with(fresh);
+        unlearned.last = unlearned.last.max(until);
+    }
+
+    pub(super) fn note_boot(&mut self, member: MemberId) {
+        self.uninformed.insert(member);
+    }
+
+    /// Records a jump of the owner's clock, which ends its trust in the previous owner's weights.
+    pub(super) fn note_clock_jump(&mut self, now: Nanos) {
+        self.trusted_until = self.trusted_until.min(now);
+    }
+
+    /// Records that the owner uses the revision `new` from now on.
+    pub(super) fn follow(&mut self, now: Nanos, old: &Policy, new: &Policy) {
+        self.changes += 1;
+        if old.balances_like(new) {
+            return;
+        }
+        let has_left =
+            |service: &str, target| old.lists(service, target) && !new.lists(service, target);
+        for flow in self.flows.values_mut() {
+            if flow.services.iter().any(|it| it != DEFAULT && has_left(it, flow.target)) {
+                flow.cause = Some(Cause::TargetRemoved);
+            }
+        }
+        self.note_change(now, now);
+        let Some(unlearned) = &mut self.unlearned else { return };
+        for port in CLIENT_PORTS {
+            let [before, after] = [old, new].map(|it| it.service_at(port).unwrap_or(DEFAULT));
+            let has_shrunk =
+                after == DEFAULT && (1..=SERVICES_TARGETS).any(|it| has_left(after, it));
+            if before != after && !old.has_same_service_names(new) {
+                unlearned.ports.insert(port, Cause::ServiceAddedOrRemoved);
+            } else if before != after || old.affinity(after) != new.affinity(after) || has_shrunk {
+                unlearned.ports.entry(port).or_insert(Cause::SelectionChanged);
+            }
+        }
+    }
+
+    /// Records that `member` has become the owner.
+    pub(super) fn fail_over(&mut self, now: Nanos, member: MemberId) {
+        self.note_unseen_flows(now);
+        let is_uninformed = self.uninformed.contains(&member);
+        let was_new = now.ms_since(self.owner_since) < FIRST_LIST_MS;
+        let began = if was_new { Cause::BeganUnderNewOwner } else { Cause::BeganAfterChange };
+        for flow in self.flows.values_mut() {
+            let is_recent = self.unlearned.as_ref().is_some_and(|it| flow.placed >= it.first);
+            flow.cause = flow.cause.or(is_uninformed.then_some(Cause::SuccessorRestarted));
+            flow.cause = flow.cause.or(is_recent.then_some(began));
+        }
+        if is_uninformed {
+            self.note_change(now, now);
+        }
+        self.failovers += 1;
+        (self.owner_since, self.trusted_until) = (now, now.plus_ms(TRUSTED_MS));
+    }
+
+    /// Returns the reason why the owner may misplace a flow to `port` that it has not seen yet.
+    fn cause_for_unseen(&self, now: Nanos, port: u16) -> Option<Cause> {
+        let cause = self.unlearned.as_ref()?.ports.get(&port).copied();
+        cause.or((now >= self.trusted_until).then_some(Cause::SilentAfterFailover))
+    }
+
+    fn note_unseen_flows(&mut self, now: Nanos) {
+        for port in CLIENT_PORTS {
+            let cause = self.cause_for_unseen(now, port);
+            let unseen = self.flows.values_mut().filter(|it| it.seen.0 != self.failovers);
+            unseen.filter(|it| it.port == port).for_each(|it| it.cause = it.cause.or(cause));
+        }
+    }
+
+    /// Expects the standbys to know where the flows are, once they have had the time to learn it.
+    /// The members in `behind` use another revision than the owner, and cannot learn it.
+    pub(super) fn settle(&mut self, now: Nanos, calm_since: Nanos, behind: BTreeSet<MemberId>) {
+        let is_too_early = |unlearned: &Unlearned| {
+            now < unlearned.last.plus_ms(LEARN_MS) || now.ms_since(self.owner_since) < FIRST_LIST_MS
+        };
+        if now.ms_since(calm_since) < CATCH_UP_MS
+            || self.unlearned.as_ref().is_some_and(is_too_early)
+        {
+            return;
+        }
+        if self.unlearned.is_some() {
+            self.note_unseen_flows(now);
+        }
+        (self.unlearned, self.uninformed) = (None, behind);
+    }
+
+    /// Checks a packet that the owner has forwarded.
+    pub(super) fn check(
+        &mut self,
+        now: Nanos,
+        policy: &Policy,
+        request: &Request,
+        counts: &mut ServiceCounts,
+    ) -> Result<(), Misplaced> {
+        let &Request { client, source_port, port, target, target_port, worker } = request;
+        let (seen, unseen_cause) =
+            ((self.failovers, self.changes), self.cause_for_unseen(now, port));
+        let service = policy.service_at(port).unwrap_or(DEFAULT);
+        let is_new = !self.flows.contains_key(&(client, source_port));
+        let flow = self.flows.entry((client, source_port)).or_insert_with(|| Flow {
+            port,
+            target,
+            services: [service.to_owned()].into(),
+            placed: now,
+            seen,
+            worker,
+            has_several_workers: false,
+            cause: None,
+        });
+        let (failovers, changes) = std::mem::replace(&mut flow.seen, seen);
+        let from = std::mem::replace(&mut flow.target, target);
+        let has_new_owner = failovers != self.failovers;
+        flow.has_several_workers |= std::mem::replace(&mut flow.worker, worker) != worker;
+        let cause = flow.cause.take().or(unseen_cause.filter(|_| has_new_owner));
+        let cause = cause.or(flow.has_several_workers.then_some(Cause::SeveralWorkers));
+        if let Some(cause) = cause {
+            flow.placed = now;
+            flow.services.insert(service.to_owned());
+            if from != target {
+                *counts.moves.entry(cause).or_default() += 1;
+            }
+        } else if from != target {
+            return Err(Misplaced::MovedFrom(from));
+        } else {
+            counts.flows_across_changes += u64::from(changes != self.changes);
+            counts.flows_across_failovers += u64::from(has_new_owner);
+        }
+        let has_target = |service: &String| policy.lists(service, target);
+        // A target that has left the default service keeps the flows that it got there.
+        let is_kept = |service: &String| !is_new && service == DEFAULT;
+        let mut services = flow.services.iter().filter(|it| has_target(it) || is_kept(it));
+        let is_in_service =
+            services.any(|it| policy.target_port(it).unwrap_or(port) == target_port);
+        if is_in_service { Ok(()) } else { Err(Misplaced::OutsideService) }
+    }
+}

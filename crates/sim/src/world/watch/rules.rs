@@ -1,0 +1,89 @@
+//! The check that no packet reaches a target that the access rules forbid (`docs/access.md`).
+//!
+//! A packet is judged by the revision that the owner uses at the moment when it forwards the packet.
+//! Changed rules get no time to take effect. Only a tunnel's move to another connection does,
+//! because the owner must commit the move.
+
+use super::policy::{GROUP_CONNECTIONS, Policy, USERS};
+use holdfast_member::limits;
+use holdfast_packet::Nanos;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+/// The time in which the owner of an undisturbed cluster must move a tunnel to the connection that
+/// its user's groups select. It covers a pause between access reviews, a commit, and the loading of
+/// the SAs after a failover.
+const MOVE_MS: u64 = 50;
+
+/// The longest time for which an owner forwards packets while it waits for a switchover. It moves no
+/// tunnel in that time, which is a limit that the manual does not name.
+const SWITCHOVER_MS: u64 = limits::HANDOVER_DRAIN_MS + limits::HANDOVER_OFFER_MS;
+
+/// The connections whose rules may apply to each client.
+#[derive(Debug)]
+pub(super) struct Rules {
+    /// Each client's connection, and the earlier ones that its tunnel may not have left yet.
+    connections: BTreeMap<Ipv4Addr, BTreeSet<&'static str>>,
+    /// The time of the last change of the owner or of its revision.
+    changed: Nanos,
+    /// The time by which the owner's last switchover has succeeded or was abandoned.
+    switchover_until: Nanos,
+}
+
+impl Rules {
+    pub(super) fn new(clients: impl Iterator<Item = Ipv4Addr>) -> Self {
+        let connections = clients.map(|client| (client, BTreeSet::new())).collect();
+        Self { connections, changed: Nanos::ZERO, switchover_until: Nanos::ZERO }
+    }
+
+    /// Records that the owner uses `policy` from now on.
+    pub(super) fn follow(&mut self, now: Nanos, policy: &Policy) {
+        self.changed = now;
+        for (client, connections) in &mut self.connections {
+            connections.insert(policy.connection_of(*client));
+        }
+    }
+
+    pub(super) fn note_switchover(&mut self, now: Nanos) {
+        self.switchover_until = now.plus_ms(SWITCHOVER_MS);
+    }
+
+    pub(super) fn fail_over(&mut self, now: Nanos) {
+        (self.changed, self.switchover_until) = (now, now);
+    }
+
+    /// Records a disk rollback, which may undo the moves of the users' tunnels.
+    pub(super) fn history_forked(&mut self, now: Nanos) {
+        self.changed = now;
+        let of_users = || GROUP_CONNECTIONS.into_iter().chain([USERS]);
+        for connections in self.connections.values_mut() {
+            if of_users().any(|name| connections.contains(name)) {
+                connections.extend(of_users());
+            }
+        }
+    }
+
+    /// Forgets the earlier connections once the owner has had the time to move all tunnels.
+    pub(super) fn settle(&mut self, now: Nanos, calm_since: Nanos, policy: &Policy) {
+        if now >= calm_since.max(self.changed).max(self.switchover_until).plus_ms(MOVE_MS) {
+            for (client, connections) in self.connections.iter_mut().filter(|it| it.1.len() > 1) {
+                *connections = [policy.connection_of(*client)].into();
+            }
+        }
+    }
+
+    /// Returns whether an owner that uses `policy` may forward a client's packet to this port.
+    /// `unparsed` is the later revision that was active when the owner took over, if any.
+    pub(super) fn allow(
+        &self,
+        policy: &Policy,
+        unparsed: Option<&Policy>,
+        client: Ipv4Addr,
+        port: u16,
+    ) -> bool {
+        self.connections.get(&client).into_iter().flatten().any(|connection| {
+            policy.allows(connection, port)
+                && unparsed.is_none_or(|latest| !latest.has_edited_rules(connection, policy))
+        })
+    }
+}
