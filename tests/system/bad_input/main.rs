@@ -66,11 +66,13 @@ fn hostile_input_is_counted_by_drop_reason_and_does_not_disturb_the_tunnel() {
     fixture.wrong_credentials();
     fixture.ike_sa_init_flood();
     fixture.broken_esp();
-    fixture.forged_esp();
+    fixture.forged_esp(&[1 << 20, 1 << 30]);
     fixture.old_replays();
 
     fixture.expect_undisturbed(prober, from);
     fixture.newest_replays();
+    // The client is idle now. Its probes could reach these numbers before the forged packets do.
+    fixture.forged_esp(&[2_000, 10_000]);
     assert_eq!(fixture.client_spis(), associations, "the same SAs as before");
 
     fixture.esp_with_client_key();
@@ -249,11 +251,10 @@ impl Fixture {
 
     /// Sends ESP with the right SPI and unused sequence numbers, but without the key. If such a
     /// packet moved the replay window, the client's own packets would be too old from then on.
-    fn forged_esp(&mut self) {
+    fn forged_esp(&mut self, distances: &[u32]) {
         let newest = self.newest_esp();
         let (spi, sequence) = newest.spi_and_sequence().expect("ESP");
-        let ahead = [2_000, 10_000, 1 << 20, 1 << 30].map(|distance| sequence + distance);
-        let numbers = ahead.into_iter().chain([u32::MAX]);
+        let numbers = distances.iter().map(|distance| sequence + distance).chain([u32::MAX]);
         let forged: Vec<Vec<u8>> = numbers
             .flat_map(|number| (0..20).map(move |step| number.wrapping_sub(step)))
             .map(|number| with_head(&random_bytes(&mut self.random, 120), spi, number))

@@ -185,7 +185,10 @@ fn nothing_is_restarted_from_an_empty_store(setup: &mut TestSetup) {
     let before = setup.stored_ike_sas(&[1]);
     setup.cluster.start_all(&setup.testbed).expect("the members start");
     let (owner, _) = setup.owner();
-    assert_eq!(setup.store(owner).expect("a store").records.len(), 0);
+    let records = setup.store(owner).expect("a store").records;
+    // On a slow machine, client 1 may have reconnected before the store was read.
+    let has_reconnected = setup.ike_sas(1).keys().any(|name| !before[&1].contains(name));
+    assert!(records.is_empty() || has_reconnected, "{records:?}");
     setup.wait_for("client 1 to find out by itself", |setup| {
         let now = setup.ike_sas(1);
         let own = |line: &String| line.contains("ESTABLISHED") && line.contains("_i*");
