@@ -1,7 +1,8 @@
 //! Measures how long it takes to change one user or one connection of a large configuration, and how
 //! long the controllers are busy with it.
 //!
-//! Run it with `cargo bench --bench settings -- [--connections N] [--users N]`.
+//! Run it with `cargo bench --bench settings -- [--connections N] [--users N] [--mapped N]`.
+//! `--mapped` gives that many connections a `map_remote` prefix.
 //!
 //! Three real daemons run on loopback addresses with ports that carry no traffic, so the benchmark
 //! needs no privileges. A change lasts from the start of the `holdfast` command until all three
@@ -121,12 +122,14 @@ fn configuration(member: u64, connections: u32, users: u32) -> String {
     );
     let peer = |id| format!("[[cluster.member]]\nid = {id}\naddress = '127.45.8.{id}:7000'\n");
     text.extend(MEMBERS.map(peer));
+    let mapped = option("--mapped", 0);
     text.extend((0..connections).map(|n| {
+        let network = format!("{}.{}.0/24", n / 256, n % 256);
+        let map = format!("map_remote = ['10.{network} -> 100.{network}']\n");
         format!(
             "[[connection]]\nname = 'branch{n}'\nremote_id = 'branch{n}.example.org'\n\
-             psk = 'the long and secret key of branch {n}'\nremote_ts = ['10.{}.{}.0/24']\n",
-            n / 256,
-            n % 256
+             psk = 'the long and secret key of branch {n}'\nremote_ts = ['10.{network}']\n{}",
+            if n < mapped { &map } else { "" }
         )
     }));
     text.extend(
