@@ -108,10 +108,10 @@ fn udp_flows_join_a_new_service_on_their_hosts_and_stay_there_at_a_failover() {
 }
 
 #[test]
-fn target_that_leaves_the_default_service_just_after_a_failover_gets_none_of_its_new_flows() {
+fn target_that_leaves_the_default_service_just_after_a_switchover_gets_none_of_its_new_flows() {
     let mut world = serving(Setup::default(), &[]);
     let first = owner(&world);
-    world.kill(first);
+    world.ask(first, OperatorRequest::handover(None));
     takeover_ms(&mut world, first);
     set(&mut world, "service.other", "9 t1 t2");
     assert_eq!(open_flows(&mut world), "default/t3");

@@ -29,12 +29,13 @@ pub(crate) const FIRST_LIST_MS: u64 = 2_000 + LEARN_MS;
 /// weights, less an allowance for clock drift.
 const TRUSTED_MS: u64 = 990;
 
-/// A reason why an established flow may move to another target. `docs/services.md` names the first
-/// three. The others are further limits of the product, which a campaign counts separately.
+/// A reason why an established flow may move to another target. `docs/services.md` names each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
     /// The flow's target was removed from its service, or the service was removed.
     TargetRemoved,
+    /// The flow's port now belongs to another service, which does not list the flow's target.
+    JoinedService,
     /// The owner failed soon after a change, and the flow began after that change.
     BeganAfterChange,
     /// The owner failed soon after a service was added or removed.
@@ -129,6 +130,12 @@ impl Flows {
         for flow in self.flows.values_mut() {
             if flow.services.iter().any(|it| it != DEFAULT && has_left(it, flow.target)) {
                 flow.cause = Some(Cause::TargetRemoved);
+            }
+            let [before, after] = [old, new].map(|it| it.service_at(flow.port).unwrap_or(DEFAULT));
+            if before != after {
+                flow.services.insert(after.to_owned());
+                let must_leave = !new.lists(after, flow.target);
+                flow.cause = flow.cause.or(must_leave.then_some(Cause::JoinedService));
             }
         }
         self.note_change(now, now);

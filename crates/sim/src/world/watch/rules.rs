@@ -16,7 +16,7 @@ use std::net::Ipv4Addr;
 const MOVE_MS: u64 = 50;
 
 /// The longest time for which an owner forwards packets while it waits for a switchover. It moves no
-/// tunnel in that time, which is a limit that the manual does not name.
+/// tunnel in that time (`docs/limits.md`).
 const SWITCHOVER_MS: u64 = limits::HANDOVER_DRAIN_MS + limits::HANDOVER_OFFER_MS;
 
 /// The connections whose rules may apply to each client.
