@@ -327,3 +327,10 @@ fn target_without_a_check_result_gets_no_new_flows_while_another_has_passed() {
     owner.drain(["s1", "t1"], true, None);
     assert_eq!(owner.weights(), [0, 8, 8, 0]);
 }
+
+#[test]
+fn backup_target_that_passes_its_first_health_check_before_the_regular_one_gets_no_flows() {
+    let mut owner = Owner::new(vec![service(1, &[1, 4])]);
+    owner.send_event(backend(1, 4), TargetEvent::Checked { serves: true });
+    assert_eq!(owner.weights(), [8, 0]);
+}

@@ -26,6 +26,8 @@ struct Service {
     /// The backends that got new flows under the previous owner. Without a result they count as
     /// having passed, or their flows would move to the backends that this member checks first.
     vouched: BTreeSet<TargetId>,
+    /// Whether backup targets got the new flows at the last review.
+    has_open_backup: bool,
     connections: BTreeMap<TargetId, ConnectionCount>,
     retention: Retention,
     slow_start: SlowStart,
@@ -266,12 +268,17 @@ impl Service {
                 || self.checks.contains_key(&it.id)
                 || self.vouched.contains(&it.id)
         };
-        // A backend without a result may be dead, so it is used only for want of a better one.
-        let has_proven = conditions.iter().any(|it| it.serves() && is_known(it));
+        let backends = || service.backends.iter().zip(&conditions);
+        // A backend without a result may be dead, so it is used only for want of a better one. An
+        // unused backup is not better just because it was checked first.
+        let has_proven = backends().any(|(backend, it)| {
+            let counts = !backend.is_backup || self.has_open_backup || self.vouched.contains(&it.id);
+            counts && it.serves() && is_known(it)
+        });
         let serves = |it: &Condition| it.serves() && (is_known(it) || !has_proven);
         let is_open = |it: &Condition| if fails_open { it.is_eligible() } else { serves(it) };
-        let backends = || service.backends.iter().zip(&conditions);
         let uses_backups = !backends().any(|(backend, it)| !backend.is_backup && is_open(it));
+        let has_open_backup = uses_backups && conditions.iter().any(is_open);
         let mut inherited =
             conditions.iter().filter(|it| self.inherited.contains_key(&it.id)).peekable();
         let is_trusted = now < self.trusted_until
@@ -290,6 +297,7 @@ impl Service {
             BackendState { weight, keeps: self.retention.keeps(backend.id), connections }
         };
         let states = backends().map(state).collect();
+        self.has_open_backup = has_open_backup;
         let timers =
             [self.trusted_until, self.slow_start.next].into_iter().chain(self.retention.due());
         self.due = timers.filter(|end| *end > now).min().unwrap_or(Nanos::MAX);
