@@ -57,7 +57,7 @@ impl Controller {
         if let ReadingPurpose::InForce(_) = purpose {
             self.review_file();
         }
-        if let (ReadingPurpose::InForce(_), Ok(prepared)) = (purpose, &outcome) {
+        if let (ReadingPurpose::InForce(revision), Ok(prepared)) = (purpose, &outcome) {
             let shared = &prepared.shared;
             if let Some(agents) = &mut self.parts.agents {
                 let targets = shared.targets.iter().map(|it| (it.name.clone(), it.id.0));
@@ -65,7 +65,10 @@ impl Controller {
             }
             self.parts.radius.set_servers(shared.radius.clone());
             self.parts.disconnects.set_servers(shared.radius.clone());
-            self.parts.checker.set_targets(&shared.targets, &shared.services);
+            // The member skips an outdated revision, and would drop the results of its new checks.
+            if revision == self.parts.member.state().settings().generation() {
+                self.parts.checker.set_targets(&shared.targets, &shared.services);
+            }
         }
         self.handle(Input::SettingsRead { purpose, outcome })
     }
