@@ -149,7 +149,7 @@ impl TablesKeeper {
     /// Applies a configuration change to the security policies and forwarding tables.
     pub(crate) fn follow(&mut self, config: &MemberConfig, state: &State) {
         self.configured = config.lookups().map(|it| it.tables.clone()).unwrap_or_default();
-        if !self.configured.new_metrics.is_empty() {
+        if !self.configured.to_reorder.is_empty() {
             self.begin_reordering(state);
         }
         self.follow_rules(Arc::clone(&self.configured.rules), state);
@@ -161,7 +161,7 @@ impl TablesKeeper {
     /// that is under way starts again and keeps its connections.
     fn begin_reordering(&mut self, state: &State) {
         let mut connections = self.reordering.take().map(|it| it.connections).unwrap_or_default();
-        connections.extend(self.configured.new_metrics.iter().cloned());
+        connections.extend(self.configured.to_reorder.iter().cloned());
         for held in &mut self.held_back {
             if let Some(child) = state.child(held.sa.spi) {
                 held.metric = self.configured.metric(connection_of(child, state));
@@ -190,6 +190,9 @@ impl TablesKeeper {
             if let Some(sa) = sa {
                 let place = place(metric, age_of(child));
                 self.policies.insert_with_priority(place, Arc::clone(selectors), sa);
+                if self.configured.per_worker.contains(connection_of(child, state)) {
+                    self.spread.insert(*spi, (age_of(child), sa));
+                }
             }
         }
         self.reordering =

@@ -63,3 +63,19 @@ fn child_sas_of_a_moved_session_follow_per_worker_of_their_new_connection() {
         assert_eq!(member.tables.workers_of(&state, sa).len(), workers, "{connection}");
     }
 }
+
+#[test]
+fn standby_applies_per_worker_of_a_connection_that_it_learns_after_the_sas_have_moved_there() {
+    let (mut member, mut state) = two_sas(1);
+    let sa = move_to(&mut member, &mut state, IkeSpi(1), "renamed");
+    assert_eq!(member.tables.workers_of(&state, sa).len(), 1);
+    let renamed = Connection::new("renamed", SecretBytes::new(vec![1; 32]));
+    let connections = vec![Connection { per_worker: true, ..renamed }];
+    let shared = crate::SharedConfig { connections, ..settings::empty() };
+    let basis = crate::Basis::of(&member.cx).unwrap();
+    let mut prepared = basis.prepare(crate::ReadingPurpose::InForce(1), shared);
+    member.use_settings(Nanos::from_secs(1), 1, &mut prepared);
+    // The member's own state does not have the move.
+    member.tables.follow(&member.cx.config, &state);
+    assert_eq!(member.tables.workers_of(&state, sa).len(), 2);
+}

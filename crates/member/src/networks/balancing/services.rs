@@ -272,7 +272,8 @@ impl Service {
         // A backend without a result may be dead, so it is used only for want of a better one. An
         // unused backup is not better just because it was checked first.
         let has_proven = backends().any(|(backend, it)| {
-            let counts = !backend.is_backup || self.has_open_backup || self.vouched.contains(&it.id);
+            let counts =
+                !backend.is_backup || self.has_open_backup || self.vouched.contains(&it.id);
             counts && it.serves() && is_known(it)
         });
         let serves = |it: &Condition| it.serves() && (is_known(it) || !has_proven);

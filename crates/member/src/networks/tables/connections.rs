@@ -14,8 +14,9 @@ pub(crate) struct ConnectionTables {
     pub(super) per_worker: Arc<BTreeSet<String>>,
     /// The routing metric of each connection whose metric is not 0. These are backup tunnels.
     pub(super) metrics: Arc<BTreeMap<String, u8>>,
-    /// The connections whose metric differs from that in the previous configuration.
-    pub(super) new_metrics: Arc<BTreeSet<String>>,
+    /// The connections whose metric differs from that in the previous configuration, and the new
+    /// connections with `per_worker`.
+    pub(super) to_reorder: Arc<BTreeSet<String>>,
     /// The limits of the connections that have any.
     pub(super) limits: Arc<BTreeMap<String, Limits>>,
     /// The traffic that triggers an on-demand connection.
@@ -46,7 +47,7 @@ impl ConnectionTables {
         Self {
             per_worker: Arc::new(spread.map(|it| it.name.clone()).collect()),
             metrics: Arc::new(backups.map(|it| (it.name.clone(), it.metric)).collect()),
-            new_metrics: Arc::default(),
+            to_reorder: Arc::default(),
             limits: Arc::new(limited.map(|it| (it.name.clone(), it.limits)).collect()),
             awaited: Arc::new(awaited),
             rules: rule_book(connections),
@@ -65,7 +66,10 @@ impl ConnectionTables {
         let changed = names.filter(|name| before.metrics.get(*name) != self.metrics.get(*name));
         // The SAs of a renamed or removed connection keep their metric until they move or end.
         let changed = changed.filter(|name| self.rules.get(ConnectionId::of(name)).is_some());
-        self.new_metrics = Arc::new(changed.cloned().collect());
+        // A standby may learn that SAs have moved to a connection before it learns its options.
+        let is_new = |name: &&String| before.rules.get(ConnectionId::of(name)).is_none();
+        let added = self.per_worker.iter().filter(is_new);
+        self.to_reorder = Arc::new(changed.chain(added).cloned().collect());
         self._previous_rules = Some(Arc::clone(&before.rules));
     }
 }
