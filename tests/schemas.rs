@@ -424,7 +424,7 @@ fn api_schema_decodes_a_framed_request() {
 }
 
 #[test]
-fn log_schema_decodes_a_command_and_a_snapshot() {
+fn proto_file_of_the_raft_log_decodes_a_command_and_a_snapshot() {
     let command = Command::DrainUntil { target: TargetId(7), unix_s: 60 };
     let text = decode("cluster", "holdfast.cluster.Command", &command.encode().unwrap());
     assert_eq!(text, "version_major:1,drain_until{target:7,unix_s:60}");
@@ -438,7 +438,7 @@ fn log_schema_decodes_a_command_and_a_snapshot() {
 }
 
 #[test]
-fn replication_schema_decodes_the_extensions_of_a_vote_request() {
+fn proto_file_of_raft_messages_decodes_the_extension_fields_of_a_vote_request() {
     let members = (1..=3).map(MemberId).collect();
     let config = Config::new(MemberId(1), members, Timing::DEFAULT, Incarnation(5));
     let config = Config { process: 77, release: "1.2.3".to_owned(), ..config };

@@ -336,7 +336,7 @@ fn no_source_file_exceeds_the_line_limit() {
 /// The macros of `tracing` would name a log line after its module, and that name changes when the
 /// module moves.
 #[test]
-fn programs_log_only_through_the_macros_with_stable_names() {
+fn daemon_and_agent_log_through_the_projects_own_macros_and_not_tracing_directly() {
     let mut files = Vec::new();
     for part in ["agent", "common", "daemon", "services"] {
         files.push(root().join(format!("appliance/{part}.rs")));

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn agent_treats_a_repeated_announcement_as_a_duplicate_unless_it_adds_a_gue_key() {
+    fn backend_agent_ignores_a_repeated_active_node_announcement_unless_it_adds_a_gue_key() {
         let mut tracker = OwnerTracker::default();
         assert_eq!(tracker.evaluate(notice(2, 7), 10), Verdict::New);
         assert_eq!(tracker.evaluate(notice(2, 7), 20), Verdict::Known);

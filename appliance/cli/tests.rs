@@ -358,7 +358,7 @@ fn cli_store_list_shows_the_epoch_and_readiness_of_each_replicated_sa() {
 }
 
 #[test]
-fn store_list_warns_of_stale_data_without_a_leader() {
+fn cli_list_of_replicated_sas_warns_of_stale_data_without_a_raft_leader() {
     let alone = StoreList { follows: false, ..samples::store() };
     let out = against(ResponseKind::StoreList(Box::new(alone)), &["store", "list"]).0.out;
     assert!(out.contains("possibly stale (no Raft leader)"), "{out}");

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_suspension_pauses_the_fair_queue_for_one_second_at_most() {
+    fn process_suspension_pauses_the_cpu_limited_client_queue_for_one_second_at_most() {
         let mut queue = FairQueue::new(10);
         let resumed = START.plus_secs(60);
         queue.charge(START, resumed);

@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crash_monitor_info_file_is_written_once_all_threads_hold_locks_and_on_each_change() {
+    fn daemon_writes_the_crash_monitors_info_file_only_once_all_its_threads_can_be_watched() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("m.socket");
         let others = |ids: &[u64]| {

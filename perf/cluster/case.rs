@@ -194,21 +194,21 @@ mod tests {
     }
 
     #[test]
-    fn every_case_can_be_selected_by_its_own_name() {
+    fn benchmark_filter_selects_a_non_default_case_by_its_full_name() {
         let name = "kill,decrypt,1420,100000,0.5ms";
         assert_eq!(select(name).unwrap(), [name]);
         assert!(select("").unwrap().iter().all(|case| case != name));
     }
 
     #[test]
-    fn events_selects_the_four_events_at_the_default_size() {
+    fn benchmark_filter_events_selects_idle_rekey_switchover_and_kill_with_64_byte_packets() {
         let expected =
             ["idle", "rekey", "switchover", "kill"].map(|kind| format!("{kind},encrypt,64,1,2ms"));
         assert_eq!(select("events,encrypt,1,2ms").unwrap(), expected);
     }
 
     #[test]
-    fn an_unknown_word_is_named_in_the_error() {
+    fn benchmark_filter_names_an_unknown_word_in_its_error() {
         assert!(select("rate,3ms").unwrap_err().to_string().contains("\"3ms\""));
     }
 }

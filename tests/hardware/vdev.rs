@@ -176,8 +176,8 @@ fn tx_queue_with_fast_free_gets_mbufs_of_its_own_pool_only() {
 }
 
 #[test]
-fn rss_key_and_table_fit_the_drivers_sizes_and_missing_filters_are_no_error() {
-    let test = "rss_key_and_table_fit_the_drivers_sizes_and_missing_filters_are_no_error";
+fn dpdk_port_checks_the_rss_table_and_starts_on_a_driver_without_mac_filters() {
+    let test = "dpdk_port_checks_the_rss_table_and_starts_on_a_driver_without_mac_filters";
     in_own_process(test, || {
         let eal = start(&["net_null0"]);
         let pool = Mempool::new(eal, "pool", &MempoolOptions::default()).unwrap();

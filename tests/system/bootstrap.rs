@@ -57,7 +57,7 @@ fn make_target(testbed: &Testbed, lab: &Path, number: u8) {
 }
 
 #[test]
-fn files_generated_by_cluster_new_give_a_working_tunnel() {
+fn config_files_generated_by_the_cluster_new_command_give_a_working_tunnel() {
     let (size, bytes) = (Size { members: 3, targets: 2 }, 1 << 20);
     let options = TestbedOptions { size, large_file_bytes: bytes, limit_bytes_per_s: bytes };
     let testbed = Testbed::build(&options).expect("the testbed starts");

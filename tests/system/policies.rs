@@ -53,7 +53,7 @@ fn kill_the_owner_and_wait_for(setup: &mut TestSetup, words: &str) {
 }
 
 #[test]
-fn reestablish_policy_negotiates_a_new_ike_sa_and_the_download_continues() {
+fn reestablish_failover_policy_negotiates_a_new_ike_sa_and_the_download_continues() {
     let mut setup =
         setup_with_download("policy = \"reestablish\"", 16).expect("the tunnel comes up");
     let download = setup.testbed.start_download().expect("the download starts");
@@ -87,7 +87,7 @@ fn reestablish_policy_negotiates_a_new_ike_sa_and_the_download_continues() {
 }
 
 #[test]
-fn sync_policy_synchronizes_message_ids_with_strongswan() {
+fn rfc_6311_message_id_sync_works_with_strongswan_after_a_failover() {
     let mut setup = TestSetup::connected(&Connection::default(), "policy = \"sync\"")
         .expect("the tunnel comes up");
     setup.expect_traffic();

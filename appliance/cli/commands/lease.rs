@@ -77,7 +77,7 @@ mod tests {
     use holdfast_api::IkeSa;
 
     #[test]
-    fn lease_list_shows_each_pool_address_once_in_numeric_order() {
+    fn vpn_address_lease_list_shows_each_pool_address_once_in_numeric_order() {
         let with = |address: &str| IkeSa { lease: vec![address.to_owned()], ..IkeSa::default() };
         let ike_sas = ["10.9.0.10", "10.9.0.2", "10.9.0.10"].map(with).to_vec();
         let list = SaList { ike_sas, ..SaList::default() };

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn restart_with_shorter_timeouts_still_honours_the_earlier_promise_not_to_vote() {
+    fn restart_with_shorter_raft_timeouts_waits_out_the_old_leader_lease_before_voting() {
         let [brisk, usual, relaxed] = [Timing::FAST, Timing::DEFAULT, Timing::RELAXED];
         let noted = |timing: Timing| Some(timing.promise_ns());
         assert_eq!(remaining_ns(noted(relaxed), 9, &usual), 180_000_000);

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_capture_request_is_parsed_into_a_filter_or_rejected() {
+    fn packet_capture_request_is_parsed_into_a_filter_or_rejected() {
         let request = CaptureRequest {
             side: "inside".into(),
             host: "10.77.0.0/16".into(),

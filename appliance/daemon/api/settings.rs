@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn request_for_some_settings_gets_entries_lists_and_other_spellings_of_a_user() {
+    fn config_query_selects_settings_by_name_by_section_or_by_case_insensitive_user_name() {
         let all = ["connection.a", "connection.ab", "target.a", "target.b", "user.Ann", "user.bob"];
         let entry = |name: &str| (name.to_owned(), Setting::new(1, b"psk = 'hush'"[..].into()));
         let only = ["connection.a", "target.", "user.ann", "user.nobody"].map(str::to_owned);

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn owner_seen_metric_is_1_only_while_the_active_node_is_raft_leader_and_connected() {
+    fn active_node_seen_metric_is_1_only_while_that_node_is_raft_leader_and_connected() {
         for (leader, connected, seen) in
             [(Some(2), true, 1), (Some(2), false, 0), (Some(3), true, 0), (None, true, 0)]
         {

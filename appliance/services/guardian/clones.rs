@@ -104,7 +104,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn crash_monitor_withholds_reports_only_if_vm_clones_cannot_be_detected() {
+    fn crash_monitor_withholds_crash_reports_only_on_a_vm_where_cloning_cannot_be_detected() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
         let driver = root.join("sys/bus/acpi/drivers/vmgenid");

@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn crl_replaces_its_predecessor_with_its_last_part_and_survives_a_snapshot_at_every_part() {
+    fn crl_replicated_in_chunks_replaces_the_old_one_at_the_last_chunk_and_survives_snapshots() {
         let mut state = State::new();
         take_over(&mut state, 1);
         apply(&mut state, StoredCrl::new(b"old", ORIGIN).part(URL, 0));
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn crl_part_is_refused_after_a_gap_a_takeover_or_a_part_of_another_url() {
+    fn replicated_crl_chunk_is_refused_after_a_gap_a_failover_or_a_chunk_of_another_url() {
         let list = StoredCrl::new(&vec![1; 2 * CRL_PART_BYTES + 1], ORIGIN);
         for (url, number, takes_over) in [(URL, 2, false), (URL, 1, true), ("http://b", 1, false)] {
             let mut state = State::new();
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn crl_size_is_limited_for_each_list_and_in_total_without_the_replaced_list() {
+    fn downloaded_crls_are_size_limited_each_and_in_total_not_counting_the_one_being_replaced() {
         let parts = Parts { len: CRL_BYTES_MAX, ..Parts::default() };
         let largest = Arc::new(StoredCrl { parts, origin: ORIGIN });
         let lists = ["a", "b"].map(|url| (url.to_owned(), Arc::clone(&largest))).into();

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dns_and_udp_health_checks_of_a_target_need_the_level_of_services() {
+    fn dns_and_udp_health_checks_need_the_cluster_feature_level_that_added_named_services() {
         for (check, is_new) in
             [("\"dns:53/a\"", true), ("'udp:514'", true), ("\"http:80/udp:\"", false)]
         {
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn new_config_option_in_a_list_entry_needs_its_feature_level() {
+    fn devices_per_user_option_of_an_address_pool_needs_its_cluster_feature_level() {
         let text = b"name = \"phones\"\ndevices_per_user = 2\n";
         let needed = Some(("pool.devices_per_user", ACCESS_RULES));
         assert_eq!(option_above(SAFE_OPERATIONS, "pool.phones", text), needed);

@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn grants_without_esn_stop_at_the_last_32_bit_sequence_number() {
+    fn esp_sequence_number_allocation_without_esn_stops_at_the_last_32_bit_number() {
         let end_of_all = 1u64 << 32;
         assert_eq!(extend_outbound(end_of_all - 10, 4_096, false, FIRST), end_of_all);
         assert_eq!(extend_outbound(end_of_all, 4_096, false, FIRST), end_of_all);

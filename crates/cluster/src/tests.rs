@@ -145,7 +145,7 @@ fn with_children() -> (Log, Owner) {
 }
 
 #[test]
-fn new_child_sa_gets_its_initial_sequence_numbers_without_a_grant() {
+fn new_child_sa_gets_its_first_esp_sequence_number_range_without_a_separate_request() {
     let (log, _) = with_children();
     let child = log.child(0x1000);
     assert_eq!(child.outbound(), SequenceRange::new(1, 1 + numbers::INITIAL_OUTBOUND_PACKETS));
@@ -154,7 +154,7 @@ fn new_child_sa_gets_its_initial_sequence_numbers_without_a_grant() {
 }
 
 #[test]
-fn takeover_gives_every_child_sa_fresh_sequence_numbers_in_one_entry() {
+fn failover_gives_every_child_sa_fresh_sequence_numbers_in_one_raft_log_entry() {
     let (mut log, first) = with_children();
     let before: Vec<ChildRecord> = log.0.children().cloned().collect();
     let second = owner(2, 1, 3);
@@ -196,7 +196,7 @@ fn takeover_without_a_higher_raft_term_is_rejected() {
 }
 
 #[test]
-fn sequence_number_grants_extend_the_outbound_range_and_the_inbound_limit() {
+fn allocating_esp_sequence_numbers_extends_the_outbound_range_and_the_inbound_limit() {
     let (mut log, first) = with_children();
     let high = log.child(0x1000).outbound_high;
     assert_eq!(
@@ -244,7 +244,7 @@ fn sa_changes_are_rejected_until_the_cluster_has_an_active_node() {
 }
 
 #[test]
-fn thirty_two_bit_sequence_numbers_end_and_are_not_granted_beyond() {
+fn exhausted_32_bit_esp_sequence_numbers_stay_exhausted_even_after_a_failover() {
     let (mut log, first) = with_children();
     let of = spi(0x1000);
     let mut granted = 0u64;
@@ -314,7 +314,7 @@ fn deleting_an_ike_sa_deletes_its_child_sas() {
 }
 
 #[test]
-fn a_rekeyed_ike_sa_inherits_the_child_sas_with_their_numbers() {
+fn rekeyed_ike_sa_inherits_the_child_sas_with_their_esp_sequence_numbers() {
     let (mut log, first) = with_children();
     log.grant(first, spi(0x1000), Direction::Outbound, 500);
     let before = log.child(0x1000).clone();
@@ -411,7 +411,7 @@ fn backend_drain_deadline_survives_the_raft_log_and_a_snapshot_until_it_is_cance
 }
 
 #[test]
-fn gue_secret_is_set_only_once_and_only_by_the_owner() {
+fn gue_encapsulation_secret_is_set_only_once_and_only_by_the_active_node() {
     let (mut log, first) = with_children();
     let secret = |byte| SecretBytes::new(vec![byte; limits::MARK_SECRET_BYTES]);
     let set = |owner, byte| Command::SetMarkSecret { owner, secret: secret(byte) };
@@ -755,7 +755,7 @@ fn take(granted: &mut BTreeMap<Spi, Vec<SequenceRange>>, spi: Spi, range: &Seque
 }
 
 #[test]
-fn child_sa_rekeyed_by_the_peer_counts_as_known_once_the_old_sa_is_deleted() {
+fn rekeyed_child_sa_counts_as_known_to_the_peer_only_once_the_old_sa_is_deleted() {
     let mut log = Log::default();
     let first = owner(1, 1, 1);
     log.take_ownership(first);

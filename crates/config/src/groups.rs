@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_and_source_addresses_are_parsed_and_replicated() {
+    fn user_groups_and_allowed_peer_addresses_in_the_config_are_parsed_and_replicated() {
         let options =
             "groups = [' STAFF', 'it']\nallowed_sources = ['203.0.113.0/24', '2001:db8::9']";
         let text = file(&[ANN, GROUP, &connection("a", "eap", options)].concat());
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_groups_and_source_addresses_are_refused() {
+    fn invalid_user_groups_and_allowed_peer_addresses_in_the_config_are_refused() {
         let many = |count, item: &str| vec![item; count].join(", ");
         for (more, complaint) in [
             (connection("a", "psk", "groups = ['a']"), "pre-shared key are in no group"),
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_that_differ_in_groups_or_sources_are_reported_only_if_unreachable() {
+    fn connection_limited_by_user_group_or_peer_address_is_reported_only_if_fully_shadowed() {
         for (first, second, is_shadowed) in [
             ("groups = ['admins']", "groups = ['guests']", false),
             ("", "groups = ['guests']", false),
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn group_without_members_and_expiry_without_certificates_get_warnings() {
+    fn config_warns_of_an_empty_user_group_and_of_disconnect_at_expiry_without_certificates() {
         let eap = |options| ANN.to_owned() + &connection("a", "eap", options);
         assert!(is_reported(&eap("groups = ['stuff']"), "no user is in any of its groups"));
         assert!(!is_reported(&eap("groups = ['staff']"), "no user is in"));

@@ -166,7 +166,7 @@ fn connection_failover_policy_option_is_parsed() {
 }
 
 #[test]
-fn finish_checksums_defaults_to_true_if_a_port_is_a_kernel_interface() {
+fn checksum_completion_in_software_is_on_by_default_if_a_port_is_a_kernel_interface() {
     let text = example().replace("finish_checksums = true", "");
     let (outside, inside) = ("net_af_packet0,iface=out0", "net_af_packet1,iface=in0");
     for (nics, finishes) in
@@ -593,7 +593,7 @@ fn port_mappings_must_be_one_to_one() {
 }
 
 #[test]
-fn config_for_phone_clients_needs_a_service_address_other_than_the_cluster_vip() {
+fn config_has_a_separate_service_address_only_if_one_differs_from_the_cluster_vip() {
     let with = |service: &str| {
         let text = example().replacen("service = [\"198.51.100.100\"]", service, 1);
         Config::parse(&text, Path::new("/etc/holdfast")).unwrap().traffic.unwrap().addresses

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_in_a_file_of_its_own_becomes_part_of_the_shared_configuration() {
+    fn user_password_from_a_private_file_is_embedded_in_the_cluster_wide_config() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("alice.password");
         fs::write(&file, "hush hush\n").unwrap();

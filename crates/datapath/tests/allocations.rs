@@ -115,7 +115,7 @@ fn commands_fragments_capture_and_handoff_allocate_and_free_nothing() {
 }
 
 #[test]
-fn packets_held_for_a_higher_sequence_limit_allocate_and_free_nothing() {
+fn holding_esp_above_the_committed_sequence_limit_allocates_and_frees_no_heap_memory() {
     let mut bench = Bench::new(Handoff::mesh(1).remove(0));
     bench.order(WorkerCommand::InstallInbound(Box::new(InboundSa::new(&parameters(SPI), 0, 0))));
     let packet = frame::udp_packet(CLIENT, 4000, COMMON, 80, b"hello");

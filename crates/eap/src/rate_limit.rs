@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn login_flood_neither_overflows_the_tables_nor_evicts_a_guesser_or_a_known_user() {
+    fn login_rate_limiter_stays_bounded_in_a_flood_and_remembers_guessers_and_known_users() {
         let (mut guesses, now) = (LoginRateLimiter::default(), Nanos::from_secs(1));
         let _ = guesses.record_attempt(now, host(2), "bob", true);
         for number in 0..200 {

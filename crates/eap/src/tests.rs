@@ -419,7 +419,7 @@ fn every_offered_eap_method_succeeds_and_is_reported_as_the_method_used() {
 }
 
 #[test]
-fn user_name_counts_as_proven_only_if_the_radius_accept_is_tied_to_it() {
+fn eap_user_name_counts_as_authenticated_only_if_the_radius_server_vouches_for_that_name() {
     let by_password =
         |claimed: &str| Peer { identity: claimed.into(), ..Peer::new("bob", &["clientPass"]) };
     for (peer, user_name, trusts_user_name, is_unproven) in [

@@ -136,7 +136,7 @@ fn ike_sa_record_of_version_7_keeps_the_pool_address() {
 /// Appends the optional fields 6 and 7 of feature level 17, as `docs/formats.md` describes them, to
 /// a record of an earlier release.
 #[test]
-fn ike_sa_record_of_level_17_keeps_the_groups_of_a_radius_user_and_of_a_certificate() {
+fn ike_sa_record_of_feature_level_17_keeps_user_groups_from_radius_and_from_a_certificate() {
     let radius = "03 00000003 626f62";
     let certificate = "01 0000003f 02 01 \
         00000000000000000000000000000000 0000000000000000 0000000000000000 01 07 \

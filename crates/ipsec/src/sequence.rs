@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sequence_numbers_are_taken_once_and_in_order() {
+    fn esp_sequence_range_yields_each_number_once_in_order_and_skips_zero() {
         let mut range = SequenceRange::new(0, 4);
         let taken: Vec<u64> = std::iter::from_fn(|| range.take()).collect();
         assert_eq!(taken, [1, 2, 3]);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn range_is_truncated_to_the_sequence_number_width() {
+    fn esp_sequence_range_is_truncated_to_32_bits_without_esn() {
         let mut range = SequenceRange::new(u64::from(u32::MAX), u64::from(u32::MAX) + 100);
         range.limit(Width::Bits32);
         assert_eq!(range.take(), Some(u64::from(u32::MAX)));

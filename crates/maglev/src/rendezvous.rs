@@ -74,14 +74,14 @@ mod tests {
 
     /// Members of different releases must choose the same target after a failover.
     #[test]
-    fn rendezvous_hashing_never_changes_its_choices() {
+    fn rendezvous_hashing_picks_the_same_targets_in_every_release() {
         let choices: Vec<u64> =
             (0..16).map(|hash| chosen(hash, &[(1, 1), (2, 3), (3, 2)])).collect();
         assert_eq!(choices, [2, 1, 1, 1, 2, 1, 3, 2, 2, 2, 3, 3, 2, 2, 2, 2]);
     }
 
     #[test]
-    fn rendezvous_shares_follow_the_weights() {
+    fn rendezvous_hashing_gives_targets_shares_proportional_to_their_weights() {
         let targets = [(1, 1), (2, 3), (3, 0), (4, 6)];
         for (id, weight) in targets {
             let share = (0..20_000).filter(|hash| chosen(*hash, &targets) == id).count();

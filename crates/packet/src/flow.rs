@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn icmp_error_yields_the_reply_key_only_if_addressed_to_the_quoted_sender() {
+    fn icmp_error_about_a_reply_maps_to_the_request_flow_only_if_sent_to_the_replys_sender() {
         let reply = frame::udp_packet(SERVICE, 80, CLIENT, 4000, &[0; 100]);
         let answers =
             |packet: &[u8]| FlowKey::reply_key_of_icmp_error(&ipv4::View::parse(packet).unwrap());

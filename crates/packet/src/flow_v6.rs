@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn icmpv6_error_yields_the_reply_key_only_if_addressed_to_the_quoted_sender() {
+    fn icmpv6_error_about_a_reply_maps_to_the_request_flow_only_if_sent_to_the_replys_sender() {
         let reply = frame::udp_packet_v6(SERVICE, 80, CLIENT, 4000, &[0; 100]);
         let error = icmpv6::Repr::PacketTooBig { mtu: 1400, packet: &reply };
         let echo = icmpv6::Repr::EchoRequest { identifier: 1, sequence: 1, data: &reply };

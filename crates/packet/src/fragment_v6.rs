@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn fragmentation_rejects_a_tiny_mtu_and_extension_headers() {
+    fn ipv6_fragmentation_rejects_a_tiny_mtu_and_an_already_fragmented_packet() {
         assert_eq!(cut(&packet(100), HEADERS_LEN + 7), Err(WireError::BadLength));
         let piece = cut(&packet(100), 100).unwrap().swap_remove(0);
         assert_eq!(cut(&piece, 80), Err(WireError::Unsupported));

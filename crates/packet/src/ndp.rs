@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_fail_rfc_4861_validation_are_rejected() {
+    fn ndp_messages_that_fail_rfc_4861_validation_are_rejected() {
         let question =
             Solicitation::new(SOLICITOR_MAC, SOLICITOR, INSIDE).frame(None, SOLICITOR_MAC);
         let mut forwarded = question;

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_port_receives_at_most_one_burst_in_order() {
+    fn in_memory_mock_nic_receives_at_most_one_burst_of_packets_per_call() {
         let mut port = port();
         for i in 0..70u8 {
             assert!(port.deliver(&[i]));
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_port_leaves_unsent_packets_in_the_burst() {
+    fn in_memory_mock_nic_leaves_unsent_packets_with_the_caller() {
         let mut port = port();
         port.limit_tx(2);
         let mut burst: ArrayVec<HeapBuf, BURST> =
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_port_allocation_fails_when_the_pool_is_empty() {
+    fn in_memory_mock_nic_fails_to_allocate_when_its_buffer_pool_is_empty() {
         let mut port = port();
         port.limit_alloc(1);
         assert!(port.alloc(10).is_some());
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_port_has_the_buffer_size_limits_of_a_nic() {
+    fn in_memory_mock_nic_has_the_buffer_size_limits_of_a_real_nic() {
         let mut port = port();
         assert!(port.alloc(2048).is_some() && port.alloc(2049).is_none());
         let long = port.alloc_long(LONG_FRAME_MAX).unwrap();

@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn single_member_holds_a_lease_without_followers() {
+    fn single_node_cluster_holds_the_leader_lease_without_followers() {
         let mut lease = Lease::default();
         lease.renew(1, Nanos::from_ms(100), OWN, D, &voters(1));
         assert_eq!(lease.until(), Some(Nanos::from_ms(100).plus_ns(LEASE)));
@@ -344,7 +344,7 @@ mod tests {
     const LEADER: Process = Process { member: MemberId(1), number: 77 };
 
     #[test]
-    fn reordered_heartbeat_does_not_move_the_acknowledged_send_time_back() {
+    fn reordered_raft_heartbeat_does_not_move_back_the_timestamp_echoed_for_the_leader_lease() {
         let mut promise = Promise::at_boot(Nanos::ZERO);
         promise.give(LEADER, 3, Nanos::from_ms(20), Nanos::from_ms(45));
         promise.give(LEADER, 3, Nanos::from_ms(10), Nanos::from_ms(46));
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn promise_not_to_vote_ends_early_only_if_the_exact_leader_process_dies() {
+    fn followers_promise_not_to_vote_ends_early_only_if_that_exact_raft_leader_process_dies() {
         let (now, until) = (Nanos::from_ms(20), Nanos::from_ms(45));
         let given = |to: Process| {
             let mut promise = Promise::at_boot(Nanos::from_ms(10));

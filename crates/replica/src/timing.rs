@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn default_lease_is_one_tick_and_one_percent_shorter_than_election_timeout() {
+    fn default_leader_lease_is_one_tick_and_one_percent_shorter_than_the_election_timeout() {
         assert_eq!(Timing::DEFAULT.promise_ns(), 25_000_000);
         assert_eq!(lease_ns(Timing::DEFAULT.promise_ns()), 24_750_000);
     }

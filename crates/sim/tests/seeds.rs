@@ -39,7 +39,7 @@ fn ike_frame_does_not_loop_between_controller_and_worker() {
 /// Regression test for detecting a lossy port: a port lost 28 % of its frames, and the few probes
 /// to hosts were all answered by chance.
 #[test]
-fn lossy_port_is_detected_even_if_host_probes_succeed() {
+fn lossy_nic_is_detected_even_if_its_probes_to_other_hosts_are_answered() {
     let outcome = run(&Plan::new(7_000_576).keep(&[]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
@@ -95,7 +95,7 @@ fn simulator_tolerates_an_ike_response_in_flight_during_a_disk_rollback() {
 /// Regression: a response was lost, and the cluster abandoned the Child SA in it. The retransmitted
 /// response made the peer use that SA.
 #[test]
-fn retransmitted_response_does_not_leave_an_abandoned_child_sa() {
+fn retransmitted_ike_response_does_not_make_the_peer_use_a_child_sa_the_cluster_dropped() {
     let outcome = run(&Plan::new(9_101_226).keep(&[0, 5, 14, 15, 17, 19, 24, 29]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
@@ -114,7 +114,7 @@ fn abandoned_ike_sa_is_closed_if_the_peer_creates_it_late() {
 /// third had the lost entries. The snapshot that the third member requested ended before its
 /// acknowledged index, and it wrongly concluded that its own disk had lost data.
 #[test]
-fn sole_holder_of_log_entries_lost_in_a_rollback_adopts_the_majoritys_log() {
+fn only_node_with_raft_entries_lost_in_a_disk_rollback_adopts_the_majoritys_log() {
     let outcome = run(&Plan::new(9_301_676).keep(&[0, 1, 3]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }

@@ -184,7 +184,7 @@ fn expect_matrix(setup: &TestSetup, stage: &str, web_targets: &[u8]) {
 }
 
 #[test]
-fn users_and_partners_reach_only_their_services_before_and_after_a_failover() {
+fn vpn_users_and_sites_reach_only_their_allowed_services_before_and_after_a_failover() {
     let plan =
         TestPlan { settings: settings(), large_file_bytes: LARGE_BYTES, ..TestPlan::default() };
     let mut servers = None;

@@ -23,7 +23,7 @@ fn deploy(cluster: &Cluster, member: u8, name: &str, files: [&str; 2]) -> (Optio
 }
 
 #[test]
-fn certbot_hook_on_a_standby_renews_the_credential_for_all_members_and_no_reload_undoes_it() {
+fn certbot_hook_on_a_standby_renews_the_certificate_on_all_nodes_and_no_reload_undoes_it() {
     let mut cluster = Cluster::new(151);
     fs::write(cluster.path("gateway.pem"), GATEWAY_RSA).unwrap();
     let credential = "[[credential]]\nname = 'gateway'\ncertificate_file = 'gateway.pem'\nkey_file = 'gateway.pem'\n";

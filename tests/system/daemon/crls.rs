@@ -67,7 +67,7 @@ fn wait_for_crl(cluster: &Cluster, revoked: u64) -> Vec<Crl> {
 }
 
 #[test]
-fn downloaded_crl_reaches_all_members_is_no_revision_and_outlives_its_server() {
+fn downloaded_crl_reaches_all_nodes_without_a_config_revision_and_survives_download_errors() {
     let (mut parameters, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let certificate = parameters.self_signed(&key).unwrap().pem();

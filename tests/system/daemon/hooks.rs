@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 #[test]
-fn hook_runner_started_before_the_daemon_follows_it_across_a_restart() {
+fn hook_script_runner_started_before_the_daemon_gets_events_after_each_daemon_start() {
     let mut cluster = Cluster::new(70);
     let (hook, log) = (cluster.path("hooks/record"), cluster.path("log-hooks"));
     let events = cluster.path("events");

@@ -375,7 +375,7 @@ fn read_capture(file: &Path) -> (Vec<String>, usize, usize) {
 }
 
 #[test]
-fn capture_survives_a_switchover_and_exits_cleanly_on_sigint_or_closed_pipe() {
+fn packet_capture_command_survives_a_switchover_and_exits_cleanly_on_sigint_or_closed_pipe() {
     let cluster = Cluster::started(81);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let file = cluster.path("arp.pcapng");
@@ -463,7 +463,7 @@ fn log_lines_reach_the_systemd_journal_with_their_priority() {
 }
 
 #[test]
-fn statistics_segment_is_readable_even_after_the_daemon_dies() {
+fn shared_memory_statistics_are_readable_even_after_the_daemon_dies() {
     let mut cluster = Cluster::started(79);
     cluster.wait_for_owner(&[1, 2, 3]);
     let path = holdfast::common::stats::path_beside(&cluster.path("socket-1"));
@@ -475,7 +475,7 @@ fn statistics_segment_is_readable_even_after_the_daemon_dies() {
 }
 
 #[test]
-fn port_drop_appears_in_status_drop_reasons_and_the_statistics_segment() {
+fn frame_dropped_by_the_nic_port_shows_in_status_drop_reasons_and_shared_memory_statistics() {
     const LOST: &str = "inside_rx_too_long";
     let mut cluster = Cluster::new(82);
     write_frame(&cluster.path("too-long.pcap"), &[0xff; 5_000]);

@@ -232,7 +232,7 @@ fn connection_in_only_one_nodes_config_file_is_replicated_and_flagged_until_conf
 }
 
 #[test]
-fn psk_rotation_keeps_the_previous_key_until_it_is_forgotten() {
+fn psk_rotation_keeps_the_previous_psk_until_the_operator_removes_it() {
     let cluster = Cluster::started(89);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let other = others(owner)[0];

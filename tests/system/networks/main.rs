@@ -380,7 +380,7 @@ fn add_uplinks(cluster: &Cluster, testbed: &Testbed) -> Result<Namespace, Testbe
 }
 
 #[test]
-fn additional_cluster_vip_uses_its_own_gateway_and_survives_a_failover() {
+fn additional_cluster_vip_uses_its_own_next_hop_router_and_survives_a_failover() {
     let mut router = None;
     let additional = |third| Ipv4Addr::new(203, 0, third, 100);
     let plan = TestPlan {

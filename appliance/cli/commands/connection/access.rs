@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn connection_flags_replace_or_clear_their_lists_and_keep_the_others() {
+    fn cli_access_flags_replace_or_clear_one_list_of_a_vpn_connection_and_keep_the_others() {
         let present = "allow = ['a']\ngroups = ['staff']\nallowed_sources = ['203.0.113.9']";
         let mut entry: Table = toml::from_str(present).unwrap();
         let words =
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn connection_list_has_columns_only_for_the_lists_in_use() {
+    fn vpn_connection_table_shows_access_rule_and_user_group_columns_only_if_in_use() {
         let row = |text| ConnectionRow { access: Access::of(text), ..ConnectionRow::default() };
         let rows = [row("name = 'a'\nallow = ['web', 'dns']"), row("allow = []"), row("")];
         let table = connections(&rows, Width::Any);

@@ -78,7 +78,7 @@ fn failed_role_change_hook_script_is_retried_until_it_succeeds_or_the_role_chang
 }
 
 #[test]
-fn no_hook_acts_for_the_active_node_while_the_daemon_does_not_answer() {
+fn hook_scripts_for_becoming_active_do_not_run_while_the_daemon_does_not_answer() {
     let mut queue = queue_of(&["ownership_taken"]);
     assert!(queue.next(NOW, false).is_none());
     next(&mut queue, NOW).unwrap();

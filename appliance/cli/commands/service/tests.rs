@@ -42,7 +42,7 @@ fn assert_writes(edit: &Edit, expected: &[(&str, &str)]) {
 }
 
 #[test]
-fn service_add_writes_its_options_and_names_the_targets_that_leave_the_default_service() {
+fn cli_service_add_writes_its_options_and_names_backends_leaving_the_default_service() {
     let line = "web --address 198.51.100.7 --protocol tcp --port 443,8000-8010 --target web1=3 --check tcp:443";
     let edit = add(&settings(&[]), line).unwrap();
     let text = "name = 'web'\naddresses = ['198.51.100.7']\nprotocols = ['tcp']\n\
@@ -54,7 +54,7 @@ fn service_add_writes_its_options_and_names_the_targets_that_leave_the_default_s
 }
 
 #[test]
-fn service_add_updates_only_the_given_options_and_roles() {
+fn cli_service_add_changes_only_the_given_options_and_primary_or_backup_backends() {
     let old = "name = 'web'\nports = [80]\ncheck = 'tcp:80'\n\
         targets = ['web1', 'web2', { name = 'spare', backup = true }]";
     let settings = settings(&[("service.web", old)]);
@@ -75,7 +75,7 @@ fn service_add_updates_only_the_given_options_and_roles() {
 }
 
 #[test]
-fn service_add_does_not_empty_the_default_service_until_the_operator_chooses() {
+fn cli_service_add_needs_a_flag_to_take_the_last_backends_out_of_the_default_service() {
     let (settings, line) = (settings(&[]), "web --target web1 --target web2");
     let refusal = add(&settings, line).unwrap_err().message;
     assert!(refusal.contains("last targets out of the default service (web1, web2)"), "{refusal}");
@@ -117,7 +117,7 @@ fn service_and_target_cannot_be_removed_while_something_refers_to_them() {
 }
 
 #[test]
-fn service_whose_targets_all_have_options_keeps_them_in_the_rendered_configuration() {
+fn cli_service_add_keeps_backend_weight_and_backup_flag_in_the_rendered_config() {
     let line = "web --port 80 --target web1=2 --backup web2 --leave-default";
     let text = add(&settings(&[]), line).unwrap().request.settings.remove(0).text.unwrap();
     let mut stored = SettingMap::new();

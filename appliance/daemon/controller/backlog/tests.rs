@@ -45,7 +45,7 @@ fn worker_command_rejected_by_a_full_ring_stays_first_in_the_queue() {
 }
 
 #[test]
-fn workers_get_the_active_node_lease_after_earlier_queued_commands_unless_it_is_cancelled() {
+fn workers_get_the_lease_to_forward_traffic_after_earlier_commands_unless_it_is_cancelled() {
     let mut backlog = Backlog::default();
     clear(&mut backlog, 0);
     backlog.begin_lease(Nanos(5));

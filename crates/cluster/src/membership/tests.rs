@@ -42,7 +42,7 @@ fn refused(effects: &[Effect]) -> Refusal {
 }
 
 #[test]
-fn member_replacement_uses_a_learner_and_joint_consensus_and_retires_the_old_id() {
+fn node_replacement_uses_a_raft_learner_and_joint_consensus_and_bans_reuse_of_the_old_id() {
     let mut state = three();
     assert_eq!(begin(&mut state, Some(4), Some(2)), [Effect::MembersChanged]);
     configure(&mut state, &[1, 2, 3], &[], &[4]);
@@ -126,7 +126,7 @@ fn snapshot_without_recorded_members_stays_readable_by_earlier_releases() {
 }
 
 #[test]
-fn force_quorum_leaves_one_voter_and_retires_the_others() {
+fn forcing_a_quorum_leaves_one_raft_voter_and_permanently_removes_the_other_nodes() {
     let mut state = three();
     state.force_quorum(state.applied() + 1, MemberId(2), &[]);
     let membership = state.membership();
@@ -137,7 +137,7 @@ fn force_quorum_leaves_one_voter_and_retires_the_others() {
 }
 
 #[test]
-fn force_quorum_retires_configured_members_that_the_log_has_not_recorded() {
+fn forcing_a_quorum_also_removes_configured_nodes_that_the_raft_log_has_not_recorded() {
     let mut state = State::new();
     state.force_quorum(1, MemberId(2), &[MemberId(1), MemberId(2), MemberId(3)]);
     let retired: Vec<_> = state.membership().retired().collect();

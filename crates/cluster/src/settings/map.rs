@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn changing_one_of_60000_settings_copies_one_chunk() {
+    fn copy_on_write_config_map_copies_one_chunk_when_one_of_60000_settings_changes() {
         let setting = Setting::new(1, b"text"[..].into());
         let before: SettingMap =
             (0..60_000).map(|n| (format!("user.{n}"), setting.clone())).collect();

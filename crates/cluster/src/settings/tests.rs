@@ -245,7 +245,7 @@ fn consecutive_unconfirmed_config_changes_are_reverted_together() {
 }
 
 #[test]
-fn prepared_config_rollback_is_used_and_equals_the_rollback_of_an_unprepared_member() {
+fn precomputed_config_rollback_is_used_and_equals_one_computed_on_demand() {
     let run = |prepares: bool| {
         let mut log = Log::new();
         log.change(vec![to("user.ann", "1"), to("user.bob", "1")], 0);
@@ -274,7 +274,7 @@ fn prepared_config_rollback_is_used_and_equals_the_rollback_of_an_unprepared_mem
 }
 
 #[test]
-fn proposal_forgets_the_oldest_login_revocations_before_its_activation() {
+fn pending_config_change_already_trims_the_list_of_revoked_vpn_logins_to_its_limit() {
     let mut log = Log::new();
     log.change(vec![to("user.ann", "1")], 0);
     let mut settings = Settings::clone(log.state.settings());
@@ -287,7 +287,7 @@ fn proposal_forgets_the_oldest_login_revocations_before_its_activation() {
 }
 
 #[test]
-fn config_revert_stops_at_a_confirmation_or_a_change_by_an_older_release() {
+fn revert_of_unconfirmed_config_changes_stops_at_a_confirmed_or_older_release_change() {
     let endings: [fn(&mut Log); 4] = [
         |log| drop(log.apply(SettingsCommand::Confirm(2))),
         |log| log.change(vec![to("a", "3")], 0),
@@ -341,7 +341,7 @@ fn changing_only_the_groups_of_a_user_revokes_no_login() {
 }
 
 #[test]
-fn oldest_login_revocations_are_forgotten_at_the_limit() {
+fn oldest_revoked_vpn_logins_are_forgotten_when_their_list_is_full() {
     let mut log = Log::new();
     for round in 0..3 {
         let names = (0..SettingsLimits::SMALL.revocations / 2)
@@ -386,7 +386,7 @@ fn large_configuration_needs_its_feature_level_also_when_a_stored_log_is_recover
 }
 
 #[test]
-fn config_edit_that_a_later_part_undoes_revokes_no_login() {
+fn user_removed_and_restored_within_one_multipart_config_change_keeps_the_vpn_login() {
     let mut log = Log::new();
     log.change(vec![to("user.ann", "old"), to("user.bob", "old")], 0);
     let (edits, metadata) = (vec![without("user.ann"), without("user.bob")], Default::default());

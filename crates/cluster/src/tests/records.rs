@@ -147,7 +147,7 @@ fn rejected_sa_deletion_rolls_back_all_changes_of_its_ike_exchange() {
 }
 
 #[test]
-fn inactive_sa_stays_marked_inactive_across_takeovers_until_it_is_cleared() {
+fn sa_marked_as_failed_keeps_the_mark_across_failovers_until_it_is_cleared() {
     let (mut log, first) = with_children();
     let (second, third) = (owner(2, 1, 3), owner(3, 1, 4));
     log.take_ownership(second);

@@ -12,7 +12,7 @@ fn spent() -> (Log, Owner) {
 }
 
 #[test]
-fn takeover_with_an_incomplete_log_retires_child_sa_keys_for_all_owners() {
+fn failover_with_an_incomplete_raft_log_makes_existing_child_sas_permanently_unusable() {
     let (mut log, second) = spent();
     for inbound in [0x1000, 0x2000] {
         for direction in [Direction::Outbound, Direction::Inbound] {
@@ -34,7 +34,7 @@ fn takeover_with_an_incomplete_log_retires_child_sa_keys_for_all_owners() {
 }
 
 #[test]
-fn sas_created_after_a_failover_that_retired_all_keys_work_normally() {
+fn sas_created_after_a_failover_that_invalidated_all_child_sa_keys_work_normally() {
     let (mut log, second) = spent();
     log.change(second, vec![put_ike(IKE), put_child(IKE, parameters(0x3000, true))]);
     assert!(!log.child(0x3000).has_retired_keys());
@@ -43,7 +43,7 @@ fn sas_created_after_a_failover_that_retired_all_keys_work_normally() {
 }
 
 #[test]
-fn raft_snapshot_preserves_retired_child_sa_keys_and_member_process_ids() {
+fn raft_snapshot_preserves_the_invalidation_of_child_sa_keys_and_node_process_ids() {
     let (mut log, _) = spent();
     let start = ProcessIdentity { incarnation: Incarnation(3), process: 99 };
     log.apply(&Command::Members(MemberCommand::Started(vec![(MemberId(2), start)])));
@@ -58,7 +58,7 @@ fn raft_snapshot_preserves_retired_child_sa_keys_and_member_process_ids() {
 }
 
 #[test]
-fn key_retirement_and_process_registration_commands_round_trip_and_need_their_feature_level() {
+fn raft_commands_for_sa_key_invalidation_and_node_start_round_trip_and_need_a_feature_level() {
     let start = ProcessIdentity { incarnation: Incarnation(3), process: u64::MAX };
     let started_command = MemberCommand::Started(vec![(MemberId(2), start)]);
     for command in [

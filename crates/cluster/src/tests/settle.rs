@@ -31,7 +31,7 @@ fn successor_continues_with_the_exact_sequence_numbers_after_a_switchover() {
 }
 
 #[test]
-fn owner_that_stopped_for_a_switchover_gets_no_grants_and_changes_no_sas() {
+fn active_node_stopped_for_a_switchover_cannot_allocate_sequence_numbers_or_change_sas() {
     let (mut log, first) = with_children();
     log.apply(&settle(first, vec![item(0x1000, 2, 0, &[])], false));
     let refused = [Effect::Refused(Refusal::Settled(first))];

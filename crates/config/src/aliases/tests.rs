@@ -145,7 +145,7 @@ fn config_option_set_under_both_names_is_an_error_at_the_line_of_the_alias() {
 }
 
 #[test]
-fn ca_and_authority_entries_can_be_mixed_and_keep_their_order() {
+fn config_sections_named_ca_and_its_alias_authority_can_be_mixed_and_keep_their_order() {
     let files = key_files();
     let with =
         |header: &str| released_file() + &ca(header, "b", OTHER_CA) + &ca("authority", "a", CA);

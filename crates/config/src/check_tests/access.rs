@@ -64,7 +64,7 @@ fn access_rule_outside_local_ts_gets_a_warning() {
 }
 
 #[test]
-fn partners_with_one_network_and_different_maps_get_no_warning() {
+fn peers_with_the_same_subnet_and_different_nat_prefixes_get_no_config_warning() {
     let partners = partner("a", "10.201.1.0/24", "") + &partner("b", "10.201.2.0/24", "");
     assert_eq!(findings(&(partners.clone() + &site("c", "192.168.0.0/16"))), [""; 0]);
     let maps = &traffic(&partners).connections[1].prefix_maps;
@@ -75,14 +75,14 @@ fn partners_with_one_network_and_different_maps_get_no_warning() {
 }
 
 #[test]
-fn backup_tunnel_shares_the_mapped_prefix_of_its_primary() {
+fn backup_tunnel_with_another_nat_prefix_than_its_primary_gets_a_config_warning() {
     let with_backup = |to| partner("a", "10.201.1.0/24", "") + &partner("b", to, "metric = 10");
     assert_eq!(findings(&with_backup("10.201.1.0/24")), [""; 0]);
     assert_found(&findings(&with_backup("10.201.2.0/24")), "warning", "which has no effect");
 }
 
 #[test]
-fn ambiguous_prefix_maps_get_one_error_that_names_them() {
+fn each_invalid_or_overlapping_nat_prefix_mapping_gets_one_specific_config_error() {
     let maps =
         |list| connection("a", &format!("remote_ts = ['192.168.0.0/16']\nmap_remote = [{list}]"));
     let first = partner("a", "10.201.1.0/24", "");

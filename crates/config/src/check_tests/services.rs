@@ -54,7 +54,7 @@ fn service_ids_are_the_fnv_hash_of_the_name_except_for_the_default_service() {
 }
 
 #[test]
-fn target_leaves_the_default_service_when_a_named_service_lists_it() {
+fn backend_leaves_the_default_load_balanced_service_when_a_named_service_lists_it() {
     let in_default = |more: &str| {
         let targets = traffic(&format!("{more}{}", with_site(""))).targets;
         targets.iter().map(|it| it.in_default_service).collect::<Vec<_>>()
@@ -127,7 +127,7 @@ fn services_may_overlap_only_if_one_takes_precedence() {
 }
 
 #[test]
-fn service_must_not_use_a_port_of_mapped_ports_at_the_same_address() {
+fn load_balanced_service_must_not_use_a_port_that_a_port_mapping_uses_at_its_address() {
     let member = MEMBER.replace("[outside]", "mapped_ports = ['10.8.0.1:80 -> 8080']\n[outside]");
     let parse = |options| {
         Config::parse(&(member.clone() + &with_site(&service("s", options))), Path::new("/"))
@@ -139,7 +139,7 @@ fn service_must_not_use_a_port_of_mapped_ports_at_the_same_address() {
 }
 
 #[test]
-fn default_local_ts_covers_named_services_with_few_prefixes() {
+fn default_local_traffic_selectors_cover_all_service_addresses_with_few_prefixes() {
     let at = |numbers: &mut dyn Iterator<Item = u32>| -> String {
         let address = |it| Ipv4Addr::from_bits(0x0a08_0000 + it);
         numbers
@@ -159,7 +159,7 @@ fn default_local_ts_covers_named_services_with_few_prefixes() {
 }
 
 #[test]
-fn named_service_gives_phones_an_address_other_than_the_common_address() {
+fn service_address_other_than_the_cluster_vip_clears_the_config_fault_for_vpn_clients() {
     let member = MEMBER.replace("\"10.8.0.1\", ", "") + &pool("p", "10.9.0.0/24", "");
     let warnings =
         |more: &str| Config::parse(&(member.clone() + more), Path::new("/")).unwrap().warnings;
@@ -182,7 +182,7 @@ fn limits_on_services_and_their_targets_are_enforced() {
 }
 
 #[test]
-fn service_whose_targets_are_all_tables_is_replicated_with_one_line_per_option() {
+fn service_with_backends_as_toml_subtables_is_replicated_with_one_line_per_option() {
     let web = "[[service]]\nname = 'web'\n[[service.targets]]\nname = 'web1'\nweight = 3\n";
     let document = Document::parse(&format!("{MEMBER}{}", with_site(web)), Path::new("/")).unwrap();
     assert_eq!(text_of(&document.settings()["service.web"]).lines().count(), 2);

@@ -219,7 +219,7 @@ fn parser_accepts_exactly_the_value_ranges_in_the_option_reference() {
 }
 
 #[test]
-fn option_reference_derives_scope_and_restart_columns_from_the_code() {
+fn config_option_docs_derive_from_the_code_if_an_option_is_cluster_wide_or_needs_a_restart() {
     let chapters = Program::Daemon.chapters();
     for (path, name, expected) in [
         ("addresses", "common", (true, true)),

@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn change_that_makes_the_whole_text_too_large_to_parse_is_parsed_in_full() {
+    fn incremental_config_parsing_is_skipped_if_the_whole_config_would_be_too_large() {
         let (mut reader, settings) = reader();
         // This entry stands for the lists of all unchanged entries.
         let settings = with(&settings, "user.u1", Some("[]".repeat(400_000)));
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn change_that_conflicts_with_an_unchanged_entry_or_affects_it_is_parsed_in_full() {
+    fn incremental_config_parsing_is_skipped_if_a_change_affects_an_unchanged_entry() {
         let (reader, settings) = reader();
         for (name, text) in [
             ("user.U7", user("U7", "other")),

@@ -21,7 +21,7 @@ fn swanctl_site(connection: &str, child: &str) -> Import {
 }
 
 #[test]
-fn import_states_differing_defaults_once_and_only_where_they_apply() {
+fn config_import_notes_defaults_that_differ_from_strongswan_or_libreswan_once_if_relevant() {
     let [algorithms, reauthentication, certificates] =
         ["# - Holdfast's default algorithms", "# - Peers do not have to reauth", "# - Both sides"];
     let not = |line: &str| format!("!{line}");
@@ -57,7 +57,7 @@ fn import_reports_the_loss_of_sha1_for_esp_where_peers_are_likely_to_need_it() {
 }
 
 #[test]
-fn import_reports_a_restart_action_unless_the_start_option_covers_it() {
+fn config_import_reports_dpd_and_close_actions_unless_the_tunnel_reconnects_anyway() {
     let waits = "Holdfast waits for the peer to reconnect";
     for (import, expected) in [
         (

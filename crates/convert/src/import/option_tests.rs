@@ -157,7 +157,7 @@ fn import_does_not_open_a_libreswan_connection_without_a_peer_to_everybody() {
 }
 
 #[test]
-fn import_takes_source_addresses_at_both_ends_as_a_sign_of_libreswan() {
+fn config_import_guesses_libreswan_if_both_leftsourceip_and_rightsourceip_are_set() {
     let lines = format!(
         "{SITE}; left=192.0.2.1; right=203.0.113.1; leftsourceip=10.1.0.1; rightsourceip=10.2.0.1"
     );
@@ -234,7 +234,7 @@ fn import_reports_the_lost_limit_of_one_device_per_identity_for_pool_connections
 }
 
 #[test]
-fn import_adds_a_remark_for_a_gateway_that_used_only_eap_tls() {
+fn config_import_adds_a_note_if_the_old_vpn_server_authenticated_itself_by_eap_tls_only() {
     let remark = "# the previous gateway authenticated itself with EAP-TLS only; if any Holdfast";
     expect(&ipsec(&format!("{PEOPLE}; leftauth=eap-tls; rightauth=eap-tls")), &[remark]);
     expect(&ipsec(&format!("{PEOPLE}; rightauth=eap-tls")), &[&format!("!{remark}")]);
@@ -627,7 +627,7 @@ fn import_finds_a_private_key_in_der_and_in_pkcs12() {
 }
 
 #[test]
-fn imported_connection_with_a_refused_pool_names_a_pool_and_no_remote_ts() {
+fn import_of_a_dhcp_or_radius_address_pool_asks_for_a_local_pool_and_writes_no_remote_ts() {
     for list in ["%dhcp", "10.9.0.0/24, %radius"] {
         let import = ipsec(&format!(
             "conn a; keyexchange=ikev2; authby=secret; leftsubnet=10.1.0.0/16; right=%any; \
@@ -641,7 +641,7 @@ fn imported_connection_with_a_refused_pool_names_a_pool_and_no_remote_ts() {
 }
 
 #[test]
-fn import_reports_a_passphrase_for_a_certificate_that_is_chosen_by_identity() {
+fn config_import_reports_that_the_private_key_of_the_server_certificate_is_encrypted() {
     let text = "connections { a { local { id = gateway.example.org\n }\n remote { }\n \
                 children { a { } } } }";
     let key = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
@@ -668,7 +668,7 @@ fn import_treats_libreswan_fromcert_with_a_psk_as_any_identity() {
 }
 
 #[test]
-fn import_reports_a_duplicate_user_and_keeps_the_other_users_of_the_secret() {
+fn import_of_ipsec_secrets_reports_a_duplicate_eap_user_and_keeps_the_others_on_its_line() {
     let text = conf(&format!("{PEOPLE}; rightauth=eap-mschapv2"));
     let secrets = "username phone1 : EAP one\nusername phone2 : EAP two\n";
     let files = [("ipsec.conf", &*text), ("ipsec.secrets", secrets)];

@@ -680,7 +680,7 @@ mod tests {
     }
 
     #[test]
-    fn import_merges_the_options_of_two_connections_so_that_both_are_allowed() {
+    fn import_merging_two_connections_keeps_the_proposals_of_both_and_the_shorter_lifetime() {
         let one = Options {
             ike: vec!["aes128-sha256-ecp256".to_owned()],
             child_lifetime_s: Some(600),

@@ -321,7 +321,7 @@ fn same_settings_generate_an_identical_vpn_client_profile() {
 }
 
 #[test]
-fn eap_tls_has_a_profile_for_every_client_that_can_use_one() {
+fn eap_tls_vpn_profile_is_generated_for_supported_clients_and_refused_with_a_fix_otherwise() {
     let made = |client| {
         written(client, "auth = \"eap-tls\"\npool = \"people\"", &ProfileOptions::default())
     };

@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn cipher_self_test_covers_every_four_packet_aes_gcm_kernel() {
+    fn cipher_self_test_covers_every_simd_code_path_for_four_packet_aes_gcm() {
         let tested = || BURST_LENS.iter().copied();
         assert_eq!(layouts::<Wide>(tested()), layouts::<Wide>(0..2000));
         assert_eq!(layouts::<Narrow>(tested()), layouts::<Narrow>(0..2000));

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn inside_routes_reach_local_hosts_directly_and_others_through_the_gateway() {
+    fn inside_routes_reach_on_link_hosts_directly_and_others_through_the_default_router() {
         let ends = ["192.0.2.53", "203.0.113.9", "2001:db8:9::1"];
         let host = Ok(Ipv4Addr::new(192, 0, 2, 53));
         let (gateway, nobody) = (Ok(GATEWAY), Err(DropReason::NoRoute));

@@ -671,7 +671,7 @@ mod tests {
     }
 
     #[test]
-    fn next_hop_is_the_peer_if_it_is_on_link_and_otherwise_the_gateway() {
+    fn next_hop_is_the_peer_if_it_is_on_link_and_otherwise_the_default_router() {
         let gateway = Ipv4Addr::new(198, 51, 100, 1);
         let tables = Tables {
             outside_prefix: Prefix { address: [198, 51, 100, 0].into(), length: 24 },

@@ -586,7 +586,7 @@ mod tests {
     }
 
     #[test]
-    fn full_flow_table_set_evicts_the_longest_idle_flow() {
+    fn full_flow_table_bucket_evicts_the_longest_idle_flow() {
         let mut table = full_set();
         let now = Nanos::from_ms(200);
         assert_eq!(insert(&mut table, 99, key(99, 6), 2, now), Inserted::EvictedEstablished);
@@ -609,7 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn flow_moved_to_another_target_keeps_its_table_slot_and_state() {
+    fn flow_moved_to_another_backend_keeps_its_flow_table_slot_and_state() {
         let mut table = FlowTable::new(8);
         insert(&mut table, 1, key(1, 6), 5, Nanos::ZERO);
         table.redirect(&key(1, 6), 1, 6);

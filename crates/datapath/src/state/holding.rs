@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn held_packet_queues_keep_their_order_and_reuse_their_memory() {
+    fn per_sa_queues_of_waiting_packets_keep_their_order_and_reuse_their_memory() {
         let mut queues = Queues::new(BUDGET, 2, 0);
         for round in 0..10 {
             let sas = [spi(256 + round), spi(512 + round)];
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn discarded_queue_of_held_packets_is_freed_incrementally() {
+    fn discarded_per_sa_packet_queue_is_freed_in_bounded_batches() {
         let mut queues = Queues::new(BUDGET, 2, 0);
         assert_eq!(fill(&mut queues, spi(256), 1), 32);
         assert_eq!((queues.discard(spi(256)), queues.len_of(spi(256))), (32, 0));
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn search_of_reordered_held_packets_is_limited_to_the_queue_front_and_loses_none() {
+    fn search_for_deliverable_packets_in_an_sa_queue_covers_only_its_front_and_loses_none() {
         let len = SEARCHED_PACKETS_MAX + 2;
         let mut queues = Queues::new(len, 1, 0);
         assert_eq!(queues.admit(spi(256), 2 * len, || 0), len);
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn held_queue_with_few_releasable_packets_is_searched_a_limited_number_of_times() {
+    fn per_sa_queue_with_few_deliverable_packets_is_searched_a_limited_number_of_times() {
         let mut queues = Queues::new(BUDGET, 1, 0);
         fill(&mut queues, spi(256), 1);
         queues.note_reordered(spi(256));
@@ -476,14 +476,14 @@ mod tests {
     }
 
     #[test]
-    fn held_packets_never_exceed_the_buffers_even_if_peer_shares_allow_more() {
+    fn per_sa_packet_queues_never_exceed_their_total_capacity_even_if_peer_quotas_allow_more() {
         let mut queues = Queues::new(BUDGET / 2, 16, 0);
         assert_eq!(fill(&mut queues, spi(256), 1), BUDGET / 2);
         assert_eq!(fill(&mut queues, spi(300), 2), 0);
     }
 
     #[test]
-    fn addresses_of_an_ipv6_subnet_count_as_one_peer_for_holding_buffers() {
+    fn addresses_of_an_ipv6_subnet_share_one_peer_quota_for_queued_packets() {
         let share = |address: &str| share_of(7, address.parse().unwrap());
         assert_eq!(share("2001:db8::1"), share("2001:db8::2"));
         assert_ne!(share("2001:db8::1"), share("2001:db8:1::1"));

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn only_short_held_packets_in_a_long_queue_are_copied_out_of_their_buffers() {
+    fn only_small_packets_in_a_long_wait_queue_are_copied_out_to_free_their_buffers() {
         let parking = &mut Parking::new(8);
         let mut is_copied = |len, waiting| park(parking, &vec![1; len], waiting).buffer().is_none();
         assert!(is_copied(CELL_BYTES, COPIED_FROM_PACKETS));
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn copied_held_packets_are_restored_with_their_outer_headers_into_spare_buffers() {
+    fn packets_copied_out_while_queued_are_restored_into_buffers_with_their_outer_headers() {
         let parking = &mut Parking::new(8);
         let frames = [(0..100).collect::<Vec<u8>>(), (100..250).collect()];
         let parked = frames.each_ref().map(|frame| park(parking, frame, COPIED_FROM_PACKETS));
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn storage_for_copied_held_packets_is_reused_after_a_release_or_a_reset() {
+    fn compact_storage_for_queued_packets_is_reused_after_a_dequeue_or_a_reset() {
         let parking = &mut Parking::new(1);
         let next = |parking: &mut _| park(parking, &[1; 60], COPIED_FROM_PACKETS);
         let first = next(parking);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn buffer_too_small_to_restore_a_held_packet_is_kept_unchanged() {
+    fn queued_packet_stays_unchanged_in_its_buffer_if_that_is_too_small_for_a_fixed_size_copy() {
         let small = HeapBuf::with_room(&[7; 60], 0, 0);
         let parked = Parking::new(1).park(small, 0, COPIED_FROM_PACKETS);
         assert_eq!(parked.buffer().map(PacketBuf::bytes), Some(&[7; 60][..]));

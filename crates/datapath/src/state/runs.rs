@@ -93,7 +93,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn grouping_a_burst_by_key_puts_every_packet_in_a_run_of_equal_keys(
+        fn splitting_a_packet_burst_into_runs_of_equal_values_keeps_every_packet_in_order(
             keys in prop::collection::vec(0u8..3, 0..BURST),
         ) {
             let mut runs = Runs::new();

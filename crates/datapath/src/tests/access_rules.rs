@@ -89,7 +89,7 @@ fn denied_packet_is_rejected_through_the_tunnel() {
 }
 
 #[test]
-fn flood_of_denied_packets_leaves_the_rejections_of_another_peer_alone() {
+fn icmp_errors_for_packets_denied_by_access_rules_are_rate_limited_per_peer() {
     let mut bench = Bench::new();
     let second = parameters(1, Encapsulation::Esp);
     bench.install(&second);
@@ -107,7 +107,7 @@ fn flood_of_denied_packets_leaves_the_rejections_of_another_peer_alone() {
 }
 
 #[test]
-fn new_access_rules_apply_to_an_established_flow_with_the_next_tables() {
+fn changed_access_rules_apply_to_an_already_established_flow() {
     let mut bench = Bench::new();
     let steps: [(&[AccessRule], usize); 4] = [
         (&[AccessRule::Service(ServiceId::DEFAULT)], 2),
@@ -139,7 +139,7 @@ fn access_rules_cover_inside_hosts_and_other_peers() {
 }
 
 #[test]
-fn packets_held_for_a_higher_sequence_limit_get_the_access_rules_of_their_release() {
+fn esp_packets_queued_above_the_sequence_limit_get_the_access_rules_in_force_at_delivery() {
     let mut bench = Bench::new();
     bench.peer.jump_to(HORIZON + 1);
     assert_eq!(forwarded(&mut bench, &[to_port(80), to_port(81)]), 0);

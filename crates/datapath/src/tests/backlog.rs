@@ -70,7 +70,7 @@ fn worker_receives_as_many_frames_as_it_releases_after_switchover_even_with_shor
 }
 
 #[test]
-fn overloaded_worker_processes_held_frames_before_receiving_new_ones() {
+fn overloaded_worker_processes_frames_buffered_during_switchover_before_new_ones() {
     let mut bench = new_owner();
     bench.poll();
     bench.now = bench.now.plus_ms(2_000);
@@ -80,7 +80,7 @@ fn overloaded_worker_processes_held_frames_before_receiving_new_ones() {
 }
 
 #[test]
-fn switchover_delivers_more_held_frames_than_fit_the_queue_for_missing_sas() {
+fn thousands_of_frames_buffered_during_switchover_are_delivered_once_their_sa_is_installed() {
     let mut bench = Bench::with_holding_buffers(16_384);
     let pair = parameters(0, Encapsulation::Esp);
     bench.add_policy(&pair, 0);
@@ -110,7 +110,7 @@ fn frames_held_during_switchover_are_released_at_full_rate_if_directions_alterna
 }
 
 #[test]
-fn switchover_holds_no_more_frames_than_a_small_pool_has_buffers() {
+fn switchover_buffers_frames_up_to_the_buffer_limit_and_drops_the_rest() {
     let mut bench = Bench::with_holding_buffers(1_024);
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
     deliver(&mut bench, 0..1_030);
@@ -138,7 +138,7 @@ fn frames_for_sas_that_do_not_exist_do_not_stall_a_switchover() {
 }
 
 #[test]
-fn growing_backlog_of_held_frames_has_priority_over_new_frames_until_it_is_empty() {
+fn growing_backlog_of_frames_buffered_during_switchover_throttles_receiving_new_frames() {
     let mut bench = Bench::with_holding_buffers(32_768);
     bench.install(&parameters(0, Encapsulation::Esp));
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
@@ -160,7 +160,7 @@ fn growing_backlog_of_held_frames_has_priority_over_new_frames_until_it_is_empty
 }
 
 #[test]
-fn packet_for_the_member_itself_does_not_wait_behind_held_frames() {
+fn packet_for_the_node_itself_does_not_wait_behind_frames_buffered_during_switchover() {
     let own = Ipv4Addr::new(192, 0, 2, 201);
     let mut bench = new_owner();
     bench.tables.member = MemberAddresses {
@@ -176,7 +176,7 @@ fn packet_for_the_member_itself_does_not_wait_behind_held_frames() {
 }
 
 #[test]
-fn held_frames_are_counted_as_dropped_if_no_buffer_is_free_at_release() {
+fn frames_queued_during_switchover_count_as_dropped_if_no_buffer_is_free_to_send_them() {
     let mut bench = Bench::with_holding_buffers(16_384);
     bench.install(&parameters(0, Encapsulation::Esp));
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });

@@ -61,7 +61,7 @@ fn initial_esp_burst_above_the_committed_sequence_limit_is_delivered_completely_
 }
 
 #[test]
-fn held_packets_are_checked_against_replay_window_and_selectors() {
+fn esp_packets_queued_above_the_sequence_limit_still_get_replay_and_selector_checks() {
     let mut bench = begun();
     bench.peer.jump_to(HORIZON + 1);
     let early = bench.peer.seal(&request(1));
@@ -98,7 +98,7 @@ fn number_of_esp_packets_held_above_the_committed_sequence_limit_is_bounded() {
 }
 
 #[test]
-fn held_packets_are_dropped_on_timeout_lease_loss_sa_removal_or_suspend() {
+fn queued_esp_packets_are_dropped_on_timeout_loss_of_active_role_sa_removal_or_suspension() {
     let ends: [fn(&mut Bench); 4] = [
         |bench| bench.now = bench.now.plus_ms(101),
         |bench| bench.lease.set(Nanos::ZERO),
@@ -140,7 +140,7 @@ fn long_backlog() -> Bench {
 }
 
 #[test]
-fn many_held_packets_are_released_over_several_polls_and_before_newer_packets() {
+fn esp_backlog_above_the_sequence_limit_is_delivered_in_batches_before_newer_packets() {
     let mut bench = long_backlog();
     commit(&mut bench, 10_000);
     let newer = requests(&mut bench, 1_000..1_010);
@@ -188,7 +188,7 @@ fn blocked_release() -> Bench {
 }
 
 #[test]
-fn release_of_held_packets_waits_for_room_in_the_transmit_ring() {
+fn esp_packets_queued_above_the_sequence_limit_wait_for_room_in_the_transmit_ring() {
     let mut bench = blocked_release();
     assert_eq!(drain(&mut bench), Vec::from_iter(0..500));
     assert_eq!(bench.drops().len(), 0, "{:?}", bench.drops());
@@ -204,7 +204,7 @@ fn held_esp_packets_are_dropped_on_release_when_the_port_stays_blocked() {
 }
 
 #[test]
-fn frames_that_wait_for_the_transmit_ring_do_not_leave_without_the_lease() {
+fn frames_waiting_for_the_transmit_ring_are_not_sent_once_the_node_is_no_longer_active() {
     let mut bench = blocked_release();
     assert_eq!(bench.sent(Side::Inside).len(), 10);
     bench.lease.set(Nanos::ZERO);
@@ -235,7 +235,7 @@ fn committed_sequence_limit_does_not_apply_to_a_later_sa_with_the_same_spi() {
 }
 
 #[test]
-fn held_packets_request_a_higher_sequence_limit_without_further_traffic() {
+fn queued_esp_packets_trigger_a_request_for_a_higher_sequence_limit_without_new_traffic() {
     let mut bench = begun();
     let burst = requests(&mut bench, 0..500);
     arrive(&mut bench, &burst);
@@ -248,7 +248,7 @@ fn held_packets_request_a_higher_sequence_limit_without_further_traffic() {
 }
 
 #[test]
-fn held_packets_are_dropped_incrementally_if_no_buffer_is_free_at_release() {
+fn queued_esp_packets_are_dropped_in_batches_if_no_buffer_is_free_to_deliver_them() {
     let mut bench = Bench::with_holding_buffers(16_384);
     bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, 0);
     let frames = requests(&mut bench, 0..3_000);
@@ -264,7 +264,7 @@ fn held_packets_are_dropped_incrementally_if_no_buffer_is_free_at_release() {
 }
 
 #[test]
-fn sequence_limit_request_is_repeated_early_only_when_the_limit_is_reached() {
+fn request_to_raise_the_inbound_esp_sequence_limit_is_retried_early_only_at_the_limit() {
     let requests_at_ms = |sent_before: u16| {
         let mut bench = begun();
         let first = requests(&mut bench, 0..sent_before);

@@ -203,7 +203,7 @@ fn handed_off_packet_is_captured_once_on_the_receiving_worker() {
 }
 
 #[test]
-fn packets_held_for_a_higher_sequence_limit_are_captured_with_their_final_outcome() {
+fn packet_capture_shows_the_final_outcome_of_esp_held_above_the_committed_sequence_limit() {
     let mut bench = Bench::new();
     bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, 1);
     let filter = CaptureFilter { side: Some(Side::Outside), ..CaptureFilter::default() };
@@ -252,7 +252,7 @@ fn packet_still_waiting_when_capture_stops_is_counted_as_missed() {
 }
 
 #[test]
-fn stopping_a_capture_returns_the_tap_to_the_controller() {
+fn stopping_a_packet_capture_returns_the_workers_capture_state_to_the_control_thread() {
     let mut bench = Bench::new();
     let _reader = start_capture(&mut bench, CaptureFilter::default());
     bench.retired();

@@ -58,7 +58,7 @@ fn sequence_range_is_requested_when_half_used_and_again_if_unanswered() {
 }
 
 #[test]
-fn granted_sequence_range_resumes_sending_and_resets_the_request_threshold() {
+fn new_range_of_esp_sequence_numbers_resumes_sending_and_the_next_is_requested_at_half() {
     let mut bench = Bench::new();
     install_range(&mut bench, 10);
     assert_eq!(bench.outbound(&vec![reply(1); 12]).len(), 10);
@@ -123,7 +123,7 @@ fn forged_sequence_number_triggers_no_request_for_a_higher_sequence_limit() {
 }
 
 #[test]
-fn authentic_packets_below_the_replay_floor_are_dropped_and_reported_once() {
+fn authentic_esp_that_may_be_a_replay_from_before_a_failover_is_dropped_and_reported_once() {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 50, 178);
     bench.peer.jump_to(40);
@@ -167,7 +167,7 @@ fn rate_after_three_packets(bench: &mut Bench) -> u64 {
 }
 
 #[test]
-fn replays_below_the_replay_floor_do_not_affect_the_rate_estimate() {
+fn esp_replays_from_before_a_failover_do_not_affect_the_packet_rate_estimate() {
     assert_eq!(rate_after_replays(0), rate_after_replays(10));
 }
 
@@ -201,7 +201,7 @@ fn worker_sleep_ended_by_a_packet_does_not_lower_an_sas_packet_rate_estimate() {
 }
 
 #[test]
-fn forged_packet_below_the_replay_floor_raises_no_event() {
+fn forged_esp_with_a_sequence_number_from_before_a_failover_is_dropped_without_an_event() {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 50, 178);
     bench.peer.jump_to(40);

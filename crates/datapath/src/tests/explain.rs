@@ -191,7 +191,7 @@ fn explain_predicts_drops_when_sequence_numbers_are_exhausted() {
 }
 
 #[test]
-fn explain_predicts_drops_without_sa_or_lease() {
+fn flow_explanation_predicts_drops_without_an_sa_or_an_ownership_lease() {
     let mut bench = Bench::new();
     bench.command(WorkerCommand::RemoveInbound(bench.spi()));
     assert_eq!(predicted(&mut bench).to_target, Err(DropReason::UnknownSpi));

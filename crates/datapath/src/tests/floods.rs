@@ -179,7 +179,7 @@ fn ike_flood_from_one_host_is_limited_to_a_thousand_messages_per_second() {
 }
 
 #[test]
-fn arp_floods_do_not_affect_members_gateways_and_targets() {
+fn arp_floods_do_not_block_arp_from_cluster_members_routers_and_targets() {
     let requests = |wanted| move |n| arp_request(forged_mac(n), forged(n), wanted);
     let replies = |to| move |n| arp_reply(forged_mac(n), forged(n), to);
     let (of_requests, of_replies) =

@@ -149,7 +149,7 @@ fn sas_share_one_burst(algorithms: [AeadAlgorithm; 5]) {
 }
 
 #[test]
-fn peers_beyond_the_outside_network_are_reached_through_the_gateway() {
+fn peers_beyond_the_outside_network_are_reached_through_the_next_hop_router() {
     let mut bench = Bench::new();
     bench.tables.outside_prefix.length = 32;
     bench.tables.gateway = Some(PEER);

@@ -74,7 +74,7 @@ fn packets_for_every_ipv6_service_address_reach_a_target() {
 }
 
 #[test]
-fn inside_hosts_are_reached_directly_and_other_destinations_via_the_gateway() {
+fn decrypted_packets_go_directly_to_inside_hosts_and_via_the_router_to_other_networks() {
     let mut bench = Bench::with_sas(&full_tunnel_client());
     open(&mut bench, true, true);
     let packets = [HOST, BEYOND, COMMON, HOST].map(|to| datagram(1, to));
@@ -97,7 +97,7 @@ fn inside_hosts_are_reached_directly_and_other_destinations_via_the_gateway() {
 }
 
 #[test]
-fn ipv6_for_non_service_addresses_is_routed_to_the_inside_gateway() {
+fn ipv6_for_non_service_addresses_is_routed_to_the_inside_router() {
     let mut bench = v6::full_tunnel_bench();
     open(&mut bench, true, true);
     let packet = frame::udp_packet_v6(v6::CLIENT, 1, BEYOND_V6, 53, b"who is there?");

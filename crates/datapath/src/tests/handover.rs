@@ -202,7 +202,7 @@ fn switchover_forwards_a_frame_returned_by_the_controller_to_the_next_owner() {
 }
 
 #[test]
-fn held_frames_are_processed_in_order_once_the_member_is_owner() {
+fn frames_held_during_switchover_are_processed_in_order_once_the_member_owns_the_vip() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
@@ -233,7 +233,7 @@ fn held_frames_are_processed_in_order_once_the_member_is_owner() {
 }
 
 #[test]
-fn poll_reports_the_worker_as_active_with_a_lease_and_during_switchover() {
+fn poll_reports_the_worker_as_active_with_an_ownership_lease_and_during_switchover() {
     let mut bench = Bench::new();
     assert!(bench.poll().is_active);
     bench.lease.set(Nanos::ZERO);

@@ -186,7 +186,7 @@ fn icmp_errors_with_expired_ttl_are_dropped_silently() {
 }
 
 #[test]
-fn time_exceeded_is_not_sent_from_an_address_that_is_not_served() {
+fn icmp_time_exceeded_is_not_sent_for_a_packet_to_a_non_service_address() {
     let mut bench = Bench::new();
     bench.tables.service = INSIDE;
     bench.publish();

@@ -145,7 +145,7 @@ fn icmpv6_error_goes_to_the_target_of_the_quoted_flow() {
 }
 
 #[test]
-fn next_owner_chooses_the_same_targets_for_ipv6_flows() {
+fn two_cluster_members_load_balance_ipv6_flows_to_the_same_targets() {
     let chosen = || {
         let mut bench = bench();
         (0..40).map(|port| target_of(&mut bench, port)).collect::<Vec<_>>()
@@ -182,7 +182,7 @@ fn ipv6_packets_without_a_matching_ipsec_policy_are_dropped() {
 }
 
 #[test]
-fn only_the_owner_answers_neighbour_solicitations_for_the_inside_address() {
+fn only_the_active_node_answers_neighbour_solicitations_for_the_inside_address() {
     let reply_mac = target_mac(1);
     let question = ndp::Solicitation::new(reply_mac, TARGET, OWN.inside).frame(None, reply_mac);
     let other = ndp::Solicitation::new(reply_mac, TARGET, CLIENT).frame(None, reply_mac);
@@ -515,7 +515,7 @@ fn flow_explanation_matches_the_handling_of_an_ipv6_flow() {
 }
 
 #[test]
-fn gue_target_receives_packets_authenticated_for_the_current_epoch() {
+fn gue_target_receives_packets_authenticated_for_the_current_ownership_epoch() {
     let mut bench = bench();
     only_target(&mut bench, TargetDelivery::Marked(marker()));
     let sealed = bench.peer.seal(&request_v6(7));

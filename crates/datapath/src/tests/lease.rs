@@ -34,7 +34,7 @@ fn worker_with_a_valid_ownership_lease_answers_and_forwards_packets() {
 }
 
 #[test]
-fn expired_lease_stops_all_transmission_in_the_same_poll() {
+fn expired_ownership_lease_stops_all_transmission_in_the_same_poll() {
     let mut bench = Bench::new();
     queue_all_packet_kinds(&mut bench);
     bench.lease.set(bench.now.plus_us(10));

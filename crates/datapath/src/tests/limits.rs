@@ -55,7 +55,7 @@ fn sa_rate_limit_applies_in_both_directions() {
 }
 
 #[test]
-fn limits_of_an_installed_sa_can_be_added_and_removed() {
+fn traffic_limits_of_an_installed_sa_can_be_added_and_removed() {
     let mut bench = Bench::new();
     let half = Limits { share_percent: 50, ..Limits::default() };
     for (limits, expected) in [(half, BURST / 2), (Limits::default(), BURST)] {

@@ -12,7 +12,7 @@ fn ask(bench: &mut Bench, side: Side, question: arp::Repr) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn arp_is_answered_for_the_common_address_outside_and_the_inside_address_inside() {
+fn arp_is_answered_for_the_cluster_vip_outside_and_the_inside_address_inside() {
     let mut bench = Bench::new();
     for (side, address, mac) in
         [(Side::Outside, COMMON, OUTSIDE_MAC), (Side::Inside, INSIDE, INSIDE_MAC)]
@@ -50,7 +50,7 @@ fn arp_probe_for_the_cluster_vip_is_answered_but_not_passed_to_the_controller() 
 }
 
 #[test]
-fn icmp_echo_is_answered_for_the_common_and_inside_addresses() {
+fn icmp_echo_is_answered_for_the_cluster_vip_and_the_inside_address() {
     let mut bench = Bench::new();
     for (side, address, own) in
         [(Side::Outside, COMMON, OUTSIDE_MAC), (Side::Inside, INSIDE, INSIDE_MAC)]

@@ -82,7 +82,7 @@ fn assert_round_trip(bench: &mut Bench, peer: &mut Peer, seen_as: Ipv4Addr) {
 }
 
 #[test]
-fn partners_with_the_same_network_are_told_apart_before_and_after_a_new_mapping() {
+fn prefix_nat_tells_apart_peers_with_the_same_subnet_before_and_after_a_mapping_change() {
     let (mut bench, sas, [mut first, mut second]) = two_partners();
     assert_round_trip(&mut bench, &mut first, mapped(0));
     assert_round_trip(&mut bench, &mut second, mapped(1));
@@ -95,7 +95,7 @@ fn partners_with_the_same_network_are_told_apart_before_and_after_a_new_mapping(
 }
 
 #[test]
-fn mapped_prefix_is_still_translated_after_the_limits_of_its_sa_are_replaced() {
+fn prefix_nat_still_applies_after_the_rate_limits_of_its_sa_are_replaced() {
     let (mut bench, [sa, _], [mut peer, _]) = two_partners();
     assert_round_trip(&mut bench, &mut peer, mapped(0));
     bench.command(WorkerCommand::Limit { id: sa.inbound_spi, limiters: [None, None] });
@@ -103,7 +103,7 @@ fn mapped_prefix_is_still_translated_after_the_limits_of_its_sa_are_replaced() {
 }
 
 #[test]
-fn mapped_partners_reach_each_other_through_the_inside_gateway() {
+fn peers_with_prefix_nat_reach_each_other_through_the_inside_router() {
     let (mut bench, _, [mut first, mut second]) = two_partners();
     let gateway = Ipv4Addr::new(192, 0, 2, 1);
     bench.tables.inside_routes.gateway = Some(gateway);
@@ -116,7 +116,7 @@ fn mapped_partners_reach_each_other_through_the_inside_gateway() {
 }
 
 #[test]
-fn mapped_partner_with_wide_selectors_cannot_use_another_partners_prefix() {
+fn peer_with_prefix_nat_and_wide_selectors_cannot_send_from_another_peers_prefix() {
     let (mut bench, [_, second], _) = two_partners();
     let mut wide = partner(2);
     wide.selectors.remote.push(TrafficSelector::prefix(mapped(0), 8));
@@ -187,7 +187,7 @@ fn icmp_errors_about_a_mapped_prefix_have_the_addresses_that_their_receiver_know
 }
 
 #[test]
-fn reply_to_a_mapped_prefix_is_translated_once_after_a_handoff() {
+fn prefix_nat_translates_a_reply_only_once_when_it_is_handed_to_another_worker() {
     let mut workers = Handoff::mesh(2).into_iter().map(|handoff| Bench::bare(handoff, 64));
     let (mut own, mut other, sa) = (workers.next().unwrap(), workers.next().unwrap(), partner(0));
     own.install(&sa);

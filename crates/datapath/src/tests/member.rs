@@ -40,7 +40,7 @@ fn expect_answers(bench: &mut Bench) {
 }
 
 #[test]
-fn a_member_answers_for_its_own_addresses_with_and_without_a_lease() {
+fn member_answers_for_its_own_addresses_with_and_without_the_ownership_lease() {
     let mut bench = member();
     expect_answers(&mut bench);
     bench.lease.set(Nanos::ZERO);
@@ -78,7 +78,7 @@ fn catch_all_policy_does_not_capture_traffic_to_the_members_own_address() {
 }
 
 #[test]
-fn full_size_health_probes_need_no_lease_and_only_member_replies_are_punted() {
+fn standby_exchanges_full_mtu_link_probes_and_accepts_replies_only_from_cluster_members() {
     let mut bench = Bench::new();
     bench.tables.members = vec![PortMacs { outside: PEER_MAC, inside: PEER_MAC }];
     bench.publish();

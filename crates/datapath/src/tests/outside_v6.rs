@@ -195,7 +195,7 @@ fn outer_ipv6_flow_label_follows_the_configured_policy() {
 }
 
 #[test]
-fn neighbour_solicitation_for_the_common_address_is_answered_only_with_a_lease() {
+fn neighbour_solicitation_for_the_cluster_vip_is_answered_only_with_the_ownership_lease() {
     let question = ndp::Solicitation::new(PEER_MAC, PEER_V6, COMMON_V6).frame(None, PEER_MAC);
     let mut bench = bench();
     bench.receive(Side::Outside, &question);

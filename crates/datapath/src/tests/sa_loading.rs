@@ -329,7 +329,7 @@ fn held_frames_are_forwarded_when_another_member_becomes_owner() {
 }
 
 #[test]
-fn held_frames_released_without_a_lease_are_dropped_not_held_again() {
+fn held_frames_released_without_an_ownership_lease_are_dropped_not_held_again() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });

@@ -76,7 +76,7 @@ fn ids(receivers: &[MacAddr]) -> Vec<u8> {
 }
 
 #[test]
-fn most_specific_service_gets_a_flow() {
+fn flow_is_matched_to_the_most_specific_load_balancer_service() {
     let mut bench = Bench::new();
     let elsewhere = |it| ServiceDefinition { addresses: vec![OTHER_ADDRESS.into()], ..it };
     let definitions = vec![
@@ -140,7 +140,7 @@ fn connections_stay_when_services_are_added_and_flows_leave_a_removed_backend() 
 }
 
 #[test]
-fn older_udp_flows_join_a_new_service_on_the_same_host_also_after_a_failover() {
+fn existing_udp_flows_keep_their_backend_host_in_a_new_service_also_after_a_failover() {
     let mut bench = Bench::new();
     let before = receivers(&mut bench, |port| datagram(port, 514));
     assert_eq!(ids(&before), [1, 2, 3]);
@@ -167,7 +167,7 @@ fn older_udp_flows_join_a_new_service_on_the_same_host_also_after_a_failover() {
 }
 
 #[test]
-fn udp_flows_to_a_port_that_leaves_its_service_join_the_default_service() {
+fn udp_flows_move_to_the_default_service_when_their_port_is_removed_from_a_service() {
     let mut bench = Bench::new();
     configure(&mut bench, vec![service(53, &[1, 2])], &[2, 3]);
     let before = receivers(&mut bench, |port| datagram(port, 53));
@@ -179,7 +179,7 @@ fn udp_flows_to_a_port_that_leaves_its_service_join_the_default_service() {
 }
 
 #[test]
-fn flows_whose_replies_would_get_another_port_are_rejected() {
+fn existing_flows_are_rejected_if_a_new_port_mapping_would_change_their_reply_port() {
     let mut bench = Bench::new();
     let web = ServiceDefinition { target_port: Some(8_443), ..service(443, &[1]) };
     let moved = ServiceDefinition { ports: vec![(444, 444)], ..web.clone() };
@@ -196,7 +196,7 @@ fn flows_whose_replies_would_get_another_port_are_rejected() {
 }
 
 #[test]
-fn backend_that_fails_its_check_loses_only_the_datagrams_of_its_service() {
+fn backend_that_fails_one_services_health_check_loses_only_that_services_udp_flows() {
     let mut bench = Bench::new();
     configure(&mut bench, vec![service(53, &[1, 2]), service(80, &[1, 2])], &[]);
     let connections = receivers(&mut bench, |port| segment(port, 53, ACK));
@@ -212,7 +212,7 @@ fn backend_that_fails_its_check_loses_only_the_datagrams_of_its_service() {
 }
 
 #[test]
-fn new_owner_places_segments_by_the_previous_owners_services() {
+fn existing_tcp_connections_keep_their_backend_after_a_failover_with_changed_services() {
     let mut previous = Bench::new();
     configure(&mut previous, vec![service(80, &[1, 2])], &[3]);
     let web = receivers(&mut previous, |port| segment(port, 80, tcp::FLAG_SYN));
@@ -230,7 +230,7 @@ fn new_owner_places_segments_by_the_previous_owners_services() {
 }
 
 #[test]
-fn new_owner_continues_connections_to_an_address_that_has_just_left_the_default_service() {
+fn tcp_connections_survive_a_failover_just_after_their_address_left_the_default_service() {
     let mut previous = Bench::new();
     configure(&mut previous, Vec::new(), &[1, 2]);
     let before = receivers(&mut previous, |port| segment(port, 22, tcp::FLAG_SYN));
@@ -333,7 +333,7 @@ fn packets_for_no_service_are_rejected_at_a_limited_rate() {
 }
 
 #[test]
-fn target_port_cannot_be_reached_through_the_default_service() {
+fn translated_backend_port_cannot_be_reached_directly_through_the_default_service() {
     let mut bench = Bench::new();
     let definition = ServiceDefinition { target_port: Some(8_080), ..service(80, &[1]) };
     configure(&mut bench, vec![definition], &[1]);
@@ -390,7 +390,7 @@ fn first_fragment_without_its_whole_tcp_header_is_dropped() {
 }
 
 #[test]
-fn syn_goes_to_its_present_service_although_its_ports_were_used_in_another() {
+fn tcp_syn_that_reuses_the_ports_of_an_old_flow_goes_to_the_newly_configured_service() {
     let mut bench = Bench::new();
     configure(&mut bench, Vec::new(), &[1]);
     assert_eq!(ids(&receivers(&mut bench, |port| segment(port, 80, ACK))), [1]);

@@ -210,7 +210,7 @@ pub(super) fn marker() -> Arc<Marker> {
 }
 
 #[test]
-fn gue_target_receives_packets_authenticated_for_the_current_epoch() {
+fn gue_target_receives_packets_authenticated_for_the_current_ownership_epoch() {
     let mut bench = Bench::new();
     only_target(&mut bench, TargetDelivery::Marked(marker()));
     let sealed = bench.peer.seal(&request(7));

@@ -55,7 +55,7 @@ fn transport_mode_works_in_both_directions_with_every_algorithm() {
 }
 
 #[test]
-fn transport_mode_keeps_the_original_header_and_ignores_tunnel_rules() {
+fn transport_mode_keeps_the_original_ip_header_and_ignores_tunnel_dscp_ecn_and_df_settings() {
     let mut bench = bench(Encapsulation::Esp);
     bench.tables.tunnel = TunnelRules {
         dscp: Some(1),

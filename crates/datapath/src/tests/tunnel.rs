@@ -168,7 +168,7 @@ fn packets_of_different_sas_have_different_ipv4_identifications() {
 }
 
 #[test]
-fn new_tables_take_effect_only_after_the_queued_commands_that_install_their_sa() {
+fn new_spd_takes_effect_only_after_the_worker_ran_the_queued_commands_that_install_its_sa() {
     let mut bench = Bench::bare(Handoff::mesh(1).remove(0), 256);
     let pair = parameters(0, Encapsulation::Esp);
     for horizon in 0..2 * crate::COMMANDS_PER_POLL as u64 {

@@ -119,7 +119,7 @@ fn each_worker_processes_its_part_of_a_mixed_burst_in_order() {
 }
 
 #[test]
-fn policy_lookup_is_repeated_after_handoff_only_if_table_generations_differ() {
+fn spd_lookup_is_repeated_after_handoff_to_another_worker_only_if_table_versions_differ() {
     let (mut first, mut second) = two_workers();
     let reply = [frame::udp_packet(COMMON, 80, second_client(), 5, b"hello")];
     // A controller never does this. The empty SPD reveals whether the second worker looks the

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn radius_class_that_starts_with_a_cn_names_that_group_and_the_whole_name() {
+    fn radius_class_with_a_distinguished_name_yields_its_cn_and_the_whole_dn_as_user_groups() {
         for (class, name) in [
             ("CN=admins", "admins"),
             ("cn = Domain Admins, OU=Groups", "Domain Admins"),

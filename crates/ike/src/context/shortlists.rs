@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn shortlists_of_10000_connections_name_only_the_connections_that_matter() {
+    fn index_of_10000_ike_connections_finds_only_those_matching_a_name_identity_psk_or_subnet() {
         let mut config = IkeConfig::new(Ipv4Addr::LOCALHOST, Identity::Ipv4(Ipv4Addr::LOCALHOST));
         let mut all = Connection::new("all", 7_u32.to_be_bytes()[..].into());
         all.remote_ts = vec![TrafficSelector::prefix(Ipv4Addr::new(10, 0, 0, 0), 8)];

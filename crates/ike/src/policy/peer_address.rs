@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_address_that_is_an_ip_address_keeps_the_debug_output_that_digests_cover() {
+    fn peer_ip_address_has_the_same_debug_output_as_ipaddr_so_that_digests_stay_stable() {
         let texts = ["203.0.113.9", "2001:db8::9"];
         let before = texts.map(|text| text.parse::<IpAddr>().unwrap());
         let now = texts.map(|text| text.parse::<PeerAddress>().unwrap());

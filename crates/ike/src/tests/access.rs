@@ -135,7 +135,7 @@ fn connection_selection_prefers_an_exact_remote_id_and_then_the_longest_wildcard
 }
 
 #[test]
-fn ike_peer_gets_the_connection_that_is_bound_to_one_vip_or_trusts_fewer_cas() {
+fn connection_selection_prefers_one_that_is_bound_to_a_single_vip_or_trusts_fewer_cas() {
     let mut config = gateway(&["certificate", "certificate *"]);
     let both = trust(&[CA, OTHER_CA].concat()).unwrap();
     config.connections[0].remote_auth = RemoteAuth::Certificate(both);
@@ -181,7 +181,7 @@ fn user_name_that_radius_did_not_confirm_gets_neither_its_connection_nor_a_broad
 }
 
 #[test]
-fn ike_peer_gets_the_first_matching_connection_before_an_upgrade_and_keeps_its_session() {
+fn old_cluster_picks_the_first_matching_ike_connection_and_the_upgrade_keeps_the_session() {
     let config = gateway(&["psk", "psk client@example.org"]);
     let mut pair = log_in_at(RecordFormat::Accounts, config.clone(), peer_for("psk").0);
     assert_eq!(connection_of(&pair).unwrap(), "psk");

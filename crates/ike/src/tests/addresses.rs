@@ -300,7 +300,7 @@ fn connect_partner(crowd: &mut Crowd, n: u8, wanted: TrafficSelector) -> Vec<Tra
 }
 
 #[test]
-fn partners_with_different_prefix_maps_hold_the_same_inner_address() {
+fn peers_with_different_prefix_nat_mappings_may_use_the_same_inner_address() {
     for takes_over in [false, true] {
         let mut all = config();
         // Without the maps, the narrower network of partner 2 would reserve the address.
@@ -327,7 +327,7 @@ fn claimed_networks(crowd: &Crowd) -> Vec<u8> {
 }
 
 #[test]
-fn claimed_inner_address_follows_a_connection_that_is_renamed_and_mapped_at_once() {
+fn peers_inner_address_is_remapped_when_its_connection_changes_name_and_prefix_nat_at_once() {
     let mut crowd =
         Crowd::new(crate::IkeConfig { connections: vec![partner(1, 16, None)], ..config() });
     connect_partner(&mut crowd, 1, inner(5));
@@ -360,7 +360,7 @@ fn claimed_inner_address_follows_changes_of_the_prefix_map_and_ends_with_the_sa(
 }
 
 #[test]
-fn tunnels_to_one_network_are_backups_only_if_their_prefix_maps_are_equal() {
+fn tunnels_to_one_subnet_back_each_other_up_only_if_their_prefix_nat_mappings_are_equal() {
     let backup = |to| Connection { metric: 10, ..partner(2, 16, to) };
     let primary = partner(1, 16, Some(201));
     let alternatives =

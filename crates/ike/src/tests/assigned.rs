@@ -63,7 +63,7 @@ fn a_user_whose_radius_assigned_address_is_in_use_gets_no_other() {
 }
 
 #[test]
-fn radius_assigned_address_is_not_given_to_a_peer_that_only_claims_its_dead_holders_name() {
+fn radius_assigned_address_of_a_dead_peer_is_not_given_to_an_unproven_user_of_that_name() {
     let mut crowd = with_server(pool());
     log_in(&mut crowd, "admin", at(1), assigning(5));
     crowd.vanish(1);
@@ -107,7 +107,7 @@ fn a_fixed_pool_address_that_another_peer_holds_is_reported_with_its_holder() {
 }
 
 #[test]
-fn refusal_report_names_no_substitute_address_if_the_user_got_no_pool_address() {
+fn user_who_gets_no_pool_address_is_not_also_reported_as_having_its_fixed_address_taken() {
     let fixed = vec![(Identity::Fqdn("ann".to_owned()), inner(7))];
     let mut crowd = with_server(AddressPool { fixed, reserved: vec![range(1, 3)], ..pool() });
     assert_eq!(log_in(&mut crowd, "ann", at(1), Authorization::default()), [inner(7)]);

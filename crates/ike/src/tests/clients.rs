@@ -408,7 +408,7 @@ fn weak_ike_algorithms_are_refused_unless_configured() {
 
 /// Clients rekey Child SAs with the IKE SA's group, with another group, or without PFS.
 #[test]
-fn a_child_sa_rekey_may_use_any_strong_group_or_no_pfs() {
+fn a_child_sa_rekey_may_use_any_strong_dh_group_or_no_pfs() {
     let connection = connection(NOTHING);
     let rekey = |offers: &[&str], ke: u16| agreed_esp(&connection, offers, Some(ke));
     for (offers, ke, expected) in [
@@ -440,7 +440,7 @@ fn an_ike_rekey_with_a_single_proposal_not_numbered_one_is_accepted() {
 
 /// Windows closes an IKE SA if the gateway rekeys it with a different Diffie-Hellman group.
 #[test]
-fn a_legacy_client_is_rekeyed_with_its_original_group_before_and_after_a_failover() {
+fn a_legacy_client_is_rekeyed_with_its_original_dh_group_before_and_after_a_failover() {
     for (seed, text) in (720..).zip(["aes256-sha1-modp1024", "aes256-sha256-modp2048"]) {
         let mut ours = config();
         ours.connections = vec![connection([text, "aes256-sha1"])];

@@ -140,7 +140,7 @@ fn a_second_device_that_reauthenticates_keeps_its_pool_address() {
 }
 
 #[test]
-fn liveness_check_of_a_pool_address_holder_retransmits_the_outstanding_request_immediately() {
+fn second_login_of_a_user_retransmits_the_pending_dpd_request_to_its_first_device_at_once() {
     for comes_back in [false, true] {
         let mut crowd = Crowd::new(gateway(pool()));
         let first = crowd.log_in(at(1));
@@ -161,7 +161,7 @@ fn liveness_check_of_a_pool_address_holder_retransmits_the_outstanding_request_i
 }
 
 #[test]
-fn login_is_not_delayed_by_a_pool_address_holder_whose_ike_sa_was_just_rekeyed() {
+fn reconnecting_client_gets_its_pool_address_back_if_it_vanished_right_after_an_ike_rekey() {
     let mut crowd = Crowd::new(gateway(pool()));
     let first = crowd.log_in(at(1));
     rekey_and_vanish(&mut crowd, 1);

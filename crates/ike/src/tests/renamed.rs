@@ -34,7 +34,7 @@ fn a_tunnel_survives_the_renaming_of_its_connection() {
 }
 
 #[test]
-fn ike_sa_without_a_key_fingerprint_follows_a_connection_rename_only_by_exact_remote_id() {
+fn ike_sa_without_a_psk_fingerprint_follows_a_connection_rename_only_by_exact_remote_id() {
     for named in [true, false] {
         let mut pair = connected(731);
         pair.gateway.set_record_format(RecordFormat::Fourth);

@@ -38,7 +38,7 @@ fn peer_outside_allowed_sources_is_refused_with_every_authentication_method() {
 }
 
 #[test]
-fn connection_with_allowed_sources_wins_there_and_locks_nobody_out_elsewhere() {
+fn connection_with_allowed_sources_is_preferred_for_those_addresses_and_skipped_for_others() {
     for kind in KINDS {
         let (client, name) = peer_for(kind);
         for narrow in [format!("{kind} *"), format!("{kind} {name}")] {
@@ -110,7 +110,7 @@ fn esp_packet_resent_from_a_forbidden_address_does_not_end_the_session() {
 }
 
 #[test]
-fn peer_that_roams_into_the_sources_of_a_narrower_connection_keeps_its_own() {
+fn peer_keeps_its_connection_when_it_roams_into_the_allowed_sources_of_another() {
     let config = restricted(&["psk", "psk *"], ELSEWHERE);
     let mut pair = log_in(config.clone(), ClientConfig { mobike: true, ..client() });
     pair.translate(ELSEWHERE);
@@ -133,7 +133,7 @@ fn update_sa_addresses_is_ignored_unless_mobike_was_negotiated() {
 }
 
 #[test]
-fn calling_station_id_of_the_login_selects_a_radius_user_who_has_roamed_also_after_a_failover() {
+fn radius_disconnect_matches_a_roamed_user_by_login_or_current_address_after_a_failover() {
     let phone = ClientConfig { mobike: true, ..device(bob()) };
     let mut pair = finished(Scene::new(gateway(&["radius"]), phone, Directory::ProposesMschapv2));
     pair.translate(ELSEWHERE);

@@ -85,7 +85,7 @@ pub(super) fn refusal(pair: &mut Pair) -> RefusedPeer {
 }
 
 #[test]
-fn radius_user_gets_the_first_connection_of_its_groups_before_one_without_groups() {
+fn radius_user_gets_the_first_connection_for_its_user_groups_before_an_unrestricted_one() {
     let config = for_groups("radius", &["all", "admins", "guests"]);
     let many: Vec<String> =
         (0..300).map(|n| format!("team {n}")).chain(["guests".into()]).collect();
@@ -104,7 +104,7 @@ fn radius_user_gets_the_first_connection_of_its_groups_before_one_without_groups
 }
 
 #[test]
-fn group_wins_over_a_remote_id_pattern_but_not_over_an_exact_remote_id() {
+fn connection_selection_ranks_user_group_above_remote_id_pattern_but_below_exact_remote_id() {
     for (other, wanted) in [("radius *ob", "staff"), ("radius bob", "radius bob")] {
         let mut config = for_groups("radius", &["staff"]);
         config.connections.insert(0, connection(other));
@@ -113,7 +113,7 @@ fn group_wins_over_a_remote_id_pattern_but_not_over_an_exact_remote_id() {
 }
 
 #[test]
-fn first_group_wins_over_a_later_group_with_a_narrower_remote_id_pattern() {
+fn first_connection_matching_a_user_group_wins_over_a_later_one_with_a_narrower_remote_id() {
     let mut config = for_groups("radius", &["quarantine", "admins"]);
     config.connections[1].remote_identity = connection("radius *ob").remote_identity;
     let pair = finished(by_radius(config, &["admins", "quarantine"]));
@@ -121,7 +121,7 @@ fn first_group_wins_over_a_later_group_with_a_narrower_remote_id_pattern() {
 }
 
 #[test]
-fn user_cannot_reach_the_connection_of_a_later_group_by_its_choice_of_algorithms() {
+fn user_cannot_reach_the_connection_of_a_later_user_group_by_its_choice_of_algorithms() {
     let mut config = for_groups("radius", &["quarantine", "staff"]);
     config.connections[0].ike_proposals = vec!["aes128-sha512-ecp521".parse().unwrap()];
     let mut pair = finished(by_radius(config, &["staff", "quarantine"]));
@@ -129,7 +129,7 @@ fn user_cannot_reach_the_connection_of_a_later_group_by_its_choice_of_algorithms
 }
 
 #[test]
-fn refusal_of_a_peer_outside_all_groups_names_the_required_and_the_actual_groups() {
+fn refusal_of_a_peer_outside_all_user_groups_names_the_required_and_the_actual_groups() {
     let names = ["admins", "guests"];
     for (mut pair, offered) in [
         (finished(by_radius(for_groups("radius", &names), &["Sales"])), r#"membership in "sales""#),
@@ -169,7 +169,7 @@ fn each_radius_group_gets_its_own_pool_also_with_an_assigned_address() {
 }
 
 #[test]
-fn changing_a_local_users_groups_moves_or_ends_the_session() {
+fn changing_a_local_users_groups_moves_the_session_to_another_connection_or_ends_it() {
     let config = |groups| with_member("alice", groups, for_groups("eap", &["admins", "staff"]));
     let pair = |groups| log_in(config(groups), peer_for("eap").0);
     let moves = |name: &str| Verdict::Moves(name.to_owned());
@@ -190,7 +190,7 @@ fn eap_tls_user_does_not_get_the_groups_of_a_local_user_with_the_same_name() {
 }
 
 #[test]
-fn certificate_groups_come_from_every_ou_and_from_patterns_on_any_name_in_it() {
+fn user_groups_of_a_certificate_come_from_every_ou_and_from_patterns_on_any_of_its_names() {
     for (group, pattern, wanted) in [
         ("it", "nobody", "it"),
         ("staff", "nobody", "staff"),
@@ -215,7 +215,7 @@ fn certificate_groups_come_from_every_ou_and_from_patterns_on_any_name_in_it() {
 }
 
 #[test]
-fn groups_that_are_added_later_apply_to_a_connected_certificate() {
+fn user_groups_configured_later_apply_to_a_peer_already_connected_with_a_certificate() {
     let pair = || log_in(for_groups("certificate", &["all"]), dana());
     let admins = for_groups("certificate", &["admins"]);
     assert_eq!(verdict(&mut pair(), &admins), Verdict::Ends);
@@ -224,7 +224,7 @@ fn groups_that_are_added_later_apply_to_a_connected_certificate() {
 }
 
 #[test]
-fn groups_survive_a_failover_just_before_the_end_of_the_login_and_an_ike_rekey() {
+fn user_groups_survive_a_failover_just_before_the_end_of_the_eap_login_and_an_ike_rekey() {
     let (radius, tls) =
         (for_groups("radius", &["all", "staff"]), for_groups("eap-tls", &["all", "staff"]));
     for (mut scene, config) in
@@ -249,7 +249,7 @@ fn groups_survive_a_failover_just_before_the_end_of_the_login_and_an_ike_rekey()
 }
 
 #[test]
-fn groups_are_not_recorded_for_older_members_and_such_a_session_logs_in_again_if_they_matter() {
+fn old_record_format_omits_user_groups_so_the_session_ends_once_a_connection_needs_them() {
     for kind in ["radius", "eap-tls", "certificate"] {
         let config = for_groups(kind, &["all"]);
         let pair = || {
@@ -277,7 +277,7 @@ fn groups_are_not_recorded_for_older_members_and_such_a_session_logs_in_again_if
 }
 
 #[test]
-fn responder_outside_the_groups_of_an_initiated_connection_gets_no_sa() {
+fn responder_outside_the_user_groups_of_a_connection_that_we_initiate_gets_no_sa() {
     for (group, is_up) in [("staff", true), ("admins", false)] {
         let mut pair = Pair::new(for_groups("certificate", &[group]), dana(), 5);
         pair.gateway.initiate_connection(pair.now, group, CLIENT.into()).unwrap();

@@ -233,7 +233,7 @@ fn tfc_padding_and_long_esp_padding_are_stripped() {
 }
 
 #[test]
-fn esp_packets_that_the_previous_owner_may_have_accepted_are_dropped_as_ambiguous() {
+fn esp_that_may_have_been_accepted_before_a_failover_is_dropped_as_a_possible_replay() {
     for esn in [false, true] {
         let tunnel = Tunnel::new(esn);
         let mut receiver = InboundSa::new(&tunnel.parameters, 100_000, 100_200);
@@ -445,7 +445,7 @@ proptest! {
 }
 
 #[test]
-fn restarted_sa_behaves_like_a_new_sa() {
+fn restarting_an_inbound_sa_resets_its_counters_and_applies_the_given_replay_state() {
     let parameters = parameters(AeadAlgorithm::Aes256Gcm16, true);
     let mut sender = OutboundSa::new(&parameters, SequenceRange::new(1, 1_000));
     let mut receiver = InboundSa::new(&parameters, 0, 5);

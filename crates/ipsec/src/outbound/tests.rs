@@ -124,7 +124,7 @@ fn buffer_too_small_for_esp_consumes_no_sequence_number() {
 }
 
 #[test]
-fn returned_sequence_numbers_are_used_at_most_once() {
+fn esp_sequence_numbers_that_are_reserved_and_released_are_used_at_most_once() {
     let mut sa = sa(true, SequenceRange::new(1, 10));
     assert_eq!(sa.reserve_sequence_numbers(10, 0), None);
     let mut run = sa.reserve_sequence_numbers(5, 100).expect("there are nine");
@@ -169,7 +169,7 @@ fn esn_sequence_numbers_continue_past_32_bits() {
 }
 
 #[test]
-fn grant_after_a_gap_discards_all_lower_sequence_numbers() {
+fn outbound_sa_given_a_non_contiguous_sequence_range_discards_all_lower_numbers() {
     let mut sa = sa(true, SequenceRange::new(1, 5));
     sa.grant(SequenceRange::new(100, 102));
     sa.grant(SequenceRange::new(5, 90));
@@ -178,7 +178,7 @@ fn grant_after_a_gap_discards_all_lower_sequence_numbers() {
 
 proptest! {
     #[test]
-    fn no_sequence_number_is_used_twice_or_without_a_grant(
+    fn outbound_sa_uses_no_sequence_number_twice_or_outside_its_granted_ranges(
         first in (0..50_u64, 0..50_u64),
         steps in prop::collection::vec(
             prop_oneof![

@@ -119,7 +119,7 @@ proptest! {
     }
 
     #[test]
-    fn esn_is_inferred_within_half_a_subspace_of_the_edge(
+    fn esn_high_bits_are_inferred_within_2_pow_31_of_the_replay_windows_right_edge(
         edge in prop_oneof![0..200_u64, any::<u32>().prop_map(u64::from), 0..(u64::MAX >> 1)],
         forth in 0..(1_u64 << 32),
     ) {

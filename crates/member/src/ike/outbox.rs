@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn ike_datagrams_are_sent_in_order_and_only_after_their_commit() {
+    fn ike_datagrams_are_sent_in_order_and_only_after_raft_commits_their_state_changes() {
         let mut outbox = Outbox::default();
         outbox.push(ready(1, true), ANYBODY);
         outbox.push(ready(2, false), ANYBODY);
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn no_datagram_is_sent_after_a_refused_entry_until_ike_is_reloaded() {
+    fn no_ike_datagram_is_sent_after_a_refused_raft_entry_until_the_ike_state_is_reloaded() {
         let mut outbox = Outbox::default();
         for n in 1..=3 {
             outbox.push(ready(n, true), ANYBODY);

@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn repeatedly_refused_peer_has_one_row_and_is_logged_less_and_less_often() {
+    fn repeatedly_refused_ike_peer_is_listed_once_and_logged_less_and_less_often() {
         let mut peers = RefusedPeers::default();
         let lines: Vec<u64> = (0..20)
             .filter_map(|n| {

@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn ike_sas_without_a_child_sa_are_closed_more_and_more_rarely() {
+    fn initiator_backs_off_exponentially_in_closing_ike_sas_that_have_no_child_sa() {
         let mut initiator = initiator(Start::Now, 1);
         let bare = ConnectionState { has_child: false, ..UP };
         let closed =
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn late_dns_answer_is_tried_after_the_current_address_also_for_a_manual_connection() {
+    fn initiator_tries_a_late_dns_answer_after_the_current_peer_address_even_in_manual_mode() {
         let (now, host) = (Nanos::ZERO, "peer.example");
         let mut initiator = initiator(Start::Never, 1);
         initiator.addresses.insert(0, PeerAddress::Name(host.to_owned()));

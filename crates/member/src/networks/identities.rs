@@ -68,7 +68,7 @@ mod tests {
     /// Checks that the digest of a peer's identity is stable and ignores case. If the digest
     /// changed, a successor running another release would send flows to different targets.
     #[test]
-    fn identity_digest_is_stable_and_case_insensitive() {
+    fn peer_identity_hash_for_load_balancing_is_stable_across_releases_and_ignores_case() {
         let of = |name: &str| digest(&Identity::Email(name.to_owned()), 7);
         assert_eq!([of("ann@example.org"), of("Ann@Example.ORG")], [0x0a19_3238; 2]);
         assert_ne!(of("bob@example.org"), of("ann@example.org"));

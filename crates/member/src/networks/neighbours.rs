@@ -549,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_that_announces_a_new_mac_address_is_followed_within_100_ms() {
+    fn new_mac_address_announced_by_a_next_hop_router_is_adopted_within_100_ms() {
         let mut neighbours = contested_gateway(QueryRate::Often);
         answer(&mut neighbours, &[OTHER], 1_100);
         assert_eq!(neighbours.mac(PEER), Some(OTHER));
@@ -561,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn gateway_keeps_its_mac_address_in_an_arp_conflict_whichever_host_answers_first() {
+    fn cached_mac_address_of_a_router_is_kept_in_an_arp_conflict_whichever_host_answers_first() {
         for hosts in [[MAC, OTHER], [OTHER, MAC]] {
             let mut neighbours = contested_gateway(QueryRate::Often);
             assert_eq!(answer(&mut neighbours, &hosts, 20_000), 4, "one question in five seconds");
@@ -570,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_comes_back_with_a_new_mac_address_takes_its_traffic_from_a_proxy() {
+    fn neighbour_that_returns_with_a_new_mac_address_replaces_the_proxy_arp_entry() {
         let new = MacAddr([2, 0, 0, 0, 0, 98]);
         let mut neighbours = owner_cache();
         neighbours.want(Nanos::ZERO, PEER, Interest::NextHop);

@@ -123,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn watchdog_detects_a_stopped_worker_within_one_lease() {
+    fn watchdog_detects_a_stopped_worker_within_one_ownership_lease_period() {
         assert_eq!(found_after_ms(Timing::DEFAULT, stopped), Some(25));
         assert_eq!(found_after_ms(Timing::FAST, stopped), Some(14));
         assert_eq!(found_after_ms(Timing::RELAXED, stopped), Some(180));
     }
 
     #[test]
-    fn watchdog_reports_a_looping_worker_after_one_lease_of_cpu_time() {
+    fn watchdog_reports_a_looping_worker_after_one_ownership_lease_period_of_cpu_time() {
         let alone = |ms| ThreadState { runnable: true, cpu_ns: ms * 1_000_000 };
         assert_eq!(found_after_ms(Timing::DEFAULT, alone), Some(30));
         let half = |ms| ThreadState { runnable: true, cpu_ns: ms * 500_000 };

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn sequence_numbers_are_granted_and_skipped_at_the_peers_request() {
+    fn outbound_sequence_numbers_are_skipped_at_the_peers_request_across_several_reservations() {
         let mut grants = Grants::default();
         let asks = |grants: &mut Grants, ms| {
             let now = Nanos::from_ms(ms);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn urgent_sequence_number_request_skips_batching_but_waits_for_a_busy_log() {
+    fn urgent_sequence_number_request_skips_batching_but_waits_for_a_busy_raft_log() {
         let mut grants = Grants::default();
         let now = Nanos::from_ms(10);
         grants.proposed(now, &[]);
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn sequence_number_grant_lasts_longer_than_two_commits_up_to_a_limit() {
+    fn sequence_number_reservation_is_sized_to_outlast_two_raft_commits_up_to_a_limit() {
         let after_commits_of = |ms: u64| {
             let mut grants = Grants::default();
             for now in (0..60).map(Nanos::from_secs) {

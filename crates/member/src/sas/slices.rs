@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pause_between_background_batches_is_proportional_to_their_duration_within_bounds() {
+    fn pause_between_batches_of_background_sa_work_scales_with_their_duration_within_bounds() {
         let pause = Pause { times: 4, least_ms: 2, most_ms: 10 };
         let mut slices = Slices::default();
         let mut now = Nanos::from_secs(1);

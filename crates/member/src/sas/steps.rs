@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn sequence_number_grants_scale_with_the_packet_rate_within_feature_level_limits() {
+    fn sequence_number_reservations_scale_with_the_packet_rate_within_feature_level_limits() {
         assert_eq!(step(10, ACCESS_RULES).outbound(false), 1_024);
         assert_eq!(step(20_000, ACCESS_RULES).outbound(false), 20_000);
         assert_eq!(step(10_000_000, ACCESS_RULES).outbound(false), 65_536);
@@ -163,14 +163,14 @@ mod tests {
     }
 
     #[test]
-    fn uncommitted_inbound_sequence_limit_is_raised_to_at_most_one_grant_ahead() {
+    fn pending_inbound_sequence_limit_is_topped_up_to_at_most_one_step_ahead_of_the_peer() {
         assert_eq!(top_up_packets(500, 1_000, 1_250), 0);
         assert_eq!(top_up_packets(500, 1_000, 1_200), 300);
         assert_eq!(top_up_packets(500, 1_000, 400), 1_100);
     }
 
     #[test]
-    fn sequence_number_grants_grow_only_while_too_many_are_requested() {
+    fn sequence_number_reservations_grow_only_while_their_request_rate_is_too_high() {
         let after_a_second_of = |per_s: u64| {
             let mut demand = Demand::default();
             (1..=500).for_each(|turn| demand.add(Nanos::from_ms(2 * turn), per_s / 500));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn enlarged_sequence_number_grant_covers_at_most_two_seconds_of_traffic() {
+    fn enlarged_sequence_number_reservation_covers_at_most_two_seconds_of_traffic() {
         let doubled = |rate_pps| Step { rate_pps, doublings: 6, level: LARGE_GRANTS }.inbound(25);
         assert_eq!([10, 1_000, 10_000, 1_000_000].map(doubled), [64, 2_000, 4_096, 25_000]);
     }

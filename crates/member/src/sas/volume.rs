@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn grant_after_a_sequence_number_jump_admits_only_a_fraction_of_the_volume_lifetime() {
+    fn reservation_after_a_sequence_number_jump_covers_only_a_fraction_of_the_sa_byte_lifetime() {
         let life = VolumeLifetime { packets: 0, bytes: 100_000_000 };
         let grant = |waiting| life.grant(&packets(0).with_ahead(50_000, waiting), 0, 65_536);
         assert_eq!(grant(10), 49_990 + 3_333);
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn sequence_number_grants_cover_a_fraction_of_the_sa_lifetime_and_never_exceed_it() {
+    fn sequence_number_reservations_cover_a_fraction_of_the_sa_lifetime_and_never_exceed_it() {
         assert_eq!(
             LIFE.grant(&packets(0), 4_096, 1 << 20),
             35_791 - 4_096,

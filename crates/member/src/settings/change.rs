@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn config_change_beyond_a_limit_is_refused_with_the_count_and_the_level_that_allows_it() {
+    fn too_many_connections_or_users_are_refused_with_the_limit_of_the_cluster_feature_level() {
         let before = level::SERVICES - 1;
         for (kind, small, large) in
             [("connection", 1_024, CONNECTIONS_MAX), ("user", 2_048, USERS_MAX)]
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn added_services_are_appended_to_their_list() {
+    fn services_added_by_a_config_change_keep_the_order_in_which_they_were_given() {
         let service = |name: &str| (name.to_owned(), Some(b"text"[..].into()));
         let change = RequestedSettings::Some(vec![service("service.web"), service("service.dns")]);
         let prepared = PreparedChange::of(change, "", &Settings::default());
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn config_change_of_60000_settings_is_handed_out_in_bounded_parts() {
+    fn config_change_of_60000_settings_is_split_into_bounded_raft_proposals() {
         let all = list("user", 60_000).edits;
         let mut parts = Parts::new(1, Arc::clone(&all), ChangeMetadata::default());
         let mut joined = Vec::new();

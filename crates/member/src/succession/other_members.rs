@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_status_message_is_ignored_except_for_its_mac_addresses() {
+    fn stale_status_of_another_cluster_node_is_ignored_except_for_its_mac_addresses() {
         let mut others = OtherMembers::default();
         let (id, at) = (MemberId(2), Nanos::from_ms);
         others.record_status(at(100), id, status_message(1, true));

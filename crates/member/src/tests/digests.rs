@@ -11,7 +11,7 @@ use holdfast_ipsec::{AccessRule, AddressRange, PrefixMap, ServiceId};
 use std::collections::BTreeSet;
 
 #[test]
-fn connection_digest_covers_access_rules_and_prefix_maps() {
+fn connection_config_hash_changes_with_access_rules_and_nat_prefix_mappings() {
     let plain = Connection::new("a", SecretBytes::from(&b"key"[..]));
     let host = |last| AddressRange::only([10, 0, 0, last].into());
     let allowing = |rules: &[AccessRule]| Connection { allow: Some(rules.into()), ..plain.clone() };
@@ -26,7 +26,7 @@ fn connection_digest_covers_access_rules_and_prefix_maps() {
 }
 
 #[test]
-fn configuration_digests_cover_named_services() {
+fn config_hashes_compared_between_nodes_change_when_a_service_is_added_or_changed() {
     let digests = [None, Some(80), Some(81)].map(|port| {
         let mut config = config();
         config.traffic.as_mut().unwrap().services.extend(port.map(|port| ServiceConfig {

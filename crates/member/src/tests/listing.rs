@@ -59,7 +59,7 @@ fn sa_list_shows_stable_sas_once_although_others_change_between_pages() {
 }
 
 #[test]
-fn store_list_shows_stable_records_once_although_others_change_between_pages() {
+fn paged_listing_of_replicated_sa_records_shows_unchanged_ones_once_while_others_change() {
     let mut members = members_with_different_sas();
     let (mut listed, mut next) = (Vec::new(), Some(StoreListRequest::default()));
     for turn in 0.. {

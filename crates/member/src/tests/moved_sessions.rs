@@ -46,7 +46,7 @@ fn move_to(member: &mut Member, state: &mut State, spi: IkeSpi, connection: &str
 }
 
 #[test]
-fn child_sa_of_a_moved_session_gets_the_metric_of_its_new_connection() {
+fn child_sa_moved_to_another_connection_is_prioritized_by_that_connections_metric() {
     let (mut member, mut state) = two_sas(2);
     // With equal metrics, the newer SA carries the traffic.
     for (connection, used) in [("backup", FIRST_SPI), ("peers", FIRST_SPI + 1)] {
@@ -56,7 +56,7 @@ fn child_sa_of_a_moved_session_gets_the_metric_of_its_new_connection() {
 }
 
 #[test]
-fn child_sas_of_a_moved_session_follow_per_worker_of_their_new_connection() {
+fn child_sa_moved_to_another_connection_follows_that_connections_per_worker_option() {
     let (mut member, mut state) = two_sas(1);
     for (connection, workers) in [("spread", 2), ("peers", 1)] {
         let sa = move_to(&mut member, &mut state, IkeSpi(1), connection);

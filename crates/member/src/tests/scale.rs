@@ -27,7 +27,7 @@ fn disk(ike_sas: u32, sas: u32) -> Recovered {
 }
 
 #[test]
-fn standby_prepares_every_sa_before_owning_and_again_after_losing_ownership() {
+fn standby_prepares_every_sa_for_failover_at_startup_and_again_after_being_active() {
     let mut now = Nanos::from_secs(1);
     let mut member = Member::new(config(), full_disk(), [3; 32], now).unwrap();
     // A member cannot own during its boot quarantine, but it can prepare its SAs.
@@ -175,7 +175,7 @@ fn workers_hold_frames_for_unknown_sas_until_a_failover_has_installed_every_sa()
 }
 
 #[test]
-fn workers_start_serving_only_after_the_lease_even_without_sas() {
+fn workers_are_told_to_forward_only_after_the_leader_lease_is_held_even_without_sas() {
     let mut now = Nanos::from_secs(1);
     let mut member = Member::new(config(), disk(1, 0), [3; 32], now).unwrap();
     let mut leased = false;
@@ -282,7 +282,7 @@ fn handover_is_not_offered_while_sas_are_loading() {
 }
 
 #[test]
-fn losing_ownership_while_loading_makes_workers_stop_holding_frames() {
+fn node_that_stops_being_active_while_loading_sas_makes_workers_stop_buffering_frames() {
     let mut now = Nanos::from_secs(1);
     let mut member = new_owner(&mut now);
     worker_commands(&mut member);
@@ -404,7 +404,7 @@ fn carry_out(member: &mut Member, now: Nanos) -> Vec<MemberEvent> {
 }
 
 #[test]
-fn unreadable_ike_sa_records_are_held_with_a_reason_and_later_deleted() {
+fn unrestorable_replicated_ike_sas_are_kept_for_a_while_with_a_reason_and_then_deleted() {
     let mut now = Nanos::from_secs(1);
     let mut member = Member::new(config(), full_disk(), [3; 32], now).unwrap();
     let mut events = Vec::new();
@@ -460,7 +460,7 @@ impl Proposed {
 /// While 100000 records are adopted, other entries are committed in between. A grant waits for at
 /// most one adoption entry, and adoption pauses between its entries.
 #[test]
-fn adopting_sa_records_after_failover_does_not_delay_sequence_number_grants() {
+fn taking_over_replicated_sas_after_failover_does_not_delay_sequence_number_reservations() {
     const MANY: u32 = 100_000;
     const COMMIT_MS: u64 = 1;
     let mut now = Nanos::from_secs(1);
@@ -516,7 +516,7 @@ fn adopting_sa_records_after_failover_does_not_delay_sequence_number_grants() {
 }
 
 #[test]
-fn initiated_connections_are_listed_in_pages_and_named_only_up_to_a_limit() {
+fn outbound_connections_are_listed_in_pages_and_an_error_hint_names_only_the_first_ones() {
     let mut now = Nanos::from_secs(1);
     let mut member = new_owner(&mut now);
     let connection = |number: usize| Connection {

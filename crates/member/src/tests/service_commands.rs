@@ -303,7 +303,7 @@ fn reported_load_lowers_a_targets_weight_in_all_its_services_until_the_report_ex
 }
 
 #[test]
-fn gue_target_that_follows_another_owner_gets_no_new_flows_of_its_services() {
+fn gue_backend_that_knows_of_a_newer_active_node_gets_no_new_flows_of_its_services() {
     let services = vec![service(1, &[1, 2])];
     let mut owner = Owner::with_targets(services, |target| target.delivery = Delivery::Marked);
     owner.send_event(TargetId(1), TargetEvent::Joined);
@@ -316,7 +316,7 @@ fn gue_target_that_follows_another_owner_gets_no_new_flows_of_its_services() {
 }
 
 #[test]
-fn target_without_a_check_result_gets_no_new_flows_while_another_has_passed() {
+fn backend_without_a_health_check_result_gets_no_new_flows_while_another_has_passed() {
     let mut owner = Owner::new(vec![service(1, &[1]), service(2, &[4])]);
     owner.send_event(backend(1, 1), TargetEvent::Checked { serves: true });
     owner.send_event(backend(2, 4), TargetEvent::Checked { serves: true });

@@ -136,7 +136,7 @@ fn changing_one_entry_costs_the_controller_no_more_with_10000_connections_and_50
 }
 
 #[test]
-fn whole_file_change_of_20000_settings_is_applied_in_bounded_turns() {
+fn replacing_20000_settings_at_once_takes_bounded_work_per_event_loop_iteration() {
     let mut shell = Shell::new(0, 20_000);
     let longest = shell.change(RequestedSettings::Whole(entries("user", 20_000, "new")));
     assert!(longest < 60 * limits::SETTINGS_PART_EDITS as u64, "{longest} heap operations");
@@ -144,7 +144,7 @@ fn whole_file_change_of_20000_settings_is_applied_in_bounded_turns() {
 }
 
 #[test]
-fn initiator_follows_a_large_configuration_over_several_rounds() {
+fn ike_initiator_tracks_every_connection_of_a_config_larger_than_one_processing_batch() {
     let count = 3 * limits::INITIATORS_PER_ROUND;
     let mut shell = Shell::new(count as u64, 0);
     shell.change(one("connection.999", None));

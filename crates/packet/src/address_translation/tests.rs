@@ -108,7 +108,7 @@ proptest! {
     }
 
     #[test]
-    fn data_of_an_echo_request_is_not_translated([old, new, other] in addresses()) {
+    fn nat_leaves_the_payload_of_an_icmp_echo_request_unchanged([old, new, other] in addresses()) {
         let body = packet((other, old), GRE, None, &[]);
         let mut echo = icmp((old, other), false, &body);
         prop_assert!(change_address(&mut echo, End::Source, only(old, new)));
@@ -173,7 +173,7 @@ fn absent_udp_checksum_stays_absent_and_a_present_one_never_becomes_zero() {
 }
 
 #[test]
-fn address_of_the_other_ip_version_leaves_the_packet_unchanged() {
+fn nat_to_an_address_of_the_other_ip_version_leaves_the_packet_unchanged() {
     let address = IpAddr::from([10, 0, 0, 1]);
     let original = packet((address, address), GRE, None, &[1; 30]);
     let mut copy = original.clone();

@@ -29,7 +29,7 @@ fn replaced(network: &mut Network, owner: MemberId, informed: &[MemberId]) -> (M
 }
 
 #[test]
-fn crash_report_makes_the_first_successor_take_over_within_4_ms() {
+fn first_standby_takes_over_within_4_ms_when_notified_that_the_leader_crashed() {
     let mut outages_us = Vec::new();
     for seed in 0..300 {
         let (mut network, owner) = settled(seed, Conditions::default());
@@ -46,7 +46,7 @@ fn crash_report_makes_the_first_successor_take_over_within_4_ms() {
 }
 
 #[test]
-fn fast_failover_works_if_only_the_first_successor_gets_the_crash_report() {
+fn fast_failover_works_if_only_the_first_standby_is_notified_of_the_leaders_crash() {
     for seed in 0..100 {
         let mut network = Network::new(5, seed, Conditions::default());
         let owner = network.run_until_owned();
@@ -59,7 +59,7 @@ fn fast_failover_works_if_only_the_first_successor_gets_the_crash_report() {
 }
 
 #[test]
-fn second_successor_takes_over_after_a_crash_report_if_the_first_is_down() {
+fn second_standby_takes_over_on_a_leader_crash_notification_if_the_first_is_down() {
     for seed in 0..100 {
         let mut network = Network::new(5, seed, Conditions::default());
         let owner = network.run_until_owned();
@@ -73,7 +73,7 @@ fn second_successor_takes_over_after_a_crash_report_if_the_first_is_down() {
 }
 
 #[test]
-fn stale_crash_report_does_not_change_the_failover_time() {
+fn crash_notification_about_an_earlier_leader_process_does_not_change_the_failover_time() {
     for seed in 0..100 {
         let (mut network, owner) = settled(seed, Conditions::default());
         // Report the death of an earlier process. Such reports can arrive late and repeatedly.
@@ -86,7 +86,7 @@ fn stale_crash_report_does_not_change_the_failover_time() {
 }
 
 #[test]
-fn crash_report_for_an_earlier_process_does_not_depose_a_restarted_owner() {
+fn crash_notification_about_an_earlier_process_does_not_depose_a_restarted_leader() {
     for seed in 0..100 {
         let (mut network, owner) = settled(seed, Conditions::default());
         let before = process_of(&network, owner);
@@ -130,7 +130,7 @@ fn running_member_that_was_wrongly_reported_dead_rejoins_the_raft_quorum() {
 }
 
 #[test]
-fn crash_reports_under_random_faults_never_cause_overlapping_leases() {
+fn node_crash_notifications_under_random_faults_never_cause_overlapping_leader_leases() {
     for seed in 0..150 {
         let conditions = Conditions {
             loss_per_mille: seed % 50,

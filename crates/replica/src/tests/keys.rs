@@ -132,7 +132,7 @@ fn frequent_sa_deletions_cause_at_most_one_snapshot_per_ten_seconds() {
 }
 
 #[test]
-fn deleted_key_stays_on_disk_if_key_erasure_is_disabled() {
+fn key_of_a_deleted_sa_stays_on_disk_if_key_erasure_is_disabled() {
     let compaction = Compaction { key_erasure_ms: u64::MAX, ..Compaction::default() };
     let (mut network, owner) = settled(61, Conditions { compaction, ..Conditions::default() });
     change(&mut network, owner, put(1, CLEARED));

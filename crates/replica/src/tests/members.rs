@@ -192,7 +192,7 @@ fn adding_a_member_that_never_starts_can_be_cancelled() {
 }
 
 #[test]
-fn membership_is_recorded_once_all_members_advertise_support() {
+fn cluster_membership_is_stored_in_the_raft_log_only_once_all_nodes_support_that() {
     let mut network = Network::new(3, 5, Conditions::default());
     network.crash(THREE);
     let owner = network.run_until_owned();
@@ -228,7 +228,7 @@ fn members_use_the_new_address_that_a_moved_member_advertises() {
 }
 
 #[test]
-fn configured_addresses_override_those_recorded_in_the_log() {
+fn configured_node_addresses_override_those_recorded_in_the_raft_log() {
     let (mut network, owner) = settled(15, Conditions::default());
     let everybody = network.members();
     everybody.iter().for_each(|id| network.crash(*id));
@@ -245,7 +245,7 @@ fn configured_addresses_override_those_recorded_in_the_log() {
 }
 
 #[test]
-fn feature_level_does_not_rise_while_any_member_caps_it() {
+fn cluster_feature_level_does_not_rise_while_any_node_is_limited_to_an_older_level() {
     let conditions = Conditions { level_max: level::MEMBERSHIP, ..Conditions::default() };
     let (mut network, owner) = settled(16, conditions);
     let level = |network: &Network, id| network.replica(id).unwrap().state().membership().level();
@@ -263,7 +263,7 @@ fn feature_level_does_not_rise_while_any_member_caps_it() {
 }
 
 #[test]
-fn feature_level_waits_for_the_operator_if_any_member_requires_that() {
+fn cluster_feature_level_rises_only_on_command_if_any_node_is_set_to_manual_upgrades() {
     let held = Conditions { level_max: level::MEMBERSHIP, ..Conditions::default() };
     let (mut network, _) = settled(17, held);
     let level = |network: &Network, id| network.replica(id).unwrap().state().membership().level();

@@ -37,7 +37,7 @@ fn member_restored_from_backup_does_not_elect_a_second_leader_in_one_raft_term()
 }
 
 #[test]
-fn skipping_terms_for_a_restarted_voter_does_not_slow_down_failover() {
+fn skipping_raft_terms_so_that_a_restarted_node_can_vote_does_not_slow_down_failover() {
     for seed in 0..100 {
         let (mut network, owner) = settled(seed, Conditions::default());
         let [next, started] = others(&network, owner)[..] else { panic!("three members") };

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn simulator_packet_aggregation_keeps_sequence_ranges_adjacent_and_resumes_exactly() {
+    fn simulator_maps_packet_sequence_ranges_to_aggregated_frames_without_gaps_or_overlap() {
         let aggregation = Aggregation { packets: 16 };
         for middle in 1..100 {
             let before = aggregation.frames(&SequenceRange::new(1, middle));

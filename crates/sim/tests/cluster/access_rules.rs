@@ -134,7 +134,7 @@ fn rekeys_and_renaming_neither_lift_access_rules_nor_interrupt_allowed_traffic()
 }
 
 #[test]
-fn new_owner_that_cannot_parse_the_first_access_rules_forwards_nothing_of_their_connection() {
+fn new_active_node_blocks_a_connection_until_it_has_parsed_its_newly_added_access_rules() {
     let mut world = connect(configured(Setup { phones: true, ..Setup::default() }));
     let first = owner(&world);
     let others: Vec<MemberId> = world.nodes().map(|(id, _)| id).filter(|id| *id != first).collect();
@@ -180,7 +180,7 @@ fn assert_seen_in(world: &mut World, thirds: [u8; 2]) {
 }
 
 #[test]
-fn partners_with_the_same_network_work_at_once_across_failovers_and_a_new_mapping() {
+fn peers_with_the_same_subnet_are_kept_apart_by_nat_across_failovers_and_a_mapping_change() {
     let start = Some(Start::Never);
     let mut world =
         configured(Setup { peers: 2, subnets: 1, workers: 2, start, ..Setup::default() });

@@ -131,7 +131,7 @@ fn downloaded_crl_disconnects_the_peer_whenever_the_owner_dies_during_its_replic
 }
 
 #[test]
-fn unchanged_or_failed_crl_download_keeps_the_list_also_after_a_restart_of_all_members() {
+fn unchanged_or_failed_crl_download_keeps_the_last_crl_also_after_a_cluster_restart() {
     let mut world = with_first_crl();
     let first = owner(&world);
     world.peers_mut()[0].set_traffic(holdfast_packet::Nanos::ZERO, None);

@@ -121,7 +121,7 @@ fn other_address(config: &mut MemberConfig) {
 }
 
 #[test]
-fn member_with_a_diverged_common_address_takes_over_only_as_a_last_resort() {
+fn standby_configured_with_a_different_cluster_vip_is_passed_over_in_handover_and_failover() {
     for seed in seeds(5) {
         let mut world = edited(Setup { seed, ..Setup::default() }, &[(TWO, other_address)]);
         assert_eq!(

@@ -46,7 +46,7 @@ fn gets_the_address(deaf: bool, silent: bool) -> bool {
 }
 
 #[test]
-fn peer_keeps_a_contested_inner_address_only_if_its_esp_arrives_during_dpd() {
+fn peer_keeps_an_inner_address_that_another_peer_claims_only_if_its_esp_arrives_during_dpd() {
     assert!(gets_the_address(false, true), "old packets are not a sign of life");
     assert!(!gets_the_address(true, false), "a holder that sends ESP need not answer");
 }

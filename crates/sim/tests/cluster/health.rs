@@ -166,7 +166,7 @@ fn member_restart_does_not_hide_a_port_fault_from_health_probes() {
 }
 
 #[test]
-fn port_isolation_is_not_a_fault_even_if_all_members_lose_some_frames() {
+fn switch_port_isolation_causes_no_failover_even_if_all_nodes_lose_some_frames() {
     let mut world = settled();
     world.isolate_ports();
     assert_stays(&mut world, 2_000);
@@ -188,7 +188,7 @@ fn an_idle_owner_steps_down_when_the_test_write_to_its_disk_stalls() {
 }
 
 #[test]
-fn host_probes_identify_the_dead_port_with_two_members_and_a_witness() {
+fn probing_other_hosts_finds_the_node_with_a_dead_nic_among_two_nodes_and_a_witness() {
     for sick in [ONE, TWO] {
         let mut world = settled_after(Setup { witnesses: 1, ..Setup::default() }, 1_000);
         world.impair(sick, Network::Inside, Some(Impairment::DEAD));
@@ -241,7 +241,7 @@ fn ownership_stays_when_a_network_fails_for_all_members_and_status_says_so() {
 }
 
 #[test]
-fn standby_without_probe_replies_is_eligible_but_a_verified_standby_is_preferred() {
+fn standby_whose_network_probes_were_never_answered_is_healthy_but_another_is_preferred() {
     for is_planned in [false, true] {
         let mut world = world(Setup::default());
         world.impair(TWO, Network::Inside, Some(Impairment::DEAD));
@@ -260,7 +260,7 @@ fn standby_without_probe_replies_is_eligible_but_a_verified_standby_is_preferred
 }
 
 #[test]
-fn first_owner_without_probe_replies_hands_over_to_a_verified_member() {
+fn first_active_node_hands_over_if_its_network_probes_are_never_answered() {
     let mut world = world(Setup::default());
     world.impair(ONE, Network::Inside, Some(Impairment::DEAD));
     world.run_until(3_000, |world| world.owner() == Some(TWO)).expect("the ownership moves");
@@ -351,7 +351,7 @@ fn the_owner_stays_when_all_replication_links_are_too_slow() {
 }
 
 #[test]
-fn owner_that_lacks_a_resource_is_replaced_unless_all_members_lack_it() {
+fn active_node_with_a_local_fault_like_lost_bgp_is_replaced_unless_all_nodes_have_it() {
     let good = Resources { has_bgp: true, ..Resources::default() };
     for (lacking, fault) in [
         (Resources { has_bgp: false, ..good }, Fault::Bgp),
@@ -497,7 +497,7 @@ fn status_reports_repeated_crashes_but_not_planned_restarts() {
 }
 
 #[test]
-fn a_member_whose_replication_link_keeps_failing_does_not_blame_the_others() {
+fn status_on_every_node_blames_only_the_node_whose_replication_link_keeps_failing() {
     let mut world = settled();
     for _ in 0..3 {
         world.isolate(TWO);

@@ -134,7 +134,7 @@ fn replays_are_dropped_before_and_after_failover() {
 }
 
 #[test]
-fn ike_response_is_not_sent_unless_it_is_committed() {
+fn ike_response_is_not_sent_unless_its_state_change_is_committed_to_the_raft_log() {
     for seed in seeds(5) {
         let mut world = connected(Setup { seed, ..Setup::default() });
         world.run_for_ms(100 + seed);

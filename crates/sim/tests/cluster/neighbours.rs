@@ -118,7 +118,7 @@ fn a_target_keeps_its_traffic_beside_an_arp_proxy_and_the_conflict_is_reported()
 }
 
 #[test]
-fn a_target_with_a_new_mac_address_is_followed_without_a_conflict() {
+fn changed_mac_address_of_a_backend_is_learned_without_reporting_an_address_conflict() {
     let mut world = quiet();
     world.target_mut(0).unwrap().set_mac(OTHER);
     world.run_for_ms(1_200);

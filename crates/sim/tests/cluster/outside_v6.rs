@@ -54,7 +54,7 @@ fn icmpv6_packet_too_big_sets_the_path_mtu() {
 /// Checks the fallback from transport mode to tunnel mode. The cluster does not negotiate a kind of
 /// SA until every member is known to be able to read its record.
 #[test]
-fn transport_mode_falls_back_to_tunnel_mode_until_every_member_was_seen() {
+fn transport_mode_falls_back_to_tunnel_mode_until_all_nodes_are_known_to_support_it() {
     let mut world = world(Setup { transport: true, ..Setup::default() });
     let absent = MemberId(3);
     world.kill(absent);
@@ -75,7 +75,7 @@ fn transport_mode_falls_back_to_tunnel_mode_until_every_member_was_seen() {
 }
 
 #[test]
-fn ipv6_peers_cannot_connect_until_every_member_was_seen() {
+fn ipv6_peers_cannot_connect_until_all_cluster_nodes_are_known_to_support_ipv6() {
     let mut world = world(setup());
     world.kill(MemberId(3));
     world.run_for_ms(500);

@@ -62,7 +62,7 @@ fn dns_problems(world: &mut World) -> Vec<String> {
 }
 
 #[test]
-fn every_usable_address_of_a_peer_name_is_tried_in_order() {
+fn every_usable_address_of_a_peers_dns_name_is_tried_in_order() {
     let mut world = named_peers(1);
     await_lookup(&mut world, 1);
     let unusable = ["127.0.0.1", "224.0.0.1", "0.0.0.0", "198.51.100.100", "2001:db8::9"];

@@ -33,7 +33,7 @@ fn assert_first_alone_seals(world: &mut World) {
 }
 
 #[test]
-fn worker_encrypts_with_its_own_sa_before_and_after_failover() {
+fn with_per_worker_sas_a_worker_encrypts_with_its_own_sa_before_and_after_failover() {
     for seed in seeds(4) {
         let mut world = with_two_pairs(seed);
         assert_first_alone_seals(&mut world);
@@ -49,7 +49,7 @@ fn worker_encrypts_with_its_own_sa_before_and_after_failover() {
 /// Checks that `holdfast explain` asks the worker that tracks the flow. The policy lookup finds one
 /// of several SAs, but the peer may use another SA.
 #[test]
-fn explain_command_is_answered_by_the_worker_that_tracks_the_flow() {
+fn packet_path_explain_command_is_answered_by_the_worker_that_tracks_the_flow() {
     for seed in seeds(4) {
         let mut world = with_two_pairs(seed);
         let member = owner(&world);

@@ -26,7 +26,7 @@ fn sync_setup(peer_sync: SyncSupport, esn: bool) -> Setup {
 }
 
 #[test]
-fn sync_policy_makes_the_peer_skip_sequence_numbers_after_failover_without_a_rekey() {
+fn rfc_6311_sync_makes_the_peer_skip_sequence_numbers_after_failover_without_a_rekey() {
     for esn in [true, false] {
         let (mut world, _) = paused_takeover(sync_setup(SyncSupport::BOTH, esn));
         let (start, sa) = (world.now(), world.peers()[0].sending());
@@ -42,7 +42,7 @@ fn sync_policy_makes_the_peer_skip_sequence_numbers_after_failover_without_a_rek
 }
 
 #[test]
-fn sync_policy_rekeys_if_the_peer_lacks_replay_counter_sync() {
+fn rfc_6311_sync_falls_back_to_a_rekey_if_the_peer_lacks_replay_counter_sync() {
     let mids = SyncSupport { message_id: true, replay_counter: false };
     for peer_sync in [SyncSupport::NONE, mids] {
         let (mut world, _) = paused_takeover(sync_setup(peer_sync, true));
@@ -80,7 +80,7 @@ fn each_new_owner_rekeys_a_peer_that_requires_another_dh_group() {
 }
 
 #[test]
-fn sync_policy_survives_repeated_failovers() {
+fn rfc_6311_counter_sync_survives_repeated_failovers() {
     let setup = Setup { members: 5, ..sync_setup(SyncSupport::BOTH, true) };
     let (mut world, _) = paused_takeover(setup);
     for after_us in [300, 900, 2_000] {
@@ -100,7 +100,7 @@ fn sync_policy_survives_repeated_failovers() {
 }
 
 #[test]
-fn reestablish_policy_replaces_the_ike_sa_while_traffic_continues() {
+fn reestablish_failover_policy_replaces_the_ike_sa_while_traffic_continues() {
     let setup = Setup { policy: TakeoverPolicy::Reestablish, members: 5, ..Setup::default() };
     let mut world = connected(setup);
     for round in 0..2 {
@@ -130,7 +130,7 @@ fn records(world: &World) -> (Vec<holdfast_cluster::IkeSpi>, usize) {
 }
 
 #[test]
-fn reestablish_policy_completes_after_a_second_failover() {
+fn reestablishing_the_ike_sa_after_a_failover_completes_despite_a_second_failover() {
     for after_us in moments(3_000, 250) {
         let policy = TakeoverPolicy::Reestablish;
         let mut world =
@@ -159,7 +159,7 @@ fn reestablish_policy_completes_after_a_second_failover() {
 }
 
 #[test]
-fn strict_policy_does_not_rekey_after_failover_and_reports_sas_with_possible_replays() {
+fn strict_failover_policy_does_not_rekey_and_reports_packets_dropped_as_possible_replays() {
     let setup = Setup { policy: TakeoverPolicy::Strict, ..Setup::default() };
     let (mut world, _) = paused_takeover(setup);
     let now = world.now();

@@ -30,7 +30,7 @@ fn flows(world: &mut World) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn flows_survive_failovers_after_their_address_is_left_to_a_named_service() {
+fn flows_keep_their_backends_in_failovers_after_their_vip_leaves_the_default_service() {
     let mut world = configured(Setup { phones: true, ..Setup::default() });
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(5_000));
@@ -81,7 +81,7 @@ fn child_sa(world: &mut World) -> (u32, String, bool) {
 }
 
 #[test]
-fn child_sa_of_a_moved_session_gets_the_new_connections_options_without_a_rekey() {
+fn child_sa_moved_to_another_connection_gets_that_connections_options_without_a_rekey() {
     let mut world = world(Setup { shared_settings: true, ..Setup::default() });
     for id in [1, 2, 3].map(MemberId) {
         world.edit(id, add_guests);

@@ -43,7 +43,7 @@ fn hand_over(world: &mut World, to: MemberId) {
 }
 
 #[test]
-fn new_owner_adopts_every_sa_record_after_failover() {
+fn new_active_node_is_recorded_as_the_owner_of_every_replicated_sa_after_failover() {
     let mut world = connected(Setup { peers: 5, ..Setup::default() });
     world.run_for_ms(500);
     let first = owner(&world);
@@ -147,7 +147,7 @@ fn no_sa_record_is_lost_if_new_owners_die_while_adopting_the_records() {
 }
 
 #[test]
-fn store_list_works_on_any_member_and_reports_how_current_it_is() {
+fn replicated_sa_records_can_be_listed_on_any_node_along_with_its_replication_lag() {
     let mut world = connected(Setup { peers: 3, ..Setup::default() });
     world.run_for_ms(500);
     let first = owner(&world);

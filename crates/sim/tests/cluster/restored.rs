@@ -158,7 +158,7 @@ fn member_with_entries_that_the_majority_lost_adopts_the_majoritys_log() {
 }
 
 #[test]
-fn failover_retires_no_keys_once_a_restarted_voter_has_caught_up() {
+fn failover_does_not_invalidate_child_sa_keys_once_a_restarted_node_has_caught_up() {
     let mut world = connected(Setup::default());
     world.run_for_ms(300);
     for _ in 0..4 {

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn tunnel_to_a_second_common_address_survives_handover_and_failover() {
+fn tunnel_to_a_second_cluster_vip_survives_handover_and_failover() {
     let mut world = connected(Setup { further_common: true, ..Setup::default() });
     world.run_for_ms(1_000);
     let from = owner(&world);

@@ -91,7 +91,7 @@ fn service_balances_by_weight_through_its_target_port_before_and_after_a_failove
 }
 
 #[test]
-fn udp_flows_join_a_new_service_on_their_hosts_and_stay_there_at_a_failover() {
+fn udp_flows_keep_their_backends_when_a_new_service_claims_their_port_and_after_failover() {
     let mut world = serving(Setup::default(), &[]);
     let before = flows(&mut world);
     set(&mut world, "service.echo", "7 t1 t2");
@@ -151,7 +151,7 @@ fn backup_target_gets_new_flows_only_while_no_regular_target_passes_the_services
 }
 
 #[test]
-fn new_owner_that_lacks_a_check_result_keeps_using_the_previous_owners_targets() {
+fn new_active_node_without_a_health_check_result_keeps_the_previous_nodes_backend_choice() {
     let mut world = serving(Setup::default(), &[("service.echo", "7 t1 t2")]);
     let (first, backend) = (owner(&world), Backend::id_of(service_id("echo"), TargetId(2)));
     world.target_event(first, backend, TargetEvent::Checked { serves: true });
@@ -176,7 +176,7 @@ fn drain_deadline_of_a_target_applies_in_its_services() {
 }
 
 #[test]
-fn service_fails_open_to_its_regular_targets() {
+fn fail_open_service_uses_its_regular_backends_not_the_backup_when_all_health_checks_fail() {
     let settings = [("service.echo", "7 t1 t2 t3?"), ("tunnel.fail_open", "on")];
     let mut world = serving(Setup::default(), &settings);
     (1..=3).for_each(|target| set_check(&mut world, "echo", target, false));
@@ -202,7 +202,7 @@ fn service_addresses_change_without_a_restart() {
 }
 
 #[test]
-fn explain_names_the_service_or_the_lack_of_one() {
+fn explain_command_names_the_service_that_a_packet_matches_or_reports_that_none_does() {
     let mut world = serving(Setup::default(), &[("service.echo", "7 t1 t2 t3")]);
     let (source, backend) = flows(&mut world).pop_first().unwrap();
     let source: SocketAddr = source.parse().unwrap();

@@ -268,7 +268,7 @@ fn rekeyed_ike_sa_keeps_the_config_revision_under_which_its_user_logged_in() {
 }
 
 #[test]
-fn user_kept_connected_after_revocation_stays_connected_after_failover() {
+fn user_removed_or_changed_with_the_keep_sessions_option_stays_connected_after_failover() {
     let mut world = configured(Setup { users: true, peers: 2, ..Setup::default() });
     let at = others(&world)[0];
     for change_of_user in [edit("user.user0", None), edit("user.user1", Some("another one"))] {
@@ -524,7 +524,7 @@ fn kill_the_owner_in_a_change(world: &mut World) {
 }
 
 #[test]
-fn diverged_files_become_the_cluster_config_only_after_config_apply() {
+fn differing_local_config_files_become_the_cluster_config_only_after_config_apply() {
     let mut world = world(Setup { shared_settings: true, ..Setup::default() });
     world.edit(MemberId(2), |config| {
         traffic_of(config).targets[0].weight = 4;

@@ -179,7 +179,7 @@ fn sa_moves_to_the_right_worker_at_the_next_rekey_after_a_nat_port_change() {
 }
 
 #[test]
-fn an_sa_stays_on_its_worker_while_flows_depend_on_that_workers_table() {
+fn rekey_does_not_move_an_sa_to_another_worker_while_its_flows_wait_for_a_silent_backend() {
     let mut world = connected(Setup { nat: true, ..setup(I40E) });
     world.run_for_ms(100);
     // The flows of a silent target wait for it, although the table no longer names it.

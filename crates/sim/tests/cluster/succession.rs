@@ -143,13 +143,13 @@ fn recovered_member_stays_standby_if_failback_is_disabled() {
 }
 
 #[test]
-fn takeback_now_fails_back_after_the_hold_down_time() {
+fn immediate_failback_mode_returns_to_the_preferred_node_after_the_hold_down_time() {
     assert_eq!(owner_after_return(Takeback::Now, false, 4_900), MemberId(2));
     assert_eq!(owner_after_return(Takeback::Now, false, 8_000), MemberId(1));
 }
 
 #[test]
-fn takeback_idle_fails_back_only_without_traffic() {
+fn idle_failback_mode_returns_to_the_preferred_node_only_when_there_is_no_traffic() {
     assert_eq!(owner_after_return(Takeback::Idle, false, 30_000), MemberId(2));
     assert_eq!(owner_after_return(Takeback::Idle, true, 4_900), MemberId(2));
     assert_eq!(owner_after_return(Takeback::Idle, true, 12_000), MemberId(1));

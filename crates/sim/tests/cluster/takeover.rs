@@ -151,7 +151,7 @@ fn tunnel_survives_two_failovers_in_a_row() {
 }
 
 #[test]
-fn restarted_member_does_not_reuse_granted_sequence_numbers() {
+fn restarted_node_does_not_reuse_previously_reserved_esp_sequence_numbers() {
     let mut world = connected(Setup::default());
     for power_loss in [false, true] {
         world.run_for_ms(1_000);
@@ -170,7 +170,7 @@ fn restarted_member_does_not_reuse_granted_sequence_numbers() {
 }
 
 #[test]
-fn single_member_cluster_skips_granted_sequence_numbers_after_restart() {
+fn single_node_cluster_skips_previously_reserved_esp_sequence_numbers_after_restart() {
     let mut world = connected(Setup { members: 1, ..Setup::default() });
     let only = owner(&world);
     for _ in 0..3 {
@@ -520,7 +520,7 @@ fn successor_corrects_arp_caches_after_a_suspended_owner_resumes() {
 }
 
 #[test]
-fn repeated_arp_claims_on_the_common_address_stop_traffic_for_at_most_a_second() {
+fn another_hosts_gratuitous_arps_for_the_cluster_vip_stop_traffic_for_at_most_a_second() {
     for seed in seeds(5) {
         let mut world = connected(Setup { seed, ..Setup::default() });
         // Wait until no announcements are sent for other reasons.

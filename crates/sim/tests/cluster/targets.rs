@@ -98,7 +98,7 @@ fn suspended_owner_sends_no_announcement_to_targets_after_resuming() {
 }
 
 #[test]
-fn authenticated_delivery_uses_a_separate_key_per_target_and_epoch() {
+fn gue_authentication_key_differs_per_backend_and_changes_after_failover() {
     let mut world = joined(Setup { delivery: Delivery::Marked, ..Setup::default() });
     let first = owner(&world);
     let (_, notice) = announced(&world, first, Nanos::ZERO).pop().unwrap();
@@ -119,7 +119,7 @@ fn authenticated_delivery_uses_a_separate_key_per_target_and_epoch() {
 }
 
 #[test]
-fn target_list_shows_refused_announcements_and_unhealthy_targets() {
+fn backend_list_shows_backends_that_refuse_the_active_node_or_report_being_unhealthy() {
     let mut world = joined(Setup::default());
     let first = owner(&world);
     let now = epoch(&world, first);

@@ -166,7 +166,7 @@ not a line of a log";
     }
 
     #[test]
-    fn failover_announce_phase_is_zero_if_the_arp_precedes_the_takeover_log_line() {
+    fn failover_benchmark_counts_zero_arp_delay_if_the_arp_precedes_the_takeover_log_line() {
         let log = events(LOG);
         let at = |ms: u64| Timestamp(log[0].at.0 - 40_000_000).plus_ms(ms);
         let mut wire = OutsideAnalysis::default();

@@ -349,7 +349,7 @@ fn child_counts(store: &Store) -> BTreeMap<String, usize> {
 }
 
 #[test]
-fn claim_10_ike_sas_child_sas_and_their_relations_are_in_the_store() {
+fn claim_10_ike_sas_child_sas_and_their_parent_links_are_in_the_replicated_store() {
     let plan = TestPlan { settings: "liveness_s = 0".to_owned(), ..plan() };
     let mut setup = plan.build().expect("the testbed starts");
     setup.client.stop();

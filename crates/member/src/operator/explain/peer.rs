@@ -75,7 +75,7 @@ mod tests {
     use std::net::Ipv4Addr;
 
     #[test]
-    fn explain_names_the_groups_source_dns_name_and_expiry_only_if_the_peer_has_them() {
+    fn peer_explanation_shows_user_groups_allowed_source_dns_name_and_cert_expiry_if_present() {
         let (address, open) = (Ipv4Addr::new(203, 0, 113, 9), Admission::default());
         let network = |first| TrafficSelector::prefix(Ipv4Addr::new(first, 0, 0, 0), 8).addresses;
         let strict = Admission {

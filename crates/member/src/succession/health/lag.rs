@@ -81,13 +81,13 @@ mod tests {
     }
 
     #[test]
-    fn busy_write_queue_that_keeps_up_is_not_reported_as_slow() {
+    fn disk_or_replication_queue_that_is_busy_but_keeps_up_is_not_reported_as_slow() {
         assert!(!verdicts(1, 1).contains(&true));
         assert!(!verdicts(0, 5).contains(&true));
     }
 
     #[test]
-    fn slow_write_queue_is_still_reported_as_slow_between_writes() {
+    fn slow_disk_or_replication_queue_is_still_reported_as_slow_between_writes() {
         for issued_every in [1, 14] {
             let verdicts = verdicts(8, issued_every);
             let first = verdicts.iter().position(|slow| *slow).expect("the lag is detected");
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_write_queue_counts_as_healthy_after_prompt_writes_or_long_idleness() {
+    fn slow_disk_or_replication_queue_counts_as_healthy_after_prompt_writes_or_long_idleness() {
         for (step, reviews) in [(1, 3), (0, limits::HEALTH_HOLD_REVIEWS)] {
             let mut lag = Lag::default();
             (0..=limits::HEALTH_STUCK_REVIEWS).for_each(|_| lag.review(1, 0));

@@ -36,7 +36,7 @@ fn sent_until(notices: &mut Announcements, end: Nanos) -> Vec<u64> {
 }
 
 #[test]
-fn owner_announcement_is_retried_with_backoff_until_acknowledged() {
+fn announcing_the_active_node_to_a_backend_is_retried_with_backoff_until_acknowledged() {
     let mut notices = notices(false, false);
     notices.record_event(Nanos::ZERO, TARGET, TargetEvent::Joined);
     notices.begin(Nanos::ZERO, FIVE);
@@ -67,7 +67,7 @@ fn owner_is_announced_immediately_each_time_a_target_connects() {
 }
 
 #[test]
-fn refused_owner_announcement_is_counted_and_not_retried() {
+fn active_node_announcement_refused_by_a_backend_is_counted_and_not_retried() {
     let mut notices = notices(true, false);
     let now = Nanos::from_secs(1);
     notices.record_event(now, TARGET, TargetEvent::Joined);
@@ -82,7 +82,7 @@ fn refused_owner_announcement_is_counted_and_not_retried() {
 }
 
 #[test]
-fn gue_target_that_never_acknowledges_the_owner_is_overdue_and_gets_no_new_flows() {
+fn gue_backend_gets_no_new_flows_while_its_acknowledgement_of_the_active_node_is_overdue() {
     for (marked, open) in [(true, false), (false, true)] {
         let mut notices = notices(marked, false);
         notices.record_event(Nanos::ZERO, TARGET, TargetEvent::Joined);
@@ -101,7 +101,7 @@ fn gue_target_that_never_acknowledges_the_owner_is_overdue_and_gets_no_new_flows
 }
 
 #[test]
-fn unencapsulated_target_without_an_agent_needs_no_owner_announcement() {
+fn unencapsulated_backend_without_an_agent_needs_no_announcement_of_the_active_node() {
     let mut notices = notices(false, false);
     notices.begin(Nanos::ZERO, FIVE);
     assert_eq!(notices.due(), None);
@@ -110,7 +110,7 @@ fn unencapsulated_target_without_an_agent_needs_no_owner_announcement() {
 }
 
 #[test]
-fn unhealthy_target_gets_no_new_flows_until_its_report_expires() {
+fn backend_that_reports_itself_unhealthy_gets_no_new_flows_until_the_report_expires() {
     let mut notices = notices(false, false);
     let sick = TargetReport { healthy: false, ..TargetReport::default() };
     notices.record_event(Nanos::ZERO, TARGET, TargetEvent::Joined);
