@@ -20,8 +20,12 @@ pub(crate) fn in_own_process_through(prefix: &[String], test: &str, body: impl F
     if is_child() {
         return body();
     }
+    let executable = env::current_exe().unwrap();
+    // A child that finds no such test would succeed without running anything.
+    let listed = Command::new(&executable).args(["--list", "--exact", test]).output().unwrap();
+    assert!(listed.stdout.starts_with(test.as_bytes()), "no test is named {test}");
     let mut words: Vec<String> = prefix.to_vec();
-    words.push(env::current_exe().unwrap().display().to_string());
+    words.push(executable.display().to_string());
     words.extend(["--exact", test, "--nocapture", "--test-threads=1"].map(str::to_owned));
     let (program, arguments) = words.split_first().unwrap();
     let status = Command::new(program).args(arguments).env(CHILD, "1").status().unwrap();
