@@ -29,7 +29,7 @@ pub enum CrlCommand {
     },
 }
 
-/// The facts that the owner established when it downloaded a CRL.
+/// The signing key and the download time of a CRL, as the downloading member verified them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CrlOrigin {
     /// The hash of the CA key that signed the CRL.

@@ -141,7 +141,8 @@ impl Change {
 #[derive(Debug, Default)]
 pub(crate) struct Keeper {
     started: Nanos,
-    /// The active revision and the proposal number that the I/O shell was last asked to parse.
+    /// The numbers of the last active and the last proposed configuration that were sent to the
+    /// parser thread.
     asked: (u64, u64),
     /// The revision of the cluster-wide configuration that this member uses.
     used: u64,

@@ -373,8 +373,8 @@ impl<T> Queues<T> {
         }
     }
 
-    /// Returns the SA whose turn it is to release held packets, with its committed sequence number
-    /// limit.
+    /// Returns the next inbound SA, in round-robin order, whose queued packets can be delivered
+    /// because the cluster has raised its sequence number limit, and that limit.
     pub(crate) fn first_raised(&self) -> Option<(Spi, u64)> {
         let spi = *self.raised.front()?;
         Some((spi, self.raised_to(spi)?))
