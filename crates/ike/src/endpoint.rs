@@ -106,6 +106,9 @@ pub struct IkeSaSummary {
     /// The counters (Message IDs, ESP sequence numbers) that both ends of an IKE SA can synchronise
     /// after a failover.
     pub sync: SyncSupport,
+    /// The last second, in Unix time, in which the peer's certificate path is valid. `None` if the
+    /// peer has no certificate, or logged in below cluster level 17.
+    pub certificate_expiry_unix_s: Option<u64>,
 }
 
 impl Ike {

@@ -3,9 +3,18 @@
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
+use crate::context::SaContext;
 use crate::policy::access::Verdict;
-use crate::sa::{ChildPhase, Pending, Phase, Task};
+use crate::sa::{ChildPhase, IkeSa, Pending, Phase, Task};
 use crate::{Ike, IkeError, IkeSpi};
+
+impl IkeSa {
+    fn add_task(&mut self, cx: &mut SaContext<'_>, task: Task) {
+        self.tasks.insert(task);
+        self.start_next(cx);
+        cx.out.step.dirty.insert(self.local_spi);
+    }
+}
 
 impl Ike {
     /// Rekeys a Child SA as soon as its IKE SA has no outstanding request (RFC 7296 section 1.3.3).
@@ -89,7 +98,7 @@ impl Ike {
         if deletes {
             child.phase = ChildPhase::Closing;
         }
-        self.add_task(now, owner, task);
+        self.update(now, owner, |sa, cx| sa.add_task(cx, task));
         Ok(())
     }
 
@@ -101,16 +110,8 @@ impl Ike {
             (Phase::Replaced, _) => return Err(IkeError::Busy),
             (Phase::Established, _) => {}
         }
-        self.add_task(now, spi, task);
+        self.update(now, spi, |sa, cx| sa.add_task(cx, task));
         Ok(())
-    }
-
-    fn add_task(&mut self, now: Nanos, spi: IkeSpi, task: Task) {
-        self.update(now, spi, |sa, cx| {
-            sa.tasks.insert(task);
-            sa.start_next(cx);
-            cx.out.step.dirty.insert(spi);
-        });
     }
 
     /// Requests every Child SA that the connection of an IKE SA should have but is missing. Each
@@ -180,7 +181,7 @@ impl Ike {
                 cx.out.step.dirty.insert(spi);
             });
         } else if counters || sa.sync.support().message_id && !sa.window.made_sa_last() {
-            self.add_task(now, spi, Task::Synchronise(delta));
+            self.update(now, spi, |sa, cx| sa.add_task(cx, Task::Synchronise(delta)));
         }
         if counters { Ok(()) } else { Err(IkeError::CannotSync(spi)) }
     }

@@ -58,14 +58,9 @@ impl PreparedUsers {
 }
 
 impl Ike {
-    /// Replaces the configured IKE connections. Existing SAs use the new settings when they are
-    /// rekeyed.
-    pub fn set_connections(&mut self, connections: Vec<Connection>) {
-        self.swap_connections(&mut PreparedConnections::new(connections));
-    }
-
-    /// Replaces the connections like [`Self::set_connections`], in a time that does not depend on
-    /// their number. Afterwards `other` has the previous connections.
+    /// Replaces the configured IKE connections, in a time that does not depend on their number.
+    /// Existing SAs use the new settings when they are rekeyed. Afterwards `other` has the previous
+    /// connections.
     pub fn swap_connections(&mut self, other: &mut PreparedConnections) {
         let settings = &mut self.settings;
         swap(&mut settings.config.connections, &mut other.connections);
@@ -87,19 +82,14 @@ impl Ike {
         self.settings.record_format = known;
     }
 
-    /// Replaces the local EAP users and their password hashes. Users who are already connected stay
-    /// connected.
-    pub fn set_users(&mut self, users: impl IntoIterator<Item = (String, PasswordHash)>) {
-        self.swap_users(&mut PreparedUsers::new(users.into_iter().collect()));
-    }
-
-    /// Replaces the users like [`Self::set_users`], in a time that does not depend on their number.
-    /// Afterwards `other` has the previous users.
+    /// Replaces the local EAP users and their password hashes, in a time that does not depend on
+    /// their number. Users who are already connected stay connected. Afterwards `other` has the
+    /// previous users.
     pub fn swap_users(&mut self, other: &mut PreparedUsers) {
         swap(&mut self.settings.config.users, &mut other.users);
         swap(&mut self.settings.user_names, &mut other.names);
-        let previous = (&other.users, &other.names);
-        self.responder.end_logins_with_old_passwords(&self.settings, &mut self.out, previous);
+        let PreparedUsers { users, names } = other;
+        self.responder.end_logins_with_old_passwords(&self.settings, &mut self.out, users, names);
     }
 
     /// Replaces the configured group memberships. The next [review](Self::review) of each IKE SA

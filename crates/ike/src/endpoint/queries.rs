@@ -21,6 +21,28 @@ use crate::{Datagram, Ike, IkeCounters, IkeSpi};
 /// Rekeyed SAs stay for only a few seconds.
 const LOOKED_AT_MAX: usize = 8;
 
+impl IkeSa {
+    fn summary(&self) -> IkeSaSummary {
+        IkeSaSummary {
+            spi: self.local_spi,
+            spi_i: self.spi_i(),
+            spi_r: self.spi_r(),
+            connection: self.authenticated.connection().to_owned(),
+            peer: self.path.remote,
+            identity: self.authenticated.identity().clone(),
+            state: match self.phase {
+                Phase::Established => "established",
+                Phase::Replaced => "replaced",
+                Phase::Closing => "closing",
+            },
+            lease: self.lease.clone(),
+            children: self.children.keys().copied().collect(),
+            sync: self.sync.support(),
+            certificate_expiry_unix_s: self.authenticated.expiry_unix_s(),
+        }
+    }
+}
+
 impl Ike {
     /// Returns whether this IKE SA exists, was closed recently, or is being initiated by us.
     #[must_use]
@@ -73,42 +95,13 @@ impl Ike {
     /// IKE SAs for `None`.
     pub fn sas_after(&self, spi: Option<IkeSpi>) -> impl Iterator<Item = IkeSaSummary> + '_ {
         let first = spi.map_or(Bound::Unbounded, Bound::Excluded);
-        self.sas_within((first, Bound::Unbounded))
+        self.sas.by_spi.range((first, Bound::Unbounded)).map(|(_, sa)| sa.summary())
     }
 
     /// Returns the IKE SA with this local SPI.
     #[must_use]
     pub fn summary_of(&self, spi: IkeSpi) -> Option<IkeSaSummary> {
-        self.sas_within((Bound::Included(spi), Bound::Included(spi))).next()
-    }
-
-    /// Returns the last second, in Unix time, in which the certificate path of an IKE SA's peer is
-    /// valid. Returns `None` if the peer has no certificate, or logged in below cluster level 17.
-    #[must_use]
-    pub fn certificate_expiry_of(&self, spi: IkeSpi) -> Option<u64> {
-        self.sas.by_spi.get(&spi)?.authenticated.expiry_unix_s()
-    }
-
-    fn sas_within(
-        &self,
-        spis: (Bound<IkeSpi>, Bound<IkeSpi>),
-    ) -> impl Iterator<Item = IkeSaSummary> + '_ {
-        self.sas.by_spi.range(spis).map(|(_, sa)| IkeSaSummary {
-            spi: sa.local_spi,
-            spi_i: sa.spi_i(),
-            spi_r: sa.spi_r(),
-            connection: sa.authenticated.connection().to_owned(),
-            peer: sa.path.remote,
-            identity: sa.authenticated.identity().clone(),
-            state: match sa.phase {
-                Phase::Established => "established",
-                Phase::Replaced => "replaced",
-                Phase::Closing => "closing",
-            },
-            lease: sa.lease.clone(),
-            children: sa.children.keys().copied().collect(),
-            sync: sa.sync.support(),
-        })
+        self.sas.by_spi.get(&spi).map(|sa| sa.summary())
     }
 
     /// Returns the established IKE SA with the peer at `address`, if there is exactly one. Several

@@ -87,8 +87,8 @@ pub(super) fn verdict(pair: &mut Pair, config: &IkeConfig) -> Verdict {
     let plan = plan.with_groups(config.groups.clone());
     let planned = plan.judge(spi, pair.committed.ike_sas[&spi].as_bytes(), false).unwrap();
     pair.gateway.set_record_format(RecordFormat::Newest);
-    pair.gateway.set_connections(connections);
-    pair.gateway.set_users(users);
+    pair.gateway.swap_connections(&mut crate::PreparedConnections::new(connections));
+    pair.gateway.swap_users(&mut crate::PreparedUsers::new(users));
     pair.gateway.set_groups(config.groups.clone());
     assert_eq!(pair.gateway.review(spi, false), planned);
     pair.take_over_with(config.clone());
@@ -379,7 +379,7 @@ fn an_eap_login_fails_if_the_password_changes_after_it_was_checked() {
             let mut scene = Scene::new(config.clone(), device(alice()), Directory::IsSilent);
             scene.run_to_response(response);
             config.users.insert(name.to_owned(), PasswordHash::of("changed"));
-            scene.pair.gateway.set_users(config.users);
+            scene.pair.gateway.swap_users(&mut crate::PreparedUsers::new(config.users));
             scene.pair.run_ms(5_000);
             assert_eq!(connection_of(&scene.pair).is_some(), is_in, "{name} after {response}");
         }

@@ -334,15 +334,15 @@ fn peers_inner_address_is_remapped_when_its_connection_changes_name_and_prefix_n
     let spi = *crowd.gateway.sas.by_spi.keys().next().unwrap();
     let named = |name: &str, to| vec![Connection { name: name.to_owned(), ..partner(1, 16, to) }];
     for (name, to) in [("a", Some(201)), ("b", None), ("c", Some(201)), ("d", Some(202))] {
-        crowd.gateway.set_connections(named(name, to));
+        crowd.gateway.swap_connections(&mut crate::PreparedConnections::new(named(name, to)));
         let verdict = crowd.gateway.review(spi, false);
         assert_eq!(verdict, crate::Verdict::Moves(name.to_owned()));
         crowd.gateway.enforce(crowd.now, spi, verdict);
         assert_eq!(claimed_networks(&crowd), [to.unwrap_or(77)], "{name}");
     }
     // The name returns, without a prefix map, before the SA has moved.
-    crowd.gateway.set_connections(named("e", None));
-    crowd.gateway.set_connections(named("d", None));
+    crowd.gateway.swap_connections(&mut crate::PreparedConnections::new(named("e", None)));
+    crowd.gateway.swap_connections(&mut crate::PreparedConnections::new(named("d", None)));
     assert_eq!(claimed_networks(&crowd), [77]);
 }
 
@@ -352,7 +352,9 @@ fn claimed_inner_address_follows_changes_of_the_prefix_map_and_ends_with_the_sa(
         Crowd::new(crate::IkeConfig { connections: vec![partner(1, 16, None)], ..config() });
     connect_partner(&mut crowd, 1, inner(5));
     for to in [Some(201), Some(201), None, Some(201), Some(202)] {
-        crowd.gateway.set_connections(vec![partner(1, 16, to)]);
+        crowd
+            .gateway
+            .swap_connections(&mut crate::PreparedConnections::new(vec![partner(1, 16, to)]));
         assert_eq!(claimed_networks(&crowd), [to.unwrap_or(77)]);
     }
     crowd.log_out(1);

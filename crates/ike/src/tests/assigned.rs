@@ -90,7 +90,9 @@ fn a_fixed_pool_address_that_another_peer_holds_is_reported_with_its_holder() {
         let mut crowd = Crowd::new(gateway(before.clone()));
         assert_eq!(crowd.log_in(wishing(at(1), inner(7))), [inner(7)]);
         let after = AddressPool { fixed: vec![(ann.clone(), inner(7))], ..before };
-        crowd.gateway.set_connections(gateway(after).connections);
+        crowd
+            .gateway
+            .swap_connections(&mut crate::PreparedConnections::new(gateway(after).connections));
         assert_eq!(crowd.log_in(anns_device(2)), lease);
         let [row] = crowd.refusals(Refusal::AddressTaken)[..] else {
             panic!("{:?}", crowd.remarks)

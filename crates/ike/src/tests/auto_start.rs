@@ -98,7 +98,7 @@ fn a_failed_ike_sa_initiation_reports_its_reason() {
     let mut other_algorithms = apart(704);
     let mut theirs = other_algorithms.client.ike().settings.config.connections.clone();
     theirs[0].ike_proposals = vec!["aes128-sha512-ecp256".parse::<IkeProposal>().unwrap()];
-    other_algorithms.client.ike().set_connections(theirs);
+    other_algorithms.client.ike().swap_connections(&mut crate::PreparedConnections::new(theirs));
     other_algorithms.gateway.settings.config.connections[0].ike_proposals =
         vec!["aes256-sha256-x25519".parse().unwrap()];
     assert_eq!(failure(&mut other_algorithms), Refusal::NoProposal);

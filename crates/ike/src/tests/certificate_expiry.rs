@@ -47,7 +47,9 @@ fn expired_certificate_stays_connected_until_disconnect_at_expiry_is_switched_on
 #[test]
 fn disconnect_at_expiry_applies_to_a_session_that_began_without_it() {
     let mut pair = log_in(gateway("certificate", false), dana());
-    pair.gateway.set_connections(gateway("certificate", true).connections);
+    pair.gateway.swap_connections(&mut crate::PreparedConnections::new(
+        gateway("certificate", true).connections,
+    ));
     assert_eq!(pair.gateway.review(the_ike_sa(&pair), false), Verdict::Stays);
     assert!(is_connected_at(&mut pair, 600) && !is_connected_at(&mut pair, 612));
     let mut unknown = log_in_at(RecordFormat::Logins, gateway("certificate", false), dana());

@@ -181,7 +181,7 @@ fn psk_rotation_accepts_the_previous_key_and_reports_which_key_is_used() {
 
     // A third key displaces the first key, and the keys in use are reported again.
     with_new_key(&mut ours, b"third");
-    pair.gateway.set_connections(ours.connections);
+    pair.gateway.swap_connections(&mut crate::PreparedConnections::new(ours.connections));
     for (seed, psk, reading) in
         [(9, "second", "as it was before"), (10, "third", "as it is written")]
     {

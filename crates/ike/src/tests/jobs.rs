@@ -104,7 +104,7 @@ fn a_certificate_is_verified_again_after_the_connections_ca_changes() {
         let job = next_job(&mut pair);
         let mut connections = pair.gateway.settings.config.connections.clone();
         connections[0].remote_auth = RemoteAuth::Certificate(trust(OTHER_CA).unwrap());
-        pair.gateway.set_connections(connections);
+        pair.gateway.swap_connections(&mut crate::PreparedConnections::new(connections));
         pair.gateway.job_done(pair.now, job.run());
         run_jobs(&mut pair, 1);
         assert!(!pair.resume_handshake());

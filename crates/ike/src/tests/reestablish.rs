@@ -57,7 +57,7 @@ fn ike_sa_reestablishment_retries_after_cookie_and_invalid_ke_payload() {
     proposals.iter_mut().for_each(|proposal| proposal.groups = vec![Group::Ecp384]);
     let mut connections = peer.settings.config.connections.clone();
     connections[0].ike_proposals = proposals;
-    peer.set_connections(connections);
+    peer.swap_connections(&mut crate::PreparedConnections::new(connections));
     pair.gateway.reestablish(pair.now, old).unwrap();
     pair.run_ms(3_000);
     assert!(pair.client.ike().counters().refused(Refusal::CookieDemanded) > 0);

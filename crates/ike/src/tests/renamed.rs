@@ -81,7 +81,7 @@ fn a_new_child_sa_is_deleted_if_its_connection_was_removed_during_the_rekey() {
     let child = the_child(&pair);
     pair.gateway.rekey_child(pair.now, child).unwrap();
     pair.collect();
-    pair.gateway.set_connections(Vec::new());
+    pair.gateway.swap_connections(&mut crate::PreparedConnections::new(Vec::new()));
     pair.run_ms(1_000);
     assert_eq!(the_child(&pair), child);
     assert_agreement(&mut pair);

@@ -304,7 +304,8 @@ impl Balancer {
         cx: &Context,
         inside: &Neighbours,
         targets: &Targets,
-        (now, unix_s): (Nanos, u64),
+        now: Nanos,
+        unix_s: u64,
         generation: u64,
     ) -> TargetTable {
         let (config, state, owner) = (&cx.config, cx.replica.state(), cx.ownership.owner());
@@ -324,7 +325,7 @@ impl Balancer {
         let conditions: Vec<Condition> = conditions.collect();
         self.review_default_service(config, now, &conditions);
         let has_changed =
-            self.named.review(config, state, (now, unix_s), &conditions, &mut self.events);
+            self.named.review(config, state, now, unix_s, &conditions, &mut self.events);
         let mut by_id = BTreeMap::new();
         for (target, condition) in config.targets().iter().zip(&conditions) {
             let entry = TargetEntry {

@@ -341,7 +341,7 @@ impl Peer {
 
     /// Makes the peer refuse all new Child SAs, including rekeys.
     pub fn refuse_children(&mut self) {
-        self.ike().ike().set_connections(Vec::new());
+        self.ike().ike().swap_connections(&mut holdfast_ike::PreparedConnections::new(Vec::new()));
     }
 
     /// Limits the peer to `requests_max` outstanding requests, sent `pause_us` apart. After 200 ms

@@ -86,7 +86,8 @@ impl Responder {
         &mut self,
         settings: &Settings,
         out: &mut Outbox,
-        (previous, names): (&BTreeMap<String, PasswordHash>, &UserNames),
+        previous: &BTreeMap<String, PasswordHash>,
+        names: &UserNames,
     ) {
         let outdated = self.half_open.iter().filter_map(|half_open| {
             let user = match &half_open.eap.as_ref()?.stage {

@@ -171,7 +171,8 @@ impl NamedServices {
         &mut self,
         config: &MemberConfig,
         state: &State,
-        (now, unix_s): (Nanos, u64),
+        now: Nanos,
+        unix_s: u64,
         targets: &[Condition],
         events: &mut Vec<MemberEvent>,
     ) -> bool {

@@ -16,7 +16,7 @@ impl Member {
         let Some(sa) = self.ike.summary_of(spi) else { return Vec::new() };
         // A Child SA keeps the name of its first connection, but the IKE SA's connection decides.
         let Some(connection) = self.cx.config.connection(&sa.connection) else { return Vec::new() };
-        let (admission, expiry) = (&connection.admission, self.ike.certificate_expiry_of(spi));
+        let (admission, expiry) = (&connection.admission, sa.certificate_expiry_unix_s);
         let steps = [
             Some(step("peer", format!("{}, on connection {}", sa.identity, sa.connection))),
             groups(admission, &self.ike.groups_of(spi)),
