@@ -74,8 +74,7 @@ fn configuration_of(case: &Case, sa_options: &str) -> String {
         let spi = parameters.inbound_spi.get();
         // `ipsec-secgw` uses the same algorithm names as Holdfast.
         let aead = case.load.algorithm.name();
-        let key: Vec<String> =
-            case.load.keymat(sa).iter().map(|byte| format!("{byte:02x}")).collect();
+        let key: Vec<String> = case.load.keymat(sa).chunks(1).map(hex::encode).collect();
         let key = key.join(":");
         // `ipsec-secgw` starts only if it has SAs for both directions.
         let ways = [

@@ -3,6 +3,7 @@
 use super::connections::{ConnectionTable, Stage};
 use super::http::{HttpResponse, Policy, Request, read_head};
 use crate::common::deadline::DeadlineStream;
+use crate::config::encoding;
 use crate::config::files::{self, CERTIFICATE_BYTES_MAX, SECRET_BYTES_MAX};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use rustls_pki_types::pem::PemObject;
@@ -218,8 +219,10 @@ fn config(chain: &Path, key: &Path) -> Result<ServerConfig, ListenerError> {
 
 fn read_token(path: &Path) -> Result<String, ListenerError> {
     let bad = |what: String| ListenerError::File { path: path.to_owned(), what };
-    let text = files::read_text(path, SECRET_BYTES_MAX).map_err(|error| bad(error.to_string()))?;
-    let token = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().trim();
+    let bytes = files::read(path, SECRET_BYTES_MAX).map_err(|error| bad(error.to_string()))?;
+    let (bytes, _) = encoding::to_utf8(&bytes);
+    let text = str::from_utf8(&bytes).map_err(|_| bad("the file is not valid UTF-8".to_owned()))?;
+    let token = text.lines().next().unwrap_or_default().trim();
     if token.len() < TOKEN_LEN_MIN {
         return Err(bad(format!("the token must be at least {TOKEN_LEN_MIN} characters long")));
     }

@@ -82,7 +82,7 @@ impl Login {
         assert!(self.has_peer_succeeded, "{}", self.peer_log);
         // hostap keeps the two keys of 16 bytes and leaves the padding to its caller.
         let (keys, padding) = success.msk.as_bytes().split_at(32);
-        let keys: Vec<String> = keys.iter().map(|byte| format!("{byte:02x}")).collect();
+        let keys: Vec<String> = keys.chunks(1).map(hex::encode).collect();
         self.assert_logged(&format!("PMK from EAPOL - hexdump(len=32): {}", keys.join(" ")));
         assert_eq!(padding, [0; 32]);
     }

@@ -323,11 +323,11 @@ mod tests {
     #[test]
     fn shared_map_matches_a_btree_map_and_leaves_its_clones_unchanged() {
         let (mut map, mut model) = (SettingMap::new(), BTreeMap::new());
-        let mut random = 1_u64;
+        let mut generator = holdfast_packet::testing::Prng::new(1);
         for round in 0..40 {
             let (before, model_before) = (map.clone(), model.clone());
             for _ in 0..300 {
-                random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                let random = generator.next_u64();
                 let name = format!("{}.{}", (random >> 60) % 3, (random >> 32) % 400);
                 // The map grows for ten rounds, then shrinks for ten.
                 if (random >> 20).is_multiple_of(16) != (round / 10 % 2 == 0) {

@@ -233,16 +233,17 @@ fn with_targets(affinity: Affinity, states: &[BackendState<'_>]) -> BalancedServ
 
 /// Formats a health check as the configuration spells it.
 fn check_text(check: &Check) -> String {
-    let digits = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     match check {
         Check::Tcp { port } => format!("tcp:{port}"),
         Check::Http { port, path } => format!("http:{port}{path}"),
         Check::Tls { port, name } => format!("tls:{port}/{name}"),
         Check::Dns { port, name } => format!("dns:{port}/{name}"),
         Check::Udp { port, payload, answer: None } if payload.is_empty() => format!("udp:{port}"),
-        Check::Udp { port, payload, answer: None } => format!("udp:{port}/{}", digits(payload)),
+        Check::Udp { port, payload, answer: None } => {
+            format!("udp:{port}/{}", hex::encode(payload))
+        }
         Check::Udp { port, payload, answer: Some(answer) } => {
-            format!("udp:{port}/{}/{}", digits(payload), digits(answer))
+            format!("udp:{port}/{}/{}", hex::encode(payload), hex::encode(answer))
         }
     }
 }
