@@ -58,7 +58,7 @@ pub(crate) struct Rig {
     memory_mb: u32,
     cpus: usize,
     bare_namespace: Namespace,
-    bed: Testbed,
+    testbed: Testbed,
 }
 
 impl Rig {
@@ -76,12 +76,12 @@ impl Rig {
             return Err(format!("four workers need {memory_mb} MiB of hugepages each, but only {free_mb} MiB are free; lower --memory-mb").into());
         }
         let size = Size { members: 3, targets: 1 };
-        let bed = Testbed::build(&TestbedOptions {
+        let testbed = Testbed::build(&TestbedOptions {
             size,
             large_file_bytes: 1 << 10,
             limit_bytes_per_s: 1 << 20,
         })?;
-        let switch = Arc::new(Switch::create(bed.memory_path("switch"))?);
+        let switch = Arc::new(Switch::create(testbed.memory_path("switch"))?);
         switch.set(Setting::NapNs, NAP_NS)?;
         let options = ClusterOptions {
             programs: Programs::in_dir_or_found(arguments.programs.as_deref())?,
@@ -89,7 +89,7 @@ impl Rig {
             connection_settings: connection_table()
                 + "esp_proposals = [\"aes128gcm16\"]\nesn = \"require\"\n",
         };
-        let cluster = Cluster::prepare(&bed, options)?;
+        let cluster = Cluster::prepare(&testbed, options)?;
         // Busy polling and unfinished checksums are the defaults with a NIC.
         let dpdk = format!(
             "memory_mb = {memory_mb}\nidle = \"busy\"\n\n[tunnel]\nfinish_checksums = false"
@@ -99,7 +99,7 @@ impl Rig {
         let traffic = Arc::new(Mutex::new(Traffic::new(Arc::clone(&switch))));
         let of_swarm = Arc::clone(&traffic);
         let pace = Pace { concurrency: AT_ONCE, nice: 0 };
-        let swarm = Swarm::join_observed(&bed.topology, pace, move |peer, sa| {
+        let swarm = Swarm::join_observed(&testbed.topology, pace, move |peer, sa| {
             lock(&of_swarm).use_sa(peer, sa)
         })?;
         let mut rig = Self {
@@ -113,8 +113,8 @@ impl Rig {
             library: fs::canonicalize(&arguments.library)?,
             memory_mb,
             cpus,
-            bare_namespace: bare_namespace(&bed)?,
-            bed,
+            bare_namespace: bare_namespace(&testbed)?,
+            testbed,
         };
         rig.cluster.numbers().into_iter().try_for_each(|member| rig.start_member(member))?;
         rig.cluster.wait_for_owner(SETTLE_LIMIT)?;
@@ -125,7 +125,7 @@ impl Rig {
     pub(crate) fn start_member(&mut self, member: u8) -> Result {
         let launcher = self.switch.launcher(&self.library, member);
         Ok(self.cluster.start_wrapped(
-            &self.bed,
+            &self.testbed,
             member,
             &launcher.each_ref().map(String::as_str),
         )?)
@@ -178,7 +178,8 @@ impl Rig {
         let negotiated = self.traffic().negotiated;
         if self.bare.as_ref().is_none_or(|bare| bare.negotiated != negotiated) {
             self.bare = None;
-            let (sas, log) = (self.bed.memory_path("bare.sas"), self.bed.memory_path("bare.log"));
+            let (sas, log) =
+                (self.testbed.memory_path("bare.sas"), self.testbed.memory_path("bare.log"));
             fs::write(&sas, self.traffic().sa_list()?)?;
             fs::write(&log, "")?;
             let mut words = self.switch.launcher(&self.library, BARE_WORKER).to_vec();
@@ -237,7 +238,7 @@ impl Rig {
 
     /// Copies the members' logs to a directory.
     pub(crate) fn keep_logs(&self, directory: &std::path::Path) -> Result {
-        Ok(self.bed.save_files(directory).map(drop)?)
+        Ok(self.testbed.save_files(directory).map(drop)?)
     }
 }
 

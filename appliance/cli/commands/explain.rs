@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn explain_command_gives_a_specific_error_for_an_invalid_flow() {
-        for (text, complaint) in [
+        for (text, message) in [
             ("tpc 10.77.0.5", "\"tpc\" is neither a protocol nor an address; did you mean tcp?"),
             ("tcp", "the flow needs at least one IP address"),
             ("10.77.0.5:99999", "\"99999\" is not a port number from 0 to 65535"),
@@ -244,7 +244,7 @@ mod tests {
                 "a flow has only two endpoints, but 10.0.0.3 is a third address",
             ),
         ] {
-            assert_eq!(Flow::parse(text), Err(complaint.to_owned()));
+            assert_eq!(Flow::parse(text), Err(message.to_owned()));
         }
     }
 }

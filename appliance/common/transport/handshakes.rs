@@ -301,7 +301,7 @@ impl Acceptor {
         if self.table.len() > unidentified
             && let Some(victim) = eviction_candidate(sources, &self.members)
         {
-            self.refuse(victim, Refusal::TooManyStrangers);
+            self.refuse(victim, Refusal::TooManyUnauthenticated);
         }
         Ok(())
     }
@@ -326,7 +326,7 @@ impl Acceptor {
             return;
         }
         if let Err(Incoming { from, .. }) = self.shared.authenticated.push(incoming) {
-            self.shared.refusals.report(self.kind, from, Refusal::TooManyStrangers);
+            self.shared.refusals.report(self.kind, from, Refusal::TooManyUnauthenticated);
         }
         // This fails only when the counter of 64 bits is full.
         let _woken = rustix::io::write(&self.shared.wake, &1_u64.to_ne_bytes());

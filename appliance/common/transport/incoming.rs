@@ -116,7 +116,7 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         let sources = self.unidentified().map(|(token, connection)| (*token, connection.from.ip()));
         let is_full = self.unidentified().count() > self.limits.unidentified;
         if let Some(victim) = eviction_candidate(sources, &BTreeSet::new()).filter(|_| is_full) {
-            self.end(victim, &CloseReason::Refused(Refusal::TooManyStrangers));
+            self.end(victim, &CloseReason::Refused(Refusal::TooManyUnauthenticated));
         }
         true
     }

@@ -21,7 +21,7 @@ holdfast_packet::counter_enum! {
         GreetingMalformed, "greeting_malformed", "The remote host did not send a valid Holdfast hello message.";
         MessageTooLong, "message_too_long", "The remote host sent a message that exceeds the size limit.";
         GreetingLate, "greeting_late", "The remote host did not complete the TLS handshake and hello message in time.";
-        TooManyStrangers, "too_many_strangers", "Too many incoming connections are still waiting to complete the TLS handshake and hello message.";
+        TooManyUnauthenticated, "too_many_strangers", "Too many incoming connections are still waiting to complete the TLS handshake and hello message.";
     }
 }
 

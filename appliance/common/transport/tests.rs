@@ -403,5 +403,5 @@ fn a_member_connects_while_many_addresses_fill_the_table_of_handshakes() {
     connect(&mut a, &mut b);
     // The member did not have to wait until the silent connections timed out.
     assert_eq!(a.transport.refusals().count(Refusal::GreetingLate), 0);
-    assert!(a.transport.refusals().count(Refusal::TooManyStrangers) > 0);
+    assert!(a.transport.refusals().count(Refusal::TooManyUnauthenticated) > 0);
 }

@@ -173,7 +173,7 @@ fn agent_connects_while_another_address_fills_the_handshake_table() {
     let mut bench = Fixture::new("target-web 1");
     let _silent: Vec<_> = (0..320).map(|_| bench.connect_from_other_address()).collect();
     bench.run_until("joined", |bench| bench.events.contains(&(TARGET, TargetEvent::Joined)));
-    assert!(bench.listener.refusals().count(Refusal::TooManyStrangers) > 0);
+    assert!(bench.listener.refusals().count(Refusal::TooManyUnauthenticated) > 0);
 }
 
 #[test]

@@ -180,7 +180,7 @@ fn target(id: u64, check: Check) -> TargetConfig {
         weight: 1,
         delivery: holdfast_member::Delivery::Clear,
         follows_load: false,
-        patience_ms: 0,
+        grace_period_ms: 0,
         member: None,
         check: Some(check),
         slow_start_ms: 0,

@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn invalid_user_groups_and_allowed_peer_addresses_in_the_config_are_refused() {
         let many = |count, item: &str| vec![item; count].join(", ");
-        for (more, complaint) in [
+        for (more, message) in [
             (connection("a", "psk", "groups = ['a']"), "pre-shared key are in no group"),
             (connection("a", "eap", "groups = []"), "groups: must not be an empty list"),
             (connection("a", "eap", "groups = [' ']"), "must not be blank"),
@@ -212,7 +212,7 @@ mod tests {
             (GROUP.replace("'*@it.example.org'", &many(1_025, "'a.org'")), "more than 1024"),
         ] {
             let problems = parse(&more).unwrap_err();
-            assert!(problems.iter().any(|it| it.to_string().contains(complaint)), "{problems:?}");
+            assert!(problems.iter().any(|it| it.to_string().contains(message)), "{problems:?}");
         }
     }
 

@@ -800,7 +800,7 @@ fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
         weight,
         delivery,
         follows_load,
-        patience_ms: u64::from(grace_period_s).saturating_mul(1_000),
+        grace_period_ms: u64::from(grace_period_s).saturating_mul(1_000),
         member: member.map(MemberId),
         check,
         slow_start_ms: u64::from(slow_start_s).saturating_mul(1_000),

@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn invalid_user_and_radius_entries_are_refused() {
-        for (auth, more, complaint) in [
+        for (auth, more, message) in [
             ("eap", ALICE.repeat(2), "the user \"alice\" is defined twice"),
             ("eap", ALICE.replace("alice", "OFFICE\\\\alice"), "must not contain a Windows domain"),
             ("eap", ALICE.replace("password", "# password"), "this entry has no password"),
@@ -271,7 +271,7 @@ mod tests {
             ("radius", SERVER.replace("10.0.0.2", "directory"), "is not an IP address such as"),
         ] {
             let problems = parse(auth, &more).unwrap_err();
-            assert!(problems.iter().any(|it| it.to_string().contains(complaint)), "{problems:?}");
+            assert!(problems.iter().any(|it| it.to_string().contains(message)), "{problems:?}");
         }
     }
 

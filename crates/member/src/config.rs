@@ -482,7 +482,7 @@ pub struct TargetConfig {
     /// Whether the target's load-balancing weight decreases with the load that the target reports.
     pub follows_load: bool,
     /// The grace period for an unresponsive target, after which its flows move to other targets.
-    pub patience_ms: u64,
+    pub grace_period_ms: u64,
     /// The member on whose host the target runs, if any.
     pub member: Option<MemberId>,
     /// The health check that members run against the target.

@@ -609,7 +609,7 @@ impl Drop for Cluster {
 
 fn no_member(number: u8) -> TestbedError {
     TestbedError::Answer {
-        program: "bed".to_owned(),
+        program: "testbed".to_owned(),
         detail: format!("member {number} does not run"),
     }
 }

@@ -274,7 +274,7 @@ impl TargetAgents {
     fn agent(&mut self, number: u8) -> Result<&mut Agent, TestbedError> {
         let found = self.agents.iter_mut().find(|agent| agent.number == number);
         found.ok_or_else(|| TestbedError::Answer {
-            program: "bed".to_owned(),
+            program: "testbed".to_owned(),
             detail: format!("there is no target {number}"),
         })
     }

@@ -442,7 +442,7 @@ fn nth<'a>(
 ) -> Result<&'a Namespace, TestbedError> {
     let index = usize::from(number).checked_sub(1);
     index.and_then(|i| namespaces.get(i)).ok_or_else(|| TestbedError::Answer {
-        program: "bed".to_owned(),
+        program: "testbed".to_owned(),
         detail: format!("there is no {kind} {number}"),
     })
 }

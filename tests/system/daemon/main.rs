@@ -380,7 +380,7 @@ fn packet_capture_command_survives_a_switchover_and_exits_cleanly_on_sigint_or_c
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let file = cluster.path("arp.pcapng");
     let socket = cluster.path(&format!("socket-{owner}"));
-    let errors = cluster.path("complaints");
+    let errors = cluster.path("stderr");
     // The owner sends ARP requests for its target, and gratuitous ARP for itself.
     let mut capture = Command::new(CLI)
         .arg("--socket")

@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn invalid_capture_filter_names_the_bad_term() {
-        for (text, complaint) in [
+        for (text, message) in [
             ("reason replaid", "unknown drop reason \"replaid\"; did you mean replayed?"),
             ("port https", "\"https\" is not a port number"),
             ("host", "the filter keyword \"host\" needs a value"),
@@ -105,7 +105,7 @@ mod tests {
             ("spi xyz", "\"xyz\" is not an SPI; use hex digits, as shown by `holdfast sa list`"),
             ("upd", "\"upd\" is neither a protocol nor an address; did you mean udp?"),
         ] {
-            assert_eq!(parse(text), Err(complaint.to_owned()));
+            assert_eq!(parse(text), Err(message.to_owned()));
         }
     }
 }

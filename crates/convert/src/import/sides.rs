@@ -88,12 +88,12 @@ impl Dialect {
         }) {
             return Self::StrongSwan;
         }
-        let habits: BTreeSet<(&str, bool)> = sections
+        let hints: BTreeSet<(&str, bool)> = sections
             .lines()
             .filter_map(|(_, key, value)| Some((key, suggests_libreswan(key, value)?)))
             .collect();
-        let for_libreswan = habits.iter().filter(|(_, is_libreswan)| *is_libreswan).count();
-        if for_libreswan.saturating_mul(2) > habits.len() {
+        let for_libreswan = hints.iter().filter(|(_, is_libreswan)| *is_libreswan).count();
+        if for_libreswan.saturating_mul(2) > hints.len() {
             Self::Libreswan
         } else {
             Self::StrongSwan

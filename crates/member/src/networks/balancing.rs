@@ -313,7 +313,7 @@ impl Balancer {
             id: target.id,
             // A target that has left the default service keeps the flows that it got there.
             weight: if target.in_default_service { target.weight } else { 0 },
-            patience_ms: target.patience_ms,
+            grace_period_ms: target.grace_period_ms,
             slow_start_ms: target.slow_start_ms,
             // A router's answer says nothing about the target behind it.
             is_up: inside.is_up(target.hop())

@@ -306,9 +306,10 @@ impl ConfigDigests {
             return Self { sections, lists: BTreeMap::new() };
         };
         let target = |it: &crate::TargetConfig| {
-            // The default is left out, so that members of an earlier release compute the same
-            // digest.
+            // Members of an earlier release hash this text without the new default, and with the
+            // earlier name of the grace period.
             let text = format!("{it:?}").replace(", in_default_service: true", "");
+            let text = text.replace(", grace_period_ms: ", ", patience_ms: ");
             (it.name.clone(), digest(Section::Targets, &format_args!("{text}"), &[]))
         };
         let service = |it: &crate::ServiceConfig| {

@@ -25,7 +25,7 @@ pub(crate) struct Condition {
     pub(crate) id: TargetId,
     /// The target's configured weight in the service.
     pub(crate) weight: u32,
-    pub(crate) patience_ms: u64,
+    pub(crate) grace_period_ms: u64,
     pub(crate) slow_start_ms: u64,
     /// Whether the target's host answers ARP or neighbour discovery.
     pub(crate) is_up: bool,
@@ -40,7 +40,7 @@ impl Condition {
     pub(crate) const ABSENT: Self = Self {
         id: TargetId(0),
         weight: 0,
-        patience_ms: 0,
+        grace_period_ms: 0,
         slow_start_ms: 0,
         is_up: false,
         eligibility: Eligibility::PLAIN,
@@ -117,16 +117,16 @@ impl Retention {
         }
         let (before, mut vacated) = (std::mem::take(&mut self.grace), BTreeMap::new());
         self.due = None;
-        for Condition { id, patience_ms, is_up, eligibility, deadline_in_s, .. } in conditions {
+        for Condition { id, grace_period_ms, is_up, eligibility, deadline_in_s, .. } in conditions {
             let running = before.get(id).copied().unwrap_or_default();
-            let until = now.plus_ms(*patience_ms).max(trusted_until);
+            let until = now.plus_ms(*grace_period_ms).max(trusted_until);
             let silent_until = (!is_up).then(|| running.silent_until.unwrap_or(until));
             let mut unhealthy_until =
                 (!eligibility.healthy).then(|| running.unhealthy_until.unwrap_or(until));
             if resumes {
                 // Targets that failed together recover together. The first one must not get the
                 // flows of all others.
-                let recovered = now.plus_ms(limits::RECOVERY_GRACE_MS.min(*patience_ms));
+                let recovered = now.plus_ms(limits::RECOVERY_GRACE_MS.min(*grace_period_ms));
                 unhealthy_until = unhealthy_until.map(|end| end.max(recovered));
             }
             self.grace.insert(*id, Grace { silent_until, unhealthy_until });

@@ -64,7 +64,7 @@ impl Owner {
             weight: 1,
             delivery: Delivery::Clear,
             follows_load: false,
-            patience_ms: 0,
+            grace_period_ms: 0,
             member: None,
             check: None,
             slow_start_ms: 0,

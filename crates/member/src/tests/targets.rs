@@ -35,7 +35,7 @@ fn target_drain_refused_for_too_many_pending_changes_does_not_take_effect() {
         weight: 1,
         delivery: Delivery::Clear,
         follows_load: false,
-        patience_ms: 0,
+        grace_period_ms: 0,
         member: None,
         check: None,
         slow_start_ms: 0,

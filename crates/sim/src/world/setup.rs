@@ -426,7 +426,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
                     weight: 1,
                     delivery: setup.delivery,
                     follows_load: false,
-                    patience_ms: TARGET_TIMEOUT_MS,
+                    grace_period_ms: TARGET_TIMEOUT_MS,
                     member: None,
                     check: None,
                     slow_start_ms: 0,

@@ -209,7 +209,7 @@ fn stop_worker(
     member: u8,
     duration: Duration,
 ) -> Result<Timestamp, TestbedError> {
-    let fault = |detail: String| TestbedError::Answer { program: "bed".to_owned(), detail };
+    let fault = |detail: String| TestbedError::Answer { program: "testbed".to_owned(), detail };
     let id = cluster.process_id(member);
     let id = id.ok_or_else(|| fault(format!("member {member} does not run")))?;
     let thread = worker_thread(id).ok_or_else(|| fault("found no worker thread".to_owned()))?;

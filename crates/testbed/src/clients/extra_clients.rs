@@ -98,8 +98,10 @@ impl ExtraClients {
             u8,
             (&str, &'static str, &str, AuthMethod),
         )| {
-            let unknown =
-                || TestbedError::Answer { program: "bed".to_owned(), detail: profile.to_owned() };
+            let unknown = || TestbedError::Answer {
+                program: "testbed".to_owned(),
+                detail: profile.to_owned(),
+            };
             let profile = PROFILES.iter().find(|it| it.name == profile).ok_or_else(unknown)?;
             let mac = [0x02, 0x68, 0x66, 0x02, number, 0x01];
             let host = testbed.topology.join_outside(name, outer(number), mac)?;

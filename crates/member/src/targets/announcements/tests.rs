@@ -16,7 +16,7 @@ fn notices(marked: bool, follows_load: bool) -> Announcements {
         weight: 1,
         delivery,
         follows_load,
-        patience_ms: 0,
+        grace_period_ms: 0,
         member: None,
         check: None,
         slow_start_ms: 0,
