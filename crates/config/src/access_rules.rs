@@ -10,7 +10,7 @@ use holdfast_member::ServiceConfig;
 use holdfast_packet::ipv4::PROTOCOL_ICMP;
 use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 /// The maximum number of rules of one connection, which is enough to name every service.
@@ -63,6 +63,12 @@ fn entry(text: &str) -> Result<Entry, String> {
     let words: Vec<&str> = text.split_whitespace().take(3).collect();
     let (network, traffic) = match words[..] {
         [name] if is_name(name) => return Ok(Entry::Service(name.to_owned())),
+        [socket] if let Ok(socket) = socket.parse::<SocketAddr>() => {
+            let (address, port) = (socket.ip(), socket.port());
+            return Err(format!(
+                "{text:?} has no protocol; write \"{address} tcp:{port}\" or \"{address} udp:{port}\""
+            ));
+        }
         [network] => (network, None),
         [network, traffic] if !is_name(network) => (network, Some(traffic)),
         _ => {

@@ -43,7 +43,7 @@ fn mistakes_in_access_rules_get_one_error_that_names_them() {
         ("'web tcp:80'", "is not a service name or a network"),
         ("'10.0.0.0/8 tcp 22'", "is not a service name or a network"),
         ("'10.0.0.1/8'", "did you mean 10.0.0.0/8?"),
-        ("'10.0.0.1:22'", "is not a prefix"),
+        ("'10.0.0.1:22'", "write \"10.0.0.1 tcp:22\" or"),
         ("'10.0.0.1 ssh'", "\"ssh\" is not a protocol"),
         ("'10.0.0.1 0'", "\"0\" is not a protocol"),
         ("'10.0.0.1 tcp:'", "is not a port"),
