@@ -356,6 +356,7 @@ mod tests {
                 change("connection.acme", SettingChangeKind::Added),
                 change("connection.old", SettingChangeKind::Removed),
                 change("addresses.common", SettingChangeKind::Changed),
+                change("addresses.service", SettingChangeKind::Changed),
             ],
             ends: vec![EndingSas { connection: "old".to_owned(), ike_sas: 1, child_sas: 0 }],
             at_next_start: vec!["[addresses]".to_owned()],
@@ -365,6 +366,7 @@ mod tests {
             "+ connection.acme: takes effect now\n\
              - connection.old: takes effect now\n\
              ~ addresses.common: takes effect when each member restarts\n\
+             ~ addresses.service: takes effect now\n\
              ! 1 peer of connection old will be disconnected"
         );
     }

@@ -114,6 +114,47 @@ fn commands_and_file_reloads_change_the_configuration_on_all_members() {
     edits_of_own_sections_wait_for_a_restart(&cluster, third);
 }
 
+#[test]
+fn services_are_added_drained_previewed_and_removed_without_a_restart() {
+    let cluster = Cluster::started(92);
+    let owner = cluster.wait_for_owner(&[1, 2, 3]);
+    let [other, third] = others(owner)[..] else { panic!("three members") };
+    cluster.wait_for_revision(1);
+    let run = |command: &str| {
+        let (code, output) = cluster.run_cli(other, &command.split(' ').collect::<Vec<_>>());
+        assert_eq!(code, Some(0), "{command}: {output}");
+    };
+    let web = || {
+        let list = cluster.run_json(third, &["service", "list"])?;
+        list["services"].as_array()?.iter().find(|it| it["name"] == "web").cloned()
+    };
+    run("service add web --address 10.0.0.80 --port 80 --target web1=2 --keep-in-default");
+    cluster.wait_for_revision(2);
+    let service = web().unwrap();
+    assert_eq!(service["addresses"], serde_json::json!(["10.0.0.80"]));
+    assert_eq!(service["targets"][0]["weight"], 2);
+    run("service drain web web1");
+    cluster.wait("the drain", || web().filter(|it| it["targets"][0]["draining"] == true));
+
+    let file = cluster.write_shown(owner);
+    let text = fs::read_to_string(&file).unwrap().replace("10.0.0.80", "10.0.0.81");
+    let text = text.replace("name = \"road\"", "name = \"road\"\nallow = [\"default\"]");
+    let group = "\n[[group]]\nname = 'admins'\ncertificate_names = ['*@example.org']\n";
+    fs::write(&file, text + group).unwrap();
+    let (_, diff) = cluster.run_cli(other, &["config", "diff", file.to_str().unwrap()]);
+    for line in [
+        "~ service.web: takes effect now",
+        "+ group.admins: takes effect now",
+        "~ connection.road: takes effect now; connected peers get new access rules",
+    ] {
+        assert!(diff.contains(line), "{diff}");
+    }
+
+    run("service remove web");
+    cluster.wait_for_revision(3);
+    assert_eq!(web(), None);
+}
+
 /// Checks that a broken file is reported, and that a section deleted from the file is removed by a
 /// reload but not by a restart. The member's file must contain `lease`, the second connection.
 fn a_damaged_file_is_reported_and_only_a_reload_removes(
